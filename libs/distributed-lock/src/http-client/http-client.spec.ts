@@ -79,7 +79,8 @@ describe('the connections to a server', () => {
 
   it('are not filled by an answer that goes on and on', async () => {
     await begin((_, outgoing) => {
-      const more = (): void => void (outgoing.destroyed || outgoing.write('x'.repeat(65_536), more));
+      const more = (error?: Error | null): void =>
+        void (error || outgoing.destroyed || outgoing.write('x'.repeat(65_536), more));
       more();
     }, 1);
     await expect(client.ask(get(), AbortSignal.timeout(30_000))).rejects.toThrow('longer than 4194304 bytes');
