@@ -51,14 +51,27 @@ describe('Limits', () => {
     return () => mock.calls.map(([message]) => message);
   };
 
-  it('warns of arguments beyond 1,000 levels, and rejects only those that overflow the stack', () => {
+  it('warns of arguments beyond 1,000 levels, and rejects them beyond 50,000', () => {
     const warned = warnings();
     const nested = (depth: number): unknown => JSON.parse(`${'{"a":'.repeat(depth)}1${'}'.repeat(depth)}`);
     const atLimit = fingerprintOf(nested(1_000));
     expect(warned()).toEqual([]);
     expect(fingerprintOf(nested(1_001))).not.toBe(atLimit);
-    expect(() => fingerprintOf(nested(100_000))).toThrow('The work did not start');
+    expect(fingerprintOf(nested(50_000))).not.toBe(atLimit);
+    expect(() => fingerprintOf(nested(50_001))).toThrow('The work did not start');
     expect(warned()).toEqual([expect.stringContaining('deeper than 1000 levels')]);
+  });
+
+  it('replays a result of 50,000 levels', async () => {
+    warnings();
+    const calls = new IdempotencyService({ store: memoryIdempotencyStore() });
+    let result: unknown = new Date(7);
+    for (let depth = 0; depth < 50_000; depth += 1) result = depth % 2 ? [result] : { 0: result };
+    await calls.runOnce('deep', {}, () => result);
+    let replayed: unknown = await calls.runOnce('deep', {}, () => 'ran again');
+    for (let depth = 0; depth < 50_000; depth += 1) replayed = (replayed as unknown[])[0];
+    expect(replayed).toEqual(new Date(7));
+    await calls.close();
   });
 
   it('warns of arguments beyond ten million characters', () => {

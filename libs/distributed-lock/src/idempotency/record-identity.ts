@@ -7,6 +7,7 @@ import {
   type KeySpace,
   type LabelledKey,
 } from '../locks/index.js';
+import { writeJson } from './fold-tree.js';
 import { IdempotencyKeyInvalidError } from './idempotency-errors.js';
 import { isUndefined, markedJson, UnstorableError, type ResultClasses } from './typed-json.js';
 
@@ -182,12 +183,9 @@ export function isVersionedFingerprint(fingerprint: string): boolean {
 
 /** JSON after RFC 8785: properties sorted by UTF-16 units, numbers as ECMAScript writes them, no spaces. */
 export function canonicalJson(json: unknown): string {
-  if (Array.isArray(json)) return `[${json.map(canonicalJson).join(',')}]`;
-  if (typeof json !== 'object' || json === null) return JSON.stringify(json);
-  const object = json as Readonly<Record<string, unknown>>;
-  const properties = Object.keys(object)
-    .filter((key) => !isUndefined(object[key]))
-    .sort()
-    .map((key) => `${JSON.stringify(key)}:${canonicalJson(object[key])}`);
-  return `{${properties.join(',')}}`;
+  return writeJson(json, (object) =>
+    Object.keys(object)
+      .filter((key) => !isUndefined(object[key]))
+      .sort(),
+  );
 }

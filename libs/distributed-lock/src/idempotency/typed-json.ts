@@ -1,4 +1,5 @@
 import { warnOnce, types } from '../locks/index.js';
+import { Branch, foldTree, writeJson } from './fold-tree.js';
 import { hasPrivateFields, mayHideState } from './hidden-state.js';
 
 /**
@@ -62,7 +63,9 @@ export interface MarkingOptions {
  * @throws {UnstorableError} the value contains a function, a symbol, a promise, a stream or itself
  */
 export function toTypedJson(value: unknown, options: MarkingOptions = {}): string {
-  return JSON.stringify(markedJson(value, options));
+  const marking = new Marking(options);
+  const json = marking.mark(value);
+  return marking.depth <= NATIVE_DEPTH ? JSON.stringify(json) : writeJson(json);
 }
 
 /** @throws {UnstorableError} the text contains a class that is not registered, or something that only a newer version knows */
@@ -90,17 +93,30 @@ export class UnstorableError extends TypeError {
   override readonly name = 'UnstorableError';
 }
 
-/** Below the depth at which the call stack overflows. */
-const MAX_DEPTH = 1_000;
+/** `JSON.stringify()` is faster than {@link writeJson}, but recursive. It is safe up to this depth. */
+const NATIVE_DEPTH = 100;
+const WARNING_DEPTH = 1_000;
+/** Ends a value without end, such as a `toJSON()` that returns a new instance of its own class. */
+const MAX_DEPTH = 50_000;
 const TOO_DEEP =
-  `Idempotent arguments or results are nested deeper than ${MAX_DEPTH} levels. Once they overflow the call stack, arguments are ` +
+  `Idempotent arguments or results are nested deeper than ${WARNING_DEPTH} levels. Beyond ${MAX_DEPTH} levels, arguments are ` +
   'rejected and results are not stored.';
 
+type Marked = Json | Branch<unknown, Json>;
+
+/** An object whose parts are being marked. */
+interface Enclosing {
+  /** The results of the parts that are done. Their number is the index of the current part. */
+  readonly results: readonly Json[];
+  /** The name of each part, or `'index'` for an array. Undefined if messages do not name the parts. */
+  readonly names: readonly string[] | 'index' | undefined;
+}
+
 class Marking {
-  /** The objects that contain the present value. If one of them is the value, it contains itself. */
-  readonly #enclosing = new Set<object>();
-  /** The properties that lead to the present value, for messages. */
-  readonly #path: string[] = [];
+  /** The deepest nesting so far. */
+  depth = 0;
+  /** The objects that contain the current value, outermost first. If one of them is the value, it contains itself. */
+  readonly #enclosing = new Map<object, Enclosing>();
   readonly #classes: readonly (readonly [name: string, rule: ResultClass])[];
 
   constructor(private readonly options: MarkingOptions) {
@@ -108,6 +124,10 @@ class Marking {
   }
 
   mark(value: unknown): Json {
+    return foldTree<unknown, Json>(value, (part) => this.#visit(part));
+  }
+
+  #visit(value: unknown): Marked {
     switch (typeof value) {
       case 'string':
       case 'boolean':
@@ -121,61 +141,62 @@ class Marking {
       case 'bigint':
         return marked('bigint', String(value));
       case 'object':
-        return value === null ? null : this.#uncircular(value);
+        return value === null ? null : this.#object(value);
       default:
         throw this.#unstorable(`a ${typeof value}`);
     }
   }
 
-  #uncircular(value: object): Json {
+  #object(value: object): Marked {
     if (this.#enclosing.has(value)) throw this.#unstorable('a part of itself');
-    if (this.#enclosing.size === MAX_DEPTH) warnOnce(TOO_DEEP, 'LockLimit');
-    this.#enclosing.add(value);
-    const json = this.#object(value);
-    this.#enclosing.delete(value);
-    return json;
-  }
-
-  #object(value: object): Json {
     const registered = this.#classOf(value);
     if (registered && (registered[1].store || !this.options.toCompare))
       return this.#instance(value, ...registered);
-    if (Array.isArray(value)) return Array.from(value, (item, i) => this.#part(String(i), item));
+    if (Array.isArray(value)) return this.#branch(value, value, (items) => items, 'index');
     if (types.isDate(value)) return marked('date', Number.isNaN(value.getTime()) ? null : value.getTime());
-    if (types.isMap(value))
-      return marked(
-        'map',
-        [...value].map(([key, item]) => [this.mark(key), this.mark(item)]),
-      );
-    if (types.isSet(value))
-      return marked(
-        'set',
-        [...value].map((item) => this.mark(item)),
-      );
+    if (types.isMap(value)) return this.#branch(value, [...value], (entries) => marked('map', entries));
+    if (types.isSet(value)) return this.#branch(value, [...value], (items) => marked('set', items));
     return bytesOf(value) ?? (isPlain(value) ? this.#plain(value) : this.#unregistered(value));
   }
 
-  #part(name: string, value: unknown): Json {
-    this.#path.push(name);
-    const json = this.mark(value);
-    this.#path.pop();
-    return json;
+  /** Marks `parts` as the contents of `value`, and then joins them. */
+  #branch(
+    value: object,
+    parts: readonly unknown[],
+    join: (parts: Json[]) => Json,
+    names?: Enclosing['names'],
+  ): Marked {
+    const depth = this.#enclosing.size + 1;
+    if (depth === WARNING_DEPTH + 1) warnOnce(TOO_DEEP, 'LockLimit');
+    if (depth > MAX_DEPTH) throw new UnstorableError(`it is nested deeper than ${MAX_DEPTH} levels.`);
+    this.depth = Math.max(this.depth, depth);
+    const branch = new Branch<unknown, Json>(parts, (results) => {
+      this.#enclosing.delete(value);
+      return join(results);
+    });
+    this.#enclosing.set(value, { results: branch.results, names });
+    return branch;
   }
 
-  #plain(value: object): Json {
-    const json = Object.fromEntries(Object.entries(value).map(([key, item]) => [key, this.#part(key, item)]));
-    return Object.hasOwn(json, MARK) ? marked('object', json) : json;
+  #plain(value: object, wrap: (json: Json) => Json = (json) => json): Marked {
+    const keys = Object.keys(value);
+    const join = (values: Json[]): Json => {
+      const json = objectOf(keys, values);
+      return wrap(Object.hasOwn(json, MARK) ? marked('object', json) : json);
+    };
+    return this.#branch(value, Object.values(value), join, keys);
   }
 
   #classOf(value: object): readonly [name: string, rule: ResultClass] | undefined {
     return this.#classes.find(([, { type }]) => isExactly(value, type));
   }
 
-  #instance(value: object, name: string, { store }: ResultClass): Json {
-    return { [MARK]: 'class', name, v: store ? this.mark(store(value)) : this.#plain(value) };
+  #instance(value: object, name: string, { store }: ResultClass): Marked {
+    const wrap = (v: Json): Json => ({ [MARK]: 'class', name, v });
+    return store ? this.#branch(value, [store(value)], ([v]) => wrap(v as Json)) : this.#plain(value, wrap);
   }
 
-  #unregistered(value: object): Json {
+  #unregistered(value: object): Marked {
     const { constructor: type, toJSON } = value as { constructor?: { name?: string }; toJSON?: unknown };
     const name = type?.name || 'class without a name';
     if (isMachinery(value)) throw this.#unstorable(`a ${name}`);
@@ -184,7 +205,8 @@ class Marking {
         `a ${name}, which would come back as a plain object`,
         `Return plain data, or write classes: { ${name}: { type: ${name} } }.`,
       );
-    if (typeof toJSON === 'function') return this.mark(toJSON.call(value));
+    if (typeof toJSON === 'function')
+      return this.#branch(value, [toJSON.call(value)], ([json]) => json as Json);
     if (isLong(value)) return this.#plain(value);
     if (Object.keys(value).length === 0) throw this.#unstorable(`a ${name}, which shows no properties`);
     if (this.options.toCompare) this.#requireWhole(value, name);
@@ -202,7 +224,10 @@ class Marking {
   }
 
   #unstorable(what: string, advice = ''): UnstorableError {
-    const where = this.#path.length === 0 ? 'it' : `"${this.#path.join('.')}"`;
+    const path = [...this.#enclosing.values()].flatMap(({ results: { length: index }, names }) =>
+      names === 'index' ? String(index) : (names?.[index] ?? []),
+    );
+    const where = path.length === 0 ? 'it' : `"${path.join('.')}"`;
     return new UnstorableError(
       `${where} is ${what}, and cannot be ${this.options.toCompare ? 'compared' : 'stored'}. ${advice}`.trim(),
     );
@@ -248,21 +273,27 @@ function bytesOf(value: object): Json | undefined {
   return marked(type.name, Buffer.from(buffer, byteOffset, byteLength).toString('base64'));
 }
 
-function unmark(json: Json, classes: ResultClasses): unknown {
-  if (Array.isArray(json)) return json.map((item: Json) => unmark(item, classes));
-  if (typeof json !== 'object' || json === null) return json;
-  const object = json as { readonly [key: string]: Json };
-  return Object.hasOwn(object, MARK) ? unmarkOne(object, classes) : unmarkEach(object, classes);
+function objectOf<Value>(keys: readonly string[], values: readonly Value[]): Record<string, Value> {
+  return Object.fromEntries(keys.map((key, i) => [key, values[i] as Value]));
 }
 
-function unmarkEach(object: { readonly [key: string]: Json }, classes: ResultClasses): object {
-  return Object.fromEntries(Object.entries(object).map(([key, item]) => [key, unmark(item, classes)]));
+type JsonObject = { readonly [key: string]: Json };
+
+function unmark(root: Json, classes: ResultClasses): unknown {
+  return foldTree<Json, unknown>(root, (json) => {
+    if (Array.isArray(json)) return new Branch<Json, unknown>(json, (items) => items);
+    if (typeof json !== 'object' || json === null) return json;
+    const object = json as JsonObject;
+    return Object.hasOwn(object, MARK) ? unmarkOne(object, classes) : unmarkEach(object);
+  });
 }
 
-function unmarkOne(
-  { [MARK]: kind, name, v = null }: { readonly [key: string]: Json },
-  classes: ResultClasses,
-): unknown {
+function unmarkEach(object: JsonObject): Branch<Json, unknown> {
+  return new Branch<Json, unknown>(Object.values(object), (values) => objectOf(Object.keys(object), values));
+}
+
+/** Returns the value, or a {@link Branch} that makes it. */
+function unmarkOne({ [MARK]: kind, name, v = null }: JsonObject, classes: ResultClasses): unknown {
   switch (kind) {
     case 'undefined':
       return undefined;
@@ -273,30 +304,24 @@ function unmarkOne(
     case 'date':
       return new Date((v as number | null) ?? NaN);
     case 'map':
-      return new Map(
-        (v as readonly (readonly [Json, Json])[]).map(([key, item]) => [
-          unmark(key, classes),
-          unmark(item, classes),
-        ]),
-      );
+      return new Branch<Json, unknown>(v as Json[], (entries) => new Map(entries as [unknown, unknown][]));
     case 'set':
-      return new Set((v as readonly Json[]).map((item) => unmark(item, classes)));
+      return new Branch<Json, unknown>(v as Json[], (items) => new Set(items));
     case 'object':
-      return unmarkEach(v as { readonly [key: string]: Json }, classes);
+      return unmarkEach(v as JsonObject);
     case 'class':
-      return revived(name as string, v, classes);
+      return new Branch<Json, unknown>([v], ([stored]) => revived(name as string, stored, classes));
     default:
       return bytesFrom(kind as string, Buffer.from(v as string, 'base64'));
   }
 }
 
-function revived(name: string, v: Json, classes: ResultClasses): unknown {
+function revived(name: string, stored: unknown, classes: ResultClasses): unknown {
   const registered = Object.hasOwn(classes, name) ? classes[name] : undefined;
   if (!registered)
     throw new UnstorableError(
       `The class "${name}" is not registered here, so its instance cannot be made again.`,
     );
-  const stored = unmark(v, classes);
   if (registered.revive) return registered.revive(stored as never);
   const { prototype } = registered.type as unknown as { readonly prototype: object };
   return Object.defineProperties(
