@@ -2,6 +2,7 @@ import type { JSX, RenderableProps } from 'preact';
 import { useState } from 'preact/hooks';
 
 import type { PageView } from '../src/dashboard/view.js';
+import { printable } from '../src/locks/printable.js';
 import { count, duration, processName, roughDuration } from './format.js';
 import { state } from './state.js';
 import { KeyLink, latenessMs, Timeline } from './widgets.js';
@@ -64,7 +65,7 @@ export function Activity({ view }: { view: PageView }): JSX.Element {
                   <KeyLink id={key} />
                   <span class="soft small">{ago(agoMs)}</span>
                 </div>
-                <p class="small soft">{`${processName(holder)}: ${reason}`}</p>
+                <p class="small soft">{`${processName(holder)}: ${printable(reason)}`}</p>
               </li>
             ))}
           </ul>

@@ -3,6 +3,8 @@ import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import type { PageView } from '../src/dashboard/view.js';
 import type { LockStatus } from '../src/inspection/types.js';
+import { readableKey } from '../src/inspection/readable-keys.js';
+import { printable } from '../src/locks/printable.js';
 import { lookUp } from './api.js';
 import { duration, processName } from './format.js';
 import { Facts, HeldLock } from './held-lock.js';
@@ -17,7 +19,7 @@ export function Detail({ view, id }: { view: PageView; id: string }): JSX.Elemen
     <section id="detail" aria-labelledby="detail-key">
       <header>
         <h2 id="detail-key" tabIndex={-1} ref={heading}>
-          {lock?.id ?? id}
+          {readableKey(lock?.id ?? id)}
         </h2>
         <a class="button quiet" href="#/">
           Close
@@ -57,13 +59,13 @@ function describeStatus({ holder, remainingMs }: LockStatus): ComponentChildren 
 }
 
 function History({ view, lockKey }: { view: PageView; lockKey: string }): JSX.Element | null {
-  const writes = view.lateWrites.filter(({ key }) => key === lockKey);
-  const releases = view.taken.filter(({ key }) => key === lockKey);
+  const writes = view.lateWrites.filter(({ key }) => readableKey(key) === readableKey(lockKey));
+  const releases = view.taken.filter(({ key }) => readableKey(key) === readableKey(lockKey));
   const events: (readonly [agoMs: number, label: string, text: string])[] = [
     ...writes.map((write) => [write.agoMs, 'Stale write rejected:', describeStaleWrite(write)] as const),
     ...releases.map(
       ({ agoMs, holder, reason }) =>
-        [agoMs, 'Force-released:', `${processName(holder)} lost it. ${reason}`] as const,
+        [agoMs, 'Force-released:', `${processName(holder)} lost it. ${printable(reason)}`] as const,
     ),
   ];
   if (events.length === 0) return null;

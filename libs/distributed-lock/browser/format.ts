@@ -1,4 +1,5 @@
 import type { LockRow, PageView } from '../src/dashboard/view.js';
+import { printable } from '../src/locks/printable.js';
 
 export const count = (value: number): string => value.toLocaleString('en');
 export const plural = (value: number, one: string, many = `${one}s`): string =>
@@ -44,7 +45,8 @@ const STORE_NAMES: Readonly<Record<string, string>> = {
 };
 
 export const storeName = ({ store }: PageView): string => STORE_NAMES[store] ?? store;
-export const processName = (name: string | null): string => name || 'a process without a name';
+export const processName = (name: string | null): string =>
+  name ? printable(name) : 'a process without a name';
 export const heldFor = ({ holder }: LockRow): string =>
   holder.heldMs === null ? 'some time' : duration(holder.heldMs);
 export const usualTime = ({ usualMs }: LockRow): string =>

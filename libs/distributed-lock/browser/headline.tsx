@@ -2,6 +2,7 @@ import type { ComponentChildren, JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import type { LockInFull, PageView } from '../src/dashboard/view.js';
+import { readableKey } from '../src/inspection/readable-keys.js';
 import { changeQuery } from './api.js';
 import {
   duration,
@@ -73,7 +74,10 @@ function currentStatus(): Status {
       ],
     };
   if (!view) return { id: 'loading', title: 'Loading…' };
-  if (view.awayMs === null) return view.worst ? stuck(view, view.worst) : healthy(view);
+  if (view.awayMs === null) {
+    if (view.worst) return stuck(view, view.worst);
+    return view.contended ? contended(view, view.contended) : healthy(view);
+  }
   return {
     id: 'unavailable',
     tone: 'away',
@@ -103,8 +107,25 @@ function healthy({ only, refused, repeats }: PageView): Status {
   };
 }
 
+/** The holder looks healthy, but callers are delayed or have timed out. */
+function contended({ open }: PageView, lock: LockInFull): Status {
+  const callers = lock.waiting > 0 ? plural(lock.waiting, 'caller waits', 'callers wait') : undefined;
+  const timeouts = `${plural(lock.failed, 'call')} timed out`;
+  return {
+    id: `contended ${lock.id}`,
+    tone: lock.failed > 0 ? 'look' : undefined,
+    title: [callers ? `${callers} for ` : `${timeouts} on `, <b>{readableKey(lock.id)}</b>, '.'],
+    text: [
+      `The holder, ${processName(lock.holder.name)}, is alive and has held it for ${heldFor(lock)}.`,
+      callers && lock.failed > 0 && ` ${timeouts} on it.`,
+      usualTime(lock),
+    ],
+    link: open?.id === lock.id ? undefined : lockHash(lock.id),
+  };
+}
+
 function stuck({ troubled, open }: PageView, lock: LockInFull): Status {
-  const [holder, key] = [<b>{processName(lock.holder.name)}</b>, <b>{lock.id}</b>];
+  const [holder, key] = [<b>{processName(lock.holder.name)}</b>, <b>{readableKey(lock.id)}</b>];
   const isSilent = lock.condition === 'silent';
   const text = isSilent
     ? `The lock expires in ${remainingSeconds(lock)} s. ${demand(lock)} ${resumeAdvice(lock.guards)}`

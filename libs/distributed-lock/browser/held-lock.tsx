@@ -2,6 +2,7 @@ import type { JSX } from 'preact';
 
 import type { LockInFull, PageView } from '../src/dashboard/view.js';
 import { shellCommand } from '../src/inspection/format.js';
+import { readableKey } from '../src/inspection/readable-keys.js';
 import {
   classes,
   clockTime,
@@ -151,7 +152,7 @@ async function copySummary(lock: LockInFull): Promise<void> {
   const { id, holder, waiting } = lock;
   const since = clockTime(new Date(state.observedAtMs - (holder.heldMs ?? 0)), 'short');
   const text =
-    `"${id}" has been held by ${processName(holder.name)} for ${heldFor(lock)}, since ${since}. ` +
+    `"${readableKey(id)}" has been held by ${processName(holder.name)} for ${heldFor(lock)}, since ${since}. ` +
     `Waiting: ${waiting}. Token ${holder.token}.`;
   try {
     await navigator.clipboard.writeText(text);

@@ -2,6 +2,7 @@ import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
 import type { LockRow, PageQuery, PageView } from '../src/dashboard/view.js';
+import { readableKey } from '../src/inspection/readable-keys.js';
 import { changeQuery } from './api.js';
 import { classes, heldFor, keyIn, lockHash, plural, processName } from './format.js';
 import { search, searchField } from './navigation.js';
@@ -152,7 +153,7 @@ function Empty(): JSX.Element {
   );
   if (key.includes(':'))
     return message(
-      `${key} is not on the list`,
+      `${readableKey(key)} is not on the list`,
       'No process has held it for more than a second.',
       <a class="button" href={lockHash(key)}>
         Look it up in the store

@@ -2,6 +2,7 @@ import type { JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import type { LockInFull } from '../src/dashboard/view.js';
+import { readableKey } from '../src/inspection/readable-keys.js';
 import { forceRelease } from './api.js';
 import { plural, processName } from './format.js';
 import { isOutdated, showToast, state, update } from './state.js';
@@ -26,11 +27,11 @@ export function ReleaseDialog({ lock }: { lock: LockInFull }): JSX.Element {
   };
   return (
     <dialog ref={dialog} aria-labelledby="force-title" onClose={() => update({ releasing: undefined })}>
-      <h2 id="force-title">{hasEnded ? 'Nothing to release' : `Force release ${lock.id}?`}</h2>
+      <h2 id="force-title">{hasEnded ? 'Nothing to release' : `Force release ${readableKey(lock.id)}?`}</h2>
       {hasEnded ? (
         <>
           <p>
-            {processName(lock.holder.name)} no longer holds {lock.id}.
+            {processName(lock.holder.name)} no longer holds {readableKey(lock.id)}.
             {holder && ` ${processName(holder.name)} holds it now.`}
           </p>
           <div class="acts">
@@ -101,7 +102,7 @@ async function release(lock: LockInFull, reason: string): Promise<string> {
   const result = await forceRelease(lock, reason);
   if (result instanceof Error) return result.message;
   const name = processName(lock.holder.name);
-  if (result.released) return `${lock.id} is free. ${name} has lost it.`;
+  if (result.released) return `${readableKey(lock.id)} is free. ${name} has lost it.`;
   const now = result.holder ? `${processName(result.holder.name)} holds it now.` : 'It is free.';
   return `Nothing was done: ${name} had already released it. ${now}`;
 }

@@ -2,17 +2,19 @@ import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
 import type { LockRow, ShownStaleWrite } from '../src/dashboard/view.js';
+import { readableKey } from '../src/inspection/readable-keys.js';
 import { classes, clockTime, lockHash, processName } from './format.js';
 import { remainingMs, state } from './state.js';
 
 const JITTER_MS = 1_500;
 
 export function KeyLink({ id }: { id: string }): JSX.Element {
-  const prefixEnd = id.indexOf(':') + 1;
+  const text = readableKey(id);
+  const prefixEnd = text.indexOf(':') + 1;
   return (
-    <a class="key" href={lockHash(id)} title={id}>
-      <i>{id.slice(0, prefixEnd)}</i>
-      {id.slice(prefixEnd)}
+    <a class="key" href={lockHash(id)} title={text}>
+      <i>{text.slice(0, prefixEnd)}</i>
+      {text.slice(prefixEnd)}
     </a>
   );
 }
@@ -65,7 +67,7 @@ export function Timeline({ write }: { write: ShownStaleWrite }): JSX.Element {
   });
   return (
     <div class="relay" role="img" aria-label={`${describeStaleWrite(write)}. Rejected.`}>
-      <span>{write.late ?? 'unknown'}</span>
+      <span>{write.late ? processName(write.late) : 'unknown'}</span>
       <span class="lane">
         <i class="held past" style={span(Math.max(0, takeover - held), takeover)} />
         <i class="gone" style={span(takeover, rejection)} />

@@ -1,6 +1,8 @@
 import { withoutPassword, type InspectionTerms, type StoresAt } from '../addresses/index.js';
 import {
   printable,
+  findHeld,
+  readableKey,
   describeDuration,
   isLockError,
   isSilent,
@@ -24,7 +26,7 @@ export const HELP = `Who holds a lock, and how to free it.
   npx nestjs-distributed-lock audit FILE      what makes locked methods unsafe. FILE is the compiled root module: dist/app.module.js
   npx nestjs-distributed-lock schema DIALECT  the SQL that creates the tables, for postgres, mysql or sqlite
 
-KEY may be a line of the log, in single quotes.
+Write ids in KEY and PREFIX as they are: 'invoice:GTC/2025/0003'. KEY may also be a line of the log, in single quotes.
 
   --store URL         as in forRoot({ store }), e.g. redis://host:6379. Default: LOCK_STORE
   --namespace NAME    as in forRoot({ namespace })
@@ -68,7 +70,9 @@ async function list(args: CliArgs, store: OpenStore): Promise<CommandResult> {
   }
   const told = await store.locks.list({ store: address, limit: Infinity });
   const isAsked = ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>): boolean =>
-    qualifiedKey.startsWith(prefix + beginning);
+    qualifiedKey.startsWith(prefix + beginning) ||
+    (qualifiedKey.startsWith(prefix) &&
+      readableKey(qualifiedKey.slice(prefix.length)).startsWith(printable(beginning)));
   /** The key as the other commands take it. */
   const named = <Told extends Pick<HeldLock, 'qualifiedKey'>>(one: Told) => ({
     ...one,
@@ -88,9 +92,15 @@ async function list(args: CliArgs, store: OpenStore): Promise<CommandResult> {
   const rows = [
     ...held.map(({ key, holder, isAlive, remainingMs }) => {
       const state = isAlive ? 'alive' : `not renewed, free in ${describeDuration(remainingMs)}`;
-      return [describeDuration(holder.heldMs ?? 0), key, nameOf(holder), state, waitersFor(key)];
+      return [describeDuration(holder.heldMs ?? 0), readableKey(key), nameOf(holder), state, waitersFor(key)];
     }),
-    ...[...awaitedKeys].map((key) => ['-', key, '(many, each for a moment)', '-', waitersFor(key)]),
+    ...[...awaitedKeys].map((key) => [
+      '-',
+      readableKey(key),
+      '(many, each for a moment)',
+      '-',
+      waitersFor(key),
+    ]),
   ];
   const text =
     rows.length > 0
@@ -101,13 +111,31 @@ async function list(args: CliArgs, store: OpenStore): Promise<CommandResult> {
 }
 
 async function show(args: CliArgs, store: OpenStore): Promise<CommandResult> {
-  const key = requireKey(args);
-  const status = await store.locks.show(key, { store: store.address });
-  const { holder } = status;
+  const [status, ...alike] = await lookUp(args, store);
+  const shown = await describe(args, status, store);
+  const notes = alike.map(
+    ({ key }) => `\nAnother held key reads the same. It is stored as ${printable(key)}`,
+  );
+  return { ...shown, text: shown.text + notes.join('') };
+}
+
+/** The status of each held key that the typed key may stand for. */
+async function lookUp(args: CliArgs, store: OpenStore): Promise<readonly [LockStatus, ...LockStatus[]]> {
+  const typed = requireKey(args);
+  // Reports only widen the search. Without them, a lock can still be found and released.
+  const reported = await heldByReports(store).catch(() => []);
+  const keys = reported.flatMap(({ qualifiedKey }) =>
+    qualifiedKey.startsWith(store.prefix) ? qualifiedKey.slice(store.prefix.length) : [],
+  );
+  return findHeld(typed, (key) => store.locks.show(key, { store: store.address }), keys);
+}
+
+async function describe(args: CliArgs, status: LockStatus, store: OpenStore): Promise<CommandResult> {
+  const { key, holder } = status;
   if (!holder) return { ...(await nobody(key, status, store)), isFine: true };
   if (status.permits !== undefined) return permitsIn(args, key, status);
   if (holder.token === null) {
-    const text = `No work runs under "${printable(key)}". It was released, and stays taken for ${describeDuration(status.remainingMs ?? 0)} (minHoldMs).`;
+    const text = `No work runs under "${readableKey(key)}". It was released, and stays taken for ${describeDuration(status.remainingMs ?? 0)} (minHoldMs).`;
     return { text, data: status, isFine: true };
   }
   const lock = await toldOf(status, store);
@@ -132,7 +160,7 @@ function permitsIn(args: CliArgs, key: string, status: LockStatus): CommandResul
       : [describeDuration(heldMs ?? 0), name || 'A process without a name', String(token)],
   );
   const text = [
-    `${holders.length} of ${status.permits} permits of "${printable(key)}" are taken:`,
+    `${holders.length} of ${status.permits} permits of "${readableKey(key)}" are taken:`,
     table([['HELD FOR', 'HOLDER', 'TOKEN'], ...rows]),
     waitersOf(status),
     `\nTo force-release one of them, with its token:\n  ${releaseCommand(args, key, holders[0]?.token ?? 0)}`,
@@ -142,14 +170,14 @@ function permitsIn(args: CliArgs, key: string, status: LockStatus): CommandResul
 
 /** Logs name the key alone. In the store, the namespace may stand before it. */
 async function nobody(key: string, status: LockStatus, store: OpenStore) {
-  const held = (await heldByReports(store)).filter((lock) => lock.key === key);
+  const held = (await heldByReports(store)).filter((lock) => readableKey(lock.key) === readableKey(key));
   const namesakes = held.map(({ qualifiedKey }) => qualifiedKey);
   const others =
     namesakes.length > 0
       ? ` But with a namespace or a tenant there is:\n${namesakes.map((name) => `  ${printable(name)}`).join('\n')}\n` +
         'Add --namespace and --tenant, or pass the full key without them.'
       : '';
-  return { text: `No process holds "${printable(key)}".${others}`, data: { ...status, namesakes } };
+  return { text: `No process holds "${readableKey(key)}".${others}`, data: { ...status, namesakes } };
 }
 
 /** What processes have told of their locks. Nothing where the store has no place for that. */
@@ -173,14 +201,17 @@ function workOf({ heldMs }: LockHolder, usualMs: number | undefined): string[] {
 }
 
 async function release(args: CliArgs, store: OpenStore): Promise<CommandResult> {
-  const key = requireKey(args);
+  requireKey(args);
   const { token, reason, fence } = args;
   if (token === undefined) {
     const shown = await show(args, store);
     return { ...shown, text: `Nothing was released: --token is missing.\n${shown.text}`, isFine: false };
   }
   if (!reason) throw new UsageError("Nothing was released: give a reason, e.g. --reason 'it hangs'.");
-  const { permits } = await store.locks.show(key, { store: store.address });
+  const found = await lookUp(args, store);
+  const hasToken = ({ holder, others }: LockStatus): boolean =>
+    [holder, ...others].some((each) => each?.token === token);
+  const { key, permits } = found.find(hasToken) ?? found[0];
   const answer = await withFence(store, () =>
     store.locks.forceRelease(key, { store: store.address, token, reason }),
   );
@@ -190,11 +221,11 @@ async function release(args: CliArgs, store: OpenStore): Promise<CommandResult> 
   if (!released) {
     const now = holder
       ? `${sentenceOf(key, holder)} Its token is ${holder.token}.`
-      : `No process holds "${printable(key)}".`;
+      : `No process holds "${readableKey(key)}".`;
     return { text: `Nothing was released: the holder with this token has gone. ${now}`, data, isFine: false };
   }
   const text = [
-    `${permits === undefined ? '' : 'A permit of '}"${printable(key)}" is free. ${nameOf(holder)} has lost it, and learns of it at its next renewal.`,
+    `${permits === undefined ? '' : 'A permit of '}"${readableKey(key)}" is free. ${nameOf(holder)} has lost it, and learns of it at its next renewal.`,
     refusesLateWrites
       ? 'The database rejects its further writes to guarded tables.'
       : 'Its work continues, and can still write. Stop its process if you can.',
@@ -257,9 +288,9 @@ function nameOf(holder: LockHolder | null): string {
 
 function sentenceOf(key: string, holder: LockHolder): string {
   const { heldMs } = holder;
-  if (heldMs === null) return `${nameOf(holder)} holds "${printable(key)}".`;
+  if (heldMs === null) return `${nameOf(holder)} holds "${readableKey(key)}".`;
   const since = new Date(systemClock.wallMs() - heldMs).toISOString().replace('T', ' ').slice(0, 19);
-  return `${nameOf(holder)} has held "${printable(key)}" for ${describeDuration(heldMs)}, since ${since} UTC.`;
+  return `${nameOf(holder)} has held "${readableKey(key)}" for ${describeDuration(heldMs)}, since ${since} UTC.`;
 }
 
 function stateOf({ remainingMs }: LockStatus, isAlive: IsAlive): string {
@@ -306,9 +337,15 @@ function placeOf({ store, namespace, tenant, keyPrefix, tokenOffset }: CliArgs) 
   };
 }
 
+/** A longer cell shifts only its own row. */
+const MAX_COLUMN_WIDTH = 60;
+
 function table(cells: readonly (readonly string[])[]): string {
   const rows = cells.map((row) => row.map(printable));
-  const widths = rows[0]?.map((_, column) => Math.max(...rows.map((row) => row[column]?.length ?? 0))) ?? [];
+  const widths =
+    rows[0]?.map((_, column) =>
+      Math.max(...rows.map((row) => row[column]?.length ?? 0).filter((length) => length <= MAX_COLUMN_WIDTH)),
+    ) ?? [];
   return rows
     .map((row) =>
       row

@@ -4,7 +4,14 @@ import { Body, Get, Inject, Logger, Post, Query, Req, Res } from '@nestjs/common
 import { timer } from 'rxjs';
 import { map, takeUntil } from 'rxjs/operators';
 
-import { printable, isLockError, LockService, type HeldLock, type LockLocation } from '../locks/index.js';
+import {
+  findHeld,
+  printable,
+  isLockError,
+  LockService,
+  type HeldLock,
+  type LockLocation,
+} from '../locks/index.js';
 import { DecoratedProviders } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { LockFeed } from './feed.js';
@@ -89,9 +96,10 @@ export class PageRoutes {
   /** Asks the store about one lock. For keys that no process has told of. */
   @Get('lock')
   async lock(@Query('id') id: unknown, @Res() response: PageResponse): Promise<void> {
-    await this.#answer(response, () => {
+    await this.#answer(response, async () => {
       const { key, ...place } = this.#placeOf(id);
-      return this.locks.show(key, place);
+      const [status] = await findHeld(key, (stored) => this.locks.show(stored, place));
+      return status;
     });
   }
 

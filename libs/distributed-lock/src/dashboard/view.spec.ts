@@ -137,3 +137,19 @@ describe('What the page shows of the locks', () => {
     expect(look([lock]).open).toBeNull();
   });
 });
+
+describe('the view of the dashboard', () => {
+  const stored = 'invoice:GTC%2F2025%2F0003';
+
+  it('finds and opens a lock by its plain id, and keeps the stored key', () => {
+    const view = look([held(stored), held('invoice:7')], { find: 'gtc/2025', open: 'invoice:GTC/2025/0003' });
+    expect([keysIn(view), view.open?.key]).toEqual([[stored], stored]);
+  });
+
+  it('names the lock with the most waiters, although its holder looks healthy', () => {
+    const locks = [held('invoice:1'), held('invoice:2'), held('invoice:3')];
+    const view = look(locks, {}, { waiting: [waiting('invoice:1', 1), waiting('invoice:2', 3)] });
+    expect(view).toMatchObject({ worst: null, contended: { key: 'invoice:2', waiting: 3 } });
+    expect(look(locks).contended).toBeNull();
+  });
+});

@@ -4,6 +4,7 @@ import {
   isSilent,
   longestHeldFirst,
   longHoldMs,
+  readableKey,
   type HeldLock,
   type StaleWrite,
   type LockHolder,
@@ -73,6 +74,8 @@ export interface PageView
   readonly troubled: number;
   /** The one that needs somebody most. */
   readonly worst: LockInFull | null;
+  /** The one with the most calls that wait for it, or have timed out on it. Null if no lock has any. */
+  readonly contended: LockInFull | null;
   /** The lock that is open on the page. Null: nobody has held it for more than a second. */
   readonly open: LockInFull | null;
 }
@@ -156,7 +159,7 @@ export function viewOf(
   const all = [...locks.keys()];
   const troubled = all.filter(FILTERS.look).sort(byUrgency);
   const found = all.filter(({ id, holder, template }) =>
-    `${id} ${holder.name} ${template} ${holder.token}`.toLowerCase().includes(query.find),
+    `${id} ${readableKey(id)} ${holder.name} ${template} ${holder.token}`.toLowerCase().includes(query.find),
   );
   const inFull = (row: LockRow | undefined): LockInFull | null => {
     const lock = row && locks.get(row);
@@ -181,9 +184,19 @@ export function viewOf(
     total: all.length,
     troubled: troubled.length,
     worst: inFull(troubled[0]),
-    // A line of the log has the key without its tenant.
-    open: inFull(all.find(({ id }) => id === query.open) ?? all.find(({ key }) => key === query.open)),
+    contended: inFull(all.filter((row) => callsOf(row) > 0).sort(byUrgency)[0]),
+    open: inFull(rowNamed(query.open, all)),
   };
+}
+
+/** A log line has the key without its tenant, and an operator types ids without their encoding. */
+function rowNamed(name: string, rows: readonly LockRow[]): LockRow | undefined {
+  if (name === '') return undefined;
+  return (
+    rows.find(({ id }) => id === name) ??
+    rows.find(({ key }) => key === name) ??
+    rows.find(({ id, key }) => readableKey(id) === name || readableKey(key) === name)
+  );
 }
 
 /** Stores whose tokens are the time of the grant, in microseconds. */

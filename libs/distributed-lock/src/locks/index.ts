@@ -148,6 +148,7 @@ export { namedTenant } from './scope.js';
 export { probeLock, tryEachMember } from './probe.js';
 export { fromPrintable, printable } from './printable.js';
 export type { Doubt, LockBoard, LockHappening, LockPlace, TokenInQuestion } from './deprecated.js';
+export { findHeld, readableKey } from '../inspection/readable-keys.js';
 export { describeDuration, shellCommand } from '../inspection/format.js';
 export { heldSeconds, longestHeldFirst, longHoldMs } from '../inspection/holders.js';
 export type {

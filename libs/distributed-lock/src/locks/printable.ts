@@ -6,9 +6,9 @@ export function printable(text: string): string {
   return text.replace(UNPRINTABLE, escaped);
 }
 
-/** A key as an argument of the command line, which takes text in double quotes for part of a pasted log line. */
+/** A key as an argument of the command line, which takes text in double quotes for part of a pasted log line, and a leading `-` for an option. */
 export function keyArgument(key: string): string {
-  return printable(key.replace(/"|\\(?=u)/g, escaped));
+  return printable(key.replace(/"|\\(?=u)|^-/g, escaped));
 }
 
 /** The inverse of {@link printable} and {@link keyArgument}. */
