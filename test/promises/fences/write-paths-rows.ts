@@ -76,7 +76,7 @@ const saves = pathsOf('`save()`', [
     is: 'guarded',
     otherKey,
     write: async (o, id) =>
-      rows(o).save([await changed(o, id), ...(await allLines(o, id))] as Invoice[], { chunk: 1 }),
+      o.dataSource.manager.save([await changed(o, id), ...(await allLines(o, id))], { chunk: 1 }),
   },
   {
     name: 'inside a transaction',

@@ -1,0 +1,140 @@
+// Runs a program without the guard, observing and enforcing, on the same rows. The spec compares the three traces.
+import { isDeepStrictEqual } from 'node:util';
+
+import type { DataSource, DataSourceOptions } from 'typeorm';
+
+import type { TestDatabase } from '../../support/databases.js';
+import { type Owner, Owners } from '../../support/owners.js';
+import { startProxy, type TcpProxy } from '../../support/servers/tcp-proxy.js';
+import { ENTITIES } from './calls.js';
+import { describeProgram, type Program, simplerPrograms } from './programs.js';
+import { type Outcome, runProgram } from './run-program.js';
+import { StatementLog, type Statements } from './statement-log.js';
+import { subscriberOf } from './subscribers.js';
+import { Tables } from './tables.js';
+
+const MODES = { unguarded: { plain: true }, observing: { mode: 'observe' }, enforcing: {} } as const;
+type Mode = keyof typeof MODES;
+export type GuardMode = Exclude<Mode, 'unguarded'>;
+
+/** The one report that generated programs earn: they do not keep their writes to two invoices in one transaction. */
+const SPLIT_TRANSFER = 'second transaction under a multi-key lock';
+
+/** All that the application can see of one run. */
+interface Trace extends Outcome {
+  readonly rows: readonly string[];
+  readonly statements: Statements;
+  readonly subscriberReads: readonly string[];
+  /** A correct program has none. */
+  readonly violations: readonly string[];
+}
+
+export interface Difference {
+  readonly mode: GuardMode;
+  readonly program: string;
+  /** Only the parts that differ. */
+  readonly unguarded: Partial<Trace>;
+  readonly guarded: Partial<Trace>;
+}
+
+/** One database and three DataSources, which all programs reuse. */
+export class Comparison {
+  private constructor(
+    private readonly owners: Owners,
+    private readonly replicas: Record<Mode, Owner>,
+    private readonly tables: Tables,
+    private readonly log: StatementLog,
+    private readonly proxy: TcpProxy | undefined,
+  ) {}
+
+  static async on(database: TestDatabase): Promise<Comparison> {
+    const owners = await Owners.on(database, ENTITIES);
+    const log = new StatementLog();
+    const url =
+      database.dialect === 'sqlite' ? undefined : new URL(database.place.replace('mariadb:', 'mysql:'));
+    const proxy = url && (await startProxy(Number(url.port)));
+    if (url && proxy) url.port = String(proxy.port);
+    const source = { logger: log, ...(url && { url: url.href }) } as Partial<DataSourceOptions>;
+    const replicas = {
+      unguarded: await owners.add(MODES.unguarded, source),
+      observing: await owners.add(MODES.observing, source),
+      enforcing: await owners.add(MODES.enforcing, source),
+    };
+    // The guard's self-test runs before its first lock.
+    for (const { locks } of Object.values(replicas))
+      await locks.withLock('invoice:a', () => Promise.resolve());
+    return new Comparison(owners, replicas, await Tables.of(database), log, proxy);
+  }
+
+  /** The first mode in which the guard changes what `program` does. */
+  async difference(
+    program: Program,
+    modes: readonly GuardMode[] = ['observing', 'enforcing'],
+  ): Promise<Difference | undefined> {
+    const expected = await this.trace(program, 'unguarded');
+    for (const mode of modes) {
+      const actual = await this.trace(program, mode);
+      const parts = (Object.keys(expected) as (keyof Trace)[]).filter(
+        (part) => !isDeepStrictEqual(expected[part], actual[part]),
+      );
+      const only = (trace: Trace) => Object.fromEntries(parts.map((part) => [part, trace[part]]));
+      if (parts.length > 0)
+        return { mode, program: describeProgram(program), unguarded: only(expected), guarded: only(actual) };
+    }
+    return undefined;
+  }
+
+  /** Removes steps for as long as a difference remains. */
+  async shrink(program: Program, found: Difference): Promise<Difference> {
+    for (const simpler of simplerPrograms(program)) {
+      const difference = await this.difference(simpler, [found.mode]);
+      if (difference) return this.shrink(simpler, difference);
+    }
+    return found;
+  }
+
+  async trace(program: Program, mode: Mode): Promise<Trace> {
+    const replica = this.replicas[mode];
+    const { dataSource, events } = replica;
+    await this.tables.reset();
+    if (program.newConnections) await emptyPool(dataSource);
+    const reads: Promise<string>[] = [];
+    const subscriber = program.subscriber && subscriberOf(program.subscriber, reads);
+    // An application's subscribers are registered before those of the guard.
+    if (subscriber) dataSource.subscribers.unshift(subscriber);
+    this.proxy?.delayReplies(program.latencyMs);
+    const outcome = await runProgram(replica, program);
+    const subscriberReads = (await Promise.all(reads)).sort();
+    this.proxy?.delayReplies(0);
+    if (subscriber) dataSource.subscribers.shift();
+    const violations = events
+      .splice(0)
+      .flatMap((event) => (event.type === 'guard-violation' ? event.problem : []))
+      .filter((problem) => !problem.includes(SPLIT_TRANSFER));
+    return {
+      ...outcome,
+      rows: await this.tables.rows(),
+      statements: this.log.take(),
+      subscriberReads,
+      violations,
+    };
+  }
+
+  async stop(): Promise<void> {
+    await this.tables.close();
+    await this.owners.stop();
+    await this.proxy?.stop();
+  }
+}
+
+interface Pools {
+  readonly master?: { readonly idleCount: number; connect(): Promise<{ release(destroy: true): void }> };
+  readonly pool?: { readonly _freeConnections: { toArray(): { destroy(): void }[] } };
+}
+
+/** Closes the idle connections of pg or mysql2. */
+async function emptyPool({ driver }: DataSource): Promise<void> {
+  const { master, pool } = driver as Pools;
+  while (master?.idleCount) (await master.connect()).release(true);
+  for (const connection of pool?._freeConnections.toArray() ?? []) connection.destroy();
+}
