@@ -145,14 +145,24 @@ describe('@Locked above, below and among other decorators', () => {
   it.each(NAMES)('%s: has the metadata of the same method without a lock', (name) => {
     const plain = metadataOf('without');
     expect(Object.keys(plain).length).toBeGreaterThan(8);
-    expect(withoutName(metadataOf(name))).toEqual(withoutName(plain));
+    const responses = 'function swagger/apiResponse'; // compared below
+    expect(withoutName({ ...metadataOf(name), [responses]: null })).toEqual(
+      withoutName({ ...plain, [responses]: null }),
+    );
   });
 
-  it.each(NAMES)('%s: is described by OpenAPI like the same method without a lock', (name) => {
-    const { paths } = SwaggerModule.createDocument(app, new DocumentBuilder().build());
-    expect(paths[`/${name}/{id}`]?.get?.parameters).toHaveLength(2);
-    expect(withoutName(paths[`/${name}/{id}`])).toEqual(withoutName(paths['/without/{id}']));
-  });
+  it.each(NAMES)(
+    '%s: is described by OpenAPI like the same method without a lock, plus its errors',
+    (name) => {
+      const { paths } = SwaggerModule.createDocument(app, new DocumentBuilder().build());
+      expect(paths[`/${name}/{id}`]?.get?.parameters).toHaveLength(2);
+      const responses = paths[`/${name}/{id}`]?.get?.responses ?? {};
+      expect(Object.keys(responses).slice(-2)).toEqual(['423', '503']);
+      delete responses[423];
+      delete responses[503];
+      expect(withoutName(paths[`/${name}/{id}`])).toEqual(withoutName(paths['/without/{id}']));
+    },
+  );
 
   it.each(NAMES)('%s: keeps the name and the length of the function', (name) => {
     expect(Invoices.prototype[name]).toHaveLength(2);

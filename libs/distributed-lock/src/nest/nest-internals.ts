@@ -1,7 +1,13 @@
 import 'reflect-metadata';
 
-import { RequestMethod, type ExecutionContext } from '@nestjs/common';
-import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
+import {
+  HttpStatus,
+  RequestMethod,
+  type ExecutionContext,
+  type InjectionToken,
+  type Provider,
+} from '@nestjs/common';
+import { NestContainer, type ExternalContextCreator, type ModulesContainer } from '@nestjs/core';
 
 /*
  * Names that are not a part of Nest's public API. They stand in this file only.
@@ -15,6 +21,8 @@ import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 const HTTP_PATH = 'path';
 /** A `RequestMethod`. */
 const HTTP_METHOD = 'method';
+/** `@HttpCode()` */
+const HTTP_CODE = '__httpCode__';
 /** `@Sse()` */
 const SERVER_SENT_EVENTS = '__sse__';
 /** `@Res({ passthrough: true })` */
@@ -35,6 +43,7 @@ const RESPONSE_OR_NEXT = ['1', '2'];
  */
 const DATA = ['3', '4', '5', '8', '9', '12'];
 const FILES = ['8', '9'];
+const HEADERS = '6';
 /** The kind of a decorator from `createParamDecorator()` ends with this. */
 const CUSTOM = '__customRouteArgs__';
 
@@ -86,6 +95,19 @@ export function isHttpHandler(place: Place): boolean {
 export function changesData(place: Place): boolean {
   const { POST, PUT, PATCH, DELETE } = RequestMethod;
   return [POST, PUT, PATCH, DELETE].includes(metadataAt(place, HTTP_METHOD) as RequestMethod);
+}
+
+/** The status that Nest sends when the route returns. */
+export function successStatusOf(place: Place): number {
+  const byMethod = metadataAt(place, HTTP_METHOD) === RequestMethod.POST ? HttpStatus.CREATED : HttpStatus.OK;
+  return (metadataAt(place, HTTP_CODE) as number | undefined) ?? byMethod;
+}
+
+/** The names in its `@Headers(name)` parameters. */
+export function headerParametersOf(place: Place): string[] {
+  return parametersOf(place).flatMap(({ kind, data }) =>
+    kind === HEADERS && typeof data === 'string' ? data : [],
+  );
 }
 
 /** Whether it has `@Sse()`. */
@@ -251,12 +273,18 @@ export function nestParametersOf(place: Place, count: number): NestParameters {
   };
 }
 
-function parametersOf({ owner, name }: Place): { readonly kind: string; readonly index: number }[] {
+function parametersOf({
+  owner,
+  name,
+}: Place): { readonly kind: string; readonly index: number; readonly data: unknown }[] {
   if (typeof owner === 'function') return []; // A static method is no handler.
-  const metadata = (Reflect.getMetadata(ROUTE_ARGUMENTS, owner.constructor, name) ?? {}) as object;
-  return Object.keys(metadata).map((key) => {
+  const metadata = (Reflect.getMetadata(ROUTE_ARGUMENTS, owner.constructor, name) ?? {}) as Record<
+    string,
+    { readonly data?: unknown }
+  >;
+  return Object.entries(metadata).map(([key, { data }]) => {
     const [kind = '', index] = key.split(':');
-    return { kind, index: Number(index) };
+    return { kind, index: Number(index), data };
   });
 }
 
@@ -399,4 +427,26 @@ export function overriddenModules(loader: object): readonly unknown[] {
     readonly moduleOverrides?: readonly { readonly moduleToReplace: unknown }[];
   };
   return moduleOverrides.map(({ moduleToReplace }) => moduleToReplace);
+}
+
+interface GlobalProviders {
+  readonly providers: readonly Provider[];
+  readonly exports: readonly InjectionToken[];
+}
+
+/**
+ * Lets `choose` add global providers to each later application, after Nest has scanned its modules and before it applies overrides or
+ * creates instances. It changes the class of the container, once.
+ */
+export function addGlobalProviders(choose: (modules: ModulesContainer) => GlobalProviders | undefined): void {
+  const bindGlobalScope = Reflect.get(NestContainer.prototype, 'bindGlobalScope');
+  if (CHANGED in bindGlobalScope) return;
+  function addAndBind(this: NestContainer): void {
+    const core = this.getInternalCoreModuleRef();
+    const chosen = choose(this.getModules());
+    for (const provider of chosen?.providers ?? []) core?.addProvider(provider);
+    for (const token of chosen?.exports ?? []) core?.exports.add(token);
+    bindGlobalScope.call(this);
+  }
+  NestContainer.prototype.bindGlobalScope = Object.assign(addAndBind, { [CHANGED]: true });
 }

@@ -31,6 +31,7 @@ import {
   sendsEvents,
 } from '../nest-internals.js';
 import { provideRequestContext } from '../transports/index.js';
+import { describeRoutes } from './openapi.js';
 
 const logger = new Logger('DistributedLock');
 
@@ -45,6 +46,7 @@ export function checkOwner(owner: object, locks: LockService): void {
   for (const outermost of lastByName(methods)) warnIfReplaced(outermost);
   checkFilledParameters(owner, methods);
   provideRequestContext(owner);
+  describeRoutes(owner);
 }
 
 /** The outermost decorator of each method. */
