@@ -8,6 +8,7 @@ export {
 } from './boot/index.js';
 export {
   AcceptFencingToken,
+  allowDirectCalls,
   CurrentLease,
   CurrentManager,
   IdempotencyKey,
@@ -35,6 +36,7 @@ export {
   type ResultKind,
   type TokenSource,
 } from './decorators/index.js';
+export { serveTestingModules } from './injection/index.js';
 export { fencingHeaders, LockContext, type HeldKey } from './lock-context.js';
 export { LockEvents, type ApplicationEvent } from './lock-events.js';
 export { LockExceptionFilter } from './lock-exception.filter.js';

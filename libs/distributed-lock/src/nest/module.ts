@@ -7,13 +7,11 @@ import {
   ModulesContainer,
 } from '@nestjs/core';
 
-import { LeaderElection, LockConfigInvalidError, LockService } from '../locks/index.js';
-import { IdempotencyService } from '../idempotency/index.js';
+import { LockConfigInvalidError, LockService } from '../locks/index.js';
 import { filterFor, FilterOrderModule } from './application-filters.js';
 import { AUDIT, Campaigns, DecoratedProviders, ScheduledJobs } from './boot/index.js';
-import { idempotencyOf, LOCKS } from './decorators/index.js';
-import { LockContext } from './lock-context.js';
-import { LockEvents } from './lock-events.js';
+import { LOCKS } from './decorators/index.js';
+import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/index.js';
 import {
   staticOptions,
   checkOptions,
@@ -86,24 +84,7 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
           return openLocks(given);
         },
       },
-      { provide: LOCKS, useExisting: LockService },
-      {
-        // Null without the option `idempotency`. Nest makes every provider, so this one must not throw.
-        provide: IdempotencyService,
-        inject: [LockService],
-        useFactory: (locks: LockService) => idempotencyOf(locks)?.service ?? null,
-      },
-      {
-        provide: LockEvents,
-        inject: [LockService],
-        useFactory: (locks: LockService) => new LockEvents(locks.events, idempotencyOf(locks)?.service),
-      },
-      {
-        provide: LeaderElection,
-        inject: [LockService],
-        useFactory: (locks: LockService) => new LeaderElection(locks),
-      },
-      LockContext,
+      ...SERVICE_PROVIDERS,
       DecoratedProviders,
       { provide: AUDIT, useExisting: DecoratedProviders },
       Campaigns,
@@ -119,17 +100,7 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
           ]
         : []),
     ],
-    exports: [
-      LockLifecycle,
-      LockService,
-      LOCKS,
-      LockContext,
-      LockEvents,
-      LeaderElection,
-      ScheduledJobs,
-      IdempotencyService,
-      DecoratedProviders,
-    ],
+    exports: [...SERVICE_TOKENS, LockLifecycle, ScheduledJobs, DecoratedProviders],
   };
 }
 
@@ -157,7 +128,7 @@ function asyncProviders({ useFactory, inject = [], useClass, useExisting }: Asyn
 }
 
 function requireOneRegistration(modules: ModulesContainer): void {
-  const registrations = [...modules.values()].filter((module) => module.providers.has(LOCK_OPTIONS));
+  const registrations = [...modules.values()].filter((module) => module.providers.has(LOCKS));
   if (registrations.length === 1) return;
   throw new LockConfigInvalidError(
     registrations.length === 0

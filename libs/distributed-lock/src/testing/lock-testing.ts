@@ -1,17 +1,31 @@
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
-import { labelledKey, LockService, type KeyInput, type LossReason } from '../locks/index.js';
 import {
+  labelledKey,
+  LockConfigInvalidError,
+  LockService,
+  type KeyInput,
+  type LossReason,
+} from '../locks/index.js';
+import {
+  allowDirectCalls,
   DistributedLockModule,
   idempotencyOf,
   provideIdempotency,
   serveStandalone,
+  serveTestingModules,
   type DistributedLockOptions,
   type StaticLockOptions,
 } from '../nest/index.js';
 import { TestBench, type LockTestingOptions, type TestKeyOptions } from './test-bench.js';
 
 type IdempotencyOptions = Pick<DistributedLockOptions, 'idempotency'>;
+type AfterEach = (hook: () => Promise<void>) => unknown;
+type SetupOptions = LockTestingOptions &
+  IdempotencyOptions & {
+    /** The hook of the test runner, if it is not a global. */
+    readonly afterEach?: AfterEach;
+  };
 type TestModuleOptions = LockTestingOptions &
   StaticLockOptions &
   Pick<DistributedLockOptions, 'idempotency' | 'campaign'>;
@@ -26,6 +40,7 @@ class LockTestingModule implements OnApplicationShutdown {
     @Inject(LockService) locks: LockService,
   ) {
     bench.watch(locks, idempotencyOf(locks)?.service);
+    allowDirectCalls(locks);
   }
 
   /** What is held elsewhere would go on being renewed. */
@@ -60,8 +75,36 @@ export class LockTesting {
   static #installed: LockService | undefined;
 
   /**
-   * Gives locks in memory to objects that a test makes with `new`, outside Nest. The results of `@Idempotent`
-   * are kept in memory, too, unless the option `idempotency` says otherwise.
+   * Call it in the setup file of Jest or Vitest. It calls {@link install}, and after each test releases the locks and deletes the records
+   * of that installation.
+   *
+   * @example
+   * LockTesting.setup();
+   *
+   * @throws {LockConfigInvalidError} `afterEach` is neither a global nor an option
+   */
+  static setup(given: SetupOptions = {}): void {
+    const { afterEach = (globalThis as SetupOptions).afterEach, ...options } = given;
+    if (!afterEach) {
+      throw new LockConfigInvalidError(
+        'LockTesting.setup() found no global afterEach(). Import it from your test runner, and write LockTesting.setup({ afterEach }).',
+      );
+    }
+    LockTesting.install(options);
+    let bench = LockTesting.#current();
+    afterEach(async () => {
+      await bench.reset();
+      // A test may have uninstalled the service, or closed it together with an application.
+      if (LockTesting.#installed?.lifecycle.closing.aborted === false) return;
+      LockTesting.install(options);
+      bench = LockTesting.#current();
+    });
+  }
+
+  /**
+   * Gives locks in memory to objects that a test makes with `new`, and to testing modules that do not register the lock module. The
+   * results of `@Idempotent` are kept in memory, too, unless the option `idempotency` says otherwise. A route or resolver that is called
+   * without a request runs every time.
    *
    * @returns the service that these objects use
    */
@@ -71,6 +114,7 @@ export class LockTesting {
     const idempotency = options.idempotency ?? { store: bench.records };
     bench.watch(locks, provideIdempotency(locks, options, idempotency));
     serveStandalone(locks);
+    serveTestingModules();
     LockTesting.#installed = locks;
     return locks;
   }

@@ -95,6 +95,16 @@ export function serveStandalone(locks: LockService | undefined): void {
   standalone[STANDALONE_LOCKS] = locks;
 }
 
+export function standaloneLocks(): LockService | undefined {
+  return standalone[STANDALONE_LOCKS];
+}
+
+/** For `LockTesting`: a test may call the handlers of this application without a request. */
+export function allowDirectCalls(locks: LockService): void {
+  const app = idempotencyOf(locks);
+  if (app) app.allowsDirectCalls = true;
+}
+
 /**
  * The service of the application that `self` belongs to. `self` is what the method was called on.
  *
@@ -208,6 +218,8 @@ export interface AppIdempotency {
   readonly service: IdempotencyService;
   readonly answers: FinalAnswers;
   readonly caller: CallerOfRequest | undefined;
+  /** See {@link allowDirectCalls}. */
+  allowsDirectCalls?: boolean;
 }
 
 const logger = new EscapingLogger('DistributedLock');

@@ -13,7 +13,7 @@ import {
   type IncomingCall,
 } from '../transports/index.js';
 import { TokenHeader } from './accept-fencing-token.js';
-import type { AppIdempotency } from './app-services.js';
+import { standaloneLocks, type AppIdempotency } from './app-services.js';
 import { anyUserIdOf, credentialsOf, requireName, requireSender, senderOf, userIdOf } from './callers.js';
 import { clientKeyOf } from './client-key.js';
 import { equivalentFingerprints, ifComparable, keyIn01, type CallData } from './equivalent-calls.js';
@@ -50,6 +50,8 @@ export class CallIdentity {
   readonly #clientKey: string | undefined;
   /** Routes and resolvers never use their arguments as the key. */
   readonly #isHttpOrGraphQl: boolean;
+  /** A test has called the method outside any request, so it cannot have a client key. */
+  readonly #isDirectTestCall: boolean;
   readonly #data: CallData;
 
   /** @throws {IdempotencyKeyInvalidError | LockConfigInvalidError} the call needs a client key, and has no valid one */
@@ -68,13 +70,16 @@ export class CallIdentity {
         : requestAmong(args);
     this.handled = exchange || (context && isHandlerOf(context, method, self)) ? this.#incoming : undefined;
     this.#isHttpOrGraphQl = isHttpHandler(method) || isGraphQlMethod(method);
+    this.#isDirectTestCall =
+      !exchange && !context && (app.allowsDirectCalls === true || standaloneLocks() !== undefined);
     this.#data = { args, request: exchange?.request };
     this.#clientKey = this.#readClientKey();
   }
 
   /** The key is optional, and there is none. */
   get isUnkeyed(): boolean {
-    return !this.method.keyOf && this.method.options.required === false && this.#clientKey === undefined;
+    if (this.method.keyOf || this.#clientKey !== undefined) return false;
+    return this.method.options.required === false || (this.#isDirectTestCall && this.#expectsClientKey);
   }
 
   /** Whether the sender is told at once of a concurrent duplicate. A consumer waits by default, since an event may have no one to retry it. */
@@ -93,10 +98,10 @@ export class CallIdentity {
     if (keyOf || (options.fingerprint && !this.#expectsClientKey)) return undefined;
     const isRequired = options.required ?? this.#expectsClientKey;
     if (this.handled) return clientKeyOf(this.method, this.handled, isRequired);
-    if (!isRequired) return undefined;
+    if (!isRequired || this.#isDirectTestCall) return undefined;
     throw new LockConfigInvalidError(
       `${label} takes its idempotency key from a header, and was called without a request. It did not run. Write a key, ` +
-        "@Idempotent('payment:<id>'), or move the work into a service that both can call.",
+        "@Idempotent('payment:<id>'), or move the work into a service that both can call. In tests, call LockTesting.setup().",
     );
   }
 

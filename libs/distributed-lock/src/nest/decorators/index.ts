@@ -7,6 +7,7 @@ export {
   type TokenSource,
 } from './accept-fencing-token.js';
 export {
+  allowDirectCalls,
   bindLocks,
   idempotencyOf,
   LOCKS,
@@ -15,6 +16,7 @@ export {
   provideIdempotency,
   retireLocks,
   serveStandalone,
+  standaloneLocks,
   type AppIdempotency,
   type CallerOfRequest,
   type IdempotencyModuleOptions,

@@ -156,10 +156,18 @@ function requireMethod(
       `${decorator} is a decorator of the kind that Nest uses: set "experimentalDecorators" in tsconfig.json.`,
     );
   }
-  const method: unknown = descriptor?.value;
+  const method = descriptor && methodOf(target, name as string | symbol, descriptor);
   if (typeof method === 'function') return method as Method;
   const label = labelOf(target, name as string | symbol);
   throw new LockConfigInvalidError(`${decorator} on ${label}: only a method ${ADVICE[decorator]}`);
+}
+
+/** A mocked decorator below ours may return an empty descriptor, which leaves the method as it was. */
+function methodOf(owner: object, name: string | symbol, descriptor: PropertyDescriptor): unknown {
+  if ('value' in descriptor || 'get' in descriptor || 'set' in descriptor) return descriptor.value;
+  return (
+    decoratedMethodsOf(owner, name).at(-1)?.wrapper ?? Object.getOwnPropertyDescriptor(owner, name)?.value
+  );
 }
 
 const ADVICE = {

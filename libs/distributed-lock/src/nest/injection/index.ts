@@ -1,0 +1,2 @@
+export { SERVICE_PROVIDERS, SERVICE_TOKENS } from './service-providers.js';
+export { serveTestingModules } from './testing-modules.js';

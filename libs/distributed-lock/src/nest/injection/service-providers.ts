@@ -1,0 +1,36 @@
+/* The providers that follow from a `LockService`. `DistributedLockModule` registers them, and so does `LockTesting` in its absence. */
+
+import type { InjectionToken, Provider } from '@nestjs/common';
+
+import { LeaderElection, LockService } from '../../locks/index.js';
+import { IdempotencyService } from '../../idempotency/index.js';
+import { idempotencyOf, LOCKS } from '../decorators/index.js';
+import { LockContext } from '../lock-context.js';
+import { LockEvents } from '../lock-events.js';
+
+export const SERVICE_PROVIDERS: readonly (Provider & { readonly provide: InjectionToken })[] = [
+  { provide: LOCKS, useExisting: LockService },
+  {
+    // Null without the option `idempotency`. Nest makes every provider, so this one must not throw.
+    provide: IdempotencyService,
+    inject: [LockService],
+    useFactory: (locks: LockService) => idempotencyOf(locks)?.service ?? null,
+  },
+  {
+    provide: LockEvents,
+    inject: [LockService],
+    useFactory: (locks: LockService) => new LockEvents(locks.events, idempotencyOf(locks)?.service),
+  },
+  {
+    provide: LeaderElection,
+    inject: [LockService],
+    useFactory: (locks: LockService) => new LeaderElection(locks),
+  },
+  { provide: LockContext, useClass: LockContext },
+];
+
+/** The tokens of these providers, and that of the `LockService` itself. */
+export const SERVICE_TOKENS: readonly InjectionToken[] = [
+  LockService,
+  ...SERVICE_PROVIDERS.map(({ provide }) => provide),
+];
