@@ -11,7 +11,7 @@ import type { AttemptedWrite } from './refusals.js';
 import type { SharedByGuards } from './shared-by-guards.js';
 import {
   numbersAsParameters,
-  type Statement,
+  type BuiltQuery,
   type StatementBuilder,
   type WriteMethod,
 } from './typeorm-hooks.js';
@@ -71,7 +71,7 @@ export class BuilderGuards {
       },
       getQuery: (builder, build: Build) =>
         this.shared.expressions.buildGuarded(build, builder.expressionMap.parameters),
-      getQueryAndParameters: (builder, build: () => Statement) => {
+      getQueryAndParameters: (builder, build: () => BuiltQuery) => {
         const statement = statementOf(builder);
         if (statement) builder.obtainQueryRunner(); // a DELETE is built before TypeORM asks for its runner
         if (statement && method === 'insert') this.junctions.beforeInsertStatement(statement);

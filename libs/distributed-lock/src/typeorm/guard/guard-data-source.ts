@@ -295,7 +295,7 @@ function install(
     expressions: new GuardExpressions(dialect, table, prepared),
     tenantKeys,
     transactions,
-    readings: new RowReadings(fence, refusals),
+    readings: new RowReadings(fence, refusals, transactions),
     fence,
     policy,
     refusals,

@@ -1,9 +1,10 @@
 import type { QueryRunner } from 'typeorm';
 
-import { contextLeases, FencedOutError, isLive } from '../../locks/index.js';
-import type { Control } from '../../sql/index.js';
+import { FencedOutError, isLive } from '../../locks/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
 import type { BuilderGuards } from './builder-guards.js';
+import { Statement } from './connection/statement.js';
+import { bypassesQueue, bypassQueue } from './connection/statement-queue.js';
 import { isAboutToken, isLaxSession, isRefusedNull } from './guard-expression.js';
 import { IdempotentWrites } from './idempotent-writes.js';
 import type { GuardedWrite } from './outer-transactions.js';
@@ -20,8 +21,6 @@ import type { StaleSessions } from '../../sql/fence/index.js';
 type Query = (sql: string, ...rest: unknown[]) => Promise<unknown>;
 type Start = (isolation?: Isolation) => Promise<void>;
 
-const nothing = (): void => undefined;
-
 interface RunnerGuardOptions {
   readonly check: StatementCheck;
   readonly builders: BuilderGuards;
@@ -35,11 +34,11 @@ interface RunnerGuardOptions {
 
 /** Stands before every statement of a DataSource. All of them go through a query runner, also those of `save()` and repositories. */
 export class RunnerGuard {
-  /** SQLite only. */
-  readonly #guarded = new WeakSet<QueryRunner>();
   readonly #followed = new MethodLayer<QueryRunner>({
-    query: (runner, original: Query, sql: string, ...rest) => this.#query(runner, original, sql, ...rest),
-    stream: (runner, original: Query, sql: string, ...rest) => this.#stream(runner, original, sql, ...rest),
+    query: (runner, original: Query, sql: string, ...rest) =>
+      this.#query(this.#statement(runner, sql), (sent) => original(sent, ...rest)),
+    stream: (runner, original: Query, sql: string, ...rest) =>
+      this.#stream(this.#statement(runner, sql), (sent) => original(sent, ...rest)),
     startTransaction: (runner, original: Start, isolation) =>
       this.#startTransaction(runner, original, isolation),
     connect: (runner, original: () => Promise<unknown>) => {
@@ -58,99 +57,146 @@ export class RunnerGuard {
     private readonly shared: SharedByGuards,
     private readonly options: RunnerGuardOptions,
   ) {
-    this.#idempotentWrites = new IdempotentWrites(shared.dialect, shared.transactions);
+    this.#idempotentWrites = new IdempotentWrites(shared.transactions);
     this.#owners = new TransactionOwners(shared.dialect, options.staleSessions, shared.policy.observing);
-    this.#rollbacks = new Rollbacks(shared);
+    this.#rollbacks = new Rollbacks(shared.policy);
     this.#poolWaits = new PoolWaits(shared.dataSource, shared.transactions);
   }
 
   guard<R extends QueryRunner>(runner: R): R {
-    if (this.options.sqlite) {
-      // TypeORM gives out the same runner again and again.
-      if (this.#guarded.has(runner)) return runner;
-      this.#guarded.add(runner);
-    }
+    const connection = this.shared.transactions.connectionOf(runner);
+    if (connection.isGuarded) return runner;
+    connection.isGuarded = true;
     this.#followed.putOn(runner);
     if (!this.options.sqlite) this.#poolWaits.follow(runner);
     this.options.prepared?.follow(runner);
     return runner;
   }
 
-  // Not an async function: BEGIN has to mark the call chain of the caller.
-  #query(runner: QueryRunner, original: Query, sql: string, ...rest: unknown[]): Promise<unknown> {
-    return this.#run(runner, sql, (sent) => original(sent, ...rest)).catch(async (error: unknown) => {
-      const { transactions, refusals } = this.shared;
-      transactions.failed(runner, error);
-      const explained = this.#explained(sql, error);
-      if (!(explained instanceof FencedOutError)) throw explained;
-      transactions.doom(runner, explained);
-      await refusals.told;
-      throw explained;
-    });
+  #statement(runner: QueryRunner, sql: string): Statement {
+    return new Statement(runner, sql, this.shared.dialect, this.shared.transactions);
   }
 
-  /** Everything that happens to a statement, in this order. */
-  async #run(runner: QueryRunner, sql: string, send: Query): Promise<unknown> {
-    const { transactions } = this.shared;
-    this.#idempotentWrites.requireInside(runner, sql);
-    this.shared.fence.outer.helpers.beforeStatement(runner);
-    const open = transactions.of(runner);
-    const control = transactions.beforeStatement(runner, sql);
-    const afterRollback = control === 'rollback' && open ? this.#rollbacks.begin(open) : undefined;
+  /**
+   * Everything that happens to a statement:
+   *
+   * 1. It is checked as the application issues it. Up to here the call is synchronous, so BEGIN marks the call chain of its caller.
+   * 2. It waits for its turn, behind the earlier statements of its runner.
+   * 3. In its turn, the fence is raised, the session is marked, and stamps and probes run.
+   * 4. TypeORM gets it, which ends the turn.
+   * 5. The response updates the state of the transaction. Records and locks that waited for its end are settled.
+   */
+  async #query(statement: Statement, send: Query): Promise<unknown> {
+    const { transactions, refusals } = this.shared;
+    const { runner, control, connection } = statement;
+    const open = connection.transaction;
+    this.#admit(statement);
+    const rollback = this.#rollbacks.begin(statement);
     try {
-      const rising = this.#raiseFenceFirst(runner, control);
-      if (rising) await rising;
-      const preparing = this.#prepare(runner, sql, control);
-      if (preparing) {
-        await preparing;
-        this.shared.readings.beforeStatement(runner, open); // its isolation level may be known only now
-      }
-      for (const stamp of this.options.check.stampsBefore(sql)) await stamp.run(runner);
-      this.#rollbacks.beforeSending(runner, sql);
-      const result = await this.#send(runner, sql, control, send);
-      transactions.afterStatement(runner, control, sql);
+      const ready = this.#awaitTurn(statement);
+      if (ready) await ready;
+      for (const step of this.options.check.stampsBefore(statement))
+        await bypassQueue(runner, () => step.run(runner));
+      const response = this.#send(statement, send);
+      statement.passTurn();
+      const result = await response;
+      transactions.afterStatement(statement);
       return result;
     } catch (error) {
       // A ROLLBACK fails on a broken connection, and then the server has rolled back.
       if ((control === 'begin' && !open) || (control === 'rollback' && !this.options.sqlite))
         transactions.ended(runner);
-      throw error;
+      transactions.failed(runner, error);
+      const explained = this.#explained(statement, error);
+      if (explained instanceof FencedOutError) transactions.doom(runner, explained);
+      statement.passTurn();
+      if (explained instanceof FencedOutError) await refusals.told;
+      throw explained;
     } finally {
       if (open?.end.settling) await open.end.settling;
-      afterRollback?.();
+      if (rollback) rollback.hasReturned = true;
     }
   }
 
-  /** Ties the transaction of `runner` to the locks of this statement. Undefined when there is nothing to wait for. */
-  #prepare(runner: QueryRunner, sql: string, control: Control): Promise<unknown> | undefined {
-    const { transactions, fence } = this.shared;
-    const transaction = control === null ? transactions.usedBy(runner) : transactions.of(runner);
-    let ready = transaction?.preparing;
+  /** Stamps are checked and not sent: what needs them never opens a stream. */
+  async #stream(statement: Statement, send: Query): Promise<unknown> {
+    this.#admit(statement);
+    try {
+      const ready = this.#awaitTurn(statement);
+      if (ready) await ready;
+      this.options.check.stampsBefore(statement);
+      return send(statement.sql);
+    } finally {
+      statement.passTurn();
+    }
+  }
+
+  /** The checks that depend on when the application issued the statement. */
+  #admit(statement: Statement): void {
+    this.#idempotentWrites.requireInside(statement);
+    this.shared.fence.outer.helpers.beforeStatement(statement.runner);
+    this.shared.transactions.issued(statement);
+    this.#rollbacks.requireNoOrphan(statement);
+  }
+
+  /** Resolves when the statement has the turn and is prepared. Undefined when there is nothing to wait for, as in the next two methods. */
+  #awaitTurn(statement: Statement): Promise<unknown> | undefined {
+    const turn = statement.takeTurn();
+    if (!turn) return this.#raiseFence(statement);
+    return turn.then(() => {
+      const { transactions } = this.shared;
+      statement.refresh();
+      // An earlier statement may have voided the transaction meanwhile.
+      transactions.requireIntact(statement);
+      transactions.requireCommittable(statement);
+      return this.#raiseFence(statement);
+    });
+  }
+
+  /** Until the fence is raised, the former owner may still write. So what is read before that may be stale. */
+  #raiseFence(statement: Statement): Promise<unknown> | undefined {
+    const { runner, control, leases } = statement;
+    const rising = control === null || control === 'begin' ? this.shared.fence.upFor(leases) : undefined;
+    if (!rising) return this.#prepare(statement);
+    return rising.then(() => {
+      if (control === 'begin') this.shared.transactions.beginsNow(runner);
+      statement.refresh();
+      return this.#prepare(statement);
+    });
+  }
+
+  /** Ties the statement's transaction to its locks. */
+  #prepare(statement: Statement): Promise<unknown> | undefined {
+    const { fence, readings } = this.shared;
+    const { runner, sql, control, transaction, leases } = statement;
+    readings.beforeStatement(statement);
+    const steps = [transaction?.aborting];
     if (control === null) {
-      const leases = contextLeases();
-      const steps = [
+      steps.push(
         this.options.idleLimits.beforeStatement(runner, sql),
         transaction && this.#owners.beforeStatement(transaction, sql, leases),
-      ].filter((step) => step !== undefined);
-      const marked = steps.length > 0 ? Promise.all(steps) : undefined;
-      const checked = fence.outer.beforeStatement(runner, sql, leases, () => this.#guardedWrite(sql));
-      if (marked ?? checked) ready = Promise.all([ready, marked, checked]);
-      if (transaction) transaction.preparing = ready?.then(nothing, nothing);
+        fence.outer.beforeStatement(runner, sql, leases, () => this.#guardedWrite(statement)),
+      );
     } else if (transaction && control !== 'begin') {
       if (control === 'commit') fence.outer.beforeCommit(transaction);
       transaction.ending ??= control;
     }
-    return ready;
+    const pending = steps.filter((step) => step !== undefined);
+    if (pending.length === 0) return undefined;
+    return Promise.all(pending).then(() => {
+      statement.refresh();
+      readings.beforeStatement(statement); // its isolation level may be known only now
+    });
   }
 
-  /** A statement may have to wait for others: on SQLite for its turn, elsewhere for rows that another owner has locked. */
-  #send(runner: QueryRunner, sql: string, control: Control, send: Query): Promise<unknown> {
+  /** A statement may have to wait for others: on SQLite for the connection, elsewhere for rows that another owner has locked. */
+  #send(statement: Statement, send: Query): Promise<unknown> {
     const { sqlite, idleLimits, staleSessions } = this.options;
+    const { runner, sql, control, transaction } = statement;
     if (sqlite) return sqlite.send(sql, () => send(sqlite.immediate(sql)));
-    const transaction = this.shared.transactions.of(runner);
     if (transaction && control === 'begin')
-      return send(this.#owners.beginning(transaction, idleLimits.beginning(sql), contextLeases()));
-    const leases = transaction?.owners ?? contextLeases();
+      return send(this.#owners.beginning(transaction, idleLimits.beginning(sql), statement.leases));
+    const leases = transaction?.owners ?? statement.leases;
     const [anyLease] = leases;
     if (!anyLease) return send(sql);
     return staleSessions.unblock(
@@ -160,36 +206,14 @@ export class RunnerGuard {
     );
   }
 
-  /** Until the fence is raised, the former owner may still write. So what is read before that may be old. */
-  #raiseFenceFirst(runner: QueryRunner, control: Control): Promise<void> | undefined {
-    const { transactions, readings, fence } = this.shared;
-    const noteReading = (): void => readings.beforeStatement(runner, transactions.of(runner));
-    const rising = control === null || control === 'begin' ? fence.upFor(contextLeases()) : undefined;
-    if (!rising) return void noteReading();
-    return rising.then(() => {
-      if (control === 'begin') transactions.beginsNow(runner);
-      noteReading();
-    });
-  }
-
-  #guardedWrite(sql: string): GuardedWrite | undefined {
-    const entity = this.options.check.guardedEntity(sql);
+  #guardedWrite(statement: Statement): GuardedWrite | undefined {
+    const entity = this.options.check.guardedEntity(statement);
     return (
       entity && {
         entity,
         leases: this.shared.writeTokens.carriedTo(entity).flatMap(({ lease }) => lease ?? []),
       }
     );
-  }
-
-  /** Stamps are checked and not sent: what needs them never opens a stream. */
-  async #stream(runner: QueryRunner, original: Query, sql: string, ...rest: unknown[]): Promise<unknown> {
-    this.#idempotentWrites.requireInside(runner, sql);
-    const control = this.shared.transactions.beforeStatement(runner, sql);
-    await this.#raiseFenceFirst(runner, control);
-    await this.#prepare(runner, sql, control);
-    this.options.check.stampsBefore(sql);
-    return original(sql, ...rest);
   }
 
   // Not an async function: it has to mark the call chain of the caller.
@@ -203,32 +227,49 @@ export class RunnerGuard {
     });
   }
 
+  /** It takes a turn too: statements that were issued before it still get the connection, and later ones fail as in TypeORM. */
   #release(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
     const { transactions } = this.shared;
-    // The pool would give the open transaction, with its row locks, to the next caller. SQLite has no pool.
-    if (transactions.of(runner) && !this.options.sqlite) {
-      transactions.mayEnd(runner);
-      const release = (): Promise<void> => {
-        transactions.ended(runner);
-        return original();
-      };
-      return runner.query('ROLLBACK').then(release, release); // on a connection that is gone, the server has done it
-    }
+    // SQLite has no pool, and its runner stays usable.
+    if (this.options.sqlite || bypassesQueue(runner)) return this.#releaseNow(runner, original);
+    const { queue } = transactions.connectionOf(runner);
+    const release = (): Promise<void> => {
+      // The pool would give the open transaction, with its row locks, to the next caller.
+      if (transactions.of(runner))
+        return this.#rollBackAndRelease(runner, original).finally(() => queue.pass());
+      queue.pass(); // the next statement continues only after this call
+      return original();
+    };
+    return queue.take()?.then(release) ?? release();
+  }
+
+  #releaseNow(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
+    const { transactions } = this.shared;
+    if (transactions.of(runner) && !this.options.sqlite) return this.#rollBackAndRelease(runner, original);
     if (!runner.isTransactionActive) transactions.ended(runner);
     return original();
   }
 
+  async #rollBackAndRelease(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
+    const { transactions } = this.shared;
+    transactions.mayEnd(runner);
+    // On a broken connection, the server has rolled back.
+    await bypassQueue(runner, () => runner.query('ROLLBACK')).catch(() => undefined);
+    transactions.ended(runner);
+    return original();
+  }
+
   /** Turns the database's error into FENCED_OUT if a guard was the cause. All other errors stay as they are. */
-  #explained(sql: string, error: unknown): unknown {
+  #explained(statement: Statement, error: unknown): unknown {
     const { expressions, refusals, writeTokens } = this.shared;
     const { check, builders } = this.options;
     const isRefusedDelete = builders.isRefusal(error);
     if (!isRefusedDelete && !isRefusedNull(error) && !isLaxSession(error)) return error;
-    const entity = check.guardedEntity(sql);
+    const entity = check.guardedEntity(statement);
     if (!entity) return error;
     if (isLaxSession(error)) return refusals.laxSession(entity, error);
     if (!isRefusedDelete && !isAboutToken(entity, error)) return error;
-    return expressions.markIn(sql) === 'free'
+    return expressions.markIn(statement.sql) === 'free'
       ? refusals.keyWasLocked(entity, error)
       : refusals.byDatabase(entity, writeTokens.carriedTo(entity), error);
   }

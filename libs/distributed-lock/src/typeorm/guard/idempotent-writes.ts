@@ -1,8 +1,6 @@
-import type { QueryRunner } from 'typeorm';
-
 import { LockInsideTransactionError, OutsideTransactionError } from '../../locks/index.js';
-import { type Dialect, endsTransaction, writesOf } from '../../sql/index.js';
-import { isUnfenced } from './call-context.js';
+import { endsTransaction } from '../../sql/index.js';
+import type { Statement } from './connection/statement.js';
 import type { Transactions } from './transactions.js';
 
 const INSTEAD =
@@ -17,22 +15,20 @@ const INSTEAD =
 export class IdempotentWrites {
   #warned = false;
 
-  constructor(
-    private readonly dialect: Dialect,
-    private readonly transactions: Transactions,
-  ) {}
+  constructor(private readonly transactions: Transactions) {}
 
   /**
-   * @throws {LockInsideTransactionError} `sql` writes into a transaction that began before a transactional call
+   * @throws {LockInsideTransactionError} it writes into a transaction that began before a transactional call
    * @throws {OutsideTransactionError} it writes past the transaction of the call, comes after its end, or would end it too early
    */
-  requireInside(runner: QueryRunner, sql: string): void {
-    this.#followOuter(runner, sql);
+  requireInside(statement: Statement): void {
+    const { runner, dialect, sql } = statement;
+    this.#followOuter(statement);
     const place = this.transactions.placeOf(runner);
-    if (place === 'apart') this.#warnOnce(sql);
+    if (place === 'apart') this.#warnOnce(statement);
     if (place === 'beside')
       this.#refuseWrite(
-        sql,
+        statement,
         (table) =>
           new OutsideTransactionError(
             `A write to ${table} was not sent, because it went past the transaction of its idempotent call. If the call fails, the ` +
@@ -40,9 +36,9 @@ export class IdempotentWrites {
             {},
           ),
       );
-    if (this.transactions.comesLate(runner))
+    if (!statement.isAuxiliary && this.transactions.comesLate(runner))
       this.#refuseWrite(
-        sql,
+        statement,
         (table) =>
           new OutsideTransactionError(
             `A write to ${table} was not sent, because the transaction of its idempotent call has ended. The next attempt would do it ` +
@@ -51,7 +47,7 @@ export class IdempotentWrites {
             {},
           ),
       );
-    if (this.transactions.isKeptOpen(runner) && endsTransaction(this.dialect, sql))
+    if (this.transactions.isKeptOpen(runner) && endsTransaction(dialect, sql))
       throw new OutsideTransactionError(
         `"${sql.trim().slice(0, 60)}" was not sent, because it would end the transaction of an idempotent call too early. ` +
           'Remove it: the library commits when the method returns, and rolls back when it throws.',
@@ -60,12 +56,12 @@ export class IdempotentWrites {
   }
 
   /** A write in an older transaction ties the record to its COMMIT. A transactional call has a COMMIT of its own. */
-  #followOuter(runner: QueryRunner, sql: string): void {
-    const transaction = this.transactions.usedBy(runner);
+  #followOuter(statement: Statement): void {
+    const { transaction } = statement;
     const calls = transaction ? this.transactions.callsInside(transaction) : [];
     const [innermost] = calls;
-    if (!transaction || !innermost || isUnfenced()) return;
-    const [write] = writesOf(this.dialect, sql);
+    if (!transaction || !innermost || statement.isUnfenced) return;
+    const [write] = statement.writes;
     if (!write) return;
     const enclosing = this.transactions.enclosing();
     const isAround = enclosing.includes(transaction);
@@ -80,9 +76,9 @@ export class IdempotentWrites {
   }
 
   /** Such a write may be on purpose. If it is a mistake, that costs money, so somebody should look at it once. */
-  #warnOnce(sql: string): void {
-    const [write] = this.#warned ? [] : writesOf(this.dialect, sql);
-    if (!write || isUnfenced()) return;
+  #warnOnce(statement: Statement): void {
+    const [write] = this.#warned ? [] : statement.writes;
+    if (!write || statement.isUnfenced) return;
     this.#warned = true;
     process.emitWarning(
       `A write to ${write.table.join('.')} went past the transaction of its idempotent call, because it has a lock or a transaction of its ` +
@@ -92,9 +88,9 @@ export class IdempotentWrites {
     );
   }
 
-  #refuseWrite(sql: string, refusal: (table: string) => Error): void {
-    const [write] = writesOf(this.dialect, sql);
-    if (write && !isUnfenced()) throw refusal(write.table.join('.'));
+  #refuseWrite(statement: Statement, refusal: (table: string) => Error): void {
+    const [write] = statement.writes;
+    if (write && !statement.isUnfenced) throw refusal(write.table.join('.'));
   }
 }
 

@@ -34,11 +34,9 @@ export class PoolWaits {
   readonly #waits = new Set<Wait>();
   readonly #poolSize: number;
   readonly #hasReplicas: boolean;
-  /** Those that had to wait. A runner that was refused stays refused. */
-  readonly #waited = new WeakMap<QueryRunner, Promise<unknown>>();
   readonly #followed = new MethodLayer<QueryRunner>({
     connect: (runner, original: () => Promise<unknown>) =>
-      this.#waited.get(runner) ?? this.#connect(runner, original),
+      this.transactions.connectionOf(runner).poolWait ?? this.#connect(runner, original),
   });
   /** Runs while all connections seem to be in a deadlock. */
   #suspicion: NodeJS.Timeout | undefined;
@@ -77,7 +75,7 @@ export class PoolWaits {
       };
       connecting.finally(ended).then(resolve, reject);
     });
-    this.#waited.set(runner, waiting);
+    this.transactions.connectionOf(runner).poolWait = waiting;
     return waiting;
   }
 

@@ -1,41 +1,29 @@
-import type { QueryRunner } from 'typeorm';
-
-import { contextLeases, type Lease, OutsideTransactionError } from '../../locks/index.js';
-import { writesOf } from '../../sql/index.js';
-import type { SharedByGuards } from './shared-by-guards.js';
-import type { Transaction } from './transactions.js';
+import { type Lease, OutsideTransactionError } from '../../locks/index.js';
+import type { Rollback } from './connection/connection-state.js';
+import type { Statement } from './connection/statement.js';
+import type { GuardPolicy } from './guard-policy.js';
 
 const PROBLEM = 'follows the ROLLBACK of its transaction, so it would commit by itself';
 const FIX = 'Await all work of the transaction before it ends, for example with Promise.allSettled().';
 
-interface Rollback {
-  readonly transaction: Transaction;
-  /** The locks of the code that rolled back. That code may go on to use the runner. */
-  readonly under: readonly Lease[];
-  hasReturned: boolean;
-}
-
 /** When one branch of a `Promise.all()` fails a transaction, the others go on. Their writes must not autocommit on its connection. */
 export class Rollbacks {
-  readonly #latest = new WeakMap<QueryRunner, Rollback>();
+  constructor(private readonly policy: GuardPolicy) {}
 
-  constructor(private readonly shared: Pick<SharedByGuards, 'dialect' | 'policy'>) {}
-
-  /** Returns the function to call when ROLLBACK returns to the application. */
-  begin(transaction: Transaction): () => void {
-    const rollback = { transaction, under: contextLeases(), hasReturned: false };
+  /** If `statement` rolls a transaction back, returns the record of that. */
+  begin({ connection, control, dialect, transaction, leases }: Statement): Rollback | undefined {
     // On SQLite, the runner does not tell which transaction a write was meant for.
-    if (this.shared.dialect !== 'sqlite') this.#latest.set(transaction.runner, rollback);
-    return () => void (rollback.hasReturned = true);
+    if (control !== 'rollback' || !transaction || dialect === 'sqlite') return undefined;
+    return (connection.lastRollback = { transaction, under: leases, hasReturned: false });
   }
 
-  /** @throws {OutsideTransactionError} `sql` is a write that was meant for a transaction that has rolled back */
-  beforeSending(runner: QueryRunner, sql: string): void {
-    const rollback = this.#latest.get(runner);
-    const [write] = rollback && isOrphanedBy(rollback) ? writesOf(this.shared.dialect, sql) : [];
+  /** @throws {OutsideTransactionError} the statement is a write that was meant for a transaction that has rolled back */
+  requireNoOrphan(statement: Statement): void {
+    const rollback = statement.isAuxiliary ? undefined : statement.connection.lastRollback;
+    const [write] = rollback && isOrphanedBy(rollback, statement.leases) ? statement.writes : [];
     if (!write) return;
     const entity = write.table.join('.');
-    this.shared.policy.enforce(
+    this.policy.enforce(
       { kind: 'transaction', entity, problem: PROBLEM, fix: FIX },
       () =>
         new OutsideTransactionError(`A write to ${entity} was rejected, because it ${PROBLEM}. ${FIX}`, {}),
@@ -43,7 +31,10 @@ export class Rollbacks {
   }
 }
 
-function isOrphanedBy({ transaction: { owners, end }, under, hasReturned }: Rollback): boolean {
+function isOrphanedBy(
+  { transaction: { owners, end }, under, hasReturned }: Rollback,
+  leases: readonly Lease[],
+): boolean {
   if (!hasReturned && (owners.size > 0 || end.hasParticipants)) return true;
-  return contextLeases().some((lease) => end.locks.requested.has(lease.hold) && !under.includes(lease));
+  return leases.some((lease) => end.locks.requested.has(lease.hold) && !under.includes(lease));
 }

@@ -4,22 +4,18 @@ import { contextLeases, type Lease, leasesOn, nextMoment } from '../../locks/ind
 import type { FencedEntity } from '../fence/index.js';
 import { dialectOf, override, dataSourceOf } from '../database/index.js';
 import { currentPersistCall } from './call-context.js';
+import type { ReadPoint } from './connection/connection-state.js';
+import type { Statement } from './connection/statement.js';
 import type { DataSourceFence } from './data-source-fence.js';
 import type { WriteToken } from './guard-expression.js';
 import type { AttemptedWrite, Refusals } from './refusals.js';
 import { currentQuerySite, type Reading, readsOf, rememberRead, type RowSnapshot } from './request-reads.js';
 import { columnValue, rowIdOf } from './row-identity.js';
 import { WrittenValues } from './stale-values.js';
-import type { Transaction } from './transactions.js';
+import type { Transaction, Transactions } from './transactions.js';
 
 /** What happens when a row is saved that was read before its lock was taken. */
 export type ReadBeforeLock = 'warn' | 'refuse';
-
-/** The last statement of a runner. */
-interface SentStatement {
-  /** Its result shows the data of this moment. */
-  readonly at: number;
-}
 
 /** By row. All DataSources share it, because `reload()` belongs to the class of the row. */
 const readings = new WeakMap<object, Reading>();
@@ -39,24 +35,25 @@ const followed = new WeakSet<object>();
 export class RowReadings {
   /** Tells the rows of different DataSources apart. */
   readonly #source = nextMoment();
-  readonly #sent = new WeakMap<QueryRunner, SentStatement>();
   /** For the other rows of the same query. */
-  #latest: { readonly sent?: SentStatement; readonly reading: Reading } = { reading: readingAt(0) };
+  #latest: { readonly sent?: ReadPoint; readonly reading: Reading } = { reading: readingAt(0) };
 
   constructor(
     private readonly fence: DataSourceFence,
     private readonly refusals: Refusals,
+    private readonly transactions: Transactions,
   ) {}
 
   /** Called before each statement. Its rows are as old as the statement, or as the transaction if that has one snapshot. */
-  beforeStatement(runner: QueryRunner, transaction: Transaction | undefined): void {
+  beforeStatement({ runner, connection }: Statement): void {
+    const { transaction } = connection;
     const isOld = transaction && seesOneSnapshot(dataSourceOf(runner), transaction);
-    this.#sent.set(runner, { at: (isOld ? transaction.snapshotAt : undefined) ?? nextMoment() });
+    connection.readPoint = { at: (isOld ? transaction.snapshotAt : undefined) ?? nextMoment() };
   }
 
   /** `row` has just been read or written through `runner`. */
   read(row: object, runner: QueryRunner): void {
-    const sent = this.#sent.get(runner) ?? { at: nextMoment() };
+    const sent = this.transactions.connectionOf(runner).readPoint ?? { at: nextMoment() };
     if (this.#latest.sent !== sent || this.#latest.reading.site !== currentQuerySite())
       this.#latest = { sent, reading: readingAt(sent.at) };
     readings.set(row, this.#latest.reading);

@@ -1,9 +1,10 @@
 import type { EntityMetadata } from 'typeorm';
 
 import type { FencedEntity } from '../fence/index.js';
-import { type SqlWrite, writesOf, type WriteVerb } from '../../sql/index.js';
+import { type SqlWrite, type WriteVerb } from '../../sql/index.js';
 import type { BuilderGuards } from './builder-guards.js';
-import { currentPersistCall, isUnfenced, type Stamp } from './call-context.js';
+import { currentPersistCall, type Stamp } from './call-context.js';
+import type { Statement } from './connection/statement.js';
 import type { SharedByGuards } from './shared-by-guards.js';
 import { currentStatement } from './write-call.js';
 import type { WriteProbes } from './write-probes.js';
@@ -17,7 +18,7 @@ interface FencedTable {
   readonly entity: FencedEntity;
   /** As TypeORM spells it. */
   readonly tablePath: string;
-  /** As {@link writesOf} spells it. */
+  /** As `writesOf()` spells it. */
   readonly names: readonly string[];
 }
 
@@ -48,23 +49,24 @@ export class StatementCheck {
   }
 
   /**
-   * The stamps and probes that have to run before `sql`.
+   * The stamps and probes that have to run before the statement.
    *
    * @throws {UnfencedWriteError} it writes a fenced table, and has neither a guard nor a stamp
    */
-  stampsBefore(sql: string): readonly Step[] {
+  stampsBefore(statement: Statement): readonly Step[] {
+    const { sql } = statement;
     if (!this.mentionsFencedTable(sql)) return [];
-    const statement = currentStatement()?.sql === sql ? currentStatement() : undefined;
+    const built = currentStatement()?.sql === sql ? currentStatement() : undefined;
     // A probe only reports, so its failure must not fail the write.
-    const probes = (statement?.probes ?? []).map((probe): Step => ({
+    const probes = (built?.probes ?? []).map((probe): Step => ({
       run: (runner) => probe(runner).catch(() => undefined),
     }));
     if (this.#isPlainlyGuarded(sql)) return probes;
-    const writes = this.#fencedWrites(sql);
+    const writes = this.#fencedWrites(statement);
     if (writes.length === 0 || this.#isGuarded(sql, writes)) return probes;
     const stamps = this.#takeStamps(writes);
     if (stamps.length > 0) return stamps;
-    const isExempt = isUnfenced() || (writes.length === 1 && statement?.exempt === true);
+    const isExempt = statement.isUnfenced || (writes.length === 1 && built?.exempt === true);
     return [...probes, ...writes.flatMap((write) => this.#withoutGuard(write, isExempt))];
   }
 
@@ -73,9 +75,11 @@ export class StatementCheck {
     return this.#mention.test(sql);
   }
 
-  /** The entity whose guard `sql` carries. */
-  guardedEntity(sql: string): FencedEntity | undefined {
-    return this.shared.expressions.markIn(sql) === null ? undefined : this.#fencedWrites(sql)[0]?.entity;
+  /** The entity whose guard the statement carries. */
+  guardedEntity(statement: Statement): FencedEntity | undefined {
+    return this.shared.expressions.markIn(statement.sql) === null
+      ? undefined
+      : this.#fencedWrites(statement)[0]?.entity;
   }
 
   /** The fast way, which spares us reading the statement word by word: it has a guard, and cannot write a second table. */
@@ -89,8 +93,8 @@ export class StatementCheck {
     return !write.onConflict || this.builders.guardsConflict(sql);
   }
 
-  #fencedWrites(sql: string): readonly FencedWrite[] {
-    return writesOf(this.shared.dialect, sql).flatMap((write) => {
+  #fencedWrites({ writes }: Statement): readonly FencedWrite[] {
+    return writes.flatMap((write) => {
       const fenced = this.#tables.find(({ names }) => endsAlike(write.table, names));
       return fenced ? [{ ...write, entity: fenced.entity, tablePath: fenced.tablePath }] : [];
     });

@@ -98,7 +98,7 @@ export class TransactionOwners {
     const timer = setTimeout(() => void this.sessions.evict(lease).catch(() => undefined), STALE_GRACE_MS);
     // With CHAIN, a statement that is already on its way cannot commit by itself. A broken connection has rolled back.
     const rollback = driverQuery(transaction.runner, 'ROLLBACK AND CHAIN').catch(() => undefined);
-    transaction.preparing = rollback;
+    transaction.aborting = rollback;
     await rollback;
     clearTimeout(timer);
     transaction.end.reach('unknown');

@@ -13,9 +13,10 @@ import {
 } from '../../locks/index.js';
 import { RolledBackAtCommitError } from '../../sql/fence/index.js';
 import type { FencedEntity } from '../fence/index.js';
-import { type Control, controlOf, driverCode } from '../../sql/index.js';
-import { dataSourceOf, dialectOf } from '../database/index.js';
+import { driverCode } from '../../sql/index.js';
 import { currentPersistCall } from './call-context.js';
+import { ConnectionState } from './connection/connection-state.js';
+import type { Statement } from './connection/statement.js';
 import type { WriteToken } from './guard-expression.js';
 import type { GuardPolicy } from './guard-policy.js';
 import { assertWritable, neededWith, noteMultiKeyWrite, SPLIT_TRANSFER } from './multi-key-writes.js';
@@ -65,8 +66,10 @@ export interface Transaction {
   isPinned: boolean;
   /** True when its manager was passed to a locked call. */
   isPassed: boolean;
-  /** What earlier statements wait for. Later ones wait too, to stay in order. Never rejects. */
-  preparing: Promise<unknown> | undefined;
+  /** False until the server has responded to BEGIN. Code that starts before that runs beside the transaction, not in it. */
+  hasBegun: boolean;
+  /** The guard's own rollback, after the loss of a lock. Never rejects. */
+  aborting: Promise<unknown> | undefined;
   /** The statement that was sent to end it. */
   ending: 'commit' | 'rollback' | undefined;
   readonly end: TransactionEnd;
@@ -90,14 +93,9 @@ export interface IdempotentCall {
  * code. So the chain mostly chooses between several errors.
  */
 export class Transactions {
-  readonly #open = new WeakMap<QueryRunner, Transaction>();
+  readonly #connections = new WeakMap<QueryRunner, ConnectionState>();
   /** The transactions and idempotent calls that this code runs in. */
   readonly #around = new AsyncContext<Transaction | IdempotentCall>();
-  /** On MySQL, `SET TRANSACTION` precedes the transaction that it is for. */
-  readonly #nextHasOneSnapshot = new WeakMap<QueryRunner, boolean>();
-  readonly #commitTags = new WeakMap<QueryRunner, unknown>();
-  /** The last transaction of an idempotent call, for each runner: a statement may come after its end. */
-  readonly #lastKept = new WeakMap<QueryRunner, Transaction>();
 
   /** @param oneConnectionForAll true on SQLite: a statement may come between those of somebody else's transaction */
   constructor(
@@ -112,9 +110,15 @@ export class Transactions {
     this.#around.close();
   }
 
+  connectionOf(runner: QueryRunner): ConnectionState {
+    let connection = this.#connections.get(runner);
+    if (!connection) this.#connections.set(runner, (connection = new ConnectionState(runner)));
+    return connection;
+  }
+
   /** The open transaction of `runner`. */
   of(runner: QueryRunner): Transaction | undefined {
-    return this.#open.get(runner);
+    return this.#connections.get(runner)?.transaction;
   }
 
   /** As {@link of}, unless this statement only shares the connection with the transaction of another call. */
@@ -150,27 +154,41 @@ export class Transactions {
   // From BEGIN to COMMIT
 
   /**
-   * Called before each statement. It is not asynchronous, so that BEGIN marks the call chain of its caller.
+   * Called when the application issues a statement. It is synchronous, so that BEGIN marks the call chain of its caller.
    *
-   * @throws {FencedOutError} a write of this transaction was refused before
-   * @throws {QueryFailedError} the server has rolled it back; this is its error from then
-   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} it is to commit, and one of its locks is over
+   * @throws as {@link requireIntact} and {@link requireCommittable}
    */
-  beforeStatement(runner: QueryRunner, sql: string): Control {
-    const control = controlOf(sql);
-    const transaction = this.of(runner);
-    // COMMIT always belongs to the transaction, even if its chain does not show it.
-    const belongs =
-      transaction && (!this.oneConnectionForAll || control === 'commit' || this.current() === transaction);
-    if (belongs && !/^\s*(?:rollback|abort)\b/i.test(sql)) {
-      if (transaction.doom) throw doomed(transaction.doom);
-      if (transaction.undoneBy) this.#afterServerRollback(transaction, transaction.undoneBy);
-    }
-    if (control === 'begin') this.enter(runner);
-    if (belongs && transaction.kept && (control === 'commit' || control === 'rollback'))
-      transaction.kept = 'ending';
+  issued(statement: Statement): void {
+    const { runner, control } = statement;
+    const transaction = this.#belongsTo(statement);
+    this.requireIntact(statement);
+    if (control === 'begin') {
+      this.enter(runner);
+      statement.refresh();
+    } else if (transaction?.kept && control) transaction.kept = 'ending';
+    this.requireCommittable(statement);
+  }
+
+  /**
+   * @throws {FencedOutError} a write of the statement's transaction was rejected before
+   * @throws {QueryFailedError} the server has rolled it back; this is its error from then
+   */
+  requireIntact(statement: Statement): void {
+    const transaction = this.#belongsTo(statement);
+    if (!(transaction?.doom ?? transaction?.undoneBy) || /^\s*(?:rollback|abort)\b/i.test(statement.sql))
+      return;
+    if (transaction.doom) throw doomed(transaction.doom);
+    if (transaction.undoneBy) this.#afterServerRollback(transaction, transaction.undoneBy);
+  }
+
+  /** @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the statement is a COMMIT, and one of its locks has ended */
+  requireCommittable({ control, transaction }: Statement): void {
     if (control === 'commit' && transaction) this.#beforeCommit(transaction);
-    return control;
+  }
+
+  /** COMMIT always belongs to the open transaction, even if its call chain does not show that. */
+  #belongsTo({ runner, control, transaction }: Statement): Transaction | undefined {
+    return control === null || control === 'commit' ? transaction : this.usedBy(runner);
   }
 
   /** A pin or an idempotency record relies on the whole transaction, also in observing mode. */
@@ -193,14 +211,16 @@ export class Transactions {
   }
 
   /** Called after each statement that succeeded. @throws {RolledBackAtCommitError} COMMIT has rolled back */
-  afterStatement(runner: QueryRunner, control: Control, sql: string): void {
-    const transaction = this.of(runner);
-    this.#noteIsolation(runner, control, sql);
+  afterStatement(statement: Statement): void {
+    const { runner, connection, control, sql } = statement;
+    const { transaction } = connection;
+    this.#noteIsolation(statement);
     if (!transaction) return;
+    if (control === 'begin') transaction.hasBegun = true;
     // A rollback to a savepoint also undoes the marks that were set since.
     if (transaction.end.afterStatement(sql) && transaction.owners.size > 0) transaction.isMarked = false;
     if (control !== 'commit' && control !== 'rollback') return;
-    const rolledBack = control === 'rollback' || this.#commitTags.get(runner) === 'ROLLBACK';
+    const rolledBack = control === 'rollback' || connection.commitTag === 'ROLLBACK';
     const { kept, isPinned, owners, end } = transaction;
     const isProtected = owners.size > 0 || end.hasParticipants || this.callBegunAt > 0;
     if (kept) transaction.kept = rolledBack ? 'rolled back' : 'committed';
@@ -210,16 +230,15 @@ export class Transactions {
       throw new RolledBackAtCommitError();
   }
 
-  #noteIsolation(runner: QueryRunner, control: Control, sql: string): void {
-    const transaction = this.of(runner);
+  #noteIsolation({ connection, dialect, control, sql }: Statement): void {
+    const { transaction } = connection;
     if (transaction && control === 'begin' && /\b(?:snapshot|select)\b/i.test(sql))
       transaction.snapshotAt ??= transaction.begunAt;
     const level = ISOLATION.exec(sql)?.[1];
     if (!level) return;
     const oneSnapshot = level.toUpperCase() !== 'READ';
     if (transaction) transaction.oneSnapshot = oneSnapshot;
-    else if (oneSnapshot || dialectOf(dataSourceOf(runner)) === 'mysql')
-      this.#nextHasOneSnapshot.set(runner, oneSnapshot);
+    else if (oneSnapshot || dialect === 'mysql') connection.nextHasOneSnapshot = oneSnapshot;
   }
 
   /** Called after each statement that failed. */
@@ -232,7 +251,7 @@ export class Transactions {
 
   /** PostgreSQL answers COMMIT with `ROLLBACK` when it has rolled back. TypeORM shows this word only to subscribers. */
   noteCommitTag(runner: QueryRunner, answer: unknown): void {
-    this.#commitTags.set(runner, (answer as { command?: unknown } | undefined)?.command);
+    this.connectionOf(runner).commitTag = (answer as { command?: unknown } | undefined)?.command;
   }
 
   /** `runner` begins a transaction, and the rest of this call chain runs in it. */
@@ -252,7 +271,7 @@ export class Transactions {
     if (!transaction) return;
     transaction.over = true;
     transaction.rolledBack = outcome ? outcome === 'rolled-back' : transaction.ending !== 'commit';
-    this.#open.delete(runner);
+    this.connectionOf(runner).transaction = undefined;
     // After a lost lock, `onCrash` decides about idempotent calls, as it does when they lose the lock themselves.
     const isUnknown = (): boolean =>
       transaction.ending === 'commit' ||
@@ -376,7 +395,7 @@ export class Transactions {
     if (!transaction) return;
     transaction.kept = 'open';
     transaction.keptAt = nextMoment();
-    this.#lastKept.set(runner, transaction);
+    this.connectionOf(runner).lastIdempotent = transaction;
   }
 
   /** The idempotent call is done, so its transaction may be ended. */
@@ -413,13 +432,13 @@ export class Transactions {
 
   /** True when this statement was meant for the transaction of an idempotent call, and that is ending or was rolled back. */
   comesLate(runner: QueryRunner): boolean {
-    if (!this.oneConnectionForAll) return isLate(this.#lastKept.get(runner));
+    if (!this.oneConnectionForAll) return isLate(this.connectionOf(runner).lastIdempotent);
     return this.#around.parts.some((part) => !isCall(part) && isLate(part));
   }
 
   #begin(runner: QueryRunner, isolation?: Isolation): Transaction {
-    const known = this.of(runner);
-    if (known) return known;
+    const connection = this.connectionOf(runner);
+    if (connection.transaction) return connection.transaction;
     const transaction: Transaction = {
       runner,
       begunAt: nextMoment(),
@@ -432,19 +451,20 @@ export class Transactions {
       kept: undefined,
       doom: undefined,
       undoneBy: undefined,
-      oneSnapshot: this.#nextHasOneSnapshot.get(runner),
+      oneSnapshot: connection.nextHasOneSnapshot,
       longestSilenceMs: Infinity,
       snapshotAt: undefined,
       owners: new Set(),
       isMarked: true,
       isPinned: false,
       isPassed: false,
-      preparing: undefined,
+      hasBegun: false,
+      aborting: undefined,
       ending: undefined,
       end: new TransactionEnd(),
     };
-    this.#nextHasOneSnapshot.delete(runner);
-    this.#open.set(runner, transaction);
+    connection.nextHasOneSnapshot = undefined;
+    connection.transaction = transaction;
     return transaction;
   }
 

@@ -3,7 +3,7 @@ import type { DataSource, EntityMetadata, ObjectLiteral, QueryRunner, SelectQuer
 import { MethodLayer, override } from '../database/index.js';
 
 /** A statement and its parameters, as TypeORM builds them. */
-export type Statement = [sql: string, parameters: unknown[]];
+export type BuiltQuery = [sql: string, parameters: unknown[]];
 
 /** A query builder of TypeORM that writes, with the internal methods that make the parts of its SQL. */
 export interface StatementBuilder {
@@ -33,7 +33,7 @@ export interface StatementBuilder {
   createWhereExpression(): string;
   createUpdateExpression(): string;
   createInsertExpression(): string;
-  getQueryAndParameters(): Statement;
+  getQueryAndParameters(): BuiltQuery;
   set(values: object): this;
 }
 
@@ -127,6 +127,6 @@ export const numbersAsParameters = new MethodLayer<StatementBuilder>({
 });
 
 /** Turns named parameters into those of the driver. TypeORM 0.3 needs a third argument. */
-export function positional({ driver }: DataSource, sql: string, parameters: ObjectLiteral): Statement {
-  return (driver.escapeQueryWithParameters.bind(driver) as Method<Statement>)(sql, parameters, {});
+export function positional({ driver }: DataSource, sql: string, parameters: ObjectLiteral): BuiltQuery {
+  return (driver.escapeQueryWithParameters.bind(driver) as Method<BuiltQuery>)(sql, parameters, {});
 }

@@ -219,22 +219,24 @@ const markStatement: SendKnown = (_runner, sql, send) => send(`${sql}\n${STATEME
 /** Triggers of MySQL and MariaDB see variables of the connection, which a pool keeps: one statement in its life. */
 function markConnection(): SendKnown {
   const marked = new WeakSet<object>();
-  return async (runner, sql, send) => {
-    const connection = (await runner.connect()) as MySqlConnection;
-    if (!marked.has(connection)) await queryOn(connection, `SET @${CONNECTION_MARK} = 1`);
+  const mark = (connection: MySqlConnection): void => {
+    if (marked.has(connection)) return;
     marked.add(connection);
+    connection.query(`SET @${CONNECTION_MARK} = 1`, (error) => error && marked.delete(connection));
+  };
+  return (runner, sql, send) => {
+    // Not awaited, or later statements would overtake this one. The driver gets the mark first, and keeps the order.
+    if (!runner.isReleased)
+      runner
+        .connect()
+        .then(mark)
+        .catch(() => undefined); // the statement fails for the same reason
     return send(sql);
   };
 }
 
 interface MySqlConnection {
   query(sql: string, done: (error: Error | null) => void): unknown;
-}
-
-function queryOn(connection: MySqlConnection, sql: string): Promise<void> {
-  return new Promise((resolve, reject) => {
-    connection.query(sql, (error) => (error ? reject(error) : resolve()));
-  });
 }
 
 function followed(mayWrite: (sql: string) => boolean, sendKnown: SendKnown): MethodLayer<QueryRunner> {

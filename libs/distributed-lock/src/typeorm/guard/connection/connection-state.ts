@@ -1,0 +1,40 @@
+/* All that the guard stores about one query runner. `Transactions.connectionOf()` creates it, and each `Statement` refers to it. */
+import type { QueryRunner } from 'typeorm';
+
+import type { Lease } from '../../../locks/index.js';
+import type { Transaction } from '../transactions.js';
+import { StatementQueue } from './statement-queue.js';
+
+/** A ROLLBACK that the application has issued. */
+export interface Rollback {
+  readonly transaction: Transaction;
+  /** The locks of the code that rolled back. That code may continue to use the runner. */
+  readonly under: readonly Lease[];
+  hasReturned: boolean;
+}
+
+/** The point in time whose data the result of a statement shows. See `nextMoment()`. */
+export interface ReadPoint {
+  readonly at: number;
+}
+
+export class ConnectionState {
+  readonly queue = new StatementQueue();
+  /** True once the guard intercepts the runner's methods. On SQLite, TypeORM returns the same runner again and again. */
+  isGuarded = false;
+  /** The open transaction. */
+  transaction: Transaction | undefined;
+  /** The last transaction of an idempotent call: a statement may come after its end. */
+  lastIdempotent: Transaction | undefined;
+  lastRollback: Rollback | undefined;
+  /** Of the last statement. */
+  readPoint: ReadPoint | undefined;
+  /** On MySQL, `SET TRANSACTION` precedes the transaction that it is for. */
+  nextHasOneSnapshot: boolean | undefined;
+  /** PostgreSQL's response to the last COMMIT. It is `ROLLBACK` if the transaction had failed. */
+  commitTag: unknown;
+  /** The result of `connect()`, if that was watched for a pool deadlock. A rejected runner stays rejected. */
+  poolWait: Promise<unknown> | undefined;
+
+  constructor(readonly runner: QueryRunner) {}
+}

@@ -1,0 +1,45 @@
+/*
+ * Keeps the statements of one query runner in the order in which the application issued them. `RunnerGuard` takes a turn for each
+ * statement, so a ROLLBACK cannot overtake a write that still waits for a fence, a stamp or a probe.
+ */
+import type { QueryRunner } from 'typeorm';
+
+import { ContextSlot } from '../context-slot.js';
+
+/**
+ * A first-in, first-out lock. A turn ends when TypeORM has the statement, not when the server responds: a query subscriber may await a
+ * statement of its own.
+ */
+export class StatementQueue {
+  #isTaken = false;
+  #waiting: (() => void)[] | undefined;
+
+  /** Undefined if the turn was free, so the usual case costs no promise. Each call needs one {@link pass}. */
+  take(): Promise<void> | undefined {
+    if (this.#isTaken) return new Promise((resolve) => (this.#waiting ??= []).push(resolve));
+    this.#isTaken = true;
+    return undefined;
+  }
+
+  pass(): void {
+    const next = this.#waiting?.shift();
+    if (next) next();
+    else this.#isTaken = false;
+  }
+}
+
+const ownWork = new ContextSlot<{ readonly runner: QueryRunner; over: boolean }>();
+
+/**
+ * Runs statements of the guard itself. They prepare the statement that has the turn, so they must not wait for it. The same holds for
+ * the statements of query subscribers that they trigger.
+ */
+export function bypassQueue<T>(runner: QueryRunner, work: () => Promise<T>): Promise<T> {
+  const step = { runner, over: false };
+  return ownWork.run(step, work).finally(() => (step.over = true));
+}
+
+export function bypassesQueue(runner: QueryRunner): boolean {
+  const step = ownWork.getStore();
+  return step?.runner === runner && !step.over;
+}

@@ -1,0 +1,67 @@
+/* The facts about one SQL statement, each derived once. `RunnerGuard` builds it, and passes it to every check. */
+import type { QueryRunner } from 'typeorm';
+
+import { contextLeases, type Lease } from '../../../locks/index.js';
+import { type Control, controlOf, type Dialect, type SqlWrite, writesOf } from '../../../sql/index.js';
+import { isUnfenced } from '../call-context.js';
+import type { Transaction, Transactions } from '../transactions.js';
+import type { ConnectionState } from './connection-state.js';
+import { bypassesQueue } from './statement-queue.js';
+
+export class Statement {
+  readonly connection: ConnectionState;
+  /** Null unless it begins or ends a transaction. */
+  readonly control: Control;
+  /** True for a stamp or probe of the guard, and for what a query subscriber sends meanwhile. */
+  readonly isAuxiliary: boolean;
+  /** The transaction that it runs in. On SQLite, that is not the one of another call on the same connection. */
+  transaction: Transaction | undefined;
+  /** The locks of the code that issued it. */
+  leases: readonly Lease[] = [];
+  #writes: readonly SqlWrite[] | undefined;
+  #isUnfenced: boolean | undefined;
+  #hasTurn = false;
+
+  constructor(
+    readonly runner: QueryRunner,
+    readonly sql: string,
+    readonly dialect: Dialect,
+    private readonly transactions: Transactions,
+  ) {
+    this.connection = transactions.connectionOf(runner);
+    this.control = controlOf(sql);
+    this.isAuxiliary = bypassesQueue(runner);
+    this.refresh();
+  }
+
+  /** The writes that its text shows. */
+  get writes(): readonly SqlWrite[] {
+    return (this.#writes ??= writesOf(this.dialect, this.sql));
+  }
+
+  get isUnfenced(): boolean {
+    return (this.#isUnfenced ??= isUnfenced());
+  }
+
+  /** Call it after an `await`: the transaction or a lock may have ended. */
+  refresh(): void {
+    this.transaction = this.control ? this.connection.transaction : this.transactions.usedBy(this.runner);
+    this.leases = contextLeases();
+  }
+
+  /** Resolves when all earlier statements of the runner have been sent. Undefined if they have. */
+  takeTurn(): Promise<void> | undefined {
+    // On SQLite, a statement of another call may have to wait for the end of the open transaction. It must not block that.
+    const isBystander = this.transaction !== this.connection.transaction;
+    if (this.isAuxiliary || isBystander) return undefined;
+    this.#hasTurn = true;
+    return this.connection.queue.take();
+  }
+
+  /** Lets the next statement go. Later calls do nothing. */
+  passTurn(): void {
+    if (!this.#hasTurn) return;
+    this.#hasTurn = false;
+    this.connection.queue.pass();
+  }
+}
