@@ -26,7 +26,7 @@ module.exports = {
       name: 'nothing-unresolved',
       severity: 'error',
       from: { pathNot: '^test/vendure/replica\\.cjs$' }, // it runs in a project of its own
-      to: { couldNotResolve: true, pathNot: '^better-sqlite3$' }, // the tests use libsql in its place
+      to: { couldNotResolve: true, pathNot: '^(better-sqlite3|mysql)$' }, // the tests use libsql and an alias in their place
     },
     {
       name: 'locks-stand-alone',

@@ -112,7 +112,7 @@ const RDS_PROFILE = 'Amazon RDS';
 function mysqlOptions(url: string, tls: ConnectionOptions | undefined): DatabaseConnectionOptions {
   const query = queryOf(url);
   const ssl = mysqlTls(url, tls);
-  const socketPath = query.get('socket') ?? query.get('socketpath') ?? query.get('unixsocket');
+  const socketPath = socketPathOf(query);
   if (query.has('sslidentity'))
     throw new LockConfigInvalidError(
       'mysql2 cannot use the PKCS #12 file of sslidentity. Pass PEM files as ssl-cert and ssl-key.',
@@ -154,11 +154,16 @@ export function prefersTls(url: string): boolean {
 
 /** Adds the default of MySQL's own clients. Without TLS, recent `mysql2` cannot log in with `caching_sha2_password`. */
 export function withDefaultTlsMode(url: string): string {
-  if ([...queryOf(url).keys()].some((name) => /ssl|tls|socket/.test(name))) return url;
+  const query = queryOf(url);
+  if (socketPathOf(query) || [...query.keys()].some((name) => /ssl|tls/.test(name))) return url;
   const parsed = new URL(url);
   parsed.pathname ||= '/';
   parsed.searchParams.set('ssl-mode', 'PREFERRED');
   return parsed.href;
+}
+
+function socketPathOf(query: URLSearchParams): string | null {
+  return query.get('socket') ?? query.get('socketpath') ?? query.get('unixsocket');
 }
 
 /** The query begins after the path, as in TypeORM, which allows a `?` in the password. */

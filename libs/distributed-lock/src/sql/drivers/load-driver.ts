@@ -13,10 +13,24 @@ interface Drivers {
 /** The names are literals, so that bundlers include the drivers that are installed. */
 const IMPORTS: Readonly<Record<Dialect, () => Promise<{ readonly default: unknown }>>> = {
   postgres: () => import('pg'),
-  mysql: () => import('mysql2'),
+  mysql: importMysql,
   // @ts-expect-error -- the package has no types
   sqlite: () => import('better-sqlite3'),
 };
+
+/** Prefers `mysql2`. If neither package is installed, the error names that one. */
+async function importMysql(): Promise<{ readonly default: unknown }> {
+  try {
+    return await import('mysql2');
+  } catch (error) {
+    if (!missingPackageError('', error)) throw error;
+    // @ts-expect-error -- the package has no types
+    const fallback = import('mysql') as Promise<{ readonly default: unknown }>;
+    return fallback.catch((other: unknown) => {
+      throw missingPackageError('', other) ? error : other;
+    });
+  }
+}
 
 /** @throws {LockConfigInvalidError} the package is not installed */
 export async function loadDriver<D extends Dialect>(dialect: D): Promise<Drivers[D]> {
