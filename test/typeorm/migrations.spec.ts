@@ -1,4 +1,4 @@
-import type { MigrationInterface, QueryRunner } from 'typeorm';
+import { DefaultNamingStrategy, EntitySchema, type MigrationInterface, type QueryRunner } from 'typeorm';
 
 import {
   addLockTokenColumn,
@@ -11,6 +11,7 @@ import {
   dropLockTokenColumnSql,
   installWriteTrigger,
   installWriteTriggerSql,
+  lockTokenColumn,
   removeWriteTrigger,
 } from 'nestjs-distributed-lock/typeorm';
 
@@ -47,6 +48,12 @@ class LockTables1700000000001 implements MigrationInterface {
   }
 }
 
+class SnakeCase extends DefaultNamingStrategy {
+  override columnName(property: string, given: string | undefined): string {
+    return given ?? property.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
+  }
+}
+
 describeOnEachDatabase('Migrations', (start, dialect) => {
   let database: TestDatabase;
 
@@ -54,6 +61,29 @@ describeOnEachDatabase('Migrations', (start, dialect) => {
     database = await start();
   });
   afterAll(() => database.stop());
+
+  it.each([
+    { mapped: undefined, added: undefined, expected: 'lock_token' },
+    { mapped: 'lockToken', added: undefined, expected: 'lockToken' },
+    { mapped: undefined, added: { column: 'lockToken' }, expected: 'lockToken' }, // as 0.3 named it
+  ])('follow the naming strategy: %j', async ({ mapped, added, expected }) => {
+    const lockToken = { ...lockTokenColumn('order:<id>'), name: mapped };
+    const Order = new EntitySchema({
+      name: 'orders',
+      columns: { id: { type: Number, primary: true }, lockToken },
+    });
+    const dataSource = await database.connect({ entities: [Order], namingStrategy: new SnakeCase() });
+    const runner = dataSource.createQueryRunner();
+    const columns = async () => Object.keys((await runner.query('SELECT * FROM orders'))[0]);
+    await runner.query('CREATE TABLE orders (id int PRIMARY KEY)');
+    await runner.query('INSERT INTO orders VALUES (1)');
+    await addLockTokenColumn(runner, 'orders', added);
+    expect(await columns()).toEqual(['id', expected]);
+    await dropLockTokenColumn(runner, 'orders');
+    expect(await columns()).toEqual(['id']);
+    await runner.query('DROP TABLE orders');
+    await runner.release();
+  });
 
   it('add what the entities expect to a table with rows, and take it away again', async () => {
     const migrations = [FenceInvoices1700000000000];

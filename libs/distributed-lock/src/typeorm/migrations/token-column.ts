@@ -13,7 +13,7 @@ import { dialectOf, dataSourceOf } from '../database/index.js';
  * await addLockTokenColumn(runner, 'invoice', { column: 'lock_token' });
  */
 export interface TokenColumnOptions {
-  /** The name of the column in the database. Default `lockToken`, as TypeORM names the property `lockToken`. */
+  /** The name of the column in the database. Default: what the naming strategy of the DataSource makes of `lockToken`. The functions that only return SQL use `lockToken`. */
   readonly column?: string;
 }
 
@@ -37,7 +37,10 @@ export function addLockTokenColumn(
   table: string,
   options: TokenColumnOptions = {},
 ): Promise<void> {
-  return runStatements(runner, (dialect) => addLockTokenColumnSql(dialect, tableOf(runner, table), options));
+  const column = options.column ?? defaultColumnOf(runner, table);
+  return runStatements(runner, (dialect) =>
+    addLockTokenColumnSql(dialect, tableOf(runner, table), { column }),
+  );
 }
 
 /**
@@ -46,12 +49,32 @@ export function addLockTokenColumn(
  * @example
  * await dropLockTokenColumn(runner, 'invoice');
  */
-export function dropLockTokenColumn(
+export async function dropLockTokenColumn(
   runner: QueryRunner,
   table: string,
   options: TokenColumnOptions = {},
 ): Promise<void> {
-  return runStatements(runner, (dialect) => dropLockTokenColumnSql(dialect, tableOf(runner, table), options));
+  const column = options.column ?? (await existingColumnOf(runner, table));
+  await runStatements(runner, (dialect) =>
+    dropLockTokenColumnSql(dialect, tableOf(runner, table), { column }),
+  );
+}
+
+/** The naming strategy decides, unless the table's entity names its column `lockToken` explicitly. */
+function defaultColumnOf(runner: QueryRunner, table: string): string {
+  const { entityMetadatas, namingStrategy } = dataSourceOf(runner);
+  const entity = entityMetadatas.find(
+    ({ tableName, tablePath }) => table === tableName || table === tablePath,
+  );
+  if (entity?.findColumnWithDatabaseName(DEFAULT_COLUMN)) return DEFAULT_COLUMN;
+  return namingStrategy.columnName(DEFAULT_COLUMN, undefined, []);
+}
+
+/** Versions before 0.4 added `lockToken` whatever the naming strategy. */
+async function existingColumnOf(runner: QueryRunner, table: string): Promise<string> {
+  const column = defaultColumnOf(runner, table);
+  if (column === DEFAULT_COLUMN || (await runner.hasColumn(tableOf(runner, table), column))) return column;
+  return DEFAULT_COLUMN;
 }
 
 /**
