@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict';
 
+import type { Claim, LockStore } from '../../locks/index.js';
 import type { ConformanceCase } from './conformance-case.js';
 import {
   assertRemaining,
@@ -25,9 +26,7 @@ export const renewalCases: readonly ConformanceCase[] = [
     name: 'renews a grant for the ttl that the renewal asks for',
     run: (harness) =>
       withStores(harness, 2, async (one, other) => {
-        const claim = claimOn(newKey(), shortTtlMs(one));
-        await take(one, claim);
-        assert.equal(await renewOne(one, { ...claim, ttlMs: LONG_MS }), 'renewed');
+        const claim = await takeAndLengthen(one);
         await pauseBeyond(harness, claim);
         assertRemaining(harness, await findTaken(other, claim.key), {
           moreThan: LONG_MS / 2,
@@ -125,7 +124,8 @@ export const renewalCases: readonly ConformanceCase[] = [
     run: (harness) =>
       withStores(harness, 1, async (store) => {
         const claims = Array.from({ length: 100 }, () => claimOn(newKey()));
-        await Promise.all(claims.map((claim) => take(store, claim)));
+        for (let i = 0; i < claims.length; i += 5)
+          await Promise.all(claims.slice(i, i + 5).map((claim) => take(store, claim)));
         assert.deepEqual(
           await store.renew(claims, PATIENCE_MS),
           Array.from(claims, () => 'renewed'),
@@ -134,3 +134,14 @@ export const renewalCases: readonly ConformanceCase[] = [
       }),
   },
 ];
+
+/** Takes a key for a short TTL, and renews it for a long one. If the renewal came after that TTL, it tries again with twice the TTL. */
+async function takeAndLengthen(store: LockStore, ttlMs = shortTtlMs(store)): Promise<Claim> {
+  const claim = claimOn(newKey(), ttlMs);
+  const sentAtMs = performance.now();
+  await take(store, claim);
+  const response = await renewOne(store, { ...claim, ttlMs: LONG_MS });
+  if (response === 'lost' && performance.now() - sentAtMs >= ttlMs) return takeAndLengthen(store, 2 * ttlMs);
+  assert.equal(response, 'renewed');
+  return claim;
+}

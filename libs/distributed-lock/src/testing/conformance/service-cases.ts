@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 
 import { hasCode, LockService, type LockStore } from '../../locks/index.js';
 import type { ConformanceCase, LockStoreHarness } from './conformance-case.js';
+import { withRenewableTtl } from './stalls.js';
 import {
   assertRising,
   claimOn,
@@ -10,7 +11,6 @@ import {
   LONG_MS,
   newKey,
   pause,
-  roomyTtlMs,
   shortTtlMs,
   SLACK_MS,
   take,
@@ -55,42 +55,44 @@ export const serviceCases: readonly ConformanceCase[] = [
     name: 'keeps a lease alive for three ttls while its holder works',
     run: (harness) =>
       withServices(harness, 1, ([service], [store]) =>
-        withStores(harness, 1, async (other) => {
-          const ttlMs = roomyTtlMs(store);
-          const key = newKey();
-          const lease = await service.acquire(key, { ttlMs });
-          const endsAtMs = performance.now() + 3 * ttlMs;
-          while (performance.now() < endsAtMs) {
-            await findTaken(other, key);
-            await pause(ttlMs / 10);
-          }
-          lease.assertHeld();
-          assert.equal(await lease.release(), 'released');
-          await findFree(harness, other, key);
-        }),
+        withStores(harness, 1, (other) =>
+          withRenewableTtl(store, async (ttlMs, timed) => {
+            const key = newKey();
+            const lease = await timed(service.acquire(key, { ttlMs }));
+            const endsAtMs = performance.now() + 3 * ttlMs;
+            while (performance.now() < endsAtMs) {
+              await timed(findTaken(other, key));
+              await pause(ttlMs / 10);
+            }
+            lease.assertHeld();
+            assert.equal(await lease.release(), 'released');
+            await findFree(harness, other, key);
+          }),
+        ),
       ),
   },
   {
     name: 'notifies an evicted holder at its next renewal, and does not reacquire the key',
     run: (harness) =>
       withServices(harness, 1, ([service], [store]) =>
-        withStores(harness, 1, async (other) => {
-          const ttlMs = roomyTtlMs(store);
-          const key = newKey();
-          let toldInside = false;
-          const work = service.withLock(key, { ttlMs }, async ({ signal }) => {
-            await harness.evict(key);
-            const endsAtMs = performance.now() + 2 * ttlMs;
-            while (!signal.aborted && performance.now() < endsAtMs) {
-              await pause(ttlMs / 100);
-            }
-            toldInside = signal.aborted;
-          });
-          // Not by its release, and not by the end of the lease, which would be another reason.
-          await assert.rejects(work, { code: 'LEASE_LOST', reason: 'taken-over' });
-          assert.ok(toldInside, 'a renewal should have reported the loss');
-          await findFree(harness, other, key);
-        }),
+        withStores(harness, 1, (other) =>
+          withRenewableTtl(store, async (ttlMs, timed) => {
+            const key = newKey();
+            let toldInside = false;
+            const work = service.withLock(key, { ttlMs }, async ({ signal }) => {
+              await timed(harness.evict(key));
+              const endsAtMs = performance.now() + 2 * ttlMs;
+              while (!signal.aborted && performance.now() < endsAtMs) {
+                await pause(ttlMs / 100);
+              }
+              toldInside = signal.aborted;
+            });
+            // Not by its release, and not by the end of the lease, which would be another reason.
+            await assert.rejects(work, { code: 'LEASE_LOST', reason: 'taken-over' });
+            assert.ok(toldInside, 'a renewal should have reported the loss');
+            await findFree(harness, other, key);
+          }),
+        ),
       ),
   },
   {

@@ -26,11 +26,6 @@ export function shortTtlMs(store: LockStore): number {
   return Math.max(store.minTtlMs * 2, 400);
 }
 
-/** A ttl that a holder can keep on a machine that stands still for a second now and then. */
-export function roomyTtlMs(store: LockStore): number {
-  return Math.max(shortTtlMs(store), 4_500);
-}
-
 export async function withStores<Count extends 1 | 2 | 4>(
   harness: LockStoreHarness,
   count: Count,
