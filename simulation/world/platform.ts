@@ -58,3 +58,7 @@ export const types = {
   isAnyArrayBuffer: (value: unknown) => value instanceof ArrayBuffer,
   isTypedArray: (value: unknown) => ArrayBuffer.isView(value) && !(value instanceof DataView),
 };
+
+export function eventLoopBusyMs(): number {
+  return 0;
+}

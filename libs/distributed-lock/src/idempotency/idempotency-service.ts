@@ -9,6 +9,7 @@ import {
   requireDurationMs,
   StoreUnavailableError,
   systemClock,
+  openStore,
   withinTime,
   type Clock,
   type Fences,
@@ -145,7 +146,7 @@ export class IdempotencyService {
 
   /** Checks that the store is usable. The error explains what to change. */
   async open(): Promise<void> {
-    await this.#store.open?.();
+    await openStore(this.#store);
   }
 
   /**

@@ -146,9 +146,11 @@ export { Lifecycle, shuttingDown } from './lifecycle.js';
 export { Body, errorOfStartedWork, isCoveredByRecord } from './outcomes.js';
 export { namedTenant } from './scope.js';
 export { probeLock, tryEachMember } from './probe.js';
+export { openStore } from './open-store.js';
 export { fromPrintable, printable } from './printable.js';
 export type { Doubt, LockBoard, LockHappening, LockPlace, TokenInQuestion } from './deprecated.js';
-export { findHeld, readableKey } from '../inspection/readable-keys.js';
+export { findHeld } from '../inspection/key-lookup.js';
+export { readableKey } from '../inspection/readable-keys.js';
 export { describeDuration, shellCommand } from '../inspection/format.js';
 export { heldSeconds, longestHeldFirst, longHoldMs } from '../inspection/holders.js';
 export type {

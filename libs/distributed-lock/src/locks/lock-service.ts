@@ -28,6 +28,7 @@ import { Fences, foreignStore, type TokenOrigin } from './fence.js';
 import type { HoldOptions } from './hold-options.js';
 import { KeySpace, type KeySpaceOptions } from './key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from './keys.js';
+import { openStore } from './open-store.js';
 import type { Hold, Lease } from './lease.js';
 import { Lifecycle } from './lifecycle.js';
 import {
@@ -404,7 +405,7 @@ export class LockService {
 
   /** Checks that every store is usable. The error explains what to change. */
   async open(): Promise<void> {
-    for (const { store } of this.#locks.values()) await store.open?.();
+    for (const { store } of this.#locks.values()) await openStore(store);
   }
 
   /**

@@ -1,5 +1,6 @@
 import crypto, { randomFillSync } from 'node:crypto';
 import { hostname } from 'node:os';
+import { performance } from 'node:perf_hooks';
 
 import { printable } from './printable.js';
 
@@ -56,4 +57,9 @@ export const nextTurn: (run: () => void) => unknown = globalThis.setImmediate ??
 /** @param code as in the errors of this library */
 export function warn(message: string, type: string, code: string): void {
   process.emitWarning(printable(message), { type, code });
+}
+
+/** For how long the event loop has run code or been blocked, rather than waited for events. */
+export function eventLoopBusyMs(): number {
+  return performance.eventLoopUtilization().active;
 }
