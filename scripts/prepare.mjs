@@ -163,7 +163,7 @@ function isAlive(pid) {
  *
  * @param {readonly string[]} args
  */
-function npm(args) {
+export function npm(args) {
   const script = process.env['npm_execpath'];
   const [program, first] = script?.endsWith('.js') ? [process.execPath, [script]] : ['npm', []];
   const ended = spawnSync(program, [...first, ...args], { cwd: REPOSITORY, stdio: ['ignore', 2, 2] });

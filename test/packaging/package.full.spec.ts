@@ -1,3 +1,4 @@
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describeNewProjects } from './new-projects.js';
 import { describePeerRanges } from './peer-ranges.js';
@@ -27,6 +28,11 @@ describe('the published package', () => {
       console.log(JSON.stringify(messages));
     `;
     expect(JSON.parse(library.project().run(lint).output)).toEqual([]);
+  });
+
+  it('has a manifest without development scripts and dependencies', () => {
+    const manifest = JSON.parse(readFileSync(join(library.source, 'package.json'), 'utf8'));
+    expect([manifest.name, manifest.scripts, manifest.devDependencies]).toEqual([NAME, undefined, undefined]);
   });
 
   it('has types for each entry point, however a project finds them', () => {
