@@ -78,6 +78,18 @@ class Billing {
 
 const Strict = () => Idempotent({ onCrash: 'reject' });
 
+const Traced: MethodDecorator = (_owner, name, descriptor: PropertyDescriptor) => {
+  const original = descriptor.value as (...args: unknown[]) => Promise<unknown>;
+  descriptor.value = async function (this: unknown, ...args: unknown[]) {
+    const spans = new Set([name]);
+    try {
+      return await original.apply(this, args);
+    } finally {
+      spans.delete(name);
+    }
+  };
+};
+
 @Controller()
 class Payments {
   private readonly logger = new Logger();
@@ -98,6 +110,20 @@ class Payments {
     this.logger.log(`pay(${id})`);
     const status = await this.billing.pay(String(id));
     return status.toUpperCase();
+  }
+
+  @Post('traced/:id')
+  @Strict()
+  @Traced
+  async traced(@Param('id') id: string) {
+    return this.billing.pay(id);
+  }
+
+  @Post('declared/:id')
+  @Idempotent({ onCrash: 'reject', onlyDelegates: true })
+  async declared(@Param('id') id: string) {
+    await nextTurn();
+    return this.billing.pay(id.trim());
   }
 
   @Post('undecorated/:id')
@@ -162,7 +188,7 @@ describe('a route that meets a busy lock', () => {
   beforeEach(() => boot(payments));
   const whileBusy = (path: string) => app.get(LockService).withLock('invoice:1', () => post(path));
 
-  it.each(['thin', 'logs-and-maps', 'undecorated'])(
+  it.each(['thin', 'logs-and-maps', 'traced', 'declared', 'undecorated'])(
     'responds 423 if it only delegates, and the retry succeeds: %s',
     async (path) => {
       expect(await whileBusy(`${path}/1`)).toMatchObject({ status: 423, body: { outcome: 'not-started' } });
@@ -185,9 +211,12 @@ describe('a route that meets a busy lock', () => {
     expect((await whileBusy('twice')).body).toMatchObject({ status: 503, outcome: 'unknown' });
   });
 
-  it('passes on the 400 of the service that it delegates to', async () => {
-    expect((await whileBusy('invalid')).body).toMatchObject({ status: 400, outcome: 'not-started' });
-  });
+  it.each(['invalid', 'declared/%20'])(
+    'passes on the 400 of the service that it delegates to: %s',
+    async (path) => {
+      expect((await whileBusy(path)).body).toMatchObject({ status: 400, outcome: 'not-started' });
+    },
+  );
 });
 
 describe('a shutdown', () => {
@@ -293,6 +322,39 @@ describe('an idempotent call', () => {
       retryAfterMs: null,
     });
     expect(await calls.inspect('k')).toMatchObject({ state: 'lapsed' });
+  });
+
+  it('counts work as started if its source is hidden, unless it declares that it only delegates', async () => {
+    const { locks, rival, calls } = services();
+    await rival.acquire('a');
+    const work = () => locks.withLock('a', () => 'paid');
+    const forwarding = (...args: []) => work(...args);
+    for (const [key, hidden] of [work.bind(null), new Proxy(work, {}), forwarding].entries()) {
+      const outcomeWith = (options: object) => failureOf(calls.runOnce(`k${key}`, options, hidden));
+      expect(await outcomeWith({ onlyDelegates: true })).toMatchObject({ outcome: 'not-started' });
+      expect(await outcomeWith({})).toMatchObject({ outcome: 'unknown' });
+    }
+  });
+
+  it('ignores the source with onlyDelegates: false', async () => {
+    const { locks, rival, calls } = services();
+    await rival.acquire('a');
+    const call = calls.runOnce('k', { onlyDelegates: false }, () => locks.withLock('a', () => 'paid'));
+    await expect(call).rejects.toMatchObject({ outcome: 'unknown' });
+  });
+
+  it('does not pass on not-started of a call that it could not observe, despite onlyDelegates', async () => {
+    const { locks, rival, calls } = services();
+    await rival.acquire('a');
+    const outside = nextTurn().then(() => locks.withLock('a', () => 'paid'));
+    const call = calls.runOnce('k', { onlyDelegates: true }, () => outside);
+    await expect(call).rejects.toMatchObject({ code: 'LOCK_TIMEOUT', outcome: 'unknown' });
+  });
+
+  it('rejects an onlyDelegates that is not a boolean', async () => {
+    const call = services().calls.runOnce('k', { onlyDelegates: 1 as never }, () => log.push('paid'));
+    await expect(call).rejects.toThrow('onlyDelegates');
+    expect(log).toEqual([]);
   });
 
   it('does not report not-started for a failure after its body', async () => {

@@ -2,6 +2,7 @@ import {
   didNotRun,
   errorOfStartedWork,
   hasCode,
+  startsWithOneCall,
   type LockError,
   type LossReason,
   type OuterTransaction,
@@ -215,7 +216,8 @@ export async function runBody<T>(
 ): Promise<T> {
   if (call.graceOver.aborted) throw notAdmitted(call);
   const body = new AttemptBody(call.graceOver, ({ reason }) => attempt.lose(reason));
-  body.source = work;
+  body.onlyDelegates = call.options.onlyDelegates;
+  body.startsWithOneCall = () => startsWithOneCall(Function.prototype.toString.call(work));
   body.attempt = attempt;
   const value = await body.run(() => work(attempt));
   if (body.wasInterrupted) throw leaseLost(call, attempt.attempt, { reason: 'session-ended', value });

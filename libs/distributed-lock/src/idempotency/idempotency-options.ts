@@ -80,7 +80,18 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    * - A function that determines the outcome.
    */
   readonly onCrash?: 'rerun' | 'reject' | CrashHook<T>;
-  /** The errors that are stored and replayed. Default none: after an error, a retry runs the work again. */
+  /**
+   * `true` declares that the work has no effects of its own: it only reads, and makes locked or idempotent
+   * calls. If none of those has started, a busy lock keeps the outcome `not-started` (HTTP 423), and the key
+   * stays free. `false`: the outcome is always `unknown`. Default: true only if the source shows that the
+   * work begins with that one call.
+   */
+  readonly onlyDelegates?: boolean;
+  /**
+   * The errors that are stored and replayed. After any other, a retry runs the work again. Default: on an
+   * HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. Under a written key, a 404
+   * is stored only with `onCrash: 'reject'`.
+   */
   readonly finalErrors?: FinalErrors;
   /**
    * The classes allowed in the result. A result with instances of other classes is not stored. Not needed
@@ -211,6 +222,7 @@ export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
   readonly comparesAllVersions?: boolean | undefined;
   readonly equivalentFingerprints: (() => Iterable<string | undefined>) | undefined;
   readonly onCrash: 'rerun' | 'reject' | CrashHook<T>;
+  readonly onlyDelegates: boolean | undefined;
   readonly finalErrors: FinalErrors | undefined;
   readonly classes: ResultClasses | undefined;
   readonly transactional: TransactionalOptions | undefined;
@@ -239,6 +251,7 @@ const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
   equivalentFingerprints: 'any',
   comparesAllVersions: 'any',
   onCrash: 'any',
+  onlyDelegates: 'flag',
   finalErrors: 'any',
   classes: 'any',
   around: 'any',
@@ -296,6 +309,7 @@ export function resolveOptions<T>(
     equivalentFingerprints: options.equivalentFingerprints,
     onCrash,
     keepMs,
+    onlyDelegates: onlyDelegatesOf(options),
     finalErrors: options.finalErrors,
     classes: options.classes,
     transactional: transactionalOf(options, store),
@@ -362,6 +376,11 @@ function transactionalOf<T>(
       'idempotency: { store: typeormIdempotencyStore({ dataSource }) }, or omit transactional. Without TypeORM, use a SQL ' +
       'store, and pass the IdempotencyService to your FencedDatabase.',
   );
+}
+
+function onlyDelegatesOf<T>({ onlyDelegates }: RunOnceOptions<T>): boolean | undefined {
+  if (onlyDelegates === undefined || typeof onlyDelegates === 'boolean') return onlyDelegates;
+  throw new LockConfigInvalidError(`onlyDelegates is ${String(onlyDelegates)}. Write true or false.`);
 }
 
 function requireCrashRule(onCrash: unknown): void {

@@ -21,6 +21,7 @@ const COMPILERS = (['ES2016', 'ES2017', 'ES2021'] as const).flatMap((target) => 
 const DELEGATING = [
   '(id) { return this.billing.pay(id); }',
   '(id) { const receipt = await this.billing.pay(id); return present(receipt); }',
+  '(...args) { return this.billing.pay(...args); }',
   '(id, options = {}) { return this.billing.pay(id, options); }',
   '(body) { const receipt = await this.billing.pay(body.invoice?.id ?? 0); return present(receipt); }',
   '(body, user) { return this.billing.pay({ ...body, user }); }',
@@ -36,6 +37,9 @@ const WITH_EFFECTS = [
   '(id) { const first = async () => { await charge(); }; return Promise.all([first(), pay(id)]); }',
   '(id) { const charged = new Promise((done) => charge(done)); await pay(id); return charged; }',
   '(id) { return pay(`${id}:${charge()}`); }',
+  '(...args) { return original.apply(this, args); }',
+  '(id) { return await original.call(this, id); }',
+  '(...args) { return original(...args); }',
 ];
 
 describe.each(COMPILERS)('a method compiled by $name', ({ compile }) => {

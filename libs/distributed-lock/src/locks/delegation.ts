@@ -1,4 +1,8 @@
-/* Reads from a function's source whether it only delegates. In doubt it does not, and its caller is told that the outcome is unknown. */
+/*
+ * Reads from a function's source whether it only delegates. In doubt it does not, and the outcome of its call is unknown.
+ *
+ * This is the fallback for work without the option `onlyDelegates`. Do not teach it more forms of delegation: recommend the option.
+ */
 
 const STRINGS_AND_COMMENTS = /(["'`])(?:\\.|(?!\1)[^\\])*\1|\/\/.*|\/\*[^]*?\*\//g;
 const SUBSTITUTIONS = /(?<=\$\{)[^}]*/g;
@@ -18,6 +22,8 @@ const ASSIGNMENT = /\+\+|--|[^=!<>]=(?![=>])/;
 const CALL = /(?:[\w$)\]]|\?\.)\s*\(/g;
 /** After these, an `await` may be skipped, be followed by a catch block, or belong to another function. */
 const BRANCH = /\b(?:try|if|switch|for|while|function|async)\b|=>|(?:\?|&&|\|\|)[^;]*$/;
+/** A wrapper, a bound function or a proxy. The body that it runs is not in this source. */
+const HIDDEN_BODY = /\.(?:apply|call|bind)\(|\[native code\]|(?<![\w$.#])[\w$]+\(\.\.\./;
 
 /**
  * Whether a function assigns nothing and makes at most one call, up to and including its first `await` statement. This finds effects that
@@ -37,7 +43,7 @@ export function startsWithOneCall(source: string): boolean {
     .replace(COMPILED_SYNTAX, ';')
     .replace(HARMLESS_CALLS, ';(')
     .replace(DECLARATIONS, '');
-  return !ASSIGNMENT.test(effects) && (effects.match(CALL)?.length ?? 0) <= 1;
+  return !HIDDEN_BODY.test(effects) && !ASSIGNMENT.test(effects) && (effects.match(CALL)?.length ?? 0) <= 1;
 }
 
 function withoutAsyncWrapper(body: string): string {

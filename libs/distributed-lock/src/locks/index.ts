@@ -143,6 +143,7 @@ export { ERROR_TRAILERS, errorFieldsOf } from './remote-errors.js';
 export { currentRequest, runInRequest, type RequestScope } from './request-scope.js';
 export { currentExecution, Execution } from './execution.js';
 export { Lifecycle, shuttingDown } from './lifecycle.js';
+export { startsWithOneCall } from './delegation.js';
 export { Body, errorOfStartedWork, isCoveredByRecord } from './outcomes.js';
 export { namedTenant } from './scope.js';
 export { probeLock, tryEachMember } from './probe.js';

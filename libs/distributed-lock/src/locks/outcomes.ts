@@ -1,5 +1,4 @@
 import { nextMoment } from './clock.js';
-import { startsWithOneCall } from './delegation.js';
 import { didNotRun, hasCode, isLockError, type LeaseLostError } from './errors.js';
 import { Execution } from './execution.js';
 
@@ -37,17 +36,19 @@ export function resultUnderLock<T>(result: WorkResult<T>, loss: LeaseLostError |
   throw errorOfStartedWork(result.cause);
 }
 
-type Source = (...args: never[]) => unknown;
-
-/** The body of an idempotent call. It passes `not-started` on only if the failed call was the first and only thing that it did. */
+/** The body of an idempotent call. It passes `not-started` on only if it has had no effect. Otherwise the outcome becomes `unknown`. */
 export class Body extends Execution {
-  /** The user's function, if the work is a wrapper around it. */
-  source: Source | undefined;
+  /** The option `onlyDelegates`. */
+  onlyDelegates: boolean | undefined;
+  /** Used without that option: whether the user's source begins with one call and nothing else. */
+  startsWithOneCall: () => boolean = () => false;
   /** True if a nested call failed after the grace period. The result is then incomplete, even if the body caught the error. */
   wasInterrupted = false;
   /** The moment of the body's first `await`. */
   #yieldedAt = Infinity;
   #nestedCalls = 0;
+  /** One for each nested call that did not start. */
+  #rejections: unknown[] | undefined;
   #errorOfImmediateCall: unknown;
 
   override async run<T>(work: () => Promise<T> | T): Promise<T> {
@@ -56,7 +57,7 @@ export class Body extends Execution {
       this.#yieldedAt = nextMoment();
       return await result;
     } catch (error) {
-      if (this.#onlyDelegated(error, this.source ?? work)) throw error;
+      if (this.#hadNoEffect(error)) throw error;
       if (didNotRun(error)) leftOnlyIdempotentBodies.add(error as object);
       throw errorOfStartedWork(error);
     } finally {
@@ -69,16 +70,26 @@ export class Body extends Execution {
     const isImmediate = this.#yieldedAt === Infinity;
     return (error) => {
       if (isImmediate) this.#errorOfImmediateCall = error;
+      if (didNotRun(error)) (this.#rejections ??= []).push(error);
       this.wasInterrupted ||= this.isCutShort;
     };
   }
 
-  #onlyDelegated(error: unknown, source: Source): boolean {
-    if (!isLockError(error) || !didNotRun(error)) return false;
+  #hadNoEffect(error: unknown): boolean {
+    if (!isLockError(error) || !didNotRun(error) || this.onlyDelegates === false) return false;
+    const rejections = this.#rejections ?? [];
+    // A nested call that has run, or is still pending, is an effect.
+    if (rejections.length < this.#nestedCalls) return false;
     const wasImmediate =
       this.#nestedCalls === 0
         ? error.predates?.(this.#yieldedAt) // a decorator rejected the arguments before it called a service
         : this.#nestedCalls === 1 && error === this.#errorOfImmediateCall;
-    return wasImmediate && startsWithOneCall(Function.prototype.toString.call(source));
+    if (!this.onlyDelegates) return wasImmediate && this.startsWithOneCall();
+    // Any other error comes from a call that was not counted, as behind a queue. Further calls may have run there.
+    return (
+      wasImmediate ||
+      rejections.includes(error) ||
+      hasCode(error, 'LOCK_KEY_INVALID', 'IDEMPOTENCY_KEY_INVALID')
+    );
   }
 }

@@ -2,7 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { isObservable, lastValueFrom } from 'rxjs';
 
-import { Body, currentExecution, LockConfigInvalidError } from '../../locks/index.js';
+import { Body, currentExecution, isLockError, LockConfigInvalidError } from '../../locks/index.js';
 import type { Attempt, FinalErrors, PairedLock, RunOnceOptions } from '../../idempotency/index.js';
 import { isGraphQlMethod } from '../nest-internals.js';
 import { objectTypesOf } from '../transports/index.js';
@@ -96,20 +96,45 @@ export class IdempotentMethodCall {
     pairedLock: PairedLock | undefined,
   ): Promise<unknown> {
     this.#wasSkipped = true;
+    const guardedWork = guardsRetries(this.method) ? untilOutcomeIsUnknown(work) : work;
     const atMethod: ClaimedCall['atMethod'] = (runMethod) => {
       this.#wasSkipped = false;
       this.#runMethod = runMethod;
-      return work();
+      return guardedWork();
     };
     return await goOn(this.#args, new ClaimedCall(atMethod, false, pairedLock));
   }
 
   async #work(attempt: Attempt): Promise<unknown> {
     const body = currentExecution();
-    if (body instanceof Body)
-      body.source = decoratedMethodsOf(this.method.owner, this.method.name)[0]?.method;
+    if (body instanceof Body) body.startsWithOneCall = () => this.method.startsWithOneCall;
     return oneValueOf(await this.#runMethod(attempt), this.method.label, this.#exchange !== undefined);
   }
+}
+
+/**
+ * The topmost of our decorators claims the record. A retry decorator between that one and `@Idempotent` therefore repeats the method under
+ * one claim, where the store cannot apply `onCrash`.
+ */
+function guardsRetries(method: IdempotentMethod): boolean {
+  if ((method.options.onCrash ?? 'rerun') === 'rerun') return false;
+  const fromBottom = decoratedMethodsOf(method.owner, method.name);
+  const upwards = fromBottom.slice(fromBottom.indexOf(method));
+  return upwards.some((upper, i) => i > 0 && upper.method !== upwards[i - 1]?.wrapper);
+}
+
+/** Once `work` has failed with an unknown outcome, further calls get that error instead of running it. */
+function untilOutcomeIsUnknown(work: () => Promise<unknown>): () => Promise<unknown> {
+  let unknown: Error | undefined;
+  return async () => {
+    if (unknown) throw unknown;
+    try {
+      return await work();
+    } catch (error) {
+      if (isLockError(error) && error.outcome === 'unknown') unknown = error;
+      throw error;
+    }
+  };
 }
 
 /** A call without its optional key still needs a record for these parameters. It gets a random key. */

@@ -1,9 +1,9 @@
-import { LockConfigInvalidError, warnDeprecated } from '../../locks/index.js';
+import { LockConfigInvalidError, startsWithOneCall, warnDeprecated } from '../../locks/index.js';
 import type { Attempt, PairedLock, RunOnceOptions } from '../../idempotency/index.js';
 import { isHttpHandler, nestParametersOf, type NestParameters } from '../nest-internals.js';
 import { filledParametersOf } from './filled-parameters.js';
 import { keyOfMethod, type KeyOf, type KeySource } from './method-key.js';
-import { readMethodSource, resultKindOf, type DecoratedMethod } from './method-source.js';
+import { declaredSourceOf, readMethodSource, resultKindOf, type DecoratedMethod } from './method-source.js';
 
 /**
  * Options of `@Idempotent`. Durations are milliseconds. Omitted options come from the module's
@@ -71,6 +71,8 @@ export interface IdempotentMethod extends DecoratedMethod {
   readonly nestParameters: NestParameters;
   /** Where Nest puts the request: behind the method's own parameters, and behind the header of a fencing token. */
   readonly requestIndex: number;
+  /** Whether the method, as its class declares it, begins with one call and nothing else. Other decorators do not change this. */
+  readonly startsWithOneCall: boolean;
   readonly claimRecord: FirstStep;
 }
 
@@ -117,7 +119,8 @@ export function idempotentMethod(
   declaredIn?: object,
 ): Omit<IdempotentMethod, 'claimRecord'> {
   const { owner, name, label } = decorated;
-  const source = readMethodSource({ ...decorated, owner: declaredIn ?? owner });
+  const place = { ...decorated, owner: declaredIn ?? owner };
+  const source = readMethodSource(place);
   // A route sends the last value of an Observable, and that can be stored.
   const isRouteOfClass = declaredIn !== undefined && isHttpHandler({ owner: declaredIn, name });
   if (resultKindOf(decorated, source) !== 'promise' && !isRouteOfClass) {
@@ -128,6 +131,7 @@ export function idempotentMethod(
   }
   const parameters = source?.parameters;
   const count = parameters?.length ?? decorated.method.length;
+  const declared = declaredSourceOf(place);
   return {
     ...decorated,
     keyOf: key === undefined ? undefined : keyOfMethod(key, { ...decorated, parameters }),
@@ -135,6 +139,7 @@ export function idempotentMethod(
     filledParameters: (filledParametersOf(owner).get(name) ?? []).map(({ index }) => index),
     nestParameters: nestParametersOf(decorated, count),
     requestIndex: count + 1,
+    startsWithOneCall: declared !== undefined && startsWithOneCall(declared),
   };
 }
 

@@ -133,6 +133,7 @@ const RULES: OptionRules<IdempotentOptions> = {
   tenant: 'any',
   scope: 'any',
   onCrash: 'any',
+  onlyDelegates: 'flag',
   finalErrors: 'any',
   classes: 'any',
 };

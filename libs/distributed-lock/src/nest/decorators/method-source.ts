@@ -87,6 +87,17 @@ export function readMethodSource(place: MethodPlace): MethodSource | undefined {
 }
 
 /**
+ * The parameters and body of a method, as its class declares them. Undefined if the class does not: the function in its place may then be
+ * the wrapper of another decorator.
+ */
+export function declaredSourceOf(place: MethodPlace): string | undefined {
+  const declared = methodInClass(place);
+  if (!declared) return undefined;
+  // The positions include the parenthesis that parseExpression() puts in front.
+  return Function.prototype.toString.call(classOf(place.owner)).slice(declared.start - 1, declared.end - 1);
+}
+
+/**
  * What a method returns. This has to be known before it runs, because an Observable must not be made before the lock is held.
  *
  * `async` and `async *` say it. For any other method the return type in the metadata of TypeScript does. Without one it counts as a
