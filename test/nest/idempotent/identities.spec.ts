@@ -5,13 +5,16 @@ import {
   Controller,
   Injectable,
   Logger,
+  mixin,
   Module,
   Param,
   Post,
   Scope,
   type ModuleMetadata,
+  type Type,
 } from '@nestjs/common';
 import { RedisContext } from '@nestjs/microservices';
+import { Interval } from '@nestjs/schedule';
 import { Test } from '@nestjs/testing';
 import {
   IdempotencyService,
@@ -269,6 +272,71 @@ describe('providers with a method of the same name', () => {
     ]);
     expect(await store.read(digest([hashed(1), 'Sender.send', null]), 1_000)).toMatchObject({
       state: 'done',
+    });
+  });
+
+  describe('made by one function', () => {
+    const named = (name?: string) => {
+      class Listener {
+        @Idempotent({ name })
+        async send(_order: number) {
+          return (runs += 1);
+        }
+      }
+      return Listener;
+    };
+    const scheduled = () => {
+      class Job {
+        @Idempotent()
+        @Locked('job')
+        @Interval(3_600_000)
+        async run() {}
+      }
+      return Job;
+    };
+    const moduleOf = (provider: Type) => ({ module: class Feature {}, providers: [provider] });
+
+    it.each<[string, ModuleMetadata]>([
+      ['in one module', { providers: [named(), named()] }],
+      ['as mixins', { providers: [mixin(named()), mixin(named())] }],
+      ['as anonymous subclasses', { providers: [1, 2].map(() => class extends Sender {}) }],
+      ['in modules of one name', { imports: [moduleOf(named()), moduleOf(named())], providers: [] }],
+      ['with a schedule', { providers: [scheduled(), scheduled()] }],
+    ])('fail the boot %s, and the error asks for a name', async (_, metadata) => {
+      await expect(boot(metadata)).rejects.toThrow('@Idempotent({ name:');
+      close = () => Promise.resolve();
+    });
+
+    it.each([
+      ['names', [named('mail'), named('sms')].map((type) => ({ provide: type, useClass: type }))],
+      ['tokens', ['mail', 'sms'].map((provide) => ({ provide, useClass: named() }))],
+    ])('have their own records under different %s', async (_, providers) => {
+      const app = await boot({ providers });
+      const results = [];
+      for (const { provide } of [...providers, ...providers])
+        results.push(await app.get<Mail>(provide).send(1));
+      expect([results, warnings]).toEqual([[1, 2, 1, 2], []]);
+    });
+
+    it('get a warning if they have the same name', async () => {
+      await boot({ providers: [named('mail'), named('mail')] });
+      expect(warnings).toEqual([expect.stringMatching(/Listener.send .*its own key or name/)]);
+    });
+
+    it('have their own records for a static method', async () => {
+      const types = [1, 2].map(() => {
+        class Report {
+          @Idempotent()
+          static async write() {
+            return (runs += 1);
+          }
+        }
+        return Report;
+      });
+      await boot({ providers: types.map((useClass, i) => ({ provide: `report${i}`, useClass })) });
+      const results = [];
+      for (const type of [...types, ...types]) results.push(await type.write());
+      expect(results).toEqual([1, 2, 1, 2]);
     });
   });
 
