@@ -5,6 +5,7 @@ import {
   Controller,
   GoneException,
   HttpException,
+  Logger,
   NotFoundException,
   Post,
   Res,
@@ -13,9 +14,14 @@ import {
   type ArgumentsHost,
   type ExceptionFilter,
 } from '@nestjs/common';
-import { Idempotent, IdempotencyInProgressError, toHttpException } from 'nestjs-distributed-lock';
+import {
+  Idempotent,
+  IdempotencyInProgressError,
+  IdempotencyService,
+  toHttpException,
+} from 'nestjs-distributed-lock';
 
-import { Calls, describeOnEachAdapter, expectReplay, type AnyResponse } from './http-adapters.js';
+import { Calls, describeOnEachAdapter, expectReplay, HttpApp, type AnyResponse } from './http-adapters.js';
 
 class Declined extends HttpException {
   constructor(readonly reason: string) {
@@ -79,6 +85,87 @@ class Payments {
     return this.calls.run((run) => ({ run }));
   }
 }
+
+function webhooks() {
+  @Controller()
+  class Webhooks {
+    constructor(private readonly calls: Calls) {}
+
+    @Post('default')
+    @Idempotent('event')
+    async received(): Promise<object> {
+      return this.calls.run((run) => ({ run }));
+    }
+
+    @Post('strict')
+    @Idempotent('event', { onCrash: 'reject' })
+    async strict(): Promise<object> {
+      return this.calls.run((run) => ({ run }));
+    }
+
+    @Post('chosen')
+    @Idempotent('event', { finalErrors: { describe: String, revive: () => new NotFoundException() } })
+    async chosen(): Promise<object> {
+      return this.calls.run((run) => ({ run }));
+    }
+  }
+  return Webhooks;
+}
+
+describe.each(['Express', 'Fastify'] as const)('an error under a written key, on %s', (adapter) => {
+  let app: HttpApp;
+  let warnings: string[];
+  beforeEach(async () => {
+    app = await HttpApp.start(adapter, { controllers: [webhooks(), Payments] });
+    warnings = [];
+    jest.spyOn(Logger.prototype, 'warn').mockImplementation((text) => void warnings.push(String(text)));
+  });
+  afterEach(async () => {
+    jest.restoreAllMocks();
+    await app.close();
+  });
+  const statusAfter = async (error: Error | undefined, path: string) => {
+    app.calls.failWith = error;
+    return (await app.send(path, { key })).status;
+  };
+
+  it('is not stored if it is a 404, however often the event comes too early', async () => {
+    for (let i = 0; i < 7; i += 1) expect(await statusAfter(new NoSuchInvoice(), '/default')).toBe(404);
+    const [first, retry] = [await statusAfter(undefined, '/default'), await app.send('/default')];
+    expect([first, retry.text, warnings]).toEqual([201, '{"run":8}', []]);
+  });
+
+  it("is stored if it is a 404 with onCrash: 'reject', and a stored 404 replays without that option", async () => {
+    await statusAfter(new NotFoundException(), '/strict');
+    expect([await statusAfter(undefined, '/strict'), await statusAfter(undefined, '/default')]).toEqual([
+      404, 404,
+    ]);
+    expect([app.calls.count, warnings]).toEqual([1, [expect.stringContaining('finalErrors')]]);
+  });
+
+  it.each([402, 409, 410, 422])(
+    'is stored with status %i, with one warning for the method',
+    async (status) => {
+      for (let i = 0; i < 2; i += 1) {
+        await app.nest.get(IdempotencyService).forget('event');
+        await statusAfter(new HttpException('no', status), '/default');
+        expect(await statusAfter(undefined, '/default')).toBe(status);
+      }
+      expect([app.calls.count, warnings]).toEqual([
+        2,
+        [expect.stringMatching(/Webhooks.received.*finalErrors/)],
+      ]);
+    },
+  );
+
+  it.each(['/chosen', '/payments'])(
+    'causes no warning with finalErrors or a client key: %s',
+    async (path) => {
+      await statusAfter(new NotFoundException(), path);
+      expect([await statusAfter(undefined, path), warnings]).toEqual([404, []]);
+    },
+  );
+});
 
 const inProgress = new IdempotencyInProgressError('busy', { retryAfterMs: 1 });
 const key = 'k1';

@@ -240,7 +240,7 @@ class Payments extends Counted {
   @Post('missing')
   @UseGuards(signIn)
   @UseFilters(Numbered)
-  @Idempotent('missing')
+  @Idempotent('missing', { onCrash: 'reject' })
   async missing() {
     await this.run();
     throw new NotFoundException();
@@ -432,7 +432,8 @@ describe('uploads', () => {
 
     @Post('stream')
     @Idempotent()
-    async stream(@Req() _request: unknown) {
+    async stream(@Req() request: IncomingMessage & { file?: () => Promise<unknown> }) {
+      await (request.file ? request.file() : text(request));
       return this.run();
     }
 

@@ -8,7 +8,10 @@ import {
   UnprocessableEntityException,
 } from '@nestjs/common';
 
+import type { FinalErrors } from '../../idempotency/index.js';
+import { EscapingLogger } from '../escaping-logger.js';
 import { LockHttpException } from '../lock-problem.js';
+import type { IdempotentMethod } from './idempotent-method.js';
 import type { Headers, SentAnswer } from './sent-answer.js';
 
 /** A stored exception of a handler. */
@@ -45,6 +48,42 @@ export function failureOf(error: unknown, headers: Headers): HttpFailure | undef
   const isStandard =
     type !== undefined && error instanceof type && typeof response === 'object' && !Array.isArray(response);
   return { status, response, message: error.message, headers, isStandard };
+}
+
+/**
+ * The errors that a route stores.
+ *
+ * After a stored error, a client can choose a new key. The caller of a written key cannot, so a 404 is not stored there: the resource may
+ * exist by the next retry. With `onCrash: 'reject'` it is, because the handler may have had effects that must not be repeated.
+ *
+ * @param byStatus stores every final status, and replays what is stored
+ */
+export function finalErrorsOfRoute(method: IdempotentMethod, byStatus: FinalErrors): FinalErrors {
+  const { finalErrors, onCrash } = method.options;
+  if (finalErrors || !method.keyOf) return finalErrors ?? byStatus;
+  return {
+    describe: (error) => {
+      if (error instanceof HttpException && error.getStatus() === 404 && onCrash !== 'reject')
+        return undefined;
+      const failure = byStatus.describe(error) as HttpFailure | undefined;
+      if (failure) warnOfStoredError(method, failure.status);
+      return failure;
+    },
+    revive: (stored) => byStatus.revive(stored),
+  };
+}
+
+const logger = new EscapingLogger('DistributedLock');
+const warned = new WeakSet<IdempotentMethod>();
+
+function warnOfStoredError(method: IdempotentMethod, status: number): void {
+  if (warned.has(method)) return;
+  warned.add(method);
+  logger.warn(
+    `${method.label} failed with status ${status}, which is stored under its written key. Every call with that key gets this error until ` +
+      'retentionMs has passed, even if its cause is gone. Set finalErrors to choose the errors that are stored, or throw a 503 for a ' +
+      'failure that may pass.',
+  );
 }
 
 export function exceptionFrom({ status, response, message, isStandard, instance }: HttpFailure): unknown {

@@ -1,7 +1,5 @@
 import { createHash } from 'node:crypto';
 import { createReadStream } from 'node:fs';
-import type { IncomingMessage } from 'node:http';
-import { setTimeout as sleep } from 'node:timers/promises';
 
 import { LockConfigInvalidError } from '../../locks/index.js';
 import { fingerprintOf, fingerprintOfRequest } from '../../idempotency/index.js';
@@ -34,24 +32,13 @@ interface AttachedPart {
 export type FileHashes = ReadonlyMap<object, string>;
 
 /**
- * Makes sure that all data of the request can be compared. Returns a promise only if that takes I/O.
+ * Hashes the uploads that are not in memory. Undefined if there are none.
  *
- * @throws {LockConfigInvalidError} some data cannot be read
+ * @throws {LockConfigInvalidError} an upload cannot be read
  */
-export function inspectPayload(
-  method: IdempotentMethod,
-  request: HttpRequest,
-  args: readonly unknown[],
-): Promise<FileHashes | undefined> | undefined {
-  if (method.options.fingerprint !== undefined) return undefined;
-  const stream = (request.raw ?? request) as IncomingMessage;
-  if (hasUnparsedBody(request, stream)) {
-    // A body that no code reads cannot affect the result.
-    if (isReachable(method, request, args) || stream.readableDidRead || isMultipart(request))
-      return requireEmpty(stream, method.label);
-  }
+export function inspectUploads(request: HttpRequest, label: string): Promise<FileHashes> | undefined {
   const stored = filesOf(request).filter((file) => typeof file === 'object' && !file.buffer);
-  return stored.length === 0 ? undefined : hashStoredFiles(stored, method.label);
+  return stored.length === 0 ? undefined : hashStoredFiles(stored, label);
 }
 
 function isReachable(
@@ -83,7 +70,7 @@ async function hashStoredFiles(files: readonly UploadedFile[], label: string): P
     try {
       for await (const chunk of createReadStream(file.path)) hash.update(chunk as Buffer);
     } catch (cause) {
-      throw unreadable(label, 'an upload that is no longer on disk', cause);
+      throw unreadable(label, 'an upload that is no longer on disk', { cause });
     }
     hashes.set(file, hash.digest('base64url'));
   }
@@ -145,34 +132,16 @@ function isMultipart({ headers = {} }: HttpRequest): boolean {
   return /^multipart\//i.test(String(headers['content-type']));
 }
 
-function hasUnparsedBody({ body, headers = {} }: HttpRequest, stream: IncomingMessage): boolean {
-  // Express 4 sets an empty object where no parser applies.
-  const isPlaceholder =
-    !stream.readableEnded && body?.constructor === Object && Object.keys(body).length === 0;
-  if (body !== undefined && !isPlaceholder) return false;
-  const length = headers['content-length'];
-  if (length !== undefined) return Number(length) > (isPlaceholder ? '{}'.length : 0);
-  // HTTP/2 has no header for a body of unknown length.
-  return headers[stream.httpVersionMajor > 1 ? 'content-type' : 'transfer-encoding'] !== undefined;
-}
-
-const FIRST_CHUNK_TIMEOUT_MS = 1_000;
-const FIRST_CHUNK_POLL_MS = 5;
-
-/** Some clients send an empty body in chunked encoding. This polls, because a listener would take events from the handler. */
-async function requireEmpty(stream: IncomingMessage, label: string): Promise<undefined> {
-  for (let waitedMs = 0; waitedMs < FIRST_CHUNK_TIMEOUT_MS; waitedMs += FIRST_CHUNK_POLL_MS) {
-    if (stream.readableDidRead || stream.readableLength > 0 || stream.headers['content-length']) break;
-    if (stream.complete) return;
-    await sleep(FIRST_CHUNK_POLL_MS);
-  }
-  throw unreadable(label, 'a body that no parser has read');
-}
-
-function unreadable(label: string, what: string, cause?: unknown): LockConfigInvalidError {
+/** @param hasStarted the handler has already run in part */
+export function unreadable(
+  label: string,
+  what: string,
+  { cause, hasStarted }: { readonly cause?: unknown; readonly hasStarted?: boolean } = {},
+): LockConfigInvalidError {
   return new LockConfigInvalidError(
-    `${label} received ${what}, so a retry cannot be compared with the first request. It did not run. Set what identifies the content: ` +
+    `${label} received ${what}, so a retry cannot be compared with the first request. ` +
+      `${hasStarted ? 'It failed when it began to read the body' : 'It did not run'}. Set what identifies the content: ` +
       "@Idempotent({ fingerprint: (request: Request) => request.headers['content-digest'] }), or fingerprint: false to compare nothing.",
-    { cause },
+    { cause, outcome: hasStarted ? 'unknown' : 'not-started' },
   );
 }

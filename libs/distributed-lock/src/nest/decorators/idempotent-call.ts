@@ -12,9 +12,11 @@ import { CallIdentity } from './call-identity.js';
 import { readerOf } from './callers.js';
 import { positionsOf } from './filled-parameters.js';
 import { AnswerKeeper } from './http-answer.js';
-import { inspectPayload, mayHaveUploads } from './http-payload.js';
+import { finalErrorsOfRoute } from './http-failure.js';
+import { inspectUploads, mayHaveUploads } from './http-payload.js';
 import { splitExchange, type HttpExchange } from './http-request.js';
 import { ClaimedCall, type GoOn, type IdempotentMethod } from './idempotent-method.js';
+import { UnparsedBody } from './unparsed-body.js';
 import { decoratedMethodsOf } from './wrap-method.js';
 import { EscapingLogger } from '../escaping-logger.js';
 
@@ -31,6 +33,8 @@ export class IdempotentMethodCall {
   #runMethod: (attempt: Attempt) => unknown = () => undefined;
   /** A lock stayed busy, and its `onBusy` has answered the call. */
   #wasSkipped = false;
+  /** Set if the request has a body that is missing from its fingerprint. */
+  #unparsedBody: UnparsedBody | undefined;
 
   constructor(
     private readonly method: IdempotentMethod,
@@ -47,8 +51,11 @@ export class IdempotentMethodCall {
     const identity = new CallIdentity(method, app, this.self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
     if (isUnkeyed && !needsAttempt(method)) return goOn(this.#args, new ClaimedCall((run) => run()));
-    const inspection =
-      this.#exchange && !isUnkeyed ? inspectPayload(method, this.#exchange.request, this.#args) : undefined;
+    const compared =
+      isUnkeyed || method.options.fingerprint !== undefined ? undefined : this.#exchange?.request;
+    this.#unparsedBody = compared && UnparsedBody.of(compared, method.label);
+    this.#unparsedBody?.requireUnread();
+    const inspection = compared && inspectUploads(compared, method.label);
     const { call, isBoundToCredentials, fingerprint, equivalentFingerprints } = identity.address(
       inspection && (await inspection),
     );
@@ -80,11 +87,12 @@ export class IdempotentMethodCall {
     const { request, response } = this.#exchange;
     const keeper = new AnswerKeeper(response, method, app.answers, readerOf(method, app, request));
     const { classes } = keeper;
-    const finalErrors = withRefusedStreams(method.options.finalErrors ?? keeper.finalErrors);
+    const finalErrors = withRefusedStreams(finalErrorsOfRoute(method, keeper.finalErrors));
     const ask = (): Promise<unknown> =>
-      app.service.runOnce<unknown>(call, optionsWith(classes, finalErrors), (attempt) =>
-        keeper.keep(attempt, this.#work(attempt)),
-      );
+      app.service.runOnce<unknown>(call, optionsWith(classes, finalErrors), (attempt) => {
+        const handle = (): Promise<unknown> => keeper.keep(attempt, this.#work(attempt));
+        return this.#unparsedBody ? this.#unparsedBody.withheldFrom(handle) : handle();
+      });
     const answer = await untilKnown(ask, keeper);
     return this.#wasSkipped ? answer : keeper.give(answer);
   }
@@ -100,6 +108,7 @@ export class IdempotentMethodCall {
     const atMethod: ClaimedCall['atMethod'] = (runMethod) => {
       this.#wasSkipped = false;
       this.#runMethod = runMethod;
+      this.#unparsedBody?.requireUnread(); // it may have arrived while the call waited
       return guardedWork();
     };
     return await goOn(this.#args, new ClaimedCall(atMethod, false, pairedLock));
