@@ -66,6 +66,24 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     expect(await commandsDuring(together)).toHaveLength(5);
   });
 
+  it('undoes concurrent claims together, and only those of their owners', async () => {
+    const claims = Array.from({ length: 20 }, () => claimOn(newId()));
+    const [own, other] = [claims[5]!, claimOn(claims[6]!.id)];
+    await Promise.all([own, other].map((claim) => store.claim(claim, PATIENCE_MS)));
+    await raw.set(`idempotency:${claims[7]!.id}`, 'foreign');
+    const ending = { kind: 'freed', countsAttempt: false, keepMs: LONG_MS } as const;
+    let replies: string[] = [];
+    const sent = await commandsDuring(async () => {
+      replies = await Promise.all(
+        claims.map(({ id, ownerId }) => store.settle(id, ownerId, ending, PATIENCE_MS)),
+      );
+    });
+    expect(replies).toEqual(claims.map((claim) => (claim === own ? 'settled' : 'refused')));
+    expect(sent.length).toBeLessThanOrEqual(2);
+    expect(await store.read(own.id, PATIENCE_MS)).toBeNull();
+    expect(await store.read(other.id, PATIENCE_MS)).toMatchObject({ state: 'running' });
+  });
+
   it('gives an answer to every claim beside one whose key holds something else', async () => {
     const claims = [claimOn(newId()), claimOn(newId()), claimOn(newId())] as const;
     await raw.set(`idempotency:${claims[1].id}`, 'text');

@@ -158,6 +158,30 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'batched SQL', (start, dia
     expect(await each([mine, theirs], (id) => claim(id, 'c'))).toEqual(['done', 'running']);
   });
 
+  it('undoes concurrent claims in one write, with the result of single undos', async () => {
+    const undo = (id: string) =>
+      records.settle(id, 'a', { kind: 'freed', countsAttempt: false, keepMs: LONG_MS }, LONG_MS);
+    const ids = newKeys();
+    const [fresh, failed, crashed, theirs, completed] = ids as [string, string, string, string, string];
+    await each([failed, crashed], (id) => claim(id, 'b'));
+    await records.settle(failed, 'b', { kind: 'freed', countsAttempt: true, keepMs: LONG_MS }, LONG_MS);
+    await records.settle(crashed, 'b', { kind: 'lapsed', countsAttempt: true }, LONG_MS);
+    await Promise.all([each([fresh, failed, crashed, completed], claim), claim(theirs, 'b')]);
+    await complete(completed);
+    writesFor(ids);
+
+    expect(await each(ids, undo)).toEqual([...all('settled', 3), ...all('refused', COUNT - 3)]);
+    expect(writesFor(ids)).toBe(1);
+    expect(await each(ids.slice(0, 6), (id) => records.read(id, LONG_MS))).toMatchObject([
+      null,
+      { state: 'absent', attempt: 1, fingerprint: '' },
+      { state: 'lapsed', attempt: 1, fingerprint: 'v1same' },
+      { state: 'running' },
+      { state: 'done' },
+      null,
+    ]);
+  });
+
   it('does not replay expired records', async () => {
     const ids = [newKey(), newKey()];
     await each(ids, claim);

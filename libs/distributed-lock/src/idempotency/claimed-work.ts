@@ -163,6 +163,7 @@ export class ClaimedWork<T> {
 
   #tellCompleted(value: T): T {
     const ranForMs = this.call.clock.monotonicMs() - this.#startedAtMs;
+    this.call.leases.noteDone(this.call);
     this.call.tell({ type: 'completed', attempt: this.record.attempt, ranForMs });
     return value;
   }

@@ -6,10 +6,11 @@ import {
   newOwnerId,
   NoAnswer,
   readInstant,
+  wasUnsent,
   withinTime,
   type Instant,
 } from '../locks/index.js';
-import { claimUnanswered, inProgress, keyReused, outcomeUnknown } from './idempotency-errors.js';
+import { claimUnanswered, inProgress, keyReused, notAdmitted, outcomeUnknown } from './idempotency-errors.js';
 import type { ClaimAnswer, Claimed, RecordClaim, StoredRecord, StoredResult } from './idempotency-store.js';
 import { OwnedRecord, type RunOnceCall } from './owned-record.js';
 import { sendClaim, withSharedRecord } from './record-matching.js';
@@ -25,6 +26,7 @@ export class Claiming {
   /** Of the claim that was sent last. */
   #sentAt!: Instant;
   #ownerId = '';
+  #wasSent = false;
   #answer: Promise<ClaimAnswer> | undefined;
 
   constructor(private readonly call: RunOnceCall) {
@@ -36,16 +38,17 @@ export class Claiming {
   }
 
   /**
-   * Sends one claim. Its answer has not been checked.
+   * Queues one claim. Its answer has not been checked.
    *
    * Not async: with AsyncLocalStorage in use every promise costs time, and a repetition needs no more than this one.
    *
    * @throws {StoreUnavailableError}
    */
   askOnce(): Promise<ClaimAnswer | undefined> {
-    const { clock, options } = this.call;
+    const { clock, options, leases, graceOver } = this.call;
     this.#ownerId = newOwnerId();
-    this.#sentAt = readInstant(clock);
+    this.#answer = undefined;
+    this.#wasSent = false;
     const claim = claimBy(this.#ownerId, this.call);
     const timeoutMs = commandTimeoutMs(options.leaseMs);
     const recover = (cause: unknown): never => {
@@ -55,9 +58,12 @@ export class Claiming {
     const send =
       pairedLock &&
       ((one: RecordClaim): Promise<ClaimAnswer> => pairedLock.claim(this.call.store, one, timeoutMs));
-    return withinTime(clock, timeoutMs, () => (this.#answer = sendClaim(this.call, claim, timeoutMs, send)), {
-      recover,
-    });
+    const command = (): Promise<ClaimAnswer> => {
+      this.#wasSent = true;
+      this.#sentAt = readInstant(clock);
+      return (this.#answer = sendClaim(this.call, claim, timeoutMs, send));
+    };
+    return leases.claimQueue.run(claim.id, timeoutMs, command, { signals: [graceOver], recover });
   }
 
   /**
@@ -94,12 +100,14 @@ export class Claiming {
     }
   }
 
-  /** Makes the error for the caller. The store may have granted the claim, so the record is given back. */
+  /** Makes the error for the caller. If the claim was sent, the store may have granted it, so it is undone. */
   #unanswered(cause: unknown): Error {
     const { call } = this;
     call.options.pairedLock?.cancel();
     if (isLockError(cause)) return cause;
+    if (!this.#wasSent && call.graceOver.aborted) return notAdmitted(call);
     call.tell({ type: 'store-unanswered', step: 'claim', cause });
+    if (!this.#wasSent || wasUnsent(cause)) return claimUnanswered(call, cause);
     const ending = { kind: 'freed', countsAttempt: false, keepMs: call.options.keepMs } as const;
     const underWay = cause instanceof NoAnswer ? this.#answer : undefined;
     void call.leases.giveBack(call, this.#ownerId, ending, underWay);
@@ -170,9 +178,13 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
   const { former, ...current } = call.identity;
   if (!former) return call;
   const identities = [current, ...former];
-  const records = await Promise.all(identities.map((identity) => readRecord({ ...call, identity }))).catch(
-    (cause: unknown) => Promise.reject(claimUnanswered(call, cause)),
-  );
+  const timeoutMs = commandTimeoutMs(call.options.leaseMs);
+  const readAll = (): Promise<(StoredRecord | null)[]> =>
+    Promise.all(identities.map(({ id }) => call.store.read(id, timeoutMs)));
+  const recover = (cause: unknown): never => {
+    throw claimUnanswered(call, cause);
+  };
+  const records = await call.leases.claimQueue.run(current.id, timeoutMs, readAll, { signals: [], recover });
   // A failed attempt keeps its record, so that the retry sends the same key to other services. But not where providers shared the record.
   for (const [i, identity] of identities.entries()) {
     const record = records[i];

@@ -27,6 +27,8 @@ export interface IdempotencyStore {
   readonly minLeaseMs: number;
   /** True if the store expires records itself and needs no `purge`. */
   readonly purgesItself?: true;
+  /** How many claims it takes at a time. The others wait, and their timeout starts when they are sent. Absent: no limit. */
+  readonly claimsAtOnce?: number | undefined;
   /** Absent where records are not in the database that the work writes to. */
   readonly transactions?: RecordTransactions;
   /** An optional server check at boot. Its error explains what to change. */

@@ -4,7 +4,6 @@ import {
   Releases,
   Renewals,
   runOutside,
-  Wait,
   withinTime,
   type Claim,
   type Clock,
@@ -15,11 +14,13 @@ import {
   type Lifecycle,
   type LossReason,
 } from '../locks/index.js';
+import { ClaimQueue } from './claim-queue.js';
 import { labelledIdempotencyKey } from './deprecated.js';
 import { leaseLost, type IdempotencyLeaseLostError } from './idempotency-errors.js';
 import type { IdempotencyHappening } from './idempotency-events.js';
 import type { Attempt, ResolvedOptions, ResultEncryption } from './idempotency-options.js';
 import type { Claimed, IdempotencyStore, OwnedClaim, RecordEnding } from './idempotency-store.js';
+import { LateClaims } from './late-claims.js';
 import type { LocalCall } from './local-calls.js';
 import type { RecordIdentity } from './record-identity.js';
 
@@ -160,9 +161,6 @@ const LONGEST_OUTAGE_MS = 10 * 60_000;
 /** An outage must not fill the memory. From this many records on, a lost claim is only remembered until its lease ends. */
 const MOST_IN_MEMORY = 1_000;
 const CLOSE_MS = 1_000;
-/** The longest interval between two TCP retransmissions on Linux. */
-const LATE_CLAIM_MS = 120_000;
-const SHORTEST_UNDO_INTERVAL_MS = 250;
 
 /**
  * The leases of all records that this process owns. It renews them, and tells the store how the work ended, until the store has answered.
@@ -171,9 +169,8 @@ const SHORTEST_UNDO_INTERVAL_MS = 250;
  */
 export class RecordLeases {
   renewals: Renewals;
-  readonly #closed = new AbortController();
-  /** How many undone claims may still arrive. */
-  #lateClaims = 0;
+  readonly claimQueue: ClaimQueue;
+  readonly #lateClaims: LateClaims;
   /** Endings that the store has not answered yet. */
   readonly #untold: Releases<RecordRelease, 'settled' | 'refused'>;
   readonly #store;
@@ -192,6 +189,8 @@ export class RecordLeases {
         store.settle(id, ownerId, ending, timeoutMs),
     };
     this.renewals = new Renewals(this.#store, clock);
+    this.claimQueue = new ClaimQueue(clock, store.claimsAtOnce);
+    this.#lateClaims = new LateClaims(clock);
     this.#untold = new Releases(clock);
   }
 
@@ -233,31 +232,14 @@ export class RecordLeases {
   ): Promise<void> {
     const release = { key: identity.id, ownerId, ending };
     if ((await this.#tellUntilAnswered(release, leaseMs, underWay)) === 'settled') return;
-    if (this.#lateClaims >= MOST_IN_MEMORY) return;
-    this.#lateClaims += 1;
-    await runOutside(() => this.#undoLateClaim(release, leaseMs, underWay));
-    this.#lateClaims -= 1;
+    const undo = (timeoutMs: number): Promise<'settled' | 'refused'> =>
+      this.#store.release(release, timeoutMs);
+    await runOutside(() => this.#lateClaims.track(release.key, leaseMs, undo, underWay));
   }
 
-  /** The undo may have overtaken its claim. It is repeated often enough that a late claim never expires, which would look like a crash. */
-  async #undoLateClaim(release: RecordRelease, leaseMs: number, claim?: Promise<unknown>): Promise<void> {
-    const { clock } = this;
-    // Once the claim has a response, `Releases` sends the last undo.
-    const arrived = new AbortController();
-    claim?.then(
-      () => arrived.abort(),
-      () => undefined,
-    );
-    const signals = [this.#closed.signal, arrived.signal];
-    const limitMs = commandTimeoutMs(leaseMs);
-    for (let waitedMs = 0; waitedMs < LATE_CLAIM_MS;) {
-      const timeoutMs = Math.max(SHORTEST_UNDO_INTERVAL_MS, Math.min(waitedMs / 4, leaseMs / 3));
-      waitedMs += timeoutMs;
-      const end = await new Promise((resolve) => new Wait(clock, { timeoutMs, signals }, resolve).unref());
-      if (end === 'aborted') return;
-      const undo = withinTime(clock, limitMs, () => this.#store.release(release, limitMs));
-      if ((await undo.catch(() => 'unanswered')) === 'settled') return;
-    }
+  /** Call it when the store has confirmed that the record of `call` is done. */
+  noteDone({ identity, options }: RunOnceCall): void {
+    this.#lateClaims.noteDone(identity.id, options.retentionMs);
   }
 
   /**
@@ -265,8 +247,8 @@ export class RecordLeases {
    *
    * Undefined when the store knows everything. Rejects when it does not answer within two seconds.
    */
-  earlierEndings(id: string): Promise<void> | undefined {
-    const told = this.#untold.served(this.#store, id);
+  earlierEndings(id: string): Promise<unknown> | undefined {
+    const told = this.#untold.served(this.#store, id) ?? this.#lateClaims.undoNow(id, PATIENCE_MS);
     return told && withinTime(this.clock, PATIENCE_MS, () => told);
   }
 
@@ -278,7 +260,7 @@ export class RecordLeases {
 
   /** Gives up endings that the store has not confirmed within a second. */
   close(): Promise<void> {
-    this.#closed.abort();
+    this.#lateClaims.close();
     return this.#untold.close(CLOSE_MS);
   }
 

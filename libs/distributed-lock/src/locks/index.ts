@@ -119,7 +119,8 @@ export type {
 export { ownStore, remakable } from './store-instances.js';
 export { Waiters } from './waiters.js';
 export { isTick, findUnfinishedTicks, runOncePerTick, TickQueue, type Tick } from './ticks.js';
-export { TurnQueue } from './concurrency-limit.js';
+export { ConcurrencyLimit, TurnQueue } from './concurrency-limit.js';
+export { markUnsent, wasUnsent } from './unsent.js';
 export {
   commandTimeoutMs,
   isSilent,
@@ -132,6 +133,7 @@ export {
   Wait,
   withDeadline,
   withinTime,
+  type CommandOptions,
   type WaitEnd,
   type WaitLimit,
 } from './wait.js';

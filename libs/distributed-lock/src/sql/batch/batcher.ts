@@ -1,4 +1,4 @@
-import { systemClock, TurnQueue } from '../../locks/index.js';
+import { markUnsent, systemClock, TurnQueue } from '../../locks/index.js';
 import type { OwnSession } from '../connection.js';
 import type { Dialect } from '../dialect.js';
 import type { OwnConnections } from '../own-connections.js';
@@ -10,12 +10,17 @@ import { PostgresBatches } from './postgres-batches.js';
 
 const CHAIN_PAUSE_MS = 30_000;
 
-interface Pending {
-  readonly call: BatchCall<unknown>;
+interface TimedCall<Result> {
+  readonly call: BatchCall<Result>;
+  readonly remainingMs: () => number;
+  /** Set once it has been given a connection. */
+  wasSent: boolean;
+}
+
+interface Pending extends TimedCall<unknown> {
   readonly home: Batcher;
   readonly operation: Operation;
   readonly rows: readonly string[];
-  readonly remainingMs: () => number;
   resolve(result: unknown): void;
   reject(error: unknown): void;
 }
@@ -49,20 +54,34 @@ export class Batcher {
     this.callsAtOnce = this.#sender ? BATCH_SIZE : aloneAtOnce;
   }
 
+  /** False on SQLite. */
+  get sendsBatches(): boolean {
+    return this.#sender !== undefined;
+  }
+
   /** @param home where the call runs alone, if it belongs to another store. It must not block the connections of this one */
   run<Result>(call: BatchCall<Result>, timeoutMs: number, home: Batcher = this): Promise<Result> {
     const sender = this.#sender;
     const operation = call.steps[0]?.operation;
     const remainingMs = countdown(timeoutMs);
-    if (!sender || !operation) return home.#runAlone(call, remainingMs);
+    if (!sender || !operation) return home.#runAlone({ call, remainingMs, wasSent: false });
     if (this.#suspended.has(operation.table))
-      return home.#runAlone(call, remainingMs).then((result) => {
+      return home.#runAlone({ call, remainingMs, wasSent: false }).then((result) => {
         this.#suspended.delete(operation.table);
         return result;
       });
     const rows = call.steps.map((step) => step.operation.table + step.item.key);
     return new Promise((resolve, reject) =>
-      this.#queueOf(sender, operation).add({ call, home, operation, rows, remainingMs, resolve, reject }),
+      this.#queueOf(sender, operation).add({
+        call,
+        home,
+        operation,
+        rows,
+        remainingMs,
+        wasSent: false,
+        resolve,
+        reject,
+      }),
     );
   }
 
@@ -83,6 +102,7 @@ export class Batcher {
     let sent = batch;
     const attempt = (session: OwnSession): Promise<readonly StepResults[]> => {
       sent = rejectExpired(sent);
+      for (const pending of sent) pending.wasSent = true;
       if (sent.length === 0) return Promise.resolve([]);
       const chains = this.#chainsResumeInMs() <= 0;
       const calls = sent.map(({ call }) => (chains ? call.steps : call.steps.slice(0, 1)));
@@ -103,7 +123,7 @@ export class Batcher {
       );
       sent.forEach((pending, index) => void this.#settle(pending, results[index] ?? []));
     } catch (error) {
-      for (const pending of sent) pending.reject(error);
+      for (const pending of sent) pending.reject(failureOf(pending, error));
     }
   }
 
@@ -111,8 +131,7 @@ export class Batcher {
   #settle(pending: Pending, results: StepResults, isLone = false): Promise<unknown> | undefined {
     try {
       const result = pending.call.read(results);
-      const alone =
-        result === undefined ? pending.home.#runAlone(pending.call, pending.remainingMs, isLone) : undefined;
+      const alone = result === undefined ? pending.home.#runAlone(pending, isLone) : undefined;
       pending.resolve(alone ?? result);
       return alone?.catch(() => undefined);
     } catch (error) {
@@ -122,16 +141,19 @@ export class Batcher {
   }
 
   /** @param isLone it takes the place of a batch, and so does not queue behind blocked calls */
-  async #runAlone<Result>(
-    call: BatchCall<Result>,
-    remainingMs: () => number,
-    isLone = false,
-  ): Promise<Result> {
+  async #runAlone<Result>(timed: TimedCall<Result>, isLone = false): Promise<Result> {
+    const { call, remainingMs } = timed;
     const turns = this.#aloneTurns;
     const limit = { timeoutMs: Math.max(0, remainingMs()), signals: [] };
-    if (!isLone && !turns.tryTake() && (await turns.take(systemClock, limit)) !== 'woken') throw notSent();
+    if (!isLone && !turns.tryTake() && (await turns.take(systemClock, limit)) !== 'woken')
+      throw expired(timed);
     try {
-      return await this.pool.run(remainingMs(), (session, limitMs) => call.alone(session, limitMs));
+      return await this.pool.run(remainingMs(), (session, limitMs) => {
+        timed.wasSent = true;
+        return call.alone(session, limitMs);
+      });
+    } catch (error) {
+      throw failureOf(timed, error);
     } finally {
       if (!isLone) turns.pass();
     }
@@ -142,11 +164,15 @@ export class Batcher {
 function rejectExpired(batch: readonly Pending[]): readonly Pending[] {
   return batch.filter((pending) => {
     if (pending.remainingMs() >= 0) return true;
-    pending.reject(notSent());
+    pending.reject(expired(pending));
     return false;
   });
 }
 
-function notSent(): Error {
-  return new Error('the call timed out before a connection to the database was free');
+function failureOf({ wasSent }: TimedCall<unknown>, error: unknown): unknown {
+  return wasSent ? error : markUnsent(error);
+}
+
+function expired(timed: TimedCall<unknown>): unknown {
+  return failureOf(timed, new Error('the call timed out before a connection to the database was free'));
 }

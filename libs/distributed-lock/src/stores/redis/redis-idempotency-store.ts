@@ -219,6 +219,17 @@ const SETTLE = script(`${PRELUDE}
   return 'settled'
 `);
 
+/** KEYS: records whose work did not start. ARGV: owner and keep in ms for each. A key of another type has no owner. */
+const UNDO = script(`
+  local function settle(KEYS, ARGV) ${SETTLE.text} end
+  local replies = {}
+  for i, key in ipairs(KEYS) do
+    local found = redis.pcall('HMGET', key, 'owner')
+    replies[i] = found[1] == ARGV[2 * i - 1] and settle({ key }, { found[1], 'freed', '1', ARGV[2 * i] }) or 'refused'
+  end
+  return replies
+`);
+
 /** ARGV: keep in ms, answer, how if not as usual. Answers `resolved` or `refused`. */
 const RESOLVE = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
@@ -256,6 +267,7 @@ class RedisIdempotencyStore implements PairableStore {
   readonly purgesItself = true;
   readonly #scripts: ScriptRunner;
   readonly #claims: ScriptBatches;
+  readonly #undos: ScriptBatches;
   readonly #pairs = new WeakMap<LockStore, PairedStores>();
 
   constructor(
@@ -267,6 +279,10 @@ class RedisIdempotencyStore implements PairableStore {
     this.#scripts = new ScriptRunner(link);
     this.#claims = new ScriptBatches(
       (keys, args, timeoutMs) => this.#scripts.run(CLAIM, keys, args, timeoutMs),
+      link.isCluster,
+    );
+    this.#undos = new ScriptBatches(
+      (keys, args, timeoutMs) => this.#scripts.run(UNDO, keys, args, timeoutMs),
       link.isCluster,
     );
   }
@@ -315,6 +331,8 @@ class RedisIdempotencyStore implements PairableStore {
     ending: RecordEnding | FinalAnswer,
     timeoutMs: number,
   ): Promise<'settled' | 'refused'> {
+    if (ending.kind === 'freed' && !ending.countsAttempt)
+      return this.#undos.ask(this.#key(id), [ownerId, wholeMs(ending.keepMs)], timeoutMs, settledOrRefused);
     const uncounted = flag('countsAttempt' in ending && !ending.countsAttempt);
     const keepMs = 'keepMs' in ending ? wholeMs(ending.keepMs) : '0';
     const result = 'result' in ending ? textsOf(ending.result) : [];
@@ -324,7 +342,7 @@ class RedisIdempotencyStore implements PairableStore {
       [ownerId, ending.kind, uncounted, keepMs, ...result],
       timeoutMs,
     );
-    return reply === 'settled' ? 'settled' : 'refused';
+    return settledOrRefused(reply);
   }
 
   async resolve(
@@ -369,6 +387,10 @@ class RedisIdempotencyStore implements PairableStore {
   #key(id: string): string {
     return this.keyPrefix + id;
   }
+}
+
+function settledOrRefused(reply: unknown): 'settled' | 'refused' {
+  return reply === 'settled' ? 'settled' : 'refused';
 }
 
 function readClaim(reply: unknown, key: string): ClaimAnswer {

@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto';
 
-import { nextTurn } from '../../../locks/index.js';
+import { markUnsent, nextTurn } from '../../../locks/index.js';
 import { messageOf, type RedisClient, type RedisConnection } from './connection.js';
 
 /** A script with its digest, so that only the digest travels. */
@@ -40,9 +40,16 @@ export class ScriptRunner {
     args: readonly string[],
     timeoutMs: number,
   ): Promise<unknown> {
-    return this.link.send(timeoutMs, (client) =>
-      this.#evaluate(script, (command, text) => client[command](text, keys.length, ...keys, ...args)),
-    );
+    let wasSent = false;
+    const reply = this.link.send(timeoutMs, (client) => {
+      wasSent = true;
+      return this.#evaluate(script, (command, text) => client[command](text, keys.length, ...keys, ...args));
+    });
+    // A connection that is ready sends at once, which saves the promise below.
+    if (wasSent) return reply;
+    return reply.catch((error: unknown) => {
+      throw wasSent ? error : markUnsent(error);
+    });
   }
 
   /** As {@link run}, and waits for at most half of the time until `minReplicas` have confirmed. */

@@ -209,6 +209,7 @@ function batchedRecords(table: string): BatchedRecords {
       return changed === items.length ? items.map(({ key }) => ({ key, ok: true })) : [];
     },
   });
+  const undo = undoOperation(table);
   const completions = {
     done: completion('running', `state = 'done', leased_until_us = NULL, expires_at_us = ${NOW} + keep_us, `),
     answered: completion('done', ''),
@@ -216,6 +217,39 @@ function batchedRecords(table: string): BatchedRecords {
   return {
     claim: (wanted) => stepsOf(claim, { ...wanted, key: wanted.id }),
     complete: (key, ownerId, ending) => stepsOf(completions[ending.kind], { key, ownerId, ending }),
+    undo: (key, ownerId, keepMs) => stepsOf(undo, { key, ownerId, keepMs }),
+  };
+}
+
+/** Reads first, because most undos find nothing, and an UPDATE does not say which rows it has changed. */
+function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: string; keepMs: number }> {
+  const isRunning = `state = 'running' AND ${LIVE}`;
+  // No value depends on another assigned column: a multi-table UPDATE assigns them in any order.
+  const set =
+    `attempt = attempts_left, state = IF(taken_over, state, 'absent'), fingerprint = IF(taken_over, fingerprint, ''), ` +
+    `owner_id = NULL, leased_until_us = IF(taken_over, ${NOW}, NULL), ` +
+    `expires_at_us = ${NOW} + IF(attempts_left > 0 OR taken_over, keep_us, 0)`;
+  return {
+    table,
+    keyColumn: 'id',
+    async run(batch, items) {
+      const found = await batch.select(
+        `attempt, IF(${isRunning}, CAST(owner_id AS BINARY), NULL) AS owner_id`,
+      );
+      const rows = new Map(found.map((row) => [String(row['key']), row]));
+      const owned = items.filter(({ key, ownerId }) => String(rows.get(key)?.['owner_id']) === ownerId);
+      const changes = owned.map(({ key, ownerId, keepMs }) => ({
+        item_key: key,
+        claimant: ownerId,
+        attempts_left: Number(rows.get(key)?.['attempt']) - 1,
+        keep_us: micros(keepMs),
+      }));
+      const changed =
+        owned.length && (await batch.update(changes, set, `owner_id = claimant AND ${isRunning}`));
+      // If one was taken over meanwhile, the count does not say which. Then those run alone.
+      const decided = changed === owned.length ? items : items.filter((item) => !owned.includes(item));
+      return decided.map((item) => ({ key: item.key, ok: owned.includes(item) }));
+    },
   };
 }
 

@@ -44,6 +44,8 @@ export type Completion = Extract<RecordEnding | FinalAnswer, { readonly result: 
 export interface BatchedRecords {
   claim(claim: RecordClaim): readonly Step[];
   complete(id: string, ownerId: string, ending: Completion): readonly Step[];
+  /** Frees the record of work that did not start. A result row with a false `ok` proves that the record has another owner, or none. */
+  undo(id: string, ownerId: string, keepMs: number): readonly Step[];
 }
 
 /** A longer result is stored and replayed alone, so that it neither delays a batch nor exceeds the server's packet size. */

@@ -68,6 +68,7 @@ export function recordTableStore(
 
 export class RecordTableStore implements IdempotencyStore, PairableStore {
   readonly minLeaseMs = MIN_LEASE_MS;
+  readonly claimsAtOnce: number | undefined;
   readonly #batcher: Batcher;
 
   constructor(
@@ -80,6 +81,8 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     public transactions: RecordTransactions | undefined,
   ) {
     this.#batcher = new Batcher(database.dialect, pool);
+    // On SQLite, replays would queue behind claims that wait for the write lock.
+    if (this.#batcher.sendsBatches) this.claimsAtOnce = this.#batcher.callsAtOnce;
   }
 
   open(): Promise<void> {
@@ -178,6 +181,13 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     ending: RecordEnding | FinalAnswer,
   ): BatchCall<'settled' | 'refused'> {
     const { statements } = this;
+    if (ending.kind === 'freed' && !ending.countsAttempt)
+      return {
+        steps: statements.batched?.undo(id, ownerId, ending.keepMs) ?? [],
+        read: ([row]) => row && (row['ok'] ? 'settled' : 'refused'),
+        alone: async (session) =>
+          (await statements.settle(session, id, ownerId, ending)) ? 'settled' : 'refused',
+      };
     const isBatchable = 'result' in ending && Buffer.byteLength(ending.result.body) <= LONGEST_BATCHED_BODY;
     return {
       steps: isBatchable && statements.batched ? statements.batched.complete(id, ownerId, ending) : [],

@@ -5,13 +5,13 @@ import {
   NOW_MICROS,
   NOW_MS,
   type PostgresOperation,
+  type Step,
   stepsOf,
 } from '../../../sql/index.js';
 import {
   answerOf,
   type BatchedRecords,
   LONGEST_BATCHED_BODY,
-  type Completion,
   recordOf,
   type RecordRow,
   type RecordStatements,
@@ -106,18 +106,20 @@ function batchedRecords(table: string): BatchedRecords {
       `changed.state = 'running' AND changed.taken_over = 0 AS ok, ` +
       `coalesce(to_json(changed), (SELECT to_json(found) FROM (${found}) AS found)) AS record`,
   };
-  const completions: Partial<Record<Completion['kind'], PostgresOperation>> = {};
+  const operations: Partial<Record<string, PostgresOperation>> = {};
+  const settle = (id: string, ownerId: string, ending: RecordEnding | FinalAnswer): readonly Step[] => {
+    // For the endings that are batched, the text of the statement depends only on their kind.
+    const operation = (operations[ending.kind] ??= {
+      ...base,
+      write: (items) => sqlFor(items).settle(id, ownerId, ending).sql,
+      result: 'changed.key IS NOT NULL AS ok',
+    });
+    return stepsOf(operation, itemOf(sql.settle(id, ownerId, ending).parameters));
+  };
   return {
     claim: (wanted) => stepsOf(claim, itemOf(claimParameters(wanted))),
-    complete(id, ownerId, ending) {
-      // The text of the statement depends only on the kind of the ending.
-      const operation = (completions[ending.kind] ??= {
-        ...base,
-        write: (items) => sqlFor(items).settle(id, ownerId, ending).sql,
-        result: 'changed.key IS NOT NULL AS ok',
-      });
-      return stepsOf(operation, itemOf(sql.settle(id, ownerId, ending).parameters));
-    },
+    complete: settle,
+    undo: (id, ownerId, keepMs) => settle(id, ownerId, { kind: 'freed', countsAttempt: false, keepMs }),
   };
 }
 

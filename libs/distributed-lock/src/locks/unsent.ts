@@ -1,0 +1,13 @@
+/* How a store reports that a command failed before it left the process. The core then has nothing to undo. */
+
+const unsent = new WeakSet<object>();
+
+/** Returns `error` unchanged. Call it only with proof that no part of the command was handed to a connection. */
+export function markUnsent<Failure>(error: Failure): Failure {
+  if (typeof error === 'object' && error !== null) unsent.add(error);
+  return error;
+}
+
+export function wasUnsent(error: unknown): boolean {
+  return unsent.has(error as object);
+}
