@@ -45,6 +45,10 @@ export function nextTurn(run: () => void): void {
   else void Promise.resolve().then(run); // the Redis store is bundled separately, and runs on no machine
 }
 
+export function requireFromApplication(): undefined {
+  return undefined;
+}
+
 export function warn(): void {}
 
 /** `keepContext()` is not simulated. */

@@ -1,6 +1,7 @@
 // One application, written against the API that all releases share. releases.ts runs it on the sources of each.
 import 'reflect-metadata';
 import { randomUUID } from 'node:crypto';
+import { isDeepStrictEqual } from 'node:util';
 
 import {
   Body,
@@ -10,10 +11,15 @@ import {
   NotFoundException,
   Param,
   Post,
+  RequestTimeoutException,
+  UseInterceptors,
   type INestApplication,
+  type NestInterceptor,
 } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
+import { Decimal as PrismaDecimal } from '@prisma/client/runtime/client';
+import { Decimal } from 'decimal.js';
 import Libsql from 'libsql';
 import {
   DistributedLockModule,
@@ -32,6 +38,7 @@ import {
   typeormIdempotencyStore,
   typeormStore,
 } from 'nestjs-distributed-lock/typeorm';
+import { tap } from 'rxjs';
 import { Column, Entity, PrimaryColumn, type DataSource } from 'typeorm';
 
 import { databaseAt, idempotencyStoreAt, lockStoreAt } from '../support/store-places.js';
@@ -56,6 +63,21 @@ class Account {
   @PrimaryColumn('varchar') id!: string;
   @Column('varchar') writer!: string;
   @LockTokenColumn() lockToken!: number;
+}
+
+/** Results that releases before 0.4 do not store. */
+const INSTANCES = {
+  entity: () => Object.assign(new Account(), { id: randomUUID() }),
+  decimals: () => [new Decimal('0.1'), new PrismaDecimal('0.2')],
+  cycle: () => {
+    const list: unknown[] = [];
+    list.push({ list });
+    return list;
+  },
+};
+
+function timeOut(): never {
+  throw new RequestTimeoutException();
 }
 
 @Injectable()
@@ -97,6 +119,13 @@ class Routes {
   @Idempotent('order:<0>')
   async written(@Param('id') _id: string, @Body() _body: unknown) {
     return receipt();
+  }
+
+  @Post('late/:id')
+  @UseInterceptors({ intercept: (_, next) => next.handle().pipe(tap(timeOut)) } satisfies NestInterceptor)
+  @Idempotent()
+  async late(@Param('id') _id: string, @Body() _body: unknown) {
+    return INSTANCES.entity();
   }
 
   @Post('missing/:id')
@@ -194,6 +223,16 @@ const commands = {
         idempotencyKey,
         attempt,
       })),
+
+  /** Whether the work ran, and whether each part of the result has the class that this process imports. */
+  async instance(kind: keyof typeof INSTANCES, id: string) {
+    let ran = false;
+    const result = await app
+      .get(IdempotencyService)
+      .runOnce(`${kind}:${id}`, {}, () => ((ran = true), INSTANCES[kind]()));
+    const classesOf = (value: object) => [value].flat().map((part) => part.constructor);
+    return { ran, hasClasses: isDeepStrictEqual(classesOf(result), classesOf(INSTANCES[kind]())) };
+  },
 
   /** Returns the key for the provider of an attempt that has failed. */
   fail: (key: string) =>

@@ -41,6 +41,20 @@ describeOnEachStore('a rolling deploy', (store) => {
     await deployment.stop();
   });
 
+  if (store === 'sqlite')
+    it('revives entities and decimals in a process that has not stored one', async () => {
+      const fresh = new Replica('present');
+      try {
+        await fresh.do('open', deployment.places);
+        for (const kind of ['entity', 'decimals', 'cycle'] as const) {
+          await replicas.present.do('instance', kind, 'fresh');
+          expect(await fresh.do('instance', kind, 'fresh')).toEqual({ ran: false, hasClasses: true });
+        }
+      } finally {
+        await fresh.kill();
+      }
+    });
+
   describe.each(DIRECTIONS.map(([from, to], i) => ({ from, to, id: String(i) })))(
     'first $from, then $to',
     ({ from, to, id }) => {
@@ -68,6 +82,25 @@ describeOnEachStore('a rolling deploy', (store) => {
         await expect(second.do('runOnce', `slow-${id}`)).rejects.toThrow('IDEMPOTENCY_IN_PROGRESS');
         expect(await first.do('resume', `slow-${id}`)).toEqual(await second.do('runOnce', `slow-${id}`));
       });
+
+      it.each(['entity', 'decimals', 'cycle'] as const)(
+        'treats a call as done whose result is: %s',
+        async (kind) => {
+          expect(await first.do('instance', kind, id)).toMatchObject({ ran: true });
+          // 0.1 stored an instance as a plain object.
+          if (from === '0.1' && kind !== 'cycle')
+            expect(await second.do('instance', kind, id)).toMatchObject({ ran: false });
+          else await expect(second.do('instance', kind, id)).rejects.toThrow('IDEMPOTENCY_RESULT_OMITTED');
+        },
+      );
+
+      if (from === 'present')
+        it('treats a request as done whose entity came after a timeout', async () => {
+          expect(await first.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 408 });
+          await expect(second.do('post', 'late', `late-${id}`, 500)).rejects.toThrow(
+            'IDEMPOTENCY_RESULT_OMITTED',
+          );
+        });
 
       it('gives the provider the same key', async () => {
         const idempotencyKey = await first.do('fail', `failed-${id}`);

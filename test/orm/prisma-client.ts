@@ -6,6 +6,12 @@ import { readJson, run } from '../packaging/packed-library.js';
 
 const REPOSITORY = join(import.meta.dirname, '../..');
 
+export function createPaymentTableSql(dialect: string): string {
+  const [json, time] = dialect === 'postgres' ? ['jsonb', 'timestamptz(3)'] : ['json', 'datetime(3)'];
+  return `CREATE TABLE payment (id int PRIMARY KEY, account_id int NOT NULL, amount decimal(40, 10) NOT NULL,
+    details ${json} NOT NULL, paid_at ${time} NOT NULL, serial bigint NOT NULL)`;
+}
+
 /** Works offline. Generating never runs the schema engine, but the CLI downloads one unless it is given a path. */
 export function prismaGenerate(schema: string, cwd: string): void {
   run(
@@ -20,7 +26,7 @@ export function prismaGenerate(schema: string, cwd: string): void {
   );
 }
 
-/** The folder of a generated client with the model `Account`. It is cached. */
+/** The folder of a generated client with the models `Account` and `Payment`. It is cached. */
 export function generatedPrismaClient(provider: 'postgresql' | 'mysql'): string {
   const schema = `generator client {
     provider = "prisma-client"
@@ -34,7 +40,18 @@ export function generatedPrismaClient(provider: 'postgresql' | 'mysql'): string 
   model Account {
     id Int @id
     balance Int
+    payments Payment[]
     @@map("account")
+  }
+  model Payment {
+    id Int @id
+    accountId Int @map("account_id")
+    account Account @relation(fields: [accountId], references: [id])
+    amount Decimal @db.Decimal(40, 10)
+    details Json
+    paidAt DateTime @map("paid_at")
+    serial BigInt
+    @@map("payment")
   }`;
   const { version } = readJson('node_modules/prisma/package.json');
   const cache = join(REPOSITORY, '.cache/prisma');

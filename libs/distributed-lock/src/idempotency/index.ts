@@ -53,7 +53,20 @@ export {
 export type { PurgeOptions } from './purging.js';
 export { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from './record-identity.js';
 export { FinalAnswers, UnkeptResult } from './results.js';
-export { isLong, toTypedJson, type ResultClass, type ResultClasses } from './typed-json.js';
+export {
+  knownClassesOf,
+  type EntitySource,
+  type KnownClasses,
+  type NamedSource,
+} from './result-classes/index.js';
+export {
+  fromTypedJson,
+  isLong,
+  isReturnable,
+  toTypedJson,
+  type ResultClass,
+  type ResultClasses,
+} from './typed-json.js';
 export { withRespelledIds } from './id-spellings.js';
 export {
   attemptForAccessor,

@@ -8,6 +8,7 @@ import {
 } from './idempotency-options.js';
 import type { IdempotencyStore, RecordOwner, StoredResult } from './idempotency-store.js';
 import type { RunOnceCall } from './owned-record.js';
+import { knownClassesOf } from './result-classes/index.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from './typed-json.js';
 
 /** Returned in the place of a result that must not be kept. Later callers learn that the work was done, and not what it returned. */
@@ -20,6 +21,9 @@ interface ResultRules {
   readonly options: { readonly classes?: ResultClasses | undefined; readonly maxResultBytes: number };
   readonly encryption?: ResultEncryption | undefined;
   readonly tell?: RunOnceCall['tell'];
+  /** They identify the application. Without them, only registered classes are stored. */
+  readonly lifecycle?: RunOnceCall['lifecycle'];
+  readonly fences?: RunOnceCall['fences'];
 }
 
 const PLAIN = 'typed-json/1';
@@ -34,12 +38,14 @@ export async function keepResult(
   recordId: string,
   outcome: 'value' | 'error',
   value: unknown,
-  { options: { classes = {}, maxResultBytes }, encryption, tell }: ResultRules,
+  { options: { classes = {}, maxResultBytes }, encryption, tell, lifecycle, fences }: ResultRules,
 ): Promise<{ readonly result: StoredResult; readonly omittedBecause?: unknown }> {
   try {
     if (value instanceof UnkeptResult) throw new TypeError(value.why);
     const onPlain = (className: string): void => tell?.({ type: 'class-not-registered', className });
-    const text = toTypedJson(value, { classes, onPlain, toReturn: outcome === 'value' });
+    const toReturn = outcome === 'value';
+    const known = toReturn && lifecycle ? knownClassesOf({ lifecycle, fences }) : undefined;
+    const text = toTypedJson(value, { classes, known, onPlain, toReturn });
     const body = encryption ? await encryption.encrypt(text, recordId) : text;
     requireStorable(body, maxResultBytes);
     return { result: { outcome, codec: encryption ? ENCRYPTED : PLAIN, body } };
@@ -83,16 +89,18 @@ export function replay<T>(call: RunOnceCall<T>, stored: StoredResult): T | Promi
 }
 
 function read(
-  { identity, options: { classes }, encryption }: RunOnceCall,
+  { identity, options: { classes }, encryption, lifecycle, fences }: RunOnceCall,
   { outcome, codec, body }: StoredResult,
 ): unknown {
   if (identity.shared?.withholdsResult) throw new TypeError('an earlier version stored it without its user');
   if (outcome === 'omitted') throw new TypeError('the result was not stored');
-  if (codec === PLAIN) return fromTypedJson(body, classes);
+  const parse = (text: string): unknown =>
+    fromTypedJson(text, classes, knownClassesOf({ lifecycle, fences }));
+  if (codec === PLAIN) return parse(body);
   if (codec !== ENCRYPTED)
     throw new TypeError(`it was written as "${codec}", which this version cannot read`);
   if (!encryption) throw new TypeError('it is encrypted, and no encryption is configured here');
-  return decrypted(encryption, body, identity.id).then((text) => fromTypedJson(text, classes));
+  return decrypted(encryption, body, identity.id).then(parse);
 }
 
 /** Async, because decrypt() may also return or throw without a promise. */
@@ -134,13 +142,13 @@ export class FinalAnswers {
    * Rejects when the store does not take it.
    */
   async put(
-    attempt: Attempt,
+    attempt: Attempt | Pick<RecordOwner, 'id' | 'ownerId'>,
     outcome: 'value' | 'error',
     answer: unknown,
     classes?: ResultClasses,
   ): Promise<void> {
     const { store, encryption, clock = systemClock } = this.options;
-    const { id, ownerId } = attempt as Attempt & RecordOwner; // Every attempt has both. The public type does not show them.
+    const { id, ownerId } = attempt as RecordOwner; // Every attempt has both. The public type does not show them.
     const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
     const { result } = await keepResult(id, outcome, answer, rules);
     const told = await withinTime(clock, PATIENCE_MS, () =>

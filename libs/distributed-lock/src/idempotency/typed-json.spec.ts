@@ -2,6 +2,7 @@ import * as fc from 'fast-check';
 import { Readable } from 'node:stream';
 import { inspect } from 'node:util';
 
+import { knownClassesOf } from './result-classes/index.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from './typed-json.js';
 
 class Money {
@@ -32,6 +33,8 @@ const classes: ResultClasses = {
     revive: (secret: never) => new Sealed(secret),
   },
 };
+
+const known = knownClassesOf({ lifecycle: {} });
 
 function roundTrip(value: unknown): unknown {
   return fromTypedJson(toTypedJson(value, { classes }), classes);
@@ -158,6 +161,62 @@ describe('a stored result', () => {
     expect(() => toTypedJson(circle)).toThrow(/"self\.circle" is a part of itself/);
     const twice = { a: 1 };
     expect(roundTrip([twice, twice])).toEqual([twice, twice]);
+  });
+
+  it('keeps any graph of objects, with its cycles and shared parts', () => {
+    class Node {}
+    const graphClasses = { Node: { type: Node } };
+    const kinds = [
+      () => ({}),
+      () => ({ $: 'ref' }),
+      () => [],
+      () => new Map(),
+      () => new Set(),
+      () => new Node(),
+    ];
+    const edge = fc.tuple(fc.nat(), fc.nat());
+    fc.assert(
+      fc.property(
+        fc.array(fc.constantFrom(...kinds), { minLength: 1 }),
+        fc.array(edge, { maxLength: 25 }),
+        (makers, edges) => {
+          const nodes: object[] = makers.map((make) => make());
+          const at = (index: number) => nodes[index % nodes.length]!;
+          for (const [i, [from, to]] of [...edges, [0, 0] as const].entries()) {
+            const [parent, child] = [at(from), at(to)];
+            if (Array.isArray(parent)) parent.push(child);
+            else if (parent instanceof Map) parent.set(i, child);
+            else if (parent instanceof Set) parent.add(child);
+            else Object.assign(parent, { [i % 2 ? i : `p${i}`]: child });
+          }
+          const copy = fromTypedJson(
+            toTypedJson(nodes, { classes: graphClasses, known }),
+            graphClasses,
+          ) as object[];
+          const shapeOf = (all: object[]) =>
+            all.map((node) => [
+              node.constructor,
+              [...(node instanceof Map || node instanceof Set ? node.entries() : Object.entries(node))].map(
+                (entry) => entry.map((part) => (typeof part === 'object' ? all.indexOf(part) : part)),
+              ),
+            ]);
+          expect(shapeOf(copy)).toEqual(shapeOf(nodes));
+        },
+      ),
+      { seed: Number(process.env.SEED ?? 1), numRuns: 300 },
+    );
+  });
+
+  it('has no references without a cycle, so that earlier releases can read it', () => {
+    const twice = { a: [1] };
+    expect(toTypedJson([twice, twice], { known })).toBe('[{"a":[1]},{"a":[1]}]');
+  });
+
+  it('cannot have a cycle through an instance that revive() makes', () => {
+    const box: { money?: Money } = {};
+    box.money = new Money(5n, 'EUR');
+    const boxed = { Money: { type: Money, store: () => box, revive: () => box.money } };
+    expect(() => toTypedJson(box.money, { classes: boxed, known })).toThrow('a part of itself');
   });
 
   it('is not made of something else when it cannot be read', () => {

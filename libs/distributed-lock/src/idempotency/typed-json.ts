@@ -1,6 +1,7 @@
 import { warnOnce, types } from '../locks/index.js';
 import { Branch, foldTree, writeJson } from './fold-tree.js';
 import { hasPrivateFields, mayHideState } from './hidden-state.js';
+import { adviceFor, classNameOf, consistsOfProperties, type KnownClasses } from './result-classes/index.js';
 
 /**
  * The classes whose instances can be kept, by a name that the records keep.
@@ -42,6 +43,8 @@ const MARKED = JSON.stringify(MARK);
 
 export interface MarkingOptions {
   readonly classes?: ResultClasses;
+  /** The classes that need no registration. With them, the value may also have cycles. */
+  readonly known?: KnownClasses | undefined;
   /** Called with the names of classes that are not registered. Their instances will come back as plain objects. */
   readonly onPlain?: (className: string) => void;
   /**
@@ -49,6 +52,8 @@ export interface MarkingOptions {
    * methods, and a serializer would not know what to hide.
    */
   readonly toReturn?: boolean;
+  /** Throws at the first unregistered instance, without advice. */
+  readonly failFast?: boolean;
   /**
    * The value will only be compared. So an instance of any class is taken, but not if it may hide a part of its data: then two different
    * ones would look the same.
@@ -60,18 +65,23 @@ export interface MarkingOptions {
  * Like `JSON.stringify()`, for more types: undefined, NaN, -0, bigint, Date, Buffer and typed arrays, Map, Set, and instances of registered
  * classes, at any depth. Other instances become plain objects, through their `toJSON()` if they have one.
  *
- * @throws {UnstorableError} the value contains a function, a symbol, a promise, a stream or itself
+ * @throws {UnstorableError} the value contains a function, a symbol, a promise or a stream, or itself without `known`
  */
 export function toTypedJson(value: unknown, options: MarkingOptions = {}): string {
-  const marking = new Marking(options);
-  const json = marking.mark(value);
+  let marking = new Marking(options, options.known && new Set());
+  let json = marking.mark(value);
+  if (marking.repeated.size > 0) {
+    // Earlier releases cannot read references, so a value that they can read repeats its shared parts instead.
+    marking = new Marking(options, undefined, marking.needsReferences ? marking.repeated : undefined);
+    json = marking.mark(value);
+  }
   return marking.depth <= NATIVE_DEPTH ? JSON.stringify(json) : writeJson(json);
 }
 
 /** @throws {UnstorableError} the text contains a class that is not registered, or something that only a newer version knows */
-export function fromTypedJson(text: string, classes: ResultClasses = {}): unknown {
+export function fromTypedJson(text: string, classes: ResultClasses = {}, known?: KnownClasses): unknown {
   const json = JSON.parse(text) as Json;
-  return text.includes(MARKED) ? unmark(json, classes) : json;
+  return text.includes(MARKED) ? new Unmarking(classes, known).unmark(json) : json;
 }
 
 /**
@@ -115,16 +125,35 @@ interface Enclosing {
 class Marking {
   /** The deepest nesting so far. */
   depth = 0;
+  /** The objects that occur more than once. If there are any, the result is incomplete, and a second pass is needed. */
+  readonly repeated = new Set<object>();
+  /** The value has a cycle, or an instance of a known class. */
+  needsReferences = false;
+  readonly #ids = new Map<object, number>();
+  /** One instance of each class that has to be registered, by prototype. */
+  readonly #missing = new Map<unknown, object>();
+  #firstMissing: string | undefined;
   /** The objects that contain the current value, outermost first. If one of them is the value, it contains itself. */
   readonly #enclosing = new Map<object, Enclosing>();
   readonly #classes: readonly (readonly [name: string, rule: ResultClass])[];
 
-  constructor(private readonly options: MarkingOptions) {
+  /**
+   * @param seen makes this a first pass, which visits each object once and finds the repeated ones
+   * @param shared the objects that are written once, and referenced from then on
+   */
+  constructor(
+    private readonly options: MarkingOptions,
+    private readonly seen?: Set<object>,
+    private readonly shared?: ReadonlySet<object>,
+  ) {
     this.#classes = Object.entries(options.classes ?? {});
   }
 
   mark(value: unknown): Json {
-    return foldTree<unknown, Json>(value, (part) => this.#visit(part));
+    const json = foldTree<unknown, Json>(value, (part) => this.#visit(part));
+    if (this.#firstMissing)
+      throw new UnstorableError(`${this.#firstMissing} ${adviceFor([...this.#missing.values()])}`);
+    return json;
   }
 
   #visit(value: unknown): Marked {
@@ -148,7 +177,15 @@ class Marking {
   }
 
   #object(value: object): Marked {
-    if (this.#enclosing.has(value)) throw this.#unstorable('a part of itself');
+    if (this.seen?.has(value)) {
+      this.repeated.add(value);
+      this.needsReferences ||= this.#enclosing.has(value);
+      return null;
+    }
+    const id = this.#ids.get(value);
+    if (this.#enclosing.has(value) && (id === undefined || this.#isMadeFromItsParts(value)))
+      throw this.#unstorable('a part of itself');
+    if (id !== undefined) return marked('ref', id);
     const registered = this.#classOf(value);
     if (registered && (registered[1].store || !this.options.toCompare))
       return this.#instance(value, ...registered);
@@ -157,6 +194,12 @@ class Marking {
     if (types.isMap(value)) return this.#branch(value, [...value], (entries) => marked('map', entries));
     if (types.isSet(value)) return this.#branch(value, [...value], (items) => marked('set', items));
     return bytesOf(value) ?? (isPlain(value) ? this.#plain(value) : this.#unregistered(value));
+  }
+
+  /** `revive` needs the finished parts, so none of them can refer to the instance. */
+  #isMadeFromItsParts(value: object): boolean {
+    const rule = this.#classOf(value)?.[1];
+    return (rule?.store ?? rule?.revive) !== undefined;
   }
 
   /** Marks `parts` as the contents of `value`, and then joins them. */
@@ -170,9 +213,12 @@ class Marking {
     if (depth === WARNING_DEPTH + 1) warnOnce(TOO_DEEP, 'LockLimit');
     if (depth > MAX_DEPTH) throw new UnstorableError(`it is nested deeper than ${MAX_DEPTH} levels.`);
     this.depth = Math.max(this.depth, depth);
+    this.seen?.add(value);
+    const id = this.shared?.has(value) ? this.#ids.size : undefined;
+    if (id !== undefined) this.#ids.set(value, id);
     const branch = new Branch<unknown, Json>(parts, (results) => {
       this.#enclosing.delete(value);
-      return join(results);
+      return id === undefined ? join(results) : { [MARK]: 'shared', id, v: join(results) };
     });
     this.#enclosing.set(value, { results: branch.results, names });
     return branch;
@@ -191,20 +237,25 @@ class Marking {
     return this.#classes.find(([, { type }]) => isExactly(value, type));
   }
 
-  #instance(value: object, name: string, { store }: ResultClass): Marked {
+  #instance(
+    value: object,
+    name: string,
+    { store }: { readonly store?: ((instance: object) => unknown) | undefined },
+  ): Marked {
     const wrap = (v: Json): Json => ({ [MARK]: 'class', name, v });
     return store ? this.#branch(value, [store(value)], ([v]) => wrap(v as Json)) : this.#plain(value, wrap);
   }
 
   #unregistered(value: object): Marked {
-    const { constructor: type, toJSON } = value as { constructor?: { name?: string }; toJSON?: unknown };
-    const name = type?.name || 'class without a name';
+    const known = this.options.known?.classOf(value);
+    if (known) {
+      this.needsReferences = true;
+      return this.#instance(value, known.name, known);
+    }
+    const { toJSON } = value as { toJSON?: unknown };
+    const name = classNameOf(value);
     if (isMachinery(value)) throw this.#unstorable(`a ${name}`);
-    if (this.options.toReturn)
-      throw this.#unstorable(
-        `a ${name}, which would come back as a plain object`,
-        `Return plain data, or write classes: { ${name}: { type: ${name} } }.`,
-      );
+    if (this.options.toReturn) return this.#noteMissing(value, name);
     if (typeof toJSON === 'function')
       return this.#branch(value, [toJSON.call(value)], ([json]) => json as Json);
     if (isLong(value)) return this.#plain(value);
@@ -212,6 +263,14 @@ class Marking {
     if (this.options.toCompare) this.#requireWhole(value, name);
     this.options.onPlain?.(name);
     return this.#plain(value);
+  }
+
+  /** Goes on into the instance, so that one warning names all the classes to register. */
+  #noteMissing(value: object, name: string): Marked {
+    if (this.options.failFast) throw this.#unstorable(`a ${name}`);
+    this.#firstMissing ??= this.#unstorable(`a ${name}, which would come back as a plain object`).message;
+    this.#missing.set(Object.getPrototypeOf(value), value);
+    return consistsOfProperties(value) ? this.#plain(value) : null;
   }
 
   /** Refuses an instance whose properties may not be all of its data. */
@@ -223,14 +282,24 @@ class Marking {
       throw this.#unstorable(`a ${name} with private fields, registered without \`store\``);
   }
 
-  #unstorable(what: string, advice = ''): UnstorableError {
+  #unstorable(what: string): UnstorableError {
     const path = [...this.#enclosing.values()].flatMap(({ results: { length: index }, names }) =>
       names === 'index' ? String(index) : (names?.[index] ?? []),
     );
     const where = path.length === 0 ? 'it' : `"${path.join('.')}"`;
     return new UnstorableError(
-      `${where} is ${what}, and cannot be ${this.options.toCompare ? 'compared' : 'stored'}. ${advice}`.trim(),
+      `${where} is ${what}, and cannot be ${this.options.toCompare ? 'compared' : 'stored'}.`,
     );
+  }
+}
+
+/** Whether an equal value can be made again from its typed JSON, with these classes only. */
+export function isReturnable(value: unknown, classes: ResultClasses): boolean {
+  try {
+    new Marking({ classes, toReturn: true, failFast: true }).mark(value);
+    return true;
+  } catch {
+    return false; // The reason does not matter to the caller.
   }
 }
 
@@ -279,55 +348,123 @@ function objectOf<Value>(keys: readonly string[], values: readonly Value[]): Rec
 
 type JsonObject = { readonly [key: string]: Json };
 
-function unmark(root: Json, classes: ResultClasses): unknown {
-  return foldTree<Json, unknown>(root, (json) => {
-    if (Array.isArray(json)) return new Branch<Json, unknown>(json, (items) => items);
-    if (typeof json !== 'object' || json === null) return json;
-    const object = json as JsonObject;
-    return Object.hasOwn(object, MARK) ? unmarkOne(object, classes) : unmarkEach(object);
-  });
-}
+/** Gets a shared object as soon as it exists, so that its own parts can refer to it. */
+type OnCreate = ((created: unknown) => void) | undefined;
 
-function unmarkEach(object: JsonObject): Branch<Json, unknown> {
-  return new Branch<Json, unknown>(Object.values(object), (values) => objectOf(Object.keys(object), values));
-}
+class Unmarking {
+  readonly #shared = new Map<Json | undefined, unknown>();
+  readonly #instances: object[] = [];
 
-/** Returns the value, or a {@link Branch} that makes it. */
-function unmarkOne({ [MARK]: kind, name, v = null }: JsonObject, classes: ResultClasses): unknown {
-  switch (kind) {
-    case 'undefined':
-      return undefined;
-    case 'number':
-      return Number(v);
-    case 'bigint':
-      return BigInt(v as string);
-    case 'date':
-      return new Date((v as number | null) ?? NaN);
-    case 'map':
-      return new Branch<Json, unknown>(v as Json[], (entries) => new Map(entries as [unknown, unknown][]));
-    case 'set':
-      return new Branch<Json, unknown>(v as Json[], (items) => new Set(items));
-    case 'object':
-      return unmarkEach(v as JsonObject);
-    case 'class':
-      return new Branch<Json, unknown>([v], ([stored]) => revived(name as string, stored, classes));
-    default:
-      return bytesFrom(kind as string, Buffer.from(v as string, 'base64'));
+  constructor(
+    private readonly classes: ResultClasses,
+    private readonly known: KnownClasses | undefined,
+  ) {}
+
+  unmark(root: Json): unknown {
+    const value = foldTree<Json, unknown>(root, (json) => this.#visit(json));
+    for (const instance of this.#instances) this.known?.noteReplayed(instance);
+    return value;
   }
-}
 
-function revived(name: string, stored: unknown, classes: ResultClasses): unknown {
-  const registered = Object.hasOwn(classes, name) ? classes[name] : undefined;
-  if (!registered)
+  /** Returns the value, or a {@link Branch} that makes it. */
+  #visit(json: Json, onCreate?: OnCreate): unknown {
+    if (typeof json !== 'object' || json === null) return json;
+    if (Array.isArray(json)) {
+      const branch = new Branch<Json, unknown>(json, (items) => items);
+      onCreate?.(branch.results);
+      return branch;
+    }
+    const object = json as JsonObject;
+    return Object.hasOwn(object, MARK) ? this.#marked(object, onCreate) : plainFrom(object, onCreate);
+  }
+
+  #marked({ [MARK]: kind, name, id, v = null }: JsonObject, onCreate: OnCreate): unknown {
+    switch (kind) {
+      case 'undefined':
+        return undefined;
+      case 'number':
+        return Number(v);
+      case 'bigint':
+        return BigInt(v as string);
+      case 'date':
+        return new Date((v as number | null) ?? NaN);
+      case 'map':
+        return filled(
+          new Map(),
+          v as Json[],
+          (map, entry) => map.set(...(entry as [unknown, unknown])),
+          onCreate,
+        );
+      case 'set':
+        return filled(new Set(), v as Json[], (set, item) => set.add(item), onCreate);
+      case 'object':
+        return plainFrom(v as JsonObject, onCreate);
+      case 'class':
+        return this.#instance(name as string, v, onCreate);
+      case 'shared':
+        return this.#visit(v, (created) => this.#shared.set(id, created));
+      case 'ref':
+        if (this.#shared.has(v)) return this.#shared.get(v);
+        throw new UnstorableError('The record refers to an object that it does not contain.');
+      default:
+        return bytesFrom(kind as string, Buffer.from(v as string, 'base64'));
+    }
+  }
+
+  #instance(name: string, stored: Json, onCreate: OnCreate): Branch<Json, unknown> {
+    const rule = this.#ruleOf(name);
+    const created = (instance: unknown): unknown => {
+      if (typeof instance === 'object' && instance !== null) this.#instances.push(instance);
+      onCreate?.(instance);
+      return instance;
+    };
+    if ('revive' in rule)
+      return new Branch<Json, unknown>([stored], ([parts]) => created(rule.revive(parts as never)));
+    const instance = created(rule.create()) as object;
+    // The constructor of an entity may set defaults that the first result did not have.
+    for (const key of Object.keys(instance)) Reflect.deleteProperty(instance, key);
+    return new Branch<Json, unknown>([stored], ([properties]) =>
+      withProperties(instance, properties as object),
+    );
+  }
+
+  #ruleOf(name: string): { readonly create: () => object } | { readonly revive: (stored: never) => unknown } {
+    const registered = Object.hasOwn(this.classes, name) ? this.classes[name] : undefined;
+    if (registered?.revive) return { revive: (stored) => registered.revive?.(stored) };
+    if (registered) return { create: () => Object.create(registered.type.prototype as object) as object };
+    const known = this.known?.named(name);
+    if (known) return known;
     throw new UnstorableError(
       `The class "${name}" is not registered here, so its instance cannot be made again.`,
     );
-  if (registered.revive) return registered.revive(stored as never);
-  const { prototype } = registered.type as unknown as { readonly prototype: object };
-  return Object.defineProperties(
-    Object.create(prototype) as object,
-    Object.getOwnPropertyDescriptors(stored as object),
-  );
+  }
+}
+
+function plainFrom(object: JsonObject, onCreate: OnCreate): Branch<Json, unknown> {
+  const shared = onCreate && {};
+  onCreate?.(shared);
+  return new Branch<Json, unknown>(Object.values(object), (values) => {
+    const properties = objectOf(Object.keys(object), values);
+    return shared ? withProperties(shared, properties) : properties;
+  });
+}
+
+function filled<Collection>(
+  collection: Collection,
+  items: readonly Json[],
+  add: (collection: Collection, item: unknown) => unknown,
+  onCreate: OnCreate,
+): Branch<Json, unknown> {
+  onCreate?.(collection);
+  return new Branch<Json, unknown>(items, (values) => {
+    for (const value of values) add(collection, value);
+    return collection;
+  });
+}
+
+/** Defines the properties, so that no setter runs. */
+function withProperties(target: object, properties: object): object {
+  return Object.defineProperties(target, Object.getOwnPropertyDescriptors(properties));
 }
 
 type View = new (buffer: ArrayBuffer) => object;

@@ -1,5 +1,7 @@
 import crypto, { randomFillSync } from 'node:crypto';
+import { createRequire } from 'node:module';
 import { hostname } from 'node:os';
+import { resolve } from 'node:path';
 import { performance } from 'node:perf_hooks';
 
 import { printable } from './printable.js';
@@ -49,6 +51,23 @@ export function sha256(text: string): string {
 /** Host name and process id, which tell replicas apart. */
 export function processName(): string {
   return `${hostname()}/${process.pid}`;
+}
+
+/**
+ * Loads a package as the application would, from its main script or its working directory. Undefined if that fails.
+ *
+ * @param build `'esm'` loads the `.mjs` file beside the CommonJS one, which needs Node.js 20.19
+ */
+export function requireFromApplication(specifier: string, build: 'cjs' | 'esm'): unknown {
+  for (const base of [process.argv[1], 'package.json']) {
+    try {
+      const load = createRequire(resolve(base ?? 'package.json'));
+      return load(build === 'cjs' ? specifier : load.resolve(specifier).replace(/\.js$/, '.mjs'));
+    } catch {
+      // It is not installed there. Callers treat its classes as unknown.
+    }
+  }
+  return undefined;
 }
 
 /** Runs `run` in the next turn of the event loop. It is looked up at import, before a test can fake it. Browsers have only timers. */

@@ -1,6 +1,7 @@
 import { Inject, Injectable, Logger, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
 import { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
+import { knownClassesOf } from '../../idempotency/index.js';
 import { contextWasKept, isContextKept, LockService } from '../../locks/index.js';
 import {
   bindLocks,
@@ -15,6 +16,7 @@ import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '..
 import { registerObjectTypes, wrapFieldResolvers, wrapHandlers } from '../transports/index.js';
 import { auditOf, type AuditedMethod } from './audit.js';
 import { checkOwner, checkTransactional, requireSamePermits } from './checks.js';
+import { dataSourcesOf } from './data-sources.js';
 import { refuseNestedCalls } from './nested-calls.js';
 import { queuedFunctions } from './queued-functions.js';
 import { oncePerTick } from './schedules.js';
@@ -55,6 +57,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     this.locks = locks.self;
     const idempotency = idempotencyOf(this.locks);
     if (idempotency) registerObjectTypes(idempotency, modules);
+    knownClassesOf(this.locks).add({ dataSources: () => dataSourcesOf(modules) });
     for (const provider of providersOf(this.modules)) this.#watchFactory(provider);
     if (!changeScheduled(this.modules, oncePerTick)) {
       logger.error(

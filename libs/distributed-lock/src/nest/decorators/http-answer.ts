@@ -4,6 +4,7 @@ import { StreamableFile } from '@nestjs/common';
 
 import {
   IdempotencyResultOmittedError,
+  isReturnable,
   toTypedJson,
   UnkeptResult,
   type Attempt,
@@ -11,14 +12,17 @@ import {
   type FinalErrors,
   type ResultClasses,
 } from '../../idempotency/index.js';
+import { currentExecution } from '../../locks/index.js';
 import { UNKEPT } from './app-services.js';
 import { isForEverybody } from './callers.js';
 import { exceptionFrom, failureOf, type HttpFailure } from './http-failure.js';
 import type { IdempotentMethod } from './idempotent-method.js';
+import { LateResult, type LateResultCodec } from './late-result.js';
 import {
   holdUntilKept,
   isSent,
   keptHeadersOf,
+  onSend,
   sendInstead,
   type Headers,
   type HttpResponse,
@@ -35,7 +39,7 @@ import { EscapingLogger } from '../escaping-logger.js';
 interface HttpAnswer {
   readonly status: number;
   readonly headers: Headers;
-  /** What the handler returned, or one of the three classes below. */
+  /** What the handler returned, or an instance of {@link OWN_CLASSES}. */
   readonly value: unknown;
 }
 
@@ -70,11 +74,26 @@ class ToFollow {}
 const OWN_CLASSES: ResultClasses = {
   'http-body': { type: SentBody },
   'http-file': { type: FileContent },
+  'http-late': { type: LateResult },
   'http-to-follow': { type: ToFollow },
 };
 
 const logger = new EscapingLogger('DistributedLock');
 const SENT_PAST_NEST = new UnkeptResult('the handler sent it through the response. Return it instead.');
+const HEAD_UNKNOWN = new UnkeptResult(
+  'an error response, such as a timeout, was sent in its place, so the status and headers that it sets through @Res() are unknown. ' +
+    'Use @HttpCode() and @Header() instead.',
+);
+const UNKNOWN_READER =
+  "nothing says who the caller is, and others have the same key. Write caller: 'anybody' if all may see it.";
+
+interface RequestTraits {
+  /** See `readerOf()`. */
+  readonly reader: string | undefined;
+  /** The handler has `@Res()`, so it may set a status and headers. */
+  readonly takesResponse: boolean;
+  readonly late: LateResultCodec;
+}
 
 /** Keeps the answer to one request, or gives the one that was kept. */
 export class AnswerKeeper {
@@ -83,14 +102,22 @@ export class AnswerKeeper {
   #own: { readonly returned: unknown; readonly kept: unknown } | undefined;
   /** Before the handler ran. */
   readonly #status: number;
+  private readonly reader: string | undefined;
+  /** Code outside the handler has sent an error response, as a timeout interceptor does. */
+  #hasFailedOutside = false;
 
   constructor(
     private readonly response: HttpResponse,
     private readonly method: IdempotentMethod,
     private readonly answers: FinalAnswers,
-    private readonly reader: string | undefined,
+    private readonly traits: RequestTraits,
   ) {
     this.#status = response.statusCode;
+    this.reader = traits.reader;
+    const outside = currentExecution();
+    onSend(response, () => {
+      this.#hasFailedOutside = response.statusCode >= 400 && currentExecution() === outside;
+    });
   }
 
   get classes(): ResultClasses {
@@ -117,7 +144,7 @@ export class AnswerKeeper {
   give(answer: unknown): unknown {
     if (this.#isOwn(answer)) {
       this.#mark('created');
-      if (isHttpAnswer(answer)) this.#holdUntilKept(answer, (sent) => this.#putAnswer(answer, sent));
+      if (isHttpAnswer(answer)) this.#storeResponse(answer);
       return this.#own?.returned;
     }
     if (!isHttpAnswer(answer)) return this.#replay({}, answer); // It is from an operator, or from `onCrash`.
@@ -127,8 +154,52 @@ export class AnswerKeeper {
       if (value.reader !== this.reader) throw notKept(this.method);
       return this.#resend({ status, headers, body: value.body });
     }
+    if (value instanceof LateResult) return this.#replayLate(answer, value);
     this.response.status(status);
     return this.#replay(headers, value instanceof FileContent ? value.toSend() : value);
+  }
+
+  /** Step 2. A timeout may also come after the handler has returned: while the record is completed, or in an interceptor. */
+  #storeResponse(answer: HttpAnswer): void {
+    const putLate = async (): Promise<void> => {
+      if (!this.#attempt || !(answer.value instanceof ToFollow)) return;
+      const late = this.#lateAnswer(answer, this.#own?.returned);
+      if (late instanceof UnkeptResult) this.#warnOfOmitted(late.why);
+      await this.answers.put(this.#attempt, 'value', late, OWN_CLASSES);
+    };
+    if (this.#hasFailedOutside) putLate().catch((error: unknown) => this.#warnOfFailedPut(error));
+    this.#holdUntilKept(answer, (sent) => this.#putAnswer(answer, sent), putLate);
+  }
+
+  /** Keeps an instance that no serializer has seen, for the retry of the same user. */
+  #lateAnswer(head: Omit<HttpAnswer, 'value'>, returned: unknown): HttpAnswer | UnkeptResult {
+    if (this.reader === undefined) return new UnkeptResult(UNKNOWN_READER);
+    try {
+      const value = this.traits.late.encode(returned, this.reader, this.#attempt as Attempt);
+      const answer = { ...head, value };
+      const bytes = Buffer.byteLength(toTypedJson(answer, { classes: OWN_CLASSES }));
+      return bytes <= this.#maxBytes ? answer : new UnkeptResult(this.#tooLarge);
+    } catch (error) {
+      return new UnkeptResult(
+        `an error response, such as a timeout, was sent in its place, and ${(error as Error).message}`,
+      );
+    }
+  }
+
+  /** The instance passes the interceptors now, and the response takes its place in the record. */
+  #replayLate(answer: HttpAnswer, late: LateResult): unknown {
+    if (late.reader !== this.reader) throw notKept(this.method);
+    let value: unknown;
+    try {
+      value = this.traits.late.decode(late);
+    } catch (cause) {
+      throw notKept(this.method, cause);
+    }
+    this.#holdUntilKept(answer, async (sent) => {
+      if (sent) await this.answers.put(late.owner, 'value', asSent(sent, late.reader), OWN_CLASSES);
+    });
+    this.response.status(answer.status);
+    return this.#replay(answer.headers, value);
   }
 
   #isOwn(answer: unknown): boolean {
@@ -158,54 +229,57 @@ export class AnswerKeeper {
     return this.answers.maxBytes(this.method.options);
   }
 
+  get #tooLarge(): string {
+    return `it has more than maxResultBytes (${this.#maxBytes}).`;
+  }
+
   #answerOf(returned: unknown, content: FileContent | undefined): HttpAnswer | UnkeptResult {
-    const value = content ?? (this.#isPlain(returned) ? returned : new ToFollow());
+    // An instance is not stored: only its serializer knows what to hide.
+    const value = content ?? (isReturnable(returned, this.classes) ? returned : new ToFollow());
     if (!isSent(this.response))
       return { status: this.response.statusCode, headers: keptHeadersOf(this.response), value };
     // If the handler takes no response, it cannot have sent it. So an interceptor has given up waiting, and the client will ask again.
-    const isLate = returned !== undefined && this.method.nestParameters.besideData.length === 0;
-    return isLate && !(value instanceof ToFollow)
-      ? { status: this.#status, headers: {}, value }
-      : SENT_PAST_NEST;
-  }
-
-  /** False if an instance is in there. It would come back as a plain object, and its serializer would not know what to hide. */
-  #isPlain(value: unknown): boolean {
-    try {
-      toTypedJson(value, { classes: this.classes, toReturn: true });
-      return true;
-    } catch {
-      return false;
-    }
+    const cannotSend = returned !== undefined && this.method.nestParameters.besideData.length === 0;
+    if (!cannotSend && !this.#hasFailedOutside) return SENT_PAST_NEST;
+    if (this.traits.takesResponse) return HEAD_UNKNOWN;
+    const head = { status: this.#status, headers: {} };
+    return value instanceof ToFollow ? this.#lateAnswer(head, returned) : { ...head, value };
   }
 
   /** Calls `put` with the answer that goes out, and ends it when `put` is done. */
-  #holdUntilKept(own: { readonly status: number }, put: (sent?: SentAnswer) => Promise<void>): void {
+  #holdUntilKept(
+    own: { readonly status: number },
+    put: (sent?: SentAnswer) => Promise<void>,
+    onLaterFailure: () => Promise<void> = put,
+  ): void {
     if (isSent(this.response)) return;
     holdUntilKept(this.response, this.#maxBytes, async (sent) => {
       // An interceptor or a serializer has failed after the handler. That error is not kept, since the next request may have more luck.
       const failedLater = sent && sent.status >= 400 && sent.status !== own.status;
-      await put(failedLater ? undefined : sent).catch((error: unknown) => {
-        const what = `${this.method.label} has sent its response, but it was not stored, so a retry may get a different one`;
-        logger.warn(`${what}: ${String(error)}`);
-      });
+      await (failedLater ? onLaterFailure() : put(sent)).catch((error: unknown) =>
+        this.#warnOfFailedPut(error),
+      );
     });
+  }
+
+  #warnOfFailedPut(error: unknown): void {
+    const what = `${this.method.label} has sent its response, but it was not stored, so a retry may get a different one`;
+    logger.warn(`${what}: ${String(error)}`);
+  }
+
+  #warnOfOmitted(why: string): void {
+    logger.warn(`${this.method.label} is done, and its response cannot be stored: ${why} ${UNKEPT}`);
   }
 
   async #putAnswer(answer: HttpAnswer, sent?: SentAnswer): Promise<void> {
     if (!this.#attempt || (sent && addsNothing(sent, answer))) return;
     // Interceptors may show each reader something else, so a repetition passes them again.
     if (isForEverybody(this.method) && !(answer.value instanceof ToFollow)) return;
-    if (sent && this.reader !== undefined) {
-      const { status, headers, body } = sent;
-      const asSent: HttpAnswer = { status, headers, value: new SentBody(body, this.reader) };
-      return this.answers.put(this.#attempt, 'value', asSent, OWN_CLASSES);
-    }
+    if (sent && this.reader !== undefined)
+      return this.answers.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);
     if (!(answer.value instanceof ToFollow)) return;
-    const why = sent
-      ? "nothing says who the caller is, and others have the same key. Write caller: 'anybody' if all may see it."
-      : `it failed on its way out, or has more than maxResultBytes (${this.#maxBytes}).`;
-    logger.warn(`${this.method.label} is done, and its response cannot be stored: ${why} ${UNKEPT}`);
+    const why = sent ? UNKNOWN_READER : this.#tooLarge;
+    this.#warnOfOmitted(why);
     await this.answers.put(this.#attempt, 'value', new UnkeptResult(why));
   }
 
@@ -213,8 +287,8 @@ export class AnswerKeeper {
     const { reader } = this;
     if (!this.#attempt || !sent || reader === undefined) return;
     if (addsNothing(sent, { ...failure, value: failure.response })) return;
-    const asSent = reader === '' ? { sent } : { sentTo: { reader, sent } };
-    await this.answers.put(this.#attempt, 'error', { ...failure, ...asSent });
+    const response = reader === '' ? { sent } : { sentTo: { reader, sent } };
+    await this.answers.put(this.#attempt, 'error', { ...failure, ...response });
   }
 
   #replay(headers: Headers, value: unknown): unknown {
@@ -233,6 +307,10 @@ export class AnswerKeeper {
   #mark(status: 'created' | 'replayed'): void {
     if (!isSent(this.response)) this.response.header('Idempotency-Status', status);
   }
+}
+
+function asSent({ status, headers, body }: SentAnswer, reader: string): HttpAnswer {
+  return { status, headers, value: new SentBody(body, reader) };
 }
 
 function isHttpAnswer(answer: unknown): answer is HttpAnswer {
@@ -268,10 +346,10 @@ function valueOf(sent: SentAnswer['body']): unknown {
   }
 }
 
-function notKept({ label }: IdempotentMethod): IdempotencyResultOmittedError {
+function notKept({ label }: IdempotentMethod, cause?: unknown): IdempotencyResultOmittedError {
   return new IdempotencyResultOmittedError(
     `An earlier request has executed ${label}, and its response was not stored. This one did nothing. Read the result where it is.`,
-    {},
+    cause === undefined ? {} : { cause },
   );
 }
 

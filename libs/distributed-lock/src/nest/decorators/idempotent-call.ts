@@ -3,7 +3,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { isObservable, lastValueFrom } from 'rxjs';
 
 import { Body, currentExecution, isLockError, LockConfigInvalidError } from '../../locks/index.js';
-import type { Attempt, FinalErrors, PairedLock, RunOnceOptions } from '../../idempotency/index.js';
+import {
+  knownClassesOf,
+  type Attempt,
+  type FinalErrors,
+  type PairedLock,
+  type RunOnceOptions,
+} from '../../idempotency/index.js';
 import { isGraphQlMethod } from '../nest-internals.js';
 import { objectTypesOf } from '../transports/index.js';
 import { pairedLockOf } from './adjacent-lock.js';
@@ -16,6 +22,7 @@ import { finalErrorsOfRoute } from './http-failure.js';
 import { inspectUploads, mayHaveUploads } from './http-payload.js';
 import { splitExchange, type HttpExchange } from './http-request.js';
 import { ClaimedCall, type GoOn, type IdempotentMethod } from './idempotent-method.js';
+import { LateResultCodec } from './late-result.js';
 import { UnparsedBody } from './unparsed-body.js';
 import { decoratedMethodsOf } from './wrap-method.js';
 import { EscapingLogger } from '../escaping-logger.js';
@@ -85,7 +92,15 @@ export class IdempotentMethodCall {
       );
     }
     const { request, response } = this.#exchange;
-    const keeper = new AnswerKeeper(response, method, app.answers, readerOf(method, app, request));
+    const keeper = new AnswerKeeper(response, method, app.answers, {
+      reader: readerOf(method, app, request),
+      takesResponse: this.#args.includes(response),
+      late: new LateResultCodec(
+        call.key,
+        method.options.classes,
+        knownClassesOf(locksFor(method, this.self)),
+      ),
+    });
     const { classes } = keeper;
     const finalErrors = withRefusedStreams(finalErrorsOfRoute(method, keeper.finalErrors));
     const ask = (): Promise<unknown> =>

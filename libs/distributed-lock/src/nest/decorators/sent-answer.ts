@@ -27,6 +27,18 @@ export function isSent({ headersSent, sent, raw }: HttpResponse): boolean {
   return headersSent === true || sent === true || raw?.headersSent === true;
 }
 
+/** Calls `listener` in the async context of the code that begins to send the response. */
+export function onSend(response: HttpResponse, listener: () => void): void {
+  const node = nodeResponseOf(response);
+  // A mock in a unit test may have no such method.
+  const { writeHead } = node as Partial<NodeResponse>;
+  if (!writeHead) return;
+  node.writeHead = (...args) => {
+    listener();
+    return writeHead.apply(node, args);
+  };
+}
+
 export type Headers = Readonly<Record<string, unknown>>;
 
 /** What a client got. Some headers are left out: see {@link KEPT_HEADERS}. */

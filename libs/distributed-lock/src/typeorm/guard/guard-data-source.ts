@@ -33,6 +33,7 @@ import {
   LockConfigInvalidError,
   type LockService,
 } from '../../locks/index.js';
+import { knownClassesOf } from '../../idempotency/index.js';
 import {
   dialectOf,
   noTurns,
@@ -160,6 +161,8 @@ export interface DataSourceGuard {
   readonly idleLimits: IdleLimits;
   /** Undefined for an entity that is not fenced. */
   entityOf(metadata: EntityMetadata): FencedEntity | undefined;
+  /** Gets each instance of a replayed result. */
+  readonly noteReplayed: (row: object) => void;
   /** A unique key has kept `insertOnce()` from inserting a row again. */
   tellInsertPrevented(metadata: EntityMetadata): void;
 }
@@ -205,10 +208,15 @@ function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options
   guards.set(dataSource, guard);
   guardedNow.add(dataSource);
   const removeFence = locks.fences.add(guard.fence);
+  const removeEntities = knownClassesOf(locks).add({
+    dataSources: () => [{ dataSource }],
+    onReplay: guard.noteReplayed,
+  });
   const stopTracking = trackHttpRequests();
   const destroy = dataSource.destroy.bind(dataSource);
   override(dataSource, 'destroy', async () => {
     removeFence();
+    removeEntities();
     stopTracking();
     guardedNow.delete(dataSource);
     await guard.fence.close();
@@ -311,8 +319,21 @@ function install(
   const reads = new FencedReads(shared, stamps);
   const tellInsertPrevented = ({ name }: EntityMetadata): void =>
     locks.events.emit({ type: 'insert-prevented', key: name, template: name, store: NO_STORE, entity: name });
+  const noteReplayed = (row: object): void => {
+    const entity = entities.find(({ target }) => target === row.constructor);
+    if (entity) shared.readings.replayed(entity, row);
+  };
   const { entityOf } = shared;
-  const guard = { dataSource, fence, transactions, reads, idleLimits, entityOf, tellInsertPrevented };
+  const guard = {
+    dataSource,
+    fence,
+    transactions,
+    reads,
+    idleLimits,
+    entityOf,
+    noteReplayed,
+    tellInsertPrevented,
+  };
   return guard;
 }
 

@@ -19,6 +19,7 @@ export type ReadBeforeLock = 'warn' | 'refuse';
 
 /** By row. All DataSources share it, because `reload()` belongs to the class of the row. */
 const readings = new WeakMap<object, Reading>();
+const BEFORE_ANY_LOCK: Reading = { at: 0, under: [], atWork: [], site: undefined };
 /** The prototypes whose `reload()` is followed. */
 const followed = new WeakSet<object>();
 
@@ -66,6 +67,16 @@ export class RowReadings {
     if (!id) return;
     const values = entity.metadata.columns.map((column) => columnValue(column, row));
     rememberRead(id, { reading: this.#latest.reading, values });
+  }
+
+  /** A replayed result is as old as the first call, so it counts as read before any lock. */
+  replayed(entity: FencedEntity, row: object): void {
+    readings.set(row, BEFORE_ANY_LOCK);
+    const id = this.#idOf(entity, row);
+    if (!id) return;
+    const values = entity.metadata.columns.map((column) => columnValue(column, row));
+    // The first call has already used this read. Only a write that copies its values depends on it.
+    rememberRead(id, { reading: BEFORE_ANY_LOCK, values, consumed: true });
   }
 
   /**

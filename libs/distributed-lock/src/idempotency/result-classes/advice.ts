@@ -1,0 +1,71 @@
+import { hasPrivateFields } from '../hidden-state.js';
+import { isDecimal } from './decimals.js';
+
+/* What to write for a class that is neither known nor registered. typed-json.ts puts it into the warning, and it must work when pasted. */
+
+interface Constructor {
+  new (json: unknown): object;
+  readonly name: string;
+  readonly fromJSON?: (json: unknown) => object;
+}
+
+export function classNameOf(instance: object): string {
+  const type = typeOf(instance);
+  // Bundlers rename the class, and applications import it as Decimal.
+  return isDecimal(instance) && type === instance.constructor
+    ? 'Decimal'
+    : type?.name || 'class without a name';
+}
+
+/** @param instances one of each class */
+export function adviceFor(instances: readonly object[]): string {
+  const hidden = instances.find((instance) => entryFor(instance) === undefined);
+  return hidden
+    ? `Return plain data, or register ${classNameOf(hidden)} in classes with store and revive functions: its properties cannot restore it.`
+    : `Return plain data, or write classes: { ${instances.map(entryFor).join(', ')} }.`;
+}
+
+/** Whether copying the enumerable properties restores the instance. */
+export function consistsOfProperties(instance: object): boolean {
+  const values = Object.values(instance);
+  const hasMethods = Reflect.ownKeys(Object.getPrototypeOf(instance) as object).length > 1;
+  return (
+    !hasPrivateFields(typeOf(instance)) &&
+    Reflect.ownKeys(instance).length === values.length &&
+    values.every((value) => typeof value !== 'function') &&
+    (values.length > 0 || !hasMethods)
+  );
+}
+
+function entryFor(instance: object): string | undefined {
+  const name = classNameOf(instance);
+  if (!/^[\p{ID_Start}$_][\p{ID_Continue}$]*$/u.test(name)) return undefined;
+  if (consistsOfProperties(instance)) return `${name}: { type: ${name} }`;
+  const type = typeOf(instance) as Constructor;
+  const factory = restores(instance, (json) => type.fromJSON?.(json))
+    ? `${name}.fromJSON`
+    : restores(instance, (json) => new type(json)) && `new ${name}`;
+  if (!factory) return undefined;
+  return `${name}: { type: ${name}, store: JSON.stringify, revive: (json) => ${factory}(JSON.parse(json)) }`;
+}
+
+/** Tries the advice on a value object, such as a `URL`. */
+function restores(instance: object, revive: (json: unknown) => object | undefined): boolean {
+  if (!('toJSON' in instance)) return false;
+  try {
+    const json = JSON.stringify(instance);
+    const copy = revive(JSON.parse(json));
+    return copy !== undefined && typeOf(copy) === typeOf(instance) && JSON.stringify(copy) === json;
+  } catch {
+    return false; // The class does not take its own JSON, so the advice would not work.
+  }
+}
+
+/** decimal.js and big.js put `constructor` on each instance, and it is not that of a subclass. */
+function typeOf(instance: object): Constructor | undefined {
+  const prototype = Object.getPrototypeOf(instance) as object;
+  const isOwn =
+    Object.hasOwn(instance, 'constructor') &&
+    (instance.constructor as { readonly prototype?: unknown } | undefined)?.prototype === prototype;
+  return (isOwn ? instance : prototype).constructor as Constructor | undefined;
+}

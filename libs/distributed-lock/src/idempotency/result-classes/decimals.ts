@@ -1,0 +1,52 @@
+import { requireFromApplication } from '../../locks/platform.js';
+import type { KnownClass } from './known-class.js';
+
+/*
+ * The `Decimal` classes of decimal.js and Prisma, for known-classes.ts. A replica must revive one that it has never seen, so the class is
+ * loaded from the application's packages, on first use.
+ */
+
+type DecimalClass = new (text: string) => object;
+
+/** By the name in the record. Prisma bundles a copy of decimal.js, and its CommonJS and ES builds have separate classes, too. */
+const MODULES: ReadonlyMap<string, readonly [specifier: string, build: 'cjs' | 'esm']> = new Map([
+  ['decimal:decimal.js', ['decimal.js', 'cjs']],
+  ['decimal:decimal.js+esm', ['decimal.js', 'esm']],
+  ['decimal:prisma', ['@prisma/client/runtime/client', 'cjs']],
+  ['decimal:prisma+esm', ['@prisma/client/runtime/client', 'esm']],
+  // before Prisma 7
+  ['decimal:prisma-library', ['@prisma/client/runtime/library', 'cjs']],
+  ['decimal:prisma-library+esm', ['@prisma/client/runtime/library', 'esm']],
+]);
+
+/** Undefined for a module that is not installed. */
+const loaded = new Map<string, DecimalClass | undefined>();
+
+/** Whether any copy of decimal.js has made the value. */
+export function isDecimal(value: object): boolean {
+  return (value as { readonly toStringTag?: unknown }).toStringTag === '[object Decimal]';
+}
+
+/** Undefined for a subclass, for a bundled copy, and for a class from `Decimal.clone()`, which has a precision of its own. */
+export function decimalClassOf(value: object): KnownClass | undefined {
+  if (!isDecimal(value)) return undefined;
+  const isItsClass = (name: string): boolean =>
+    load(name) === value.constructor && Object.getPrototypeOf(value) === value.constructor.prototype;
+  const name = [...MODULES.keys()].find(isItsClass);
+  return name === undefined ? undefined : decimalClassNamed(name);
+}
+
+export function decimalClassNamed(name: string): KnownClass | undefined {
+  const Decimal = load(name);
+  // Unlike toString(), valueOf() keeps the sign of zero. The constructor does not round.
+  return Decimal && { name, store: (value) => value.valueOf(), revive: (text: string) => new Decimal(text) };
+}
+
+function load(name: string): DecimalClass | undefined {
+  const source = MODULES.get(name);
+  if (source && !loaded.has(name)) {
+    const exported = requireFromApplication(...source) as { readonly Decimal?: DecimalClass } | undefined;
+    loaded.set(name, exported?.Decimal);
+  }
+  return loaded.get(name);
+}

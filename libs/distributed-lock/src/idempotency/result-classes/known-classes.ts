@@ -1,0 +1,62 @@
+import { decimalClassNamed, decimalClassOf } from './decimals.js';
+import { EntityClasses, type NamedSource } from './entities.js';
+import type { KnownClass } from './known-class.js';
+
+/* The classes that a result may contain without registration. The Nest module and the TypeORM guard add DataSources; results.ts reads. */
+
+export interface EntityProvider {
+  /** Called again whenever a class is not found, because a DataSource may be initialised late. */
+  readonly dataSources: () => readonly NamedSource[];
+  /** Gets each instance of a replayed result, also those of registered classes. */
+  readonly onReplay?: (instance: object) => void;
+}
+
+export class KnownClasses {
+  readonly #providers = new Set<EntityProvider>();
+  #entities: EntityClasses | undefined;
+
+  /** Returns the function that removes the provider. */
+  add(provider: EntityProvider): () => void {
+    this.#providers.add(provider);
+    this.#entities = undefined;
+    return () => {
+      this.#providers.delete(provider);
+      this.#entities = undefined;
+    };
+  }
+
+  classOf(value: object): KnownClass | undefined {
+    return decimalClassOf(value) ?? this.#entities?.classOf(value) ?? this.#readEntities().classOf(value);
+  }
+
+  named(name: string): KnownClass | undefined {
+    return decimalClassNamed(name) ?? this.#entities?.named(name) ?? this.#readEntities().named(name);
+  }
+
+  noteReplayed(instance: object): void {
+    for (const { onReplay } of this.#providers) onReplay?.(instance);
+  }
+
+  #readEntities(): EntityClasses {
+    const sources = [...this.#providers].flatMap(({ dataSources }) => dataSources());
+    return (this.#entities = new EntityClasses(sources));
+  }
+}
+
+/** The parts of a `LockService` that an `IdempotencyService` may share with it. Either identifies the application. */
+interface Application {
+  readonly lifecycle: object;
+  readonly fences?: object | undefined;
+}
+
+const KNOWN_CLASSES = Symbol.for('nestjs-distributed-lock/known-classes');
+const shared = globalThis as { [KNOWN_CLASSES]?: WeakMap<object, KnownClasses> };
+const byApplication = (shared[KNOWN_CLASSES] ??= new WeakMap<object, KnownClasses>());
+
+export function knownClassesOf({ fences, lifecycle }: Application): KnownClasses {
+  const existing = (fences && byApplication.get(fences)) ?? byApplication.get(lifecycle);
+  if (existing) return existing;
+  const created = new KnownClasses();
+  for (const key of [fences, lifecycle]) if (key) byApplication.set(key, created);
+  return created;
+}
