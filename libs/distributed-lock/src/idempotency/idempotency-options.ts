@@ -94,8 +94,8 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly finalErrors?: FinalErrors;
   /**
-   * The classes allowed in the result. A result with instances of other classes is not stored. Not needed
-   * over HTTP.
+   * The classes allowed in the result, besides TypeORM entities and the `Decimal` of Prisma or decimal.js. A
+   * result with instances of other classes is not stored. Not needed over HTTP.
    */
   readonly classes?: ResultClasses;
   /**
