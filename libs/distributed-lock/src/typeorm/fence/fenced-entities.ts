@@ -4,10 +4,12 @@ import {
   canonicalText,
   type KeyTemplate,
   LockConfigInvalidError,
+  LockKeyInvalidError,
   matchKey,
   renderKey,
 } from '../../locks/index.js';
 import { fenceNotes, type UnfencedWrites } from './fenced-by.js';
+import { changesSample, keepsText } from './key-transformers.js';
 
 export type ColumnMetadata = EntityMetadata['columns'][number];
 
@@ -42,7 +44,13 @@ export class FencedEntity {
     const parts = this.keyColumns.map((column): unknown => column.getEntityValue(row));
     if (parts.some((part) => part === undefined || part === null)) return null;
     let i = 0;
-    return renderKey(this.template, () => parts[i++]);
+    const key = renderKey(this.template, () => parts[i++]);
+    const changed = this.keyColumns.find((column, j) => !keepsText(column, parts[j]));
+    if (!changed) return key;
+    throw new LockKeyInvalidError(
+      `The transformer of ${this.name}.${changed.propertyPath} changes the text of the lock key "${key}", so the stored row would have ` +
+        'another lock. Convert the value before you lock and write it.',
+    );
   }
 
   /** True when `candidate` is the object of the row with this id. */
@@ -68,7 +76,7 @@ export class FencedEntity {
     return this.keyColumns.some((column, i) => {
       const value: unknown = column.getEntityValue(values);
       if (value === undefined) return false;
-      if (typeof value === 'object') return true;
+      if (typeof value === 'object' || !keepsText(column, value)) return true;
       return canonicalText((value as string | number).toString()) !== matchKey(this.template, key)?.[i];
     });
   }
@@ -129,11 +137,11 @@ function keyColumn(metadata: EntityMetadata, template: KeyTemplate, source: stri
     refuse(metadata, `is @FencedBy('${template.text}') and has no column for <${source}>. It has ${known}`);
   }
   const type = typeof column.type === 'function' ? column.type.name.toLowerCase() : column.type;
-  if (column.transformer || column.isArray || NOT_IN_KEYS.test(type)) {
+  if (column.isArray || NOT_IN_KEYS.test(type) || changesSample(column, type)) {
     refuse(
       metadata,
       `is @FencedBy('${template.text}'), but the database writes <${source}> in another way than a key does. ` +
-        'Use a text, integer, uuid or boolean column without transformer',
+        'Use a text, integer, uuid or boolean column. A transformer must keep the text of its values, as one from bigint to number does',
     );
   }
   if (!column.isInsert || column.asExpression !== undefined) {

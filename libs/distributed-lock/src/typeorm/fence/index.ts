@@ -15,3 +15,4 @@ export {
   fencedJunctionsOf,
 } from './fenced-entities.js';
 export { withExpectedLockToken } from './handed-over-tokens.js';
+export { readTokenStorages, type TokenStorage, tokenStorageOf } from './token-storage.js';

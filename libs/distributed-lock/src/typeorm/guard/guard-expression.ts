@@ -2,7 +2,7 @@ import { randomBytes } from 'node:crypto';
 import { isDate } from 'node:util/types';
 
 import { type Lease, matchKey, spellingsOf } from '../../locks/index.js';
-import type { ColumnMetadata, FencedEntity } from '../fence/index.js';
+import { type ColumnMetadata, type FencedEntity, tokenStorageOf } from '../fence/index.js';
 import {
   asBinaryText,
   type Dialect,
@@ -308,6 +308,10 @@ interface RefusedNull {
   /** PostgreSQL only. */
   readonly table?: string;
   readonly column?: string;
+  /** The domain, if that rejected the value. */
+  readonly dataType?: string;
+  /** The trigger or function that was running. */
+  readonly where?: string;
 }
 
 /** True when the database refused a write because of a NULL. It may be that of a guard, or one of the user's. */
@@ -316,15 +320,23 @@ export function isRefusedNull(error: unknown): boolean {
 }
 
 /** True when the NULL was that of a guard: it stood in the token column. */
-export function isAboutToken({ metadata, tokenColumn }: FencedEntity, error: unknown): boolean {
+export function isAboutToken(entity: FencedEntity, error: unknown): boolean {
   const { driverError } = error as { readonly driverError: RefusedNull };
-  const { databaseName } = tokenColumn;
+  const { metadata, tokenColumn } = entity;
+  const storage = tokenStorageOf(entity);
+  const { table, column } = storage ?? { table: metadata.tableName, column: tokenColumn.databaseName };
+  // The trigger of a view may write to any table.
+  const isAnyTable = storage?.state === 'unknown';
   switch (driverCode(error)) {
-    case '23502':
-      return driverError.table === metadata.tableName && driverError.column === databaseName;
+    case '23502': {
+      // The error names a partition, and not its parent. If it has no context, the statement itself wrote that table.
+      const isOwnWrite = driverError.where === undefined;
+      if (driverError.dataType !== undefined) return isOwnWrite && driverError.dataType === storage?.domain;
+      return driverError.column === column && (isOwnWrite || isAnyTable || driverError.table === table);
+    }
     case 'ER_BAD_NULL_ERROR': // names only the column, in a sentence of the server's language
-      return driverError.message.includes(`'${databaseName}'`);
+      return [column, tokenColumn.databaseName].some((name) => driverError.message.includes(`'${name}'`));
     default:
-      return driverError.message.endsWith(`: ${metadata.tableName}.${databaseName}`);
+      return driverError.message.endsWith(isAnyTable ? `.${column}` : `: ${table}.${column}`);
   }
 }

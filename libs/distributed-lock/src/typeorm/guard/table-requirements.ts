@@ -1,16 +1,7 @@
 import type { DataSource } from 'typeorm';
 
-import { type Dialect, tableIn, textLiteral } from '../../sql/index.js';
-import type { FencedEntity } from '../fence/index.js';
-
-/** What the catalog says about one fenced table. */
-interface CatalogRow {
-  readonly entity_index: number | string;
-  /** Null if the token column is missing. */
-  readonly not_null: boolean | number | string | null;
-  /** MySQL only: the engine, if it has no transactions. */
-  readonly unsafe_engine?: string | null;
-}
+import type { Dialect } from '../../sql/index.js';
+import { type FencedEntity, readTokenStorages, type TokenStorage } from '../fence/index.js';
 
 export interface UnmetRequirement {
   readonly problem: string;
@@ -18,7 +9,7 @@ export interface UnmetRequirement {
   readonly isFatal: boolean;
 }
 
-/** Says why tables or sessions cannot be guarded. Tables that do not exist yet are skipped. */
+/** Says why tables or sessions cannot be guarded, and warns of views that cannot be checked. Tables that do not exist yet are skipped. */
 export async function unmetRequirements(
   dataSource: DataSource,
   dialect: Dialect,
@@ -30,53 +21,33 @@ export async function unmetRequirements(
     const problem = `the sql_mode of its sessions is '${mode}', under which it corrects values that it must reject. Add STRICT_TRANS_TABLES`;
     if (!mode.includes('STRICT_')) unmet.push({ problem, isFatal: false });
   }
-  // One round trip for all tables.
-  const sql = entities.map((entity, i) => `SELECT ${i} AS entity_index, ${CATALOG[dialect](entity)}`);
-  const rows = await dataSource.query<CatalogRow[]>(sql.join(' UNION ALL '));
-  for (const row of rows) {
-    const problem = problemOf(entities[Number(row.entity_index)] as FencedEntity, row);
-    if (problem) unmet.push({ problem, isFatal: row.not_null === null });
+  for (const storage of await readTokenStorages(dataSource, dialect, entities)) {
+    if (storage.state === 'unknown') warnOfView(storage);
+    const problem = problemOf(storage);
+    if (problem) unmet.push({ problem, isFatal: storage.state === 'missing' });
   }
   return unmet;
 }
 
-function problemOf(
-  { metadata: { tableName }, tokenColumn: { databaseName } }: FencedEntity,
-  row: CatalogRow,
-): string | null {
-  if (row.unsafe_engine)
+function problemOf({ table, column, state, unsafeEngine }: TokenStorage): string | null {
+  if (unsafeEngine)
     return (
-      `table ${tableName} has the engine ${row.unsafe_engine}, which has no transactions and keeps part of a rejected statement. ` +
-      `Run ALTER TABLE ${tableName} ENGINE = InnoDB`
+      `table ${table} has the engine ${unsafeEngine}, which has no transactions and keeps part of a rejected statement. ` +
+      `Run ALTER TABLE ${table} ENGINE = InnoDB`
     );
-  if (row.not_null === null)
-    return `table ${tableName} has no column ${databaseName}. Add it in a migration, with addLockTokenColumn()`;
-  if (Number(row.not_null) === 1) return null;
+  if (state === 'missing')
+    return `table ${table} has no column ${column}. Add it in a migration, with addLockTokenColumn()`;
+  if (state !== 'nullable') return null;
   return (
-    `column ${databaseName} of table ${tableName} takes NULL, so it cannot reject a stale write. Make it ` +
+    `column ${column} of table ${table} takes NULL, so it cannot reject a stale write. Make it ` +
     'bigint NOT NULL DEFAULT 0, as addLockTokenColumn() does'
   );
 }
 
-/** The rest of a SELECT that returns one {@link CatalogRow}, or none for a view or a missing table. */
-const CATALOG: Readonly<Record<Dialect, (entity: FencedEntity) => string>> = {
-  postgres: ({ metadata: { schema, tableName }, tokenColumn }) => `
-    attnotnull AS not_null FROM pg_class
-    LEFT JOIN pg_attribute ON attrelid = pg_class.oid AND attname = ${textLiteral('postgres', tokenColumn.databaseName)}
-    WHERE relkind IN ('r', 'p')
-      AND pg_class.oid = to_regclass(${textLiteral('postgres', tableIn({ dialect: 'postgres', schema }, tableName))})`,
-  sqlite: ({ metadata, tokenColumn }) => `
-    c."notnull" AS not_null FROM sqlite_master t
-    LEFT JOIN pragma_table_info(t.name) c ON c.name = ${textLiteral('sqlite', tokenColumn.databaseName)} COLLATE NOCASE
-    WHERE t.type = 'table' AND t.name = ${textLiteral('sqlite', metadata.tableName)} COLLATE NOCASE`,
-  mysql: ({ metadata: { database, tableName }, tokenColumn }) => {
-    const text = (name: string): string => `_utf8mb4 ${textLiteral('mysql', name)}`;
-    const isTable = `TABLE_SCHEMA = ${database ? text(database) : 'DATABASE()'} AND TABLE_NAME = ${text(tableName)}`;
-    return `
-      (SELECT IS_NULLABLE = 'NO' FROM information_schema.COLUMNS
-        WHERE ${isTable} AND COLUMN_NAME = ${text(tokenColumn.databaseName)}) AS not_null,
-      IF(e.TRANSACTIONS = 'YES', NULL, t.ENGINE) AS unsafe_engine
-      FROM information_schema.TABLES t LEFT JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE
-      WHERE ${isTable} AND TABLE_TYPE <> 'VIEW'`;
-  },
-};
+function warnOfView({ table, column }: TokenStorage): void {
+  process.emitWarning(
+    `The guard cannot see where the view ${table} stores its column ${column}. A stale write is rejected only if each write passes ` +
+      'that value on to a NOT NULL column. Check that, or map the entity to the table.',
+    { type: 'LockOptions', code: 'LOCK_CONFIG_INVALID' },
+  );
+}

@@ -1,0 +1,161 @@
+// Finds out from the catalog where an entity's tokens are stored, through views and domains. The guard's self-test calls it, and the
+// guard later uses the result to recognise the error of a stale write.
+import type { DataSource } from 'typeorm';
+
+import { type Dialect, tableIn, textLiteral } from '../../sql/index.js';
+import type { FencedEntity } from './fenced-entities.js';
+
+/** A column of a table or view. */
+interface ColumnName {
+  readonly schema: string | undefined;
+  readonly table: string;
+  readonly column: string;
+}
+
+/** The column that receives the tokens: that of the entity's table, or of the table beneath its view. */
+export interface TokenStorage extends ColumnName {
+  /** `unknown`: a view whose writes cannot be followed to a table. */
+  readonly state: 'not-null' | 'nullable' | 'missing' | 'unknown';
+  /** PostgreSQL only: the domain that rejects NULL, unless another column of the table has it too. */
+  readonly domain?: string | undefined;
+  /** MySQL only: the engine, if it has no transactions. */
+  readonly unsafeEngine?: string | undefined;
+}
+
+type Flag = boolean | number | string | null;
+
+interface CatalogRow {
+  readonly position: number | string;
+  /** Null if the column is missing. */
+  readonly not_null: Flag;
+  readonly is_view: Flag;
+  readonly not_null_domain?: string | null;
+  readonly unsafe_engine?: string | null;
+}
+
+const storages = new WeakMap<FencedEntity, TokenStorage>();
+
+/** Undefined until {@link readTokenStorages} has found the entity's table. */
+export function tokenStorageOf(entity: FencedEntity): TokenStorage | undefined {
+  return storages.get(entity);
+}
+
+/** Takes one round trip, and more for each view. Tables that do not exist yet are left out. */
+export async function readTokenStorages(
+  dataSource: DataSource,
+  dialect: Dialect,
+  entities: readonly FencedEntity[],
+): Promise<readonly TokenStorage[]> {
+  const columns = entities.map(({ metadata, tokenColumn }) => ({
+    schema: dialect === 'mysql' ? metadata.database : metadata.schema,
+    table: metadata.tableName,
+    column: tokenColumn.databaseName,
+  }));
+  const found = await storagesOf(dataSource, dialect, columns);
+  for (const [i, storage] of found.entries()) if (storage) storages.set(entities[i] as FencedEntity, storage);
+  return found.filter((storage) => storage !== undefined);
+}
+
+async function storagesOf(
+  dataSource: DataSource,
+  dialect: Dialect,
+  columns: readonly ColumnName[],
+): Promise<readonly (TokenStorage | undefined)[]> {
+  const selects = columns.map((column, i) => `SELECT ${i} AS position, ${CATALOG[dialect](column)}`);
+  const found = columns.map((): TokenStorage | undefined => undefined);
+  for (const row of await dataSource.query<CatalogRow[]>(selects.join(' UNION ALL '))) {
+    const column = columns[Number(row.position)] as ColumnName;
+    const own: TokenStorage = {
+      ...column,
+      state: row.not_null === null ? 'missing' : Number(row.not_null) === 1 ? 'not-null' : 'nullable',
+      domain: row.not_null_domain ?? undefined,
+      unsafeEngine: row.unsafe_engine ?? undefined,
+    };
+    const isView = Number(row.is_view) === 1 && own.state !== 'missing';
+    found[Number(row.position)] = isView ? await beneathView(dataSource, dialect, own) : own;
+  }
+  return found;
+}
+
+async function beneathView(
+  dataSource: DataSource,
+  dialect: Dialect,
+  view: TokenStorage,
+): Promise<TokenStorage> {
+  const source = await SOURCE_COLUMN[dialect](dataSource, view);
+  const [storage] = source ? await storagesOf(dataSource, dialect, [source]) : [];
+  // MySQL derives a view's NOT NULL from its table.
+  return storage ?? (dialect === 'mysql' ? view : { ...view, state: 'unknown' });
+}
+
+const postgresRelation = ({ schema, table }: ColumnName): string =>
+  `to_regclass(${textLiteral('postgres', tableIn({ dialect: 'postgres', schema }, table))})`;
+
+const mysqlText = (name: string): string => `_utf8mb4 ${textLiteral('mysql', name)}`;
+const isMysqlTable = ({ schema, table }: ColumnName): string =>
+  `TABLE_SCHEMA = ${schema ? mysqlText(schema) : 'DATABASE()'} AND TABLE_NAME = ${mysqlText(table)}`;
+
+/** The rest of a SELECT that returns one {@link CatalogRow}, or none for a missing table. */
+const CATALOG: Readonly<Record<Dialect, (column: ColumnName) => string>> = {
+  // A domain inherits NOT NULL from the domain that it is based on.
+  postgres: (name) => `
+    CASE WHEN a.attnum IS NOT NULL THEN a.attnotnull OR d.typname IS NOT NULL END AS not_null, c.relkind = 'v' AS is_view,
+    CASE WHEN (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND atttypid = a.atttypid) = 1 THEN d.typname::text END AS not_null_domain
+    FROM pg_class c
+    LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = ${textLiteral('postgres', name.column)}
+    LEFT JOIN pg_type d ON d.oid = a.atttypid AND EXISTS (
+      WITH RECURSIVE bases AS (
+        SELECT d.typnotnull, d.typbasetype
+        UNION ALL SELECT t.typnotnull, t.typbasetype FROM pg_type t JOIN bases ON t.oid = bases.typbasetype
+      ) SELECT FROM bases WHERE typnotnull)
+    WHERE c.relkind IN ('r', 'p', 'v') AND c.oid = ${postgresRelation(name)}`,
+  sqlite: ({ table, column }) => `
+    c."notnull" AS not_null, t.type = 'view' AS is_view FROM sqlite_master t
+    LEFT JOIN pragma_table_info(t.name) c ON c.name = ${textLiteral('sqlite', column)} COLLATE NOCASE
+    WHERE t.type IN ('table', 'view') AND t.name = ${textLiteral('sqlite', table)} COLLATE NOCASE`,
+  mysql: (name) => `
+    (SELECT IS_NULLABLE = 'NO' FROM information_schema.COLUMNS
+      WHERE ${isMysqlTable(name)} AND COLUMN_NAME = ${mysqlText(name.column)}) AS not_null,
+    TABLE_TYPE = 'VIEW' AS is_view, IF(e.TRANSACTIONS = 'YES', NULL, t.ENGINE) AS unsafe_engine
+    FROM information_schema.TABLES t LEFT JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE
+    WHERE ${isMysqlTable(name)}`,
+};
+
+type SourceColumn = (dataSource: DataSource, view: ColumnName) => Promise<ColumnName | undefined>;
+
+/** The bit of `pg_trigger.tgtype` for INSTEAD OF. */
+const INSTEAD_OF = 64;
+
+/** The column that a write to the column of a view goes to. Undefined if it is an expression, or if a trigger or rule decides. */
+const SOURCE_COLUMN: Readonly<Record<Dialect, SourceColumn>> = {
+  // Only the stored parse tree maps single columns. Its last entry for a position is that of the outermost SELECT.
+  async postgres(dataSource, view) {
+    const [source] = await dataSource.query<ColumnName[]>(`
+      SELECT n.nspname AS schema, c.relname AS table, a.attname AS column
+      FROM pg_attribute v
+      JOIN pg_rewrite r ON r.ev_class = v.attrelid AND r.rulename = '_RETURN'
+      CROSS JOIN regexp_match(r.ev_action::text,
+        '.*:resno ' || v.attnum || ' :resname [^:]* :ressortgroupref [0-9]+ :resorigtbl ([0-9]+) :resorigcol ([0-9]+)') AS origin
+      JOIN pg_attribute a ON a.attrelid = origin[1]::oid AND a.attnum = origin[2]::int
+      JOIN pg_class c ON c.oid = a.attrelid
+      JOIN pg_namespace n ON n.oid = c.relnamespace
+      WHERE v.attrelid = ${postgresRelation(view)} AND v.attname = ${textLiteral('postgres', view.column)}
+        AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = v.attrelid AND tgtype & ${INSTEAD_OF} <> 0)
+        AND NOT EXISTS (SELECT FROM pg_rewrite WHERE ev_class = v.attrelid AND is_instead AND rulename <> '_RETURN')`);
+    return source;
+  },
+  // The server stores the definition in one form: `alias`.`column` AS `name` … from `database`.`table` `alias`.
+  async mysql(dataSource, view) {
+    const [found] = await dataSource.query<{ readonly definition: string }[]>(
+      `SELECT VIEW_DEFINITION AS definition FROM information_schema.VIEWS WHERE ${isMysqlTable(view)}`,
+    );
+    const definition = found?.definition ?? '';
+    const columns = [...definition.matchAll(/`([^`]+)`\.`([^`]+)` AS `([^`]+)`/g)];
+    const [, qualifier, column] = columns.find(([, , , name]) => name === view.column) ?? [];
+    const tables = [...definition.matchAll(/(?:from|join) \(*`([^`]+)`\.`([^`]+)`(?: `([^`]+)`)?/g)];
+    const [, schema, table] = tables.find(([, , name, alias]) => (alias ?? name) === qualifier) ?? [];
+    return table && column ? { schema, table, column } : undefined;
+  },
+  // Only triggers write through a view.
+  sqlite: () => Promise.resolve(undefined),
+};
