@@ -8,26 +8,15 @@ import { type Owner, Owners } from '../../support/owners.js';
 import { startProxy, type TcpProxy } from '../../support/servers/tcp-proxy.js';
 import { ENTITIES } from './calls.js';
 import { describeProgram, type Program, simplerPrograms } from './programs.js';
-import { type Outcome, runProgram } from './run-program.js';
-import { StatementLog, type Statements } from './statement-log.js';
+import { runProgram } from './run-program.js';
+import { StatementLog } from './statement-log.js';
 import { subscriberOf } from './subscribers.js';
 import { Tables } from './tables.js';
+import { type Trace, withoutIntendedDifferences } from './trace.js';
 
 const MODES = { unguarded: { plain: true }, observing: { mode: 'observe' }, enforcing: {} } as const;
 type Mode = keyof typeof MODES;
 export type GuardMode = Exclude<Mode, 'unguarded'>;
-
-/** The one report that generated programs earn: they do not keep their writes to two invoices in one transaction. */
-const SPLIT_TRANSFER = 'second transaction under a multi-key lock';
-
-/** All that the application can see of one run. */
-interface Trace extends Outcome {
-  readonly rows: readonly string[];
-  readonly statements: Statements;
-  readonly subscriberReads: readonly string[];
-  /** A correct program has none. */
-  readonly violations: readonly string[];
-}
 
 export interface Difference {
   readonly mode: GuardMode;
@@ -71,9 +60,9 @@ export class Comparison {
     program: Program,
     modes: readonly GuardMode[] = ['observing', 'enforcing'],
   ): Promise<Difference | undefined> {
-    const expected = await this.trace(program, 'unguarded');
+    const expected = withoutIntendedDifferences(await this.trace(program, 'unguarded'), program);
     for (const mode of modes) {
-      const actual = await this.trace(program, mode);
+      const actual = withoutIntendedDifferences(await this.trace(program, mode), program);
       const parts = (Object.keys(expected) as (keyof Trace)[]).filter(
         (part) => !isDeepStrictEqual(expected[part], actual[part]),
       );
@@ -109,8 +98,7 @@ export class Comparison {
     if (subscriber) dataSource.subscribers.shift();
     const violations = events
       .splice(0)
-      .flatMap((event) => (event.type === 'guard-violation' ? event.problem : []))
-      .filter((problem) => !problem.includes(SPLIT_TRANSFER));
+      .flatMap((event) => (event.type === 'guard-violation' ? event.problem : []));
     return {
       ...outcome,
       rows: await this.tables.rows(),

@@ -12,6 +12,8 @@ const CONTROL = /^(?:BEGIN|START TRANSACTION|COMMIT|ROLLBACK(?: TO)?|SAVEPOINT|R
 /** The statements of the guard on the application's tables: the stamp before a DELETE, and the probe of observing mode. */
 const GUARD_STATEMENT =
   /^UPDATE \S+ SET .lockToken. = (?:(?! END, ).)* END WHERE |^SELECT DISTINCT .(?:id|invoiceId). FROM /s;
+/** Without the guard, TypeORM reads the default token of a new line back. */
+const TOKEN_RELOAD = /^SELECT [^,]*InvoiceLine_id., [^,]*InvoiceLine_lockToken. FROM /;
 
 export class StatementLog implements Logger {
   #statements: Statements = {};
@@ -40,6 +42,6 @@ export class StatementLog implements Logger {
 function summaryOf(sql: string): string | undefined {
   const [control] = CONTROL.exec(sql) ?? [];
   if (control) return control === 'START TRANSACTION' ? 'BEGIN' : control;
-  if (GUARD_STATEMENT.test(sql)) return undefined;
+  if (GUARD_STATEMENT.test(sql) || TOKEN_RELOAD.test(sql)) return undefined;
   return APPLICATION_STATEMENT.exec(sql)?.slice(1).filter(Boolean).join(' ');
 }

@@ -31,7 +31,7 @@ export class Tables {
   /** The committed rows, sorted, without tokens, times and generated ids. */
   async rows(): Promise<string[]> {
     const selects = Object.entries({
-      invoice: ['id', 'status', 'paid', '"addressCity"', 'version', '("deletedAt" IS NULL)'],
+      invoice: ['id', 'status', 'paid', '"addressCity"', "concat('v', version)", '("deletedAt" IS NULL)'],
       invoice_line: [`coalesce("invoiceId", '')`, 'text'],
       invoice_labels_label: ['"invoiceId"', '"labelName"'],
       label: ['name'],
