@@ -82,7 +82,7 @@ describe('a registration that is wrong fails at boot and says what to write', ()
       async run(): Promise<void> {}
     }
     await expect(Test.createTestingModule({ providers: [Forgotten] }).compile()).rejects.toThrow(
-      /Forgotten.*add DistributedLockModule\.forRoot\(\{ store \}\) to the imports of your root module, or LockTesting/s,
+      /^Forgotten needs DistributedLockModule.*LockTesting\.setup\(\)/,
     );
   });
 

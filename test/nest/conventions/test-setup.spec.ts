@@ -161,7 +161,7 @@ describe('LockTesting.setup()', () => {
     @Module({ providers: [Billing] })
     class App {}
     await expect(NestFactory.create(App, { logger: false, abortOnError: false })).rejects.toThrow(
-      /LockContext/,
+      /^Billing needs DistributedLockModule/,
     );
   });
 

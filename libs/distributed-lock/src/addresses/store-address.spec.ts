@@ -108,7 +108,7 @@ describe('the address of a store', () => {
     ['redlock:redis://a,redis://b,redis://c?ssl=true', 'TLS parameters on only some servers'],
     ['etcd://h?sslrootcert=missing.pem', 'The TLS ca file in the store URL cannot be read (ENOENT)'],
     ['mysql2://u:s3cret@h/db', 'store "mysql2:…" is not a store'],
-    ['memory', 'store "memory" is not a store. Write sqlite:PATH, redis://'],
+    ['memory', 'store "memory" is not a store. Write memory:.'],
     ['', 'store "" is not a store'],
     ['sqlite:', 'names no file'],
     ['sqlite::memory:', 'where a second connection cannot see it. Write sqlite:PATH, or memory:'],

@@ -151,8 +151,28 @@ export function parseStoreAddress(address: string): StoreAddress {
     case 'consul':
       return { kind: scheme, ...agent(text, behind) };
     case undefined:
-      throw invalidUrl(text, `is not a store. Write ${STORE_ADDRESSES.join(', ')}`);
+      throw invalidUrl(text, `is not a store. Write ${likelyAddress(text) ?? STORE_ADDRESSES.join(', ')}`);
   }
+}
+
+/** The form of a URL by the default port of its server. */
+const BY_PORT: Readonly<Record<string, (server: string) => string>> = {
+  6379: (server) => `redis://${server}`,
+  26379: (server) => `redis+sentinel://${server}/NAME`,
+  5432: (server) => `postgres://user@${server}/database`,
+  3306: (server) => `mysql://user:password@${server}/database`,
+  2379: (server) => `etcd:http://${server}`,
+  2181: (server) => `zookeeper:${server}`,
+  8500: (server) => `consul:http://${server}`,
+};
+
+/** What was probably meant by text without a known scheme. It repeats only a host with a default port, since other text may be secret. */
+function likelyAddress(text: string): string | undefined {
+  const [, server, port = ''] = /^(?:(?:https?|tcp):\/\/)?([\w.-]+:(\d+))\/?$/.exec(text) ?? [];
+  if (server) return BY_PORT[port]?.(server) ?? `its scheme too, such as ${EXAMPLES.redis}`;
+  if (/^file:|\.(?:db|sqlite3?)$/i.test(text)) return EXAMPLES.sqlite;
+  const similar = /^(?:jdbc:)?(redis|postgres|mysql|sqlite|etcd|zookeeper|consul|memory)/i.exec(text)?.[1];
+  return similar && EXAMPLES[similar.toLowerCase() as Scheme];
 }
 
 function sqliteFile(text: string, behind: string): string {

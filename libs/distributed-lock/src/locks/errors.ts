@@ -111,6 +111,8 @@ export interface LockErrorDetails {
 
 /** Marks the errors of this package, so that another copy of it recognises them. */
 const BRAND = Symbol.for('nestjs-distributed-lock/error');
+/** The property in which an adapter's copy of an error refers to the original. */
+const ORIGINAL_ERROR = Symbol.for('nestjs-distributed-lock/original-error');
 
 /**
  * Base of every error of this library. Branch on `code`, not on the message or the class: two copies of the package have different classes,
@@ -141,6 +143,12 @@ export abstract class LockError extends Error {
     this.waitedMs = details.waitedMs;
     this.heldMs = details.heldMs;
     this.outcome = details.outcome ?? outcome;
+  }
+
+  /** @internal An adapter may present an error as an instance of a framework's class. That copy remains an instance of ours, too. */
+  static override [Symbol.hasInstance](value: unknown): boolean {
+    const original = (value as { readonly [ORIGINAL_ERROR]?: unknown } | null | undefined)?.[ORIGINAL_ERROR];
+    return Function.prototype[Symbol.hasInstance].call(this, original ?? value);
   }
 
   /**

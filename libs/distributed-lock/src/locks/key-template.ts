@@ -69,10 +69,19 @@ function parsePlaceholder(text: string, source: string): Placeholder {
   return { source, path: source.split('.') };
 }
 
+/** Placeholders of other template languages: `{id}`, `${id}`, `#{id}` and `{{ id }}`. */
+const IN_BRACES = /[$#]?\{\{? ?([\w$.]+) ?\}\}?/g;
+
 function checkLiterals(text: string, literals: readonly string[]): void {
   if (text === '') rejectTemplate(text, 'it is empty');
   const odd = /[{}#%>\p{Cc}\p{Cs}]/u.exec(literals.join(''));
-  if (odd) rejectTemplate(text, `it may not contain ${JSON.stringify(odd[0])}`);
+  if (odd) {
+    const meant = text.replace(IN_BRACES, '<$1>');
+    rejectTemplate(
+      text,
+      `it may not contain ${JSON.stringify(odd[0])}${meant === text ? '' : `. Write '${meant}'`}`,
+    );
+  }
   if (literals.slice(1, -1).some((literal) => literal === '' || PLAIN.test(literal))) {
     rejectTemplate(
       text,
@@ -108,7 +117,7 @@ function renderValue(
   if (text === null || hasLoneSurrogate(text)) {
     throw new LockKeyInvalidError(
       `The lock key "${template.text}" needs a value for <${source}>, and got ${describeValue(value)}. ` +
-        'Nothing was locked and the method did not run. Pass a non-empty string, a finite number, a bigint or a boolean.',
+        'The method did not run. Correct the placeholder, or pass a non-empty string, a finite number, a bigint or a boolean.',
     );
   }
   return escapeValue(spelling && typeof value === 'string' ? value : text);

@@ -3,11 +3,19 @@ import { ApplicationConfig, BaseExceptionFilter, HttpAdapterHost, type ModulesCo
 import type { Observable } from 'rxjs';
 
 import { isLockError, type LockError } from '../locks/index.js';
+import { errorForFilter } from './catch-all-filters.js';
 import { chainOf } from './decorators/index.js';
 import { logFault } from './error-log.js';
 import { LockExceptionFilter } from './lock-exception.filter.js';
 import { statusOf } from './lock-problem.js';
-import { catches, filtersOf, isGateway, isMessageHandler, setFilters } from './nest-internals.js';
+import {
+  catches,
+  caughtTypesOf,
+  filtersOf,
+  isGateway,
+  isMessageHandler,
+  setFilters,
+} from './nest-internals.js';
 import { redacted, unredacted } from './redacted-error.js';
 import { transportOf } from './transports/index.js';
 
@@ -79,7 +87,10 @@ class RedactingFilter extends LockExceptionFilter {
     const filter = this.filters.findLast((one) => catches(one, error));
     if (filter instanceof BaseExceptionFilter) this.#adapt(filter);
     if (!(filter instanceof LockExceptionFilter)) logFault(unredacted(error));
-    return filter?.catch(redacted(error), host) as Observable<never> | void;
+    return filter?.catch(
+      errorForFilter(redacted(error), host, caughtTypesOf(filter)),
+      host,
+    ) as Observable<never> | void;
   }
 
   /** A filter that leaves the response to Nest, as Sentry's does, would send no status, code or `Retry-After` of ours. */

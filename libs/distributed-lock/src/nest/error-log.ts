@@ -1,43 +1,50 @@
 import type { ArgumentsHost } from '@nestjs/common';
 
-import type { LockError, LockTimeoutError } from '../locks/index.js';
+import type { LockError } from '../locks/index.js';
 import { EscapingLogger } from './escaping-logger.js';
 import { retryDelayMs, statusOf } from './lock-problem.js';
 import { expectsReply, rmqContextOf } from './rabbitmq.js';
 
 const logger = new EscapingLogger('DistributedLock');
 
-/** Logs an error that is not the fault of the caller, and who holds a lock that seems to be stuck. Returns whether it did. */
+/**
+ * Logs an error that may not be the caller's fault, and who holds a lock that seems to be stuck. Returns whether it did.
+ *
+ * An invalid key is a 400, but a typo in its template has the same effect as a bad request.
+ */
 export function logFault(error: LockError): boolean {
-  const isFault = statusOf(error) >= 500;
-  if (isFault) logger.error(error.message, error.stack);
-  else if (stuck.isNews(error)) logger.warn(`${error.message} ${error.help}`);
+  const { code, message, key = '', help } = error as LockError & { readonly help?: string | null };
+  if (statusOf(error) >= 500) logger.error(message, error.stack);
+  // Only a lock that is held for a long time has `help`.
+  else if (help && stuckLocks.isNew(key)) logger.warn(`${message} ${help}`);
+  else if (code === 'LOCK_KEY_INVALID' && invalidKeys.isNew(message)) logger.warn(message);
   else return false;
   return true;
 }
 
-const TOLD_EVERY_MS = 60_000;
+const LOG_EVERY_MS = 60_000;
 
-/** Thousands of requests may meet the same lock, and the log names its holder once a minute. */
-class StuckLocks {
-  readonly #told = new Set<string>();
+/** Thousands of requests may have the same problem, and the log names it once a minute. */
+class LogThrottle {
+  readonly #logged = new Set<string>();
   #sinceMs = -Infinity;
 
-  /** Locks that are held for a short time are busy, as locks are. */
-  isNews(error: LockError & { readonly help?: string | null }): error is LockTimeoutError {
-    const { help, key = '' } = error;
-    if (!help) return false;
+  constructor(private readonly maxSubjects: number) {}
+
+  isNew(subject: string): boolean {
     const nowMs = performance.now();
-    if (nowMs - this.#sinceMs >= TOLD_EVERY_MS) {
-      this.#told.clear();
+    if (nowMs - this.#sinceMs >= LOG_EVERY_MS) {
+      this.#logged.clear();
       this.#sinceMs = nowMs;
     }
-    const isNew = !this.#told.has(key);
-    this.#told.add(key);
-    return isNew;
+    if (this.#logged.has(subject) || this.#logged.size >= this.maxSubjects) return false;
+    this.#logged.add(subject);
+    return true;
   }
 }
-const stuck = new StuckLocks();
+const stuckLocks = new LogThrottle(Infinity);
+/** Clients can vary these messages. */
+const invalidKeys = new LogThrottle(20);
 
 /** Everything is logged here, because an event has no caller who could be told. */
 export function logMessageError(error: LockError, host: ArgumentsHost): void {

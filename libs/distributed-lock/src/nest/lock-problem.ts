@@ -60,6 +60,7 @@ export class LockHttpException extends HttpException {
     cause: LockError,
   ) {
     super({ ...problem }, problem.status, { cause });
+    this.message = problem.detail;
   }
 }
 

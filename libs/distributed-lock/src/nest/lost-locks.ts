@@ -4,6 +4,7 @@ import {
   type LockService,
   type ForceReleasedLock,
 } from '../locks/index.js';
+import { SHORTEST_LIKELY_TTL_MS } from './diagnostics/index.js';
 import { EscapingLogger } from './escaping-logger.js';
 
 const logger = new EscapingLogger('DistributedLock');
@@ -17,6 +18,9 @@ const WHY: Partial<Record<Loss['reason'], string>> = {
   'max-hold': 'It exceeded maxHoldMs.',
   'session-ended': 'This process is stopping, and the work had no more time.',
 };
+
+const TOO_SHORT =
+  'Its ttlMs was too short for a renewal. The unit is milliseconds: for 30 seconds, write ttlMs: 30000.';
 
 /**
  * Warns in the log of a process that has lost a lock. Its work may hang, and then the error that its caller gets at the end never comes.
@@ -35,7 +39,8 @@ export function warnOfLostLocks(locks: LockService): void {
 }
 
 async function warn(loss: Loss, reasons: Reasons): Promise<void> {
-  const why = WHY[loss.reason] ?? (await reasons.of(loss));
+  const wasTooShort = loss.reason === 'expired' && loss.heldMs < SHORTEST_LIKELY_TTL_MS;
+  const why = wasTooShort ? TOO_SHORT : (WHY[loss.reason] ?? (await reasons.of(loss)));
   logger.warn(
     `Lock "${loss.key}" was lost after ${describeDuration(loss.heldMs)}. ${why} ` +
       'Work under it is notified through lease.signal, and is not stopped. If it hangs, restart this process.',

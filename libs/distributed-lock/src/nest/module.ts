@@ -10,8 +10,10 @@ import {
 import { LockConfigInvalidError, LockService } from '../locks/index.js';
 import { filterFor, FilterOrderModule } from './application-filters.js';
 import { AUDIT, Campaigns, DecoratedProviders, ScheduledJobs } from './boot/index.js';
+import { adaptCatchAllFilters } from './catch-all-filters.js';
 import { LOCKS } from './decorators/index.js';
-import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/index.js';
+import { warnOfDefaults } from './diagnostics/index.js';
+import { explainMissingModule, SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/index.js';
 import {
   staticOptions,
   checkOptions,
@@ -24,6 +26,8 @@ import {
 import { overriddenModules } from './nest-internals.js';
 import { openLocks } from './open-stores.js';
 import { LockLifecycle, SHUTDOWN_MODULES } from './shutdown.js';
+
+explainMissingModule();
 
 /**
  * Gives an application its locks: `@Locked`, `LockService`, `LockContext` and `LockEvents` work in every module.
@@ -40,6 +44,7 @@ export class DistributedLockModule {
   /** @throws {LockConfigInvalidError} at boot, when the module is registered twice or nowhere */
   constructor(@Inject(ModulesContainer) modules: ModulesContainer) {
     requireOneRegistration(modules);
+    adaptCatchAllFilters();
   }
 
   /** @throws {LockConfigInvalidError} at boot, when an option makes no sense */
@@ -81,6 +86,7 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
         useFactory: (given: DistributedLockOptions, modules: ModulesContainer, loader: LazyModuleLoader) => {
           requireOneRegistration(modules);
           refuseVainOverride(loader);
+          warnOfDefaults(given);
           return openLocks(given);
         },
       },

@@ -1,16 +1,10 @@
 import 'reflect-metadata';
 
-import {
-  HttpStatus,
-  RequestMethod,
-  type ExecutionContext,
-  type InjectionToken,
-  type Provider,
-} from '@nestjs/common';
-import { NestContainer, type ExternalContextCreator, type ModulesContainer } from '@nestjs/core';
+import { HttpStatus, RequestMethod, type ExecutionContext } from '@nestjs/common';
+import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
 /*
- * Names that are not a part of Nest's public API. They stand in this file only.
+ * Names that are not a part of Nest's public API. They stand only in this file and in nest-patches.ts.
  *
  * If a version of Nest drops one of them, nest-internals.spec.ts fails.
  */
@@ -396,8 +390,12 @@ export function filtersOf(target: object): readonly unknown[] {
 
 /** Whether Nest would give this error to the filter. */
 export function catches(filter: object, error: unknown): boolean {
-  const types = (Reflect.getMetadata(CAUGHT_TYPES, filter.constructor) ?? []) as (new () => unknown)[];
+  const types = caughtTypesOf(filter);
   return types.length === 0 || types.some((type) => error instanceof type);
+}
+
+export function caughtTypesOf(filter: object): readonly (new () => unknown)[] {
+  return (Reflect.getMetadata(CAUGHT_TYPES, filter.constructor) ?? []) as (new () => unknown)[];
 }
 
 export function setFilters(target: object, filters: readonly unknown[]): void {
@@ -427,26 +425,4 @@ export function overriddenModules(loader: object): readonly unknown[] {
     readonly moduleOverrides?: readonly { readonly moduleToReplace: unknown }[];
   };
   return moduleOverrides.map(({ moduleToReplace }) => moduleToReplace);
-}
-
-interface GlobalProviders {
-  readonly providers: readonly Provider[];
-  readonly exports: readonly InjectionToken[];
-}
-
-/**
- * Lets `choose` add global providers to each later application, after Nest has scanned its modules and before it applies overrides or
- * creates instances. It changes the class of the container, once.
- */
-export function addGlobalProviders(choose: (modules: ModulesContainer) => GlobalProviders | undefined): void {
-  const bindGlobalScope = Reflect.get(NestContainer.prototype, 'bindGlobalScope');
-  if (CHANGED in bindGlobalScope) return;
-  function addAndBind(this: NestContainer): void {
-    const core = this.getInternalCoreModuleRef();
-    const chosen = choose(this.getModules());
-    for (const provider of chosen?.providers ?? []) core?.addProvider(provider);
-    for (const token of chosen?.exports ?? []) core?.exports.add(token);
-    bindGlobalScope.call(this);
-  }
-  NestContainer.prototype.bindGlobalScope = Object.assign(addAndBind, { [CHANGED]: true });
 }

@@ -10,6 +10,7 @@ import {
   type LockedMethod,
 } from '../decorators/index.js';
 import { changesData, isCronJob, isHttpHandler } from '../nest-internals.js';
+import { missedPlaceholder } from '../diagnostics/index.js';
 import { memberCall, nodesIn, pathOf, REPOSITORY_WRITES } from './method-syntax.js';
 
 /** Under this name, an application has its {@link LockAudit}. There may be two copies of this package, so it is no class. */
@@ -95,6 +96,8 @@ function oneLockForAll({ method, filled }: Facts): string | undefined {
     templates.length > 0 &&
     templates.every(({ placeholders }) => placeholders.length === 0);
   if (!isSame || own <= 0 || isCronJob(method)) return undefined;
+  // That mistake has its own warning, with better advice.
+  if (templates.some((template) => missedPlaceholder(template, method))) return undefined;
   return (
     `all calls wait for each other, because the key "${templates[0]?.text}" is the same for all of them. Put into the key what the call is ` +
     `about: '${templates[0]?.text}:<id>'. ${EXPLAINED}#one-lock-for-everything`

@@ -31,6 +31,7 @@ import {
   sendsEvents,
 } from '../nest-internals.js';
 import { provideRequestContext } from '../transports/index.js';
+import { warnOfMethod } from '../diagnostics/index.js';
 import { describeRoutes } from './openapi.js';
 
 const logger = new Logger('DistributedLock');
@@ -43,6 +44,7 @@ const logger = new Logger('DistributedLock');
 export function checkOwner(owner: object, locks: LockService): void {
   const methods = decoratedMethodsOf(owner);
   for (const method of methods) checkMethod(method, locks);
+  for (const method of methods) warnOfMethod(method);
   for (const outermost of lastByName(methods)) warnIfReplaced(outermost);
   checkFilledParameters(owner, methods);
   provideRequestContext(owner);

@@ -43,10 +43,11 @@ export type KeysSource =
 export type KeyFunction = (...args: never[]) => string | LabelledKey;
 
 /** Makes the key of a call. `'verbatim'` does not normalize the values of a template. */
-export type KeyOf<Keys extends KeysInput = KeyInput> = (
-  args: readonly unknown[],
-  spelling?: 'verbatim',
-) => Keys;
+export interface KeyOf<Keys extends KeysInput = KeyInput> {
+  (args: readonly unknown[], spelling?: 'verbatim'): Keys;
+  /** Absent if a function or a list makes the key. */
+  readonly parsedTemplate?: KeyTemplate;
+}
 
 export interface KeyedMethod extends Pick<DecoratedMethod, 'decorator' | 'label'> {
   /** Undefined when the source of the method cannot be read. */
@@ -65,14 +66,52 @@ export function keyOfMethod(source: KeySource, method: KeyedMethod): KeyOf {
   }
   const template = typeof source === 'string' ? parseFor(method, source) : source.template;
   const indexes = new Map(template.placeholders.map((one) => [one, argumentIndex(one, template, method)]));
-  return (args, spelling) => ({
+  const keyOf: KeyOf = (args, spelling) => ({
     key: renderKey(
       template,
-      (one) => one.path.slice(1).reduce(property, args[indexes.get(one) as number]),
+      (one) => valueAt(args[indexes.get(one) as number], one, template, method),
       spelling,
     ),
     template: template.text,
   });
+  return Object.assign(keyOf, { parsedTemplate: template });
+}
+
+/** @throws {LockKeyInvalidError} the value is unusable, and a nearby property was probably meant */
+function valueAt(
+  argument: unknown,
+  { path, source }: Placeholder,
+  { text }: KeyTemplate,
+  method: KeyedMethod,
+): unknown {
+  const value = path.slice(1).reduce(property, argument);
+  if (value !== undefined && (typeof value !== 'object' || value === null)) return value;
+  const meant = likelyPath(argument, path);
+  if (!meant) return value;
+  throw new LockKeyInvalidError(
+    `${method.decorator} on ${method.label}: <${source}> is ${value === undefined ? 'undefined' : 'an object'}, so the method did not run. ` +
+      `The argument has <${meant}>. If that is the value, write '${text.replaceAll(`<${source}>`, () => `<${meant}>`)}'.`,
+  );
+}
+
+/** The path with names that differ only in case or underscores corrected, and with `id` appended if it leads to an entity. */
+function likelyPath(argument: unknown, [head = '', ...names]: readonly string[]): string | undefined {
+  const simplified = (name: string): string => name.replaceAll('_', '').toLowerCase();
+  const path = [head];
+  let value = argument;
+  for (const name of names) {
+    const isSimilar = (one: string): boolean =>
+      /^\w{1,64}$/.test(one) && simplified(one) === simplified(name);
+    const found = property(value, name) === undefined ? namesOf(value).find(isSimilar) : name;
+    if (found === undefined) return undefined;
+    path.push(found);
+    value = property(value, found);
+  }
+  if (typeof value === 'object') {
+    path.push('id');
+    value = property(value, 'id');
+  }
+  return ['string', 'number', 'bigint'].includes(typeof value) ? path.join('.') : undefined;
 }
 
 /** As {@link keyOfMethod}, for a method that may lock several keys. */
@@ -145,6 +184,10 @@ function unknownName(name: string, parameters: readonly Parameter[] | undefined)
     `which is no parameter of it. There are: ${known}. Write one of these, a position such as <0>, or a function. ` +
     'A minifier renames parameters: under one, only positions and functions work.'
   );
+}
+
+function namesOf(value: unknown): string[] {
+  return typeof value === 'object' && value !== null && !ArrayBuffer.isView(value) ? Object.keys(value) : [];
 }
 
 function property(holder: unknown, name: string): unknown {

@@ -5,6 +5,7 @@ import { ApplicationConfig, ExternalContextCreator, HttpAdapterHost, ModulesCont
 
 import { LockService } from '../../locks/index.js';
 import { filterFor } from '../application-filters.js';
+import { adaptCatchAllFilters } from '../catch-all-filters.js';
 import {
   addExchangeParameters,
   chainOf,
@@ -13,7 +14,8 @@ import {
   LOCKS,
   standaloneLocks,
 } from '../decorators/index.js';
-import { addGlobalProviders, isHttpHandler, isUnderTest, providersOf } from '../nest-internals.js';
+import { isHttpHandler, isUnderTest, providersOf } from '../nest-internals.js';
+import { addGlobalProviders } from '../nest-patches.js';
 import { provideRequestContext, wrapHandlers } from '../transports/index.js';
 import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './service-providers.js';
 
@@ -46,6 +48,7 @@ function handlerSupport(modules: ModulesContainer): Provider {
       const methods = owners.flatMap((owner) => decoratedMethodsOf(owner));
       if (methods.length === 0) return null;
       wrapHandlers(contexts);
+      adaptCatchAllFilters();
       for (const owner of owners) provideRequestContext(owner);
       for (const method of methods.filter(isIdempotent).filter(isHttpHandler)) addExchangeParameters(method);
       config.addGlobalFilter(filterFor(adapterHost, modules, config));

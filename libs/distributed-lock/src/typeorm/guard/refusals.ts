@@ -1,16 +1,15 @@
 import {
   FencedOutError,
   type Lease,
-  leasesAround,
   LockConfigInvalidError,
   type LockService,
-  matchKey,
   nameIn,
   UnfencedWriteError,
 } from '../../locks/index.js';
 import { type FenceRow, type TenantKeys } from '../../sql/fence/index.js';
 import type { FencedEntity } from '../fence/index.js';
 import type { CallSite } from './call-site.js';
+import { lockedFor, missingLockAdvice } from './lock-advice.js';
 import { type WriteToken, writeTokenOf } from './guard-expression.js';
 import { type GuardPolicy, NO_STORE, type Violation } from './guard-policy.js';
 
@@ -48,19 +47,14 @@ export class Refusals {
   }
 
   noToken({ entity, path, key }: AttemptedWrite): UnfencedWriteError {
-    const { text } = entity.template;
     const { tenant } = this.tenantKeys;
-    const lock = (key ? `"${key}"` : `'${text}'`) + (tenant === undefined ? '' : ` of tenant "${tenant}"`);
-    const hasPermit = leasesAround().some(
-      ({ hold }) => hold.permits !== undefined && matchKey(entity.template, hold.key) !== null,
-    );
-    const notEnough = hasPermit ? ' There is a permit, but others may have one at the same time.' : '';
+    const lock =
+      (key ? `"${key}"` : `'${entity.template.text}'`) +
+      (tenant === undefined ? '' : ` of tenant "${tenant}"`);
     return this.#unfenced(
       { entity, path, key },
-      `A write to ${entity.name} by ${path} carries no token: no lock on ${lock} is held here.${notEnough} It was not sent. ` +
-        `Run it inside @Locked('${text}') or withLock(). With only a token at hand, write save(entity, ` +
-        "{ data: { expectedLockToken } }). For work that no lock protects, write unfenced('why', () => …). If a queue runs it, wrap the queue, " +
-        'keepContext(queue), or hand it () => lease.run(() => …).',
+      `A write to ${entity.name} by ${path} carries no token: no lock on ${lock} is held here. It was not sent. ` +
+        missingLockAdvice(entity, key),
     );
   }
 
@@ -137,7 +131,7 @@ export class Refusals {
     const { entity, path } = write;
     const wasRead = `was read before its lock was taken${placeOf(read)}`;
     const fix =
-      `Read the row inside the lock, and use no value of the earlier read: move @Locked('${entity.template.text}') to the method that ` +
+      `Read the row inside the lock, and use no value of the earlier read: move @Locked to the method that ` +
       'reads it. A transaction with one snapshot must begin inside the lock, too.';
     this.policy.enforce({ ...write, kind: 'stale-read', problem: `wrote a row that ${wasRead}`, fix }, () =>
       this.#unfenced(
@@ -183,7 +177,7 @@ export class Refusals {
     return this.#unfenced(
       { entity, path: 'insert' },
       `A row of ${entity.name} was not inserted: its key has been locked before, and no lock on it is held here, so a ` +
-        `removed row might be recreated. Run the insert inside @Locked('${entity.template.text}') or withLock().`,
+        `removed row might be recreated. Put ${lockedFor(entity, 'the method that inserts it')}.`,
       cause,
     );
   }
@@ -252,9 +246,7 @@ function placeOf(read: CallSite | undefined): string {
 }
 
 export function missingLock(write: Partial<AttemptedWrite> & Pick<AttemptedWrite, 'entity'>): Violation {
-  const fix =
-    `Put @Locked('${write.entity.template.text}') on the outermost method that reads or writes the row. ` +
-    "For an import or a migration, use unfenced('why', () => …).";
+  const fix = missingLockAdvice(write.entity, write.key);
   return { ...write, kind: 'no-lock', problem: 'does not hold the lock of its row', fix };
 }
 

@@ -1,0 +1,6 @@
+export {
+  missedPlaceholder,
+  SHORTEST_LIKELY_TTL_MS,
+  warnOfDefaults,
+  warnOfMethod,
+} from './likely-mistakes.js';

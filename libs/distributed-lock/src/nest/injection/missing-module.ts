@@ -1,0 +1,20 @@
+/* Replaces Nest's error about an unknown dependency when the cause is that `DistributedLockModule` is not registered. */
+
+import { LockConfigInvalidError } from '../../locks/index.js';
+import { LOCKS } from '../decorators/index.js';
+import { isUnderTest } from '../nest-internals.js';
+import { explainUnknownDependencies } from '../nest-patches.js';
+import { SERVICE_TOKENS } from './service-providers.js';
+
+/** It must run when the package is loaded, because without the module no code of ours runs during the boot. */
+export function explainMissingModule(): void {
+  explainUnknownDependencies(SERVICE_TOKENS, (dependent, modules) => {
+    if ([...modules.values()].some(({ providers }) => providers.has(LOCKS))) return undefined;
+    const fix = isUnderTest(modules)
+      ? 'Call LockTesting.setup() in the setup file of your tests, or import LockTesting.module().'
+      : 'Add DistributedLockModule.forRoot({ store }) to the imports of your root module.';
+    return new LockConfigInvalidError(
+      `${dependent} needs DistributedLockModule, which is not registered. ${fix}`,
+    );
+  });
+}

@@ -1,0 +1,103 @@
+/*
+ * Wraps methods of Nest's container, injector and exception handling, where Nest has no hook. Versions 10 to 12 have all of them.
+ * Each is wrapped once per process. The policies are with the callers: injection/ and catch-all-filters.ts.
+ */
+
+import type { ArgumentsHost, InjectionToken, Provider } from '@nestjs/common';
+import { BaseExceptionFilter, NestContainer, type ModulesContainer } from '@nestjs/core';
+import { ExceptionsHandler } from '@nestjs/core/exceptions/exceptions-handler.js';
+import { Injector } from '@nestjs/core/injector/injector.js';
+
+/** Marks a wrapped method. Two copies of this package share it. */
+const PATCHED = Symbol.for('nestjs-distributed-lock/patched');
+
+function patch<T extends object, Name extends keyof T>(
+  prototype: T,
+  name: Name,
+  wrap: (method: T[Name]) => T[Name],
+): void {
+  const method = prototype[name];
+  if (typeof method !== 'function' || PATCHED in method) return;
+  prototype[name] = Object.assign(wrap(method) as T[Name] & object, { [PATCHED]: true });
+}
+
+interface GlobalProviders {
+  readonly providers: readonly Provider[];
+  readonly exports: readonly InjectionToken[];
+}
+
+/** Lets `choose` add global providers to an application, after Nest has scanned its modules and before it applies overrides. */
+export function addGlobalProviders(choose: (modules: ModulesContainer) => GlobalProviders | undefined): void {
+  patch(
+    NestContainer.prototype,
+    'bindGlobalScope',
+    (bind) =>
+      function (this: NestContainer): void {
+        const core = this.getInternalCoreModuleRef();
+        const chosen = choose(this.getModules());
+        for (const provider of chosen?.providers ?? []) core?.addProvider(provider);
+        for (const token of chosen?.exports ?? []) core?.exports.add(token);
+        bind.call(this);
+      },
+  );
+}
+
+/** When one of `tokens` cannot be injected, `explain` may return an error to replace Nest's. Optional and mocked dependencies still work. */
+export function explainUnknownDependencies(
+  tokens: readonly unknown[],
+  explain: (dependent: string, modules: ModulesContainer) => Error | undefined,
+): void {
+  patch(
+    Injector.prototype,
+    'lookupComponentInParentModules',
+    (lookUp) =>
+      function (this: Injector, ...args) {
+        const [{ name: token }, module, wrapper] = args;
+        const found = lookUp.apply(this, args);
+        if (!tokens.includes(token)) return found;
+        return found.catch((error: unknown) => {
+          const container = Reflect.get(module, 'container') as NestContainer;
+          const dependent = typeof wrapper.name === 'string' ? wrapper.name : module.metatype.name;
+          throw explain(dependent, container.getModules()) ?? error;
+        });
+      },
+  );
+}
+
+/** `convert` decides what an HTTP exception filter receives, after Nest has chosen that filter. */
+export function wrapHttpFilters(
+  convert: (error: unknown, host: ArgumentsHost, caughtTypes: readonly unknown[]) => unknown,
+): void {
+  patch(
+    ExceptionsHandler.prototype,
+    'setCustomFilters',
+    (set) =>
+      function (this: ExceptionsHandler, filters): void {
+        const wrapped = filters.map((filter) => ({
+          ...filter,
+          func: (error: unknown, host: ArgumentsHost): unknown =>
+            filter.func(convert(error, host, filter.exceptionMetatypes), host),
+        }));
+        set.call(this, wrapped);
+      },
+  );
+}
+
+/** `around` replaces `BaseExceptionFilter.catch()`, which a filter of the application calls to leave the response to Nest. */
+export function wrapBaseFilter(
+  around: (
+    filter: BaseExceptionFilter,
+    error: unknown,
+    host: ArgumentsHost,
+    catchInBase: (error: unknown) => void,
+  ) => void,
+): void {
+  patch(
+    BaseExceptionFilter.prototype,
+    'catch',
+    (catchInBase) =>
+      function (this: BaseExceptionFilter, error: unknown, host): void {
+        return around(this, error, host, (given) => catchInBase.call(this, given, host));
+      },
+  );
+}
