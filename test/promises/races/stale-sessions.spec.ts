@@ -125,6 +125,35 @@ describeOnDatabases(['postgres'], 'A session that blocks a lock owner', (start) 
     await blocked;
   });
 
+  it.each([
+    ['in the transaction', 'SET LOCAL', true],
+    ['for the session', 'SET', false],
+  ])('appends its mark to a name that the application has set %s', async (_name, set, isOuter) => {
+    const runner = first.dataSource.createQueryRunner();
+    const name = async () => (await runner.query('SHOW application_name'))[0].application_name;
+    const rename = () => runner.query(`${set} application_name = 'o''hara+1\\'`);
+    const write = () => pay(runner.manager);
+    const lockAgain = () => first.locks.withLock('other', () => write().then(name));
+    try {
+      if (!isOuter) await rename();
+      const names = await (isOuter
+        ? runner.manager.transaction(async () => {
+            await rename();
+            return first.locks.withLock(key, async () => [await write().then(name), await lockAgain()]);
+          })
+        : first.locks.withLock(key, () =>
+            runner.manager.transaction(async () => [await name(), await lockAgain()]),
+          ));
+      expect(names).toEqual([
+        expect.stringMatching(/^o'hara\+1\\ lock:[^\s,]+$/),
+        expect.stringMatching(/^o'hara\+1\\ lock:[^\s,]+,\S+$/),
+      ]);
+    } finally {
+      await runner.query('RESET application_name');
+      await runner.release();
+    }
+  });
+
   it('shows its mark only during the transaction, which can still set its isolation level', async () => {
     const name: Work = async (manager) => (await manager.query('SHOW application_name'))[0].application_name;
     const inside = await first.locks.withLock([key, 'a', 'b'], () =>

@@ -6,6 +6,7 @@
  * The name has room for two keys. With more it ends in `+`, and each further key is a pair of shared advisory locks.
  */
 import { type Lease, sha256 } from '../../locks/index.js';
+import { textLiteral } from '../dialect.js';
 
 export type Owner = Pick<Lease, 'key' | 'template' | 'store' | 'qualifiedKey' | 'token'>;
 
@@ -22,19 +23,39 @@ const KEYS_IN_NAME = 2;
 export const MOST_MARKED_KEYS = 32;
 const WORD = 2 ** 32;
 
-/** Takes no snapshot, so it can travel with BEGIN. */
+const READ_NAME = 'SHOW application_name';
+const MARK = /(?:^| )lock:[\w-]{8}\.\w+(?:,[\w-]{8}\.\w+)?\+?$|(?:^| )lock:$/;
+
+/**
+ * Takes no snapshot, so it can travel with BEGIN. But SET takes no expression, so the caller has to assume `applicationName`. The response
+ * shows the real one: see {@link replacedName}.
+ */
 export function nameMark(applicationName: string, owners: readonly Owner[]): string {
-  return `SET LOCAL application_name = '${markedName(applicationName, owners)}'`;
+  const name = withMark(applicationName.replace(/[^ -~]/g, '?'), owners);
+  return `${READ_NAME}; SET LOCAL application_name = ${textLiteral('postgres', name)}`;
+}
+
+/** If `sql` contains a {@link nameMark}: the name that the session had before, without an earlier mark. */
+export function replacedName(sql: string, response: unknown): string | undefined {
+  if (!Array.isArray(response) || !sql.includes(`${READ_NAME}; SET LOCAL`)) return undefined;
+  const results = response as readonly { readonly rows: readonly { readonly application_name?: string }[] }[];
+  return results
+    .map(({ rows }) => rows[0]?.application_name)
+    .find((name) => name !== undefined)
+    ?.replace(MARK, '');
 }
 
 /** Needs no escaping in SQL. */
 export function markedName(applicationName: string, owners: readonly Owner[]): string {
+  return withMark(applicationName.replace(/[^\w .:/@-]/g, '?'), owners);
+}
+
+function withMark(applicationName: string, owners: readonly Owner[]): string {
   const entries = owners
     .slice(0, KEYS_IN_NAME)
     .map((owner) => `${nameOf(owner)}.${owner.token.toString(36)}`);
   const mark = ` lock:${entries.join(',')}${owners.length > KEYS_IN_NAME ? '+' : ''}`;
-  const prefix = applicationName.replace(/[^\w .:/@-]/g, '?').slice(0, NAME_BYTES - mark.length);
-  return (prefix + mark).trimStart();
+  return (applicationName.slice(0, NAME_BYTES - mark.length) + mark).trimStart();
 }
 
 /** For the keys that do not fit in the name. */

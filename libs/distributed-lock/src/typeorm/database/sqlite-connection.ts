@@ -15,7 +15,7 @@ function isBusy(error: unknown): boolean {
 
 /** How the statements of a SQLite DataSource wait: for each other in this process, and for other processes. */
 export class SqliteConnection {
-  readonly turns: Turns;
+  readonly turns: SingleConnectionTurns;
   readonly #patienceMs: number;
   /** What has been sent and is not answered yet. */
   readonly #underWay = new Set<Promise<unknown>>();
@@ -44,7 +44,8 @@ export class SqliteConnection {
   send<T>(sql: string, statement: () => Promise<T>): Promise<T> {
     const patiently = (): Promise<T> =>
       retryTransient(this.#patienceMs, () => this.#sendInOrder(sql, statement), isBusy);
-    return READS.test(sql) ? patiently() : this.turns.take(patiently);
+    if (!READS.test(sql)) return this.turns.takeForStatement(patiently);
+    return this.turns.earlierWritesSent()?.then(patiently) ?? patiently();
   }
 
   /** TypeORM hands a ROLLBACK to the driver faster than a write. So it could overtake the write, which would then stay. */
@@ -91,11 +92,49 @@ class SingleConnectionTurns implements Turns {
   readonly #turn = new AsyncLocalStorage<Turn>();
   readonly #waiting = new Set<() => void>();
   #taken = false;
+  /** The calls that have the turn or wait for it, without single statements. */
+  #transactions = 0;
+  /** Resolves when the last statement that waits for the turn has been sent, or has timed out. */
+  #lastSent: Promise<void> | undefined;
 
   constructor(private readonly patienceMs: number) {}
 
   async take<T>(work: () => Promise<T>): Promise<T> {
-    if (this.#turn.getStore()?.open) return work();
+    if (this.#hasTurn()) return work();
+    this.#transactions += 1;
+    try {
+      return await this.#runInTurn(work);
+    } finally {
+      this.#transactions -= 1;
+    }
+  }
+
+  /** As {@link take}, for one statement that may write. */
+  takeForStatement<T>(send: () => Promise<T>): Promise<T> {
+    if (this.#hasTurn()) return send();
+    if (!this.#taken) return this.#runInTurn(send);
+    let resolve!: () => void;
+    const sent = (this.#lastSent = new Promise<void>((settle) => (resolve = settle)));
+    const noteSent = (): void => {
+      if (this.#lastSent === sent) this.#lastSent = undefined;
+      resolve();
+    };
+    return this.#runInTurn(() => (noteSent(), send())).finally(noteSent);
+  }
+
+  /**
+   * A read needs no turn, but must not overtake the writes that were issued before it. Undefined if there are none, or if they may be
+   * waiting for a transaction: that may need the read in order to end.
+   */
+  earlierWritesSent(): Promise<void> | undefined {
+    return this.#lastSent && this.#transactions === 0 && !this.#hasTurn() ? this.#lastSent : undefined;
+  }
+
+  #hasTurn(): boolean {
+    return this.#turn.getStore()?.open === true;
+  }
+
+  async #runInTurn<T>(work: () => Promise<T>): Promise<T> {
     if (this.#taken) await this.#wait();
     this.#taken = true;
     const turn = { open: true };

@@ -117,7 +117,7 @@ export class BuilderGuards {
     const outer = callListeners && entity ? undefined : currentWriteCall();
     return outer
       ? outer.join(work, statement)
-      : new WriteCall(`${onUpdate ? 'upsert' : method}()`).run(work, statement);
+      : new WriteCall(`${onUpdate ? 'upsert' : method}()`, entity?.name).run(work, statement);
   }
 
   /** If the successor has already deleted or restored the rows, no guard is evaluated. The stale owner must still learn of it. */

@@ -1,18 +1,62 @@
 import { LockService } from '../../locks/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { CallSite } from './call-site.js';
+import { CallSite, CAPTURES_PER_PLACE } from './call-site.js';
 
-it('stops capturing stacks under locks, until a site is reported', async () => {
-  const locks = new LockService({ stores: { default: memoryStore() } });
-  const reads = (length: number): Promise<CallSite[]> =>
-    locks.withLock('invoice:1', () => Array.from({ length }, () => new CallSite('read')));
-  const isCaptured = ({ text }: CallSite): boolean => !text.includes('next report');
+const sites = (entity: string, length: number, operation = 'read'): CallSite[] =>
+  Array.from({ length }, () => new CallSite({ operation, entity }));
 
-  const locked = await reads(1_500);
-  const unlocked = new CallSite('read');
+/** Each capture restores the limit that it has raised. */
+function capturesIn(work: () => unknown): number {
+  const original = Object.getOwnPropertyDescriptor(Error, 'stackTraceLimit') as PropertyDescriptor;
+  let captures = 0;
+  Object.defineProperty(Error, 'stackTraceLimit', {
+    configurable: true,
+    get: () => original.value,
+    set: (limit) => void (captures += Number(limit === original.value)),
+  });
+  try {
+    work();
+  } finally {
+    Object.defineProperty(Error, 'stackTraceLimit', original);
+  }
+  return captures;
+}
 
-  expect(locked.slice(999, 1_001).map(isCaptured)).toEqual([true, false]);
-  expect(isCaptured(unlocked)).toBe(true);
-  expect((await reads(1)).map(isCaptured)).toEqual([true]);
-  await locks.close();
+const MANY = 5 * CAPTURES_PER_PLACE;
+const isNamed = ({ text }: CallSite): boolean => !text.includes('later report');
+
+describe('Stack capture', () => {
+  it('has a budget for each entity and operation, and another one under locks', async () => {
+    const locks = new LockService({ stores: { default: memoryStore() } });
+    const counts = [
+      capturesIn(() => sites('Invoice', MANY)),
+      capturesIn(() => sites('Invoice', MANY)),
+      capturesIn(() => sites('Invoice', MANY, 'save()')),
+      capturesIn(() => sites('Account', MANY)),
+      await locks.withLock('invoice:1', () => capturesIn(() => sites('Invoice', MANY))),
+    ];
+    await locks.close();
+    expect(counts).toEqual([1_000, 0, 1_000, 1_000, 1_000]);
+  });
+
+  it('resumes after a report, only at that place, and stops again', () => {
+    capturesIn(() => [sites('Order', MANY), sites('Customer', MANY)]);
+    expect(sites('Order', 1).map(isNamed)).toEqual([false]);
+    expect(sites('Order', 1).map(isNamed)).toEqual([true]);
+    expect(['Order', 'Customer'].map((entity) => capturesIn(() => sites(entity, MANY)))).toEqual([1_000, 0]);
+  });
+
+  it('lasts longer each time that it has missed a rare violation', () => {
+    const round = (): number => {
+      const captures = capturesIn(() => sites('Refund', MANY));
+      expect(sites('Refund', 1).map(isNamed)).toEqual([false]);
+      return captures;
+    };
+    expect([round(), round(), round(), round()]).toEqual([1_000, 1_000, 2_000, 4_000]);
+  });
+
+  it('is not needed to report a write that is still running', () => {
+    capturesIn(() => sites('Payment', MANY, 'save()'));
+    expect(sites('Payment', 1, 'save()').map(isNamed)).toEqual([true]);
+  });
 });

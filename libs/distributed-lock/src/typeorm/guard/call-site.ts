@@ -7,11 +7,49 @@ const FRAMEWORK =
   /^node:|^$|[\\/]node_modules[\\/](?:typeorm[^\\/]*|nestjs-distributed-lock|@nestjs|@?nestjs-cls|@sentry|@opentelemetry|rxjs|tslib)[\\/]/;
 const DEPENDENCY = /[\\/]node_modules[\\/]/;
 
+/** The stack traces that a place may capture after the start, and after each report. */
+export const CAPTURES_PER_PLACE = 1_000;
+const MOST_CAPTURES_PER_PLACE = 128 * CAPTURES_PER_PLACE;
+
+/** Where a call enters TypeORM. It is not yet known whether its site will be reported. */
+export interface Place {
+  /** `read`, or a method that writes, such as `save()`. */
+  readonly operation: string;
+  readonly entity: string;
+}
+
 /**
- * A stack trace is the most expensive step of the guard, and calls under a lock rarely break a rule. So only this many of them capture one,
- * until a site is reported. From then on, all do.
+ * A stack trace is the most expensive step of the guard, and few calls break a rule. So each operation on each entity has a budget, one
+ * under locks and one outside. Only a report refills it.
  */
-let capturesLeft = 1_000;
+class CaptureBudget {
+  static readonly #byPlace = new Map<string, Map<string, readonly [CaptureBudget, CaptureBudget]>>();
+  #refill = CAPTURES_PER_PLACE;
+  #left = CAPTURES_PER_PLACE;
+
+  static of({ operation, entity }: Place): CaptureBudget {
+    let byOperation = this.#byPlace.get(entity);
+    if (!byOperation) this.#byPlace.set(entity, (byOperation = new Map()));
+    let budgets = byOperation.get(operation);
+    if (!budgets) byOperation.set(operation, (budgets = [new CaptureBudget(), new CaptureBudget()]));
+    return budgets[contextLeases().some(({ over }) => !over) ? 1 : 0];
+  }
+
+  trySpend(): boolean {
+    if (this.#left === 0) return false;
+    this.#left -= 1;
+    return true;
+  }
+
+  /** If a refill ran out before the next report, the violation is rare, and the next refill is twice as large. */
+  noteReport(hadSite: boolean): void {
+    if (hadSite) this.#left = Math.max(this.#left, CAPTURES_PER_PLACE);
+    else if (this.#left === 0) {
+      this.#left = this.#refill;
+      this.#refill = Math.min(2 * this.#refill, MOST_CAPTURES_PER_PLACE);
+    }
+  }
+}
 
 /**
  * The code that called TypeORM. Create it synchronously where the call enters: after an `await`, a caller that only returns the promise
@@ -21,11 +59,13 @@ export class CallSite {
   readonly #error: Error | undefined;
   /** In a sandbox such as Jest's, the formatter that applies source maps is out of reach. It prints this second error. */
   readonly #printed: Error | undefined;
+  readonly #budget: CaptureBudget | undefined;
   #text: string | undefined;
 
-  /** @param call given where a call enters TypeORM, and it is not yet known whether the site will be reported */
-  constructor(private readonly call?: 'read' | 'write') {
-    if (call && contextLeases().some(({ over }) => !over) && --capturesLeft < 0) return;
+  /** @param place undefined for a site that is about to be reported, which needs no budget */
+  constructor(private readonly place?: Place) {
+    this.#budget = place && CaptureBudget.of(place);
+    if (this.#budget?.trySpend() === false) return;
     const { stackTraceLimit } = Error;
     Error.stackTraceLimit = CAPTURED_FRAMES;
     this.#error = new Error();
@@ -35,11 +75,11 @@ export class CallSite {
 
   /** The innermost frame first: `Users.save (users.ts:7) < Auth.confirm (auth.ts:40)`. */
   get text(): string {
-    capturesLeft = Infinity;
+    this.#budget?.noteReport(this.#error !== undefined);
     if (this.#error) return (this.#text ??= format(this.#error, this.#printed?.stack?.split('\n')));
     // A write is reported while it runs, so the callers that await it are still on the stack.
     return (this.#text ??=
-      this.call === 'write' ? new CallSite().text : 'a place that the next report will name');
+      this.place?.operation === 'read' ? 'a place that a later report will name' : new CallSite().text);
   }
 }
 

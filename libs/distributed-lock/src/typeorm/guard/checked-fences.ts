@@ -1,4 +1,3 @@
-import type { LocksTogether } from '../../locks/index.js';
 import type { WriteToken } from './guard-expression.js';
 import { manyKeysOf } from './multi-key-writes.js';
 import type { Transaction } from './transactions.js';
@@ -8,14 +7,12 @@ import type { Transaction } from './transactions.js';
  * transaction therefore check only the fence of their own row.
  */
 
-const checked = new WeakMap<Transaction, Set<LocksTogether | undefined>>();
-
 /** `tokens` without the other keys that `transaction` has checked. */
 export function unlessPassed(
   transaction: Transaction | undefined,
   tokens: readonly WriteToken[],
 ): readonly WriteToken[] {
-  const locks = transaction && checked.get(transaction);
+  const locks = transaction?.checkedLocks;
   if (!locks) return tokens;
   return tokens.map((one) => (locks.has(one.lease?.hold.together) ? { ...one, beside: [] } : one));
 }
@@ -26,8 +23,8 @@ export function notePassed(transaction: Transaction | undefined, tokens: readonl
     const together = lease && manyKeysOf(lease);
     if (!transaction || !together || !beside?.length) continue;
     // A rollback to a savepoint may release the share locks.
-    if (!checked.has(transaction))
-      transaction.end.savepointListeners.push(() => checked.get(transaction)?.clear());
-    checked.set(transaction, (checked.get(transaction) ?? new Set<LocksTogether>()).add(together));
+    if (!transaction.checkedLocks)
+      transaction.end.savepointListeners.push(() => transaction.checkedLocks?.clear());
+    (transaction.checkedLocks ??= new Set()).add(together);
   }
 }

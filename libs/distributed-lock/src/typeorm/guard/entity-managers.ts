@@ -49,7 +49,9 @@ export class EntityManagers {
         return result;
       };
       try {
-        return await new WriteCall(`${method}()`).run(() => this.turns.take(() => runPersistCall(call, run)));
+        return await new WriteCall(`${method}()`, nameOf(target ?? rows[0]?.constructor)).run(() =>
+          this.turns.take(() => runPersistCall(call, run)),
+        );
       } catch (error) {
         if (error instanceof FencedOutError && manager.queryRunner)
           this.shared.transactions.doom(manager.queryRunner, error);
@@ -134,6 +136,16 @@ function argumentsOf(args: readonly unknown[]): Arguments {
     rows: list.filter((row): row is object => typeof row === 'object' && row !== null),
     options,
   };
+}
+
+/** Of an entity class, an `EntitySchema` or an entity name. */
+function nameOf(target: unknown): string | undefined {
+  if (typeof target === 'string') return target;
+  const { name, options } = (target ?? {}) as {
+    readonly name?: string;
+    readonly options?: { readonly name?: string };
+  };
+  return name ?? options?.name;
 }
 
 function expectedLockToken(options: unknown): number | undefined {

@@ -45,7 +45,7 @@ import {
   requirePrimaryReads,
   requireSharedDatabase,
 } from '../database/index.js';
-import { fenceTable, TenantKeys, StaleSessions } from '../../sql/fence/index.js';
+import { fenceTable, replacedName, TenantKeys, StaleSessions } from '../../sql/fence/index.js';
 import {
   cascadesOf,
   fencedEntitiesOf,
@@ -353,7 +353,10 @@ function putGuardsIntoWrites(shared: SharedByGuards): {
   dataSource.subscribers.push(...writeGuards, junctions);
   followBuilders(dataSource, {
     write: (builder, method) => builders.follow(builder, method),
-    read: (loaded, query) => (loaded.some(entityOf) && !currentPersistCall() ? trackQuery(query) : query()),
+    read: (loaded, query) => {
+      const fenced = loaded.find(entityOf);
+      return fenced && !currentPersistCall() ? trackQuery(fenced.name, query) : query();
+    },
     relation: (...change) => junctions.changeRelation(...change),
   });
   return { stamps, builders, check: new StatementCheck(shared, builders, access.probes) };
@@ -378,6 +381,9 @@ function guardStatements(
   dataSource.subscribers.push({
     afterQuery: ({ query, queryRunner, rawResults }) => {
       if (query === 'COMMIT') transactions.noteCommitTag(queryRunner, rawResults);
+      const name = replacedName(query, rawResults);
+      const transaction = name === undefined ? undefined : transactions.of(queryRunner);
+      if (transaction) transaction.mark.replacedName = name;
     },
   });
 }

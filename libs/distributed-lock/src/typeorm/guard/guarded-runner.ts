@@ -101,6 +101,9 @@ export class RunnerGuard {
       statement.passTurn();
       const result = await response;
       transactions.afterStatement(statement);
+      const renaming =
+        control === 'begin' && statement.transaction && this.#owners.restoreName(statement.transaction);
+      if (renaming) await renaming;
       return result;
     } catch (error) {
       // A ROLLBACK fails on a broken connection, and then the server has rolled back.
@@ -141,6 +144,11 @@ export class RunnerGuard {
 
   /** Resolves when the statement has the turn and is prepared. Undefined when there is nothing to wait for, as in the next two methods. */
   #awaitTurn(statement: Statement): Promise<unknown> | undefined {
+    if (statement.isBystander) {
+      // It may have to wait for the end of the open transaction, so it must not block the queue meanwhile.
+      const ready = this.#raiseFence(statement);
+      return ready ? ready.then(() => statement.takeTurn()) : statement.takeTurn();
+    }
     const turn = statement.takeTurn();
     if (!turn) return this.#raiseFence(statement);
     return turn.then(() => {
@@ -170,6 +178,7 @@ export class RunnerGuard {
     const { fence, readings } = this.shared;
     const { runner, sql, control, transaction, leases } = statement;
     readings.beforeStatement(statement);
+    if (!transaction && leases.length === 0) return undefined;
     const steps = [transaction?.aborting];
     if (control === null) {
       steps.push(
@@ -179,7 +188,7 @@ export class RunnerGuard {
       );
     } else if (transaction && control !== 'begin') {
       if (control === 'commit') fence.outer.beforeCommit(transaction);
-      transaction.ending ??= control;
+      transaction.requestEnd(control);
     }
     const pending = steps.filter((step) => step !== undefined);
     if (pending.length === 0) return undefined;

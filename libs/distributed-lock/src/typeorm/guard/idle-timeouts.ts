@@ -2,7 +2,7 @@ import type { EventEmitter } from 'node:events';
 
 import type { LockEventHub } from '../../locks/index.js';
 import { driverCode } from '../../sql/index.js';
-import type { Transaction } from './transactions.js';
+import type { Activity, Transaction } from './connection/transaction.js';
 
 /** A client of `pg`, or a connection of `mysql2`. */
 interface Client extends EventEmitter {
@@ -10,13 +10,6 @@ interface Client extends EventEmitter {
   readonly connection?: EventEmitter;
   readonly processID?: number;
   readonly threadId?: number;
-}
-
-interface Activity {
-  limitMs: number;
-  sentAtMs: number;
-  /** The pause before the last statement. A process that wakes up sends one before it notices the closed connection. */
-  pauseMs: number;
 }
 
 const POSTGRES_IDLE_TIMEOUT = '25P03';
@@ -28,14 +21,12 @@ const ROUNDING_MS = 500;
  * MariaDB gives no reason. There, and on MySQL, a connection counts if it is lost after a pause of that length.
  */
 export class IdleTimeouts {
-  readonly #activities = new WeakMap<Transaction, Activity>();
-
   constructor(private readonly events: LockEventHub) {}
 
   /** Called when a transaction with this limit sends a statement. */
   noteStatement(transaction: Transaction, limitMs: number): void {
     const sentAtMs = performance.now();
-    const known = this.#activities.get(transaction);
+    const known = transaction.activity;
     if (known) {
       known.limitMs = Math.min(known.limitMs, limitMs);
       known.pauseMs = sentAtMs - known.sentAtMs;
@@ -43,7 +34,7 @@ export class IdleTimeouts {
       return;
     }
     const activity = { limitMs, sentAtMs, pauseMs: 0 };
-    this.#activities.set(transaction, activity);
+    transaction.activity = activity;
     transaction.runner.connect().then(
       (client: Client) => this.#watch(transaction, client, activity),
       () => undefined, // the statement fails for the same reason

@@ -45,7 +45,6 @@ export class IdleLimits {
   /** The limits that PostgreSQL has now, in milliseconds; 0 is none. Empty without a pooler. */
   #pooled: readonly { readonly name: string; readonly setting: string }[] = [];
   #isDirect = false;
-  readonly #heartbeatMs = new WeakMap<Transaction, number>();
 
   /**
    * @param limitMs as `idleLimitMs` of `guardDataSource()`: false leaves the settings of the server, undefined follows the ttl of the lock
@@ -123,8 +122,8 @@ export class IdleLimits {
 
   /** False if the transaction has heartbeats that are frequent enough. */
   #keepAlive(transaction: Transaction, everyMs: number): boolean {
-    if ((this.#heartbeatMs.get(transaction) ?? Infinity) <= everyMs) return false;
-    this.#heartbeatMs.set(transaction, everyMs);
+    if (transaction.heartbeatMs <= everyMs) return false;
+    transaction.heartbeatMs = everyMs;
     const timer = setTimeout(() => {
       const { runner, owners, ending, longestSilenceMs: pinnedMs } = transaction;
       const isOwner = owners.size > 0 && [...owners].every(({ state }) => isLive(state));

@@ -67,7 +67,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
     };
     const given = builder.queryRunner;
     const open = dialect === 'sqlite' ? transactions.current() : given && transactions.of(given);
-    return new WriteCall(`relation().${method}()`).run(() =>
+    return new WriteCall(`relation().${method}()`, metadata.name).run(() =>
       runPersistCall(newPersistCall([], undefined), () =>
         open
           ? changeOn(open.runner)

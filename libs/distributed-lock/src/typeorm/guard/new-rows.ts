@@ -2,24 +2,17 @@ import type { QueryRunner } from 'typeorm';
 
 import { nextMoment } from '../../locks/index.js';
 import type { FencedEntity } from '../fence/index.js';
+import type { NewRow } from './connection/transaction.js';
 import { primaryKeyOf, rowIdOf } from './row-identity.js';
 import type { SharedByGuards } from './shared-by-guards.js';
 
 /** Bounds the size of a statement whose criteria do not name its rows. */
 const MOST_LISTED = 500;
 
-export interface NewRow {
-  readonly table: string;
-  readonly primaryKey: readonly string[];
-  /** The key of its lock. */
-  readonly key: string | null;
-  readonly insertedAt: number;
-}
+export type { NewRow };
 
 /** The rows that each open transaction has inserted. No other session sees them, so they need no lock. */
 export class NewRows {
-  readonly #byTransaction = new WeakMap<object, Map<string, NewRow>>();
-
   constructor(private readonly shared: Pick<SharedByGuards, 'transactions'>) {}
 
   add(runner: QueryRunner, entity: FencedEntity, row: object, key: string | null): void {
@@ -50,10 +43,9 @@ export class NewRows {
   #of(runner: QueryRunner): Map<string, NewRow> | undefined {
     const transaction = this.shared.transactions.usedBy(runner);
     if (!transaction) return undefined;
-    const known = this.#byTransaction.get(transaction);
-    if (known) return known;
+    if (transaction.newRows) return transaction.newRows;
     const inserted = new Map<string, NewRow>();
-    this.#byTransaction.set(transaction, inserted);
+    transaction.newRows = inserted;
     // After a rollback to a savepoint, another session may insert the same primary key.
     transaction.end.savepointListeners.push((since) => {
       for (const [id, { insertedAt }] of inserted) if (insertedAt > since) inserted.delete(id);

@@ -56,7 +56,7 @@ export class PoolWaits {
   }
 
   #connect(runner: QueryRunner, connect: () => Promise<unknown>): Promise<unknown> {
-    const beside = this.transactions.enclosing().filter((each) => each.runner !== runner);
+    const beside = this.transactions.surrounding(runner).filter((each) => each.runner !== runner);
     if (beside.length === 0) return connect();
     const connecting = connect();
     const waiting = new Promise((resolve, reject) => {

@@ -127,13 +127,15 @@ export class Refusals {
   }
 
   /** The row was read before the current lock on its key. */
-  readBeforeLock(write: AttemptedWrite, read: CallSite | undefined): void {
+  readBeforeLock(write: AttemptedWrite, read: CallSite | undefined, mayBeForeign = false): void {
     const { entity, path } = write;
     const wasRead = `was read before its lock was taken${placeOf(read)}`;
     const fix =
       `Read the row inside the lock, and use no value of the earlier read: move @Locked to the method that ` +
       'reads it. A transaction with one snapshot must begin inside the lock, too.';
-    this.policy.enforce({ ...write, kind: 'stale-read', problem: `wrote a row that ${wasRead}`, fix }, () =>
+    const violation = { ...write, kind: 'stale-read', problem: `wrote a row that ${wasRead}`, fix } as const;
+    if (mayBeForeign) return this.policy.report(violation); // another job may have done the read
+    this.policy.enforce(violation, () =>
       this.#unfenced(
         write,
         `A row of ${entity.name} ${wasRead}, so ${path} could undo what others have written since. It was not sent. ${fix}`,

@@ -1,7 +1,7 @@
 import { readsOf, rememberRead, trackHttpRequests, trackQuery } from './request-reads.js';
 
 const read = (...ids: string[]) =>
-  trackQuery(async () => {
+  trackQuery('Invoice', async () => {
     for (const id of ids)
       rememberRead(id, { reading: { at: 0, under: [], atWork: [], site: undefined }, values: [] });
   });

@@ -31,14 +31,19 @@ export interface RowSnapshot {
   rereads?: WeakMap<Lease, Pick<RowSnapshot, 'reading' | 'values'>>;
   /** True once the row has been read and written under one lock. */
   consumed?: boolean;
+  /** True if the code that sees this read may be another job, which never got its result. */
+  mayBeForeign?: boolean;
 }
 
 class ReadLog {
   readonly rows = new Map<string, RowSnapshot[]>();
   readonly createdAtMs = performance.now();
   over = false;
+  /** True once other work has started in the async context of its query, without waiting for the result. */
+  isShared = false;
 
   add(rowId: string, snapshot: RowSnapshot): void {
+    if (this.isShared) snapshot.mayBeForeign = true;
     const reads = this.rows.get(rowId) ?? [];
     // The first read is the one most likely to precede the lock.
     if (reads.push(snapshot) > MOST_READS_OF_ROW) reads.splice(1, 1);
@@ -56,7 +61,7 @@ interface ReadContext {
   readonly http: ReadLog | undefined;
   /** Outside a request: one log for each query that this code continues from, the latest last. */
   readonly queries: readonly ReadLog[];
-  /** Set while a query runs. */
+  /** Set while a query runs, in the context of that query. */
   site?: CallSite | undefined;
 }
 
@@ -89,15 +94,30 @@ function onHttpRequest(message: unknown): void {
 }
 
 /** Runs a query that loads fenced rows. Not an async function: it has to mark the context of its caller. */
-export function trackQuery<T>(query: () => Promise<T>): Promise<T> {
-  const queries = requestLog() ? [] : [...visibleLogs(), new ReadLog()];
-  if (queries.length > MOST_QUERIES) queries.splice(1, 1)[0]?.close();
-  const context: ReadContext = { http: contexts.getStore()?.http, queries, site: new CallSite('read') };
-  contexts.enterWith(context);
-  const result = query();
+export function trackQuery<T>(entity: string, query: () => Promise<T>): Promise<T> {
+  const http = contexts.getStore()?.http;
+  let queries: ReadLog[] = [];
+  if (!requestLog()) {
+    noteNewWork();
+    queries = [...visibleLogs(), new ReadLog()];
+    if (queries.length > MOST_QUERIES) queries.splice(1, 1)[0]?.close();
+    contexts.enterWith({ http, queries });
+  }
+  const context: ReadContext = { http, queries, site: new CallSite({ operation: 'read', entity }) };
+  const result = contexts.run(context, query);
   const end = (): void => (context.site = undefined);
   result.then(end, end);
   return result;
+}
+
+/**
+ * Called when a query or a lock request starts. Outside a request, `trackQuery()` also marks the context of the jobs that start after it in
+ * one `Promise.all()`. They give themselves away by acting before the rows have arrived. This affects only rows that arrive from now on.
+ */
+export function noteNewWork(): void {
+  const context = contexts.getStore();
+  const latest = context?.queries.at(-1);
+  if (latest && !context?.site) latest.isShared = true;
 }
 
 export function currentQuerySite(): CallSite | undefined {

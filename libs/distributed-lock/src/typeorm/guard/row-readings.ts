@@ -121,7 +121,11 @@ export class RowReadings {
       const source =
         early.find((read) => read.reading !== own && written.shareObjectWith(read)) ?? early.find(isCopyOf);
       if (source && !written.areComparedBy(criteria))
-        return this.refusals.readBeforeLock(write, source.reading.site);
+        return this.refusals.readBeforeLock(
+          write,
+          source.reading.site,
+          source.mayBeForeign && !written.shareObjectWith(source),
+        );
     }
     if (fresh) for (const read of reads) read.consumed = true;
   }

@@ -10,14 +10,19 @@ const SAVEPOINT =
   /^\s*(savepoint|rollback(?:\s+work|\s+transaction)?\s+to(?:\s+savepoint)?)\s+["`]?([^\s"`;]+)/i;
 
 /** Work inside a transaction. Its outcome may be known before it registers its hook. */
-class Participant implements OuterTransaction {
+export class Participant implements OuterTransaction {
   hook: CommitHook | undefined;
   #outcome: TransactionOutcome | undefined;
 
   constructor(
     readonly since: number,
-    private readonly afterRollback: TransactionOutcome,
+    private afterRollback: TransactionOutcome,
   ) {}
+
+  /** The work has certainly written in the transaction, so a rollback undoes it. */
+  confirmWrite(): void {
+    this.afterRollback = 'rolled-back';
+  }
 
   defer(hook: CommitHook): void {
     this.hook = hook;
@@ -48,7 +53,7 @@ export class TransactionEnd {
    * @param since when the work began: a rollback to an earlier savepoint undoes it
    * @param afterRollback what the work is told of a rollback
    */
-  join(since: number, afterRollback: TransactionOutcome = 'rolled-back'): OuterTransaction {
+  join(since: number, afterRollback: TransactionOutcome = 'rolled-back'): Participant {
     const participant = new Participant(since, afterRollback);
     this.#participants.add(participant);
     return participant;

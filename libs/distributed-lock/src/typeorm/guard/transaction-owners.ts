@@ -28,10 +28,22 @@ export class TransactionOwners {
   /** Adds the mark to BEGIN, where it costs no round trip. */
   beginning(transaction: Transaction, sql: string, leases: readonly Lease[]): string {
     this.#follow(transaction, leases);
-    if (transaction.isMarked || !this.sessions.enabled) return sql;
+    if (transaction.mark.isCurrent || !this.sessions.enabled) return sql;
     const owners = markedOwners(transaction);
-    transaction.isMarked = advisoryMarks(owners) === undefined;
-    return `${sql}\n; ${nameMark(applicationName(transaction), owners)}`;
+    transaction.mark.isCurrent = advisoryMarks(owners) === undefined;
+    return `${sql}\n; ${nameMark(assumeName(transaction), owners)}`;
+  }
+
+  /** Called with the response to a mark. Sets it again if the application had changed the name. Undefined if it had not. */
+  restoreName(transaction: Transaction): Promise<unknown> | undefined {
+    const { runner, mark, over } = transaction;
+    const { assumedName, replacedName } = mark;
+    if (replacedName === undefined || replacedName === assumedName || over) return undefined;
+    mark.assumedName = replacedName;
+    const sql = nameMark(assumeName(transaction), markedOwners(transaction));
+    return driverQuery(runner, sql)
+      .catch(() => undefined) // the application's next statement fails for the same reason
+      .finally(() => (mark.replacedName = undefined));
   }
 
   /** Undefined when there is nothing to wait for. */
@@ -41,24 +53,27 @@ export class TransactionOwners {
     leases: readonly Lease[],
   ): Promise<unknown> | undefined {
     this.#follow(transaction, leases);
-    return transaction.isMarked || LOCKS_NOTHING.test(sql) ? undefined : this.#mark(transaction);
+    return transaction.mark.isCurrent || LOCKS_NOTHING.test(sql) ? undefined : this.#mark(transaction);
   }
 
   #mark(transaction: Transaction): Promise<unknown> | undefined {
     if (!this.sessions.enabled) return undefined;
-    transaction.isMarked = true;
+    transaction.mark.isCurrent = true;
     const owners = markedOwners(transaction);
-    const sql = `${nameMark(applicationName(transaction), owners)}; ${advisoryMarks(owners) ?? ''}`;
-    return driverQuery(transaction.runner, sql).catch(() => undefined); // the application's next statement fails for the same reason
+    const sql = `${nameMark(assumeName(transaction), owners)}; ${advisoryMarks(owners) ?? ''}`;
+    return driverQuery(transaction.runner, sql).then(
+      () => this.restoreName(transaction),
+      () => undefined, // the application's next statement fails for the same reason
+    );
   }
 
   #follow(transaction: Transaction, leases: readonly Lease[]): void {
     // A loop of save() calls has a transaction for each row. Following all keys in each would be quadratic.
     const followed = transaction.implicit ? representativesOf(leases) : leases;
-    if (followed !== transaction.lastFollowed) this.#add(transaction, followed);
-    transaction.lastFollowed = followed;
-    if (followed === leases || transaction.leases.size === transaction.followedWrites) return;
-    transaction.followedWrites = transaction.leases.size;
+    if (followed !== transaction.mark.lastFollowed) this.#add(transaction, followed);
+    transaction.mark.lastFollowed = followed;
+    if (followed === leases || transaction.leases.size === transaction.mark.followedWrites) return;
+    transaction.mark.followedWrites = transaction.leases.size;
     this.#add(transaction, transaction.leases);
   }
 
@@ -66,7 +81,7 @@ export class TransactionOwners {
     const { owners, end } = transaction;
     for (const lease of leases) {
       if (owners.has(lease) || lease.over || lease.state.kind === 'released') continue;
-      if (owners.add(lease).size <= MOST_MARKED_KEYS) transaction.isMarked = false;
+      if (owners.add(lease).size <= MOST_MARKED_KEYS) transaction.mark.isCurrent = false;
       end.cleanups.push(
         lease.onStateChange(() => this.#stateChanged(transaction, lease)),
         lease.hold.execution.onTerminate(() => void this.#abort(transaction, lease)),
@@ -105,7 +120,11 @@ export class TransactionOwners {
   }
 }
 
-function applicationName({ runner }: Transaction): string {
+function assumeName(transaction: Transaction): string {
+  return (transaction.mark.assumedName ??= configuredName(transaction));
+}
+
+function configuredName({ runner }: Transaction): string {
   const options = dataSourceOf(runner).options as {
     readonly applicationName?: string;
     readonly extra?: { readonly application_name?: string };

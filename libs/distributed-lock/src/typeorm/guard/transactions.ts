@@ -13,76 +13,22 @@ import {
 } from '../../locks/index.js';
 import { RolledBackAtCommitError } from '../../sql/fence/index.js';
 import type { FencedEntity } from '../fence/index.js';
-import { driverCode } from '../../sql/index.js';
 import { currentPersistCall } from './call-context.js';
 import { ConnectionState } from './connection/connection-state.js';
 import type { Statement } from './connection/statement.js';
+import { type Isolation, Transaction } from './connection/transaction.js';
 import type { WriteToken } from './guard-expression.js';
 import type { GuardPolicy } from './guard-policy.js';
 import { assertWritable, neededWith, noteMultiKeyWrite, SPLIT_TRANSFER } from './multi-key-writes.js';
-import { TransactionEnd } from './transaction-end.js';
+import type { Participant } from './transaction-end.js';
 
-export type Isolation = NonNullable<Parameters<QueryRunner['startTransaction']>[0]>;
-
-/** A transaction of a guarded DataSource, from BEGIN to COMMIT or ROLLBACK. */
-export interface Transaction {
-  readonly runner: QueryRunner;
-  /** Compared with `takenAt` of a lock, to tell which came first. */
-  begunAt: number;
-  /** True when `save()` or the like has begun it only for its own statements. */
-  implicit: boolean;
-  /** The locks that the call chain showed at BEGIN. A queue may have started it, so they may be somebody else's. */
-  readonly heldAtBegin: ReadonlySet<Lease>;
-  /** The locks of its writes, and those that pin a fence. It commits only while all of them are held. */
-  readonly leases: Set<Lease>;
-  /** The lists that were last added to `leases` and to `owners`. Under many keys, each statement brings the same ones. */
-  lastNeeded?: readonly Lease[];
-  lastFollowed?: readonly Lease[];
-  /** How many of `leases` have been added to `owners`. */
-  followedWrites?: number;
-  /** As BEGIN asked for it. Undefined: the default of the database, or a BEGIN in SQL. */
-  readonly isolation: Isolation | undefined;
-  over: boolean;
-  rolledBack: boolean;
-  /** Set when it belongs to an idempotent call. All writes of that call have to go into it. */
-  kept: KeptStage | undefined;
-  /** When that call took it. On SQLite, it may have begun before the call. */
-  keptAt?: number;
-  /** After this refusal it must not commit, also when user code has caught the error. */
-  doom: FencedOutError | undefined;
-  /** After this error the server has rolled it back. Later statements would commit one by one, so they are refused. */
-  undoneBy: Error | undefined;
-  /** True when all its reads show the data of one moment. Undefined when nobody has asked the server. */
-  oneSnapshot: boolean | undefined;
-  /** The server may end it after this long without a statement. `IdleLimits` also looks at the locks. */
-  longestSilenceMs: number;
-  /** When it sent its first statement that takes a snapshot. */
-  snapshotAt: number | undefined;
-  /** The locks that its statements ran under. */
-  readonly owners: Set<Lease>;
-  /** False while its session does not show all of `owners`. */
-  isMarked: boolean;
-  /** True when it keeps a fence from being raised. */
-  isPinned: boolean;
-  /** True when its manager was passed to a locked call. */
-  isPassed: boolean;
-  /** False until the server has responded to BEGIN. Code that starts before that runs beside the transaction, not in it. */
-  hasBegun: boolean;
-  /** The guard's own rollback, after the loss of a lock. Never rejects. */
-  aborting: Promise<unknown> | undefined;
-  /** The statement that was sent to end it. */
-  ending: 'commit' | 'rollback' | undefined;
-  readonly end: TransactionEnd;
-}
-
-/** `complete`: the call is done, so COMMIT may come. `ending`: COMMIT or ROLLBACK was sent and is not answered yet. */
-type KeptStage = 'open' | 'complete' | 'ending' | 'committed' | 'rolled back';
+export type { Isolation, Transaction };
 
 export interface IdempotentCall {
   readonly key: string;
   readonly begunAt: number;
-  /** The older transactions that it has written in. */
-  outer?: Map<Transaction, OuterTransaction>;
+  /** The older transactions that it may have written in. */
+  outer?: Map<Transaction, Participant>;
   over: boolean;
 }
 
@@ -151,6 +97,23 @@ export class Transactions {
     return this.#openAround().filter((part): part is Transaction => !isCall(part));
   }
 
+  /**
+   * As {@link enclosing}, for code that is about to use `runner`, and without the transactions of other jobs. `startTransaction()` also marks
+   * the async context of the jobs that start after it in one `Promise.all()`. These act before the server has responded to BEGIN.
+   */
+  surrounding(runner: QueryRunner): readonly Transaction[] {
+    const enclosing = this.enclosing();
+    const [innermost] = enclosing;
+    if (!innermost) return enclosing;
+    if (innermost.runner !== runner && !innermost.hasBegun) innermost.isLeaked = true;
+    let actedAt = Infinity;
+    return enclosing.filter((transaction) => {
+      const isAround = transaction.confirmedAt < actedAt && !transaction.isLeaked;
+      actedAt = Math.min(actedAt, transaction.begunAt);
+      return isAround || transaction.runner === runner;
+    });
+  }
+
   // From BEGIN to COMMIT
 
   /**
@@ -165,7 +128,7 @@ export class Transactions {
     if (control === 'begin') {
       this.enter(runner);
       statement.refresh();
-    } else if (transaction?.kept && control) transaction.kept = 'ending';
+    } else if (transaction?.recordStage && control) transaction.recordStage = 'ending';
     this.requireCommittable(statement);
   }
 
@@ -192,18 +155,18 @@ export class Transactions {
   }
 
   /** A pin or an idempotency record relies on the whole transaction, also in observing mode. */
-  #afterServerRollback({ isPinned, kept, end }: Transaction, error: Error): void {
-    if (isPinned || kept || end.hasParticipants) throw error;
+  #afterServerRollback({ isPinned, recordStage, end }: Transaction, error: Error): void {
+    if (isPinned || recordStage || end.hasParticipants) throw error;
     this.policy.enforce(AFTER_DEADLOCK, () => error);
   }
 
-  #beforeCommit({ leases, isPinned, kept, end }: Transaction): void {
+  #beforeCommit({ leases, isPinned, recordStage, end }: Transaction): void {
     for (const lease of leases) {
       try {
-        if (isPinned || kept) lease.assertHeld();
+        if (isPinned || recordStage) lease.assertHeld();
         else assertWritable(lease);
       } catch (error) {
-        if (isPinned || kept) throw error;
+        if (isPinned || recordStage) throw error;
         this.policy.enforce({ ...LOST_BEFORE_COMMIT, entity: lease.template, key: lease.key }, () => error);
       }
     }
@@ -216,17 +179,18 @@ export class Transactions {
     const { transaction } = connection;
     this.#noteIsolation(statement);
     if (!transaction) return;
-    if (control === 'begin') transaction.hasBegun = true;
+    if (control === 'begin') transaction.confirmBegin();
     // A rollback to a savepoint also undoes the marks that were set since.
-    if (transaction.end.afterStatement(sql) && transaction.owners.size > 0) transaction.isMarked = false;
+    if (transaction.end.afterStatement(sql) && transaction.owners.size > 0)
+      transaction.mark.isCurrent = false;
     if (control !== 'commit' && control !== 'rollback') return;
     const rolledBack = control === 'rollback' || connection.commitTag === 'ROLLBACK';
-    const { kept, isPinned, owners, end } = transaction;
+    const { recordStage, isPinned, owners, end } = transaction;
     const isProtected = owners.size > 0 || end.hasParticipants || this.callBegunAt > 0;
-    if (kept) transaction.kept = rolledBack ? 'rolled back' : 'committed';
+    if (recordStage) transaction.recordStage = rolledBack ? 'rolled back' : 'committed';
     if (control === 'rollback') return this.ended(runner);
     this.ended(runner, rolledBack ? 'rolled-back' : 'committed');
-    if (rolledBack && (kept || isPinned || (isProtected && !this.policy.observing)))
+    if (rolledBack && (recordStage || isPinned || (isProtected && !this.policy.observing)))
       throw new RolledBackAtCommitError();
   }
 
@@ -243,10 +207,7 @@ export class Transactions {
 
   /** Called after each statement that failed. */
   failed(runner: QueryRunner, error: unknown): void {
-    const transaction = this.of(runner);
-    if (!transaction || !(error instanceof Error)) return;
-    if (UNDOES_ALL.test(driverCode(error))) transaction.undoneBy ??= error;
-    if (transaction.ending && REJECTS_COMMIT.test(driverCode(error))) transaction.ending = 'rollback';
+    this.of(runner)?.noteFailure(error);
   }
 
   /** PostgreSQL answers COMMIT with `ROLLBACK` when it has rolled back. TypeORM shows this word only to subscribers. */
@@ -269,14 +230,8 @@ export class Transactions {
   ended(runner: QueryRunner, outcome?: TransactionOutcome): void {
     const transaction = this.of(runner);
     if (!transaction) return;
-    transaction.over = true;
-    transaction.rolledBack = outcome ? outcome === 'rolled-back' : transaction.ending !== 'commit';
     this.connectionOf(runner).transaction = undefined;
-    // After a lost lock, `onCrash` decides about idempotent calls, as it does when they lose the lock themselves.
-    const isUnknown = (): boolean =>
-      transaction.ending === 'commit' ||
-      [...transaction.owners].some(({ state }) => state.kind === 'lease-lost');
-    transaction.end.reach(outcome ?? (isUnknown() ? 'unknown' : 'rolled-back'));
+    transaction.finish(outcome);
   }
 
   /** Runs `work` in the transaction that `runner` has open. */
@@ -331,7 +286,7 @@ export class Transactions {
         { key, store },
       );
     // An implicit one is for the write of save() alone, so nobody means to write into that.
-    if (isBeside(this.enclosing().find(({ implicit }) => !implicit)))
+    if (isBeside(this.surrounding(runner).find(({ implicit }) => !implicit)))
       this.policy.enforce(
         { ...OUTSIDE_OPEN_TRANSACTION, entity, key },
         () =>
@@ -356,8 +311,7 @@ export class Transactions {
 
   /** From now on the transaction of `runner` does not commit. */
   doom(runner: QueryRunner, refusal: FencedOutError): void {
-    const transaction = this.of(runner);
-    if (transaction) transaction.doom ??= refusal;
+    this.of(runner)?.reject(refusal);
   }
 
   // Idempotent calls: all that a call writes goes into its own transaction, which also completes its record
@@ -393,20 +347,20 @@ export class Transactions {
   keepAllWrites(runner: QueryRunner): void {
     const transaction = this.of(runner);
     if (!transaction) return;
-    transaction.kept = 'open';
-    transaction.keptAt = nextMoment();
+    transaction.recordStage = 'open';
+    transaction.recordSince = nextMoment();
     this.connectionOf(runner).lastIdempotent = transaction;
   }
 
   /** The idempotent call is done, so its transaction may be ended. */
   mayEnd(runner: QueryRunner): void {
     const transaction = this.of(runner);
-    if (transaction?.kept) transaction.kept = 'complete';
+    if (transaction?.recordStage) transaction.recordStage = 'complete';
   }
 
   /** The open transaction of the idempotent call that this code runs in. */
   keeping(): Transaction | undefined {
-    const nearest = this.#openAround().find((part) => isCall(part) || part.kept);
+    const nearest = this.#openAround().find((part) => isCall(part) || part.recordStage);
     return nearest && !isCall(nearest) ? nearest : undefined;
   }
 
@@ -427,7 +381,9 @@ export class Transactions {
   /** True when this statement belongs to the transaction of an idempotent call that is not done yet. */
   isKeptOpen(runner: QueryRunner): boolean {
     const transaction = this.of(runner);
-    return transaction?.kept === 'open' && (!this.oneConnectionForAll || this.current() === transaction);
+    return (
+      transaction?.recordStage === 'open' && (!this.oneConnectionForAll || this.current() === transaction)
+    );
   }
 
   /** True when this statement was meant for the transaction of an idempotent call, and that is ending or was rolled back. */
@@ -439,30 +395,9 @@ export class Transactions {
   #begin(runner: QueryRunner, isolation?: Isolation): Transaction {
     const connection = this.connectionOf(runner);
     if (connection.transaction) return connection.transaction;
-    const transaction: Transaction = {
-      runner,
-      begunAt: nextMoment(),
-      implicit: currentPersistCall() !== undefined,
-      heldAtBegin: setOf(contextLeases()),
-      leases: new Set(),
-      isolation,
-      over: false,
-      rolledBack: false,
-      kept: undefined,
-      doom: undefined,
-      undoneBy: undefined,
-      oneSnapshot: connection.nextHasOneSnapshot,
-      longestSilenceMs: Infinity,
-      snapshotAt: undefined,
-      owners: new Set(),
-      isMarked: true,
-      isPinned: false,
-      isPassed: false,
-      hasBegun: false,
-      aborting: undefined,
-      ending: undefined,
-      end: new TransactionEnd(),
-    };
+    const transaction = new Transaction(runner, setOf(contextLeases()), isolation);
+    transaction.implicit = currentPersistCall() !== undefined;
+    transaction.oneSnapshot = connection.nextHasOneSnapshot;
     connection.nextHasOneSnapshot = undefined;
     connection.transaction = transaction;
     return transaction;
@@ -514,13 +449,9 @@ function hasLockSince(moment: number): boolean {
 }
 
 function isLate(transaction: Transaction | undefined): boolean {
-  return transaction?.kept === 'ending' || transaction?.kept === 'rolled back';
+  return transaction?.recordStage === 'ending' || transaction?.recordStage === 'rolled back';
 }
 
-/** With these errors MySQL rolls the transaction back. PostgreSQL refuses later statements itself, and SQLite never does this. */
-const UNDOES_ALL = /^ER_(?:LOCK_DEADLOCK|CHECKREAD)$/;
-/** The server has answered COMMIT with a violated constraint or a serialization failure. */
-const REJECTS_COMMIT = /^(?:23...|40001|40P01|ER_LOCK_DEADLOCK|SQLITE_\w+)$/;
 const ISOLATION = /^\s*(?:begin|(?:start|set)\s+transaction)\b[^;]*?\bisolation\s+level\s+(\w+)/i;
 
 function doomed(refusal: FencedOutError): FencedOutError {

@@ -7,7 +7,7 @@ import type { StatementBuilder } from './typeorm-hooks.js';
 
 /** One write as the application made it, such as `save()` or `update()`. It may take several statements. */
 export class WriteCall {
-  readonly site = new CallSite('write');
+  readonly site: CallSite;
   /** A call counts once for each kind of violation, however many rows and statements it has. */
   readonly reported = new Set<string>();
   /** The multi-key locks whose fences an earlier guard of this call has checked. */
@@ -16,8 +16,16 @@ export class WriteCall {
   /** True when the call failed. */
   rolledBack = false;
 
-  /** @param path the method, e.g. `save()` */
-  constructor(readonly path: string) {}
+  /**
+   * @param path the method, e.g. `save()`
+   * @param entity the name of the entity that it was called for
+   */
+  constructor(
+    readonly path: string,
+    entity = '',
+  ) {
+    this.site = new CallSite({ operation: path, entity });
+  }
 
   async run<T>(work: () => Promise<T>, statement?: WriteStatement): Promise<T> {
     try {

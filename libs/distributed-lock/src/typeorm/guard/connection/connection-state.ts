@@ -2,8 +2,8 @@
 import type { QueryRunner } from 'typeorm';
 
 import type { Lease } from '../../../locks/index.js';
-import type { Transaction } from '../transactions.js';
 import { StatementQueue } from './statement-queue.js';
+import type { Transaction } from './transaction.js';
 
 /** A ROLLBACK that the application has issued. */
 export interface Rollback {

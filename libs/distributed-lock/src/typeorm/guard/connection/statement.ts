@@ -4,9 +4,15 @@ import type { QueryRunner } from 'typeorm';
 import { contextLeases, type Lease } from '../../../locks/index.js';
 import { type Control, controlOf, type Dialect, type SqlWrite, writesOf } from '../../../sql/index.js';
 import { isUnfenced } from '../call-context.js';
-import type { Transaction, Transactions } from '../transactions.js';
 import type { ConnectionState } from './connection-state.js';
 import { bypassesQueue } from './statement-queue.js';
+import type { Transaction } from './transaction.js';
+
+/** The part of `Transactions` that a statement needs. */
+interface Connections {
+  connectionOf(runner: QueryRunner): ConnectionState;
+  usedBy(runner: QueryRunner): Transaction | undefined;
+}
 
 export class Statement {
   readonly connection: ConnectionState;
@@ -26,7 +32,7 @@ export class Statement {
     readonly runner: QueryRunner,
     readonly sql: string,
     readonly dialect: Dialect,
-    private readonly transactions: Transactions,
+    private readonly transactions: Connections,
   ) {
     this.connection = transactions.connectionOf(runner);
     this.control = controlOf(sql);
@@ -43,6 +49,11 @@ export class Statement {
     return (this.#isUnfenced ??= isUnfenced());
   }
 
+  /** True on SQLite if a transaction is open, and the async context does not show that the statement belongs to it. */
+  get isBystander(): boolean {
+    return this.transaction !== this.connection.transaction;
+  }
+
   /** Call it after an `await`: the transaction or a lock may have ended. */
   refresh(): void {
     this.transaction = this.control ? this.connection.transaction : this.transactions.usedBy(this.runner);
@@ -51,9 +62,7 @@ export class Statement {
 
   /** Resolves when all earlier statements of the runner have been sent. Undefined if they have. */
   takeTurn(): Promise<void> | undefined {
-    // On SQLite, a statement of another call may have to wait for the end of the open transaction. It must not block that.
-    const isBystander = this.transaction !== this.connection.transaction;
-    if (this.isAuxiliary || isBystander) return undefined;
+    if (this.isAuxiliary) return undefined;
     this.#hasTurn = true;
     return this.connection.queue.take();
   }
