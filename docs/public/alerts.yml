@@ -89,3 +89,14 @@ groups:
         annotations:
           summary: A call "{{ $labels.template }}" has an unknown outcome, and is not retried.
           description: Find out what was done, and then use resolve() or forget() of IdempotencyService.
+
+      - alert: IdempotencyRecordsLost
+        expr: >-
+          sum by (store) (
+            increase(idempotency_record_losses_total[10m]) > 0
+            or idempotency_record_losses_total > 0 unless max_over_time(idempotency_record_losses_total[1d] offset 10m)
+          )
+        labels: { severity: critical }
+        annotations:
+          summary: The store "{{ $labels.store }}" has lost its idempotency records.
+          description: It was flushed, or restarted without persistence. Completed calls may run again, so check for duplicates.

@@ -11,10 +11,18 @@ const ago = (agoMs: number): string => `${roughDuration(Date.now() - state.obser
 
 /** The sidebar: what the locks prevented, and where callers wait. */
 export function Activity({ view }: { view: PageView }): JSX.Element {
-  const { violations, repeats, waits, taken } = view;
+  const { violations, repeats, waits, taken, recordsLostAgoMs } = view;
   const longestMs = Math.max(1, ...waits.sums.map(([, ms]) => ms));
   return (
     <aside id="side" aria-label="What the locks have prevented">
+      {recordsLostAgoMs !== undefined && (
+        <Section title="Idempotency records lost">
+          <p class="small">
+            Detected {ago(recordsLostAgoMs)}. The store was flushed, or restarted without persistence. A retry
+            of a call that completed before then runs again.
+          </p>
+        </Section>
+      )}
       {violations && violations.total > 0 && (
         <Section title="Guard violations" total={violations.total}>
           <p class="small">

@@ -76,6 +76,7 @@ function currentStatus(): Status {
   if (!view) return { id: 'loading', title: 'Loading…' };
   if (view.awayMs === null) {
     if (view.worst) return stuck(view, view.worst);
+    if (view.recordsLostAgoMs !== undefined && !view.contended) return RECORDS_LOST;
     return view.contended ? contended(view, view.contended) : healthy(view);
   }
   return {
@@ -93,6 +94,13 @@ function currentStatus(): Status {
     ],
   };
 }
+
+const RECORDS_LOST: Status = {
+  id: 'records-lost',
+  tone: 'look',
+  title: [<b>Idempotency records were lost</b>, ' in the last 24 hours.'],
+  text: 'Completed calls may have run again. Check for duplicates.',
+};
 
 function healthy({ only, refused, repeats }: PageView): Status {
   const writes = plural(refused.total, 'stale write was', 'stale writes were');

@@ -110,16 +110,20 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
       Promise.all(['a', 'b', 'c'].map((key, i) => calls.runOnce(key, {}, () => i)));
     expect(await runs()).toEqual([0, 1, 2]);
     expect(await runs()).toEqual([0, 1, 2]);
-    expect(asked.filter((keys) => keys > 1)).toEqual([2]); // the first goes alone in any case
+    expect(Math.max(...asked.splice(0))).toBeGreaterThan(1);
+    expect(await runs()).toEqual([0, 1, 2]);
+    expect(new Set(asked)).toEqual(new Set([1]));
   });
 
-  it('never writes a key without an end, and keeps one hash for each record', async () => {
+  it('never writes a key without an end, and keeps one hash for each record beside the generation', async () => {
     const [answered, failed, running] = [claimOn(newId()), claimOn(newId()), claimOn(newId())];
     for (const claim of [answered, failed, running]) await take(store, claim);
     await settle(store, answered, done('1', 5_000));
     await settle(store, failed, freed(true));
     const keys = await raw.keys('*');
-    expect(keys.sort()).toEqual([answered, failed, running].map(({ id }) => `idempotency:${id}`).sort());
+    const records = keys.filter((key) => key !== 'idempotency:generation');
+    expect(records.sort()).toEqual([answered, failed, running].map(({ id }) => `idempotency:${id}`).sort());
+    for (const key of keys) expect(await raw.pttl(key)).toBeGreaterThan(0);
     const endOf = ({ id }: { readonly id: string }): Promise<number> => raw.pttl(`idempotency:${id}`);
     expect(await endOf(answered)).toBeLessThanOrEqual(5_000);
     expect(await endOf(running)).toBeGreaterThan(1.9 * LONG_MS); // the lease and what is kept beyond it

@@ -45,6 +45,11 @@ export type IdempotencyHappening =
       readonly step: 'claim' | 'renew' | 'settle';
       readonly cause: unknown;
     }
+  /**
+   * The store has lost its records, so a retry of a completed call runs again. That happened within the last `intactAgoMs`.
+   * `key` and `label` are `idempotency-store`.
+   */
+  | { readonly type: 'records-lost'; readonly intactAgoMs: number }
   /** Somebody has called `resolve()` or `forget()`, and the record was changed. */
   | { readonly type: 'repaired'; readonly by: 'resolve' | 'forget' }
   /** Expired records were deleted. `key` and `label` are `idempotency-purge`. */
@@ -79,6 +84,9 @@ export function besideLockEvents(event: IdempotencyEvent, store: string): Idempo
   const { label, type, ...more } = event;
   return { ...more, type: `idempotency-${type}`, template: label, store } as IdempotentCallEvent;
 }
+
+/** The subject of events that concern no single call. */
+export const STORE_SUBJECT = { key: 'idempotency-store', label: 'idempotency-store' };
 
 /** If a listener throws or rejects, neither the call nor the other listeners notice. */
 export class IdempotencyListeners {

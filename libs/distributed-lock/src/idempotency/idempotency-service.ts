@@ -19,7 +19,7 @@ import {
 import { ClaimedWork } from './claimed-work.js';
 import { Claiming, retryClaim, withExistingRecord } from './claiming.js';
 import { claimUnanswered, notAdmitted } from './idempotency-errors.js';
-import { IdempotencyListeners, type IdempotencyListener } from './idempotency-events.js';
+import { IdempotencyListeners, STORE_SUBJECT, type IdempotencyListener } from './idempotency-events.js';
 import {
   readCallOptions,
   resolveDefaults,
@@ -122,6 +122,9 @@ export class IdempotencyService {
     this.#purges = new Purges(this.#store, this.#clock, this.#listeners, this.#lifecycle.closing);
     if (options.onEvent) this.#listeners.subscribe(options.onEvent);
     this.checkOptions({});
+    this.#store.onRecordsLost?.((intactAgoMs) =>
+      this.#listeners.tell(STORE_SUBJECT, { type: 'records-lost', intactAgoMs }),
+    );
   }
 
   /** @internal */
@@ -301,6 +304,7 @@ export class IdempotencyService {
     const outcome = first?.kind === 'done' ? first : await claiming.askUntilDecided(first);
     if (outcome.kind === 'owned')
       return execute(call, () => new ClaimedWork(call, outcome.record).run(work), outcome.record);
+    this.#leases.noteDone(call);
     call.tell({ type: 'replayed', waitedMs: claiming.waitedMs });
     return replay(call, outcome.result);
   }

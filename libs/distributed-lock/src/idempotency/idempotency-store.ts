@@ -33,6 +33,11 @@ export interface IdempotencyStore {
   readonly transactions?: RecordTransactions;
   /** An optional server check at boot. Its error explains what to change. */
   open?(): Promise<void>;
+  /**
+   * Calls `listener` whenever the store finds that it has lost its records, with the time since it last found them intact.
+   * Absent if it cannot detect that.
+   */
+  onRecordsLost?(listener: (intactAgoMs: number) => void): void;
   /** Claims the record. Only its owner may run the work. */
   claim(claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer>;
   /** Renews the owner's lease. */

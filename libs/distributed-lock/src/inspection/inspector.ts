@@ -130,6 +130,11 @@ export class Inspector {
     return mergeActivity(recent ? [recent] : []);
   }
 
+  /** @internal Notes that the idempotency store has lost its records, for the dashboard. */
+  noteRecordLoss(): void {
+    this.service.locksOf(undefined).past.noteRecordLoss();
+  }
+
   async forceRelease(
     key: KeyInput,
     { token, reason, ...location }: ForcedRelease,

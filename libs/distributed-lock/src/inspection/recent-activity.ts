@@ -57,6 +57,8 @@ export interface RecentActivity {
   readonly unguarded: RecentSums;
   /** Guard violations of the last day. Each name is the JSON of `[entity, path, problem, site, fix]`. Older replicas do not report them. */
   readonly violations?: RecentSums;
+  /** When a loss of the idempotency records was last detected, if that was in the last day. Older replicas do not report it. */
+  readonly recordsLostAgoMs?: number;
 }
 
 /** Identifies one owner of a key, across tenants. */
@@ -91,6 +93,7 @@ export class ActivityLog {
   readonly #unguarded: Tally;
   readonly #violations: Tally;
   readonly #holds = new Map<string, number[]>();
+  #recordsLostAtMs = -Infinity;
   /** True while there is unpublished activity. */
   isDirty = false;
 
@@ -154,6 +157,11 @@ export class ActivityLog {
     this.#count(this.#repeats, label, 1);
   }
 
+  noteRecordLoss(): void {
+    this.#recordsLostAtMs = this.clock.monotonicMs();
+    this.#markDirty();
+  }
+
   /** How long work under locks of this template usually takes: the median of the latest. Undefined until it is known. */
   usualMs(template: string): number | undefined {
     const holds = this.#holds.get(template);
@@ -173,7 +181,9 @@ export class ActivityLog {
       timeouts: this.#timeouts.largest(MOST_TIMEOUTS),
       unguarded: this.#unguarded.largest(MAX_REPORTED),
       ...(violations.total > 0 && { violations }),
+      ...recordLoss(this.clock.monotonicMs() - this.#recordsLostAtMs),
     };
+    if (activity.recordsLostAgoMs !== undefined) return activity;
     const { lateWrites, taken, refused, repeats, waits, unguarded } = activity;
     const amounts = [
       lateWrites.length,
@@ -296,6 +306,7 @@ export function mergeActivity(reported: readonly RecentActivity[]): RecentActivi
     timeouts: joined(reported.map(({ timeouts }) => timeouts)),
     unguarded: joined(reported.map(({ unguarded }) => unguarded)),
     violations: joined(reported.flatMap(({ violations }) => violations ?? [])),
+    ...recordLoss(Math.min(...reported.map(({ recordsLostAgoMs = Infinity }) => recordsLostAgoMs))),
   };
 }
 
@@ -316,7 +327,12 @@ export function ageActivity(activity: RecentActivity, ageMs: number): RecentActi
     timeouts: sums(activity.timeouts, WAITS_MS),
     unguarded: sums(activity.unguarded, DAY_MS),
     ...(activity.violations && { violations: sums(activity.violations, DAY_MS) }),
+    ...recordLoss((activity.recordsLostAgoMs ?? Infinity) + ageMs),
   };
+}
+
+function recordLoss(agoMs: number): Pick<RecentActivity, 'recordsLostAgoMs'> {
+  return agoMs < DAY_MS ? { recordsLostAgoMs: agoMs } : {};
 }
 
 /** How long others may want to read it. */

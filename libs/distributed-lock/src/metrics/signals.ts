@@ -339,6 +339,13 @@ export const SIGNALS: readonly Signal[] = [
     from: { 'idempotency-store-unanswered': ({ step }) => once({ step }) },
   },
   {
+    name: 'idempotency.record_losses',
+    kind: 'counter',
+    labels: ['store'],
+    help: 'How often this process found that the store had lost its records, after a flush or a restart without persistence. Completed calls may then run again.',
+    from: { 'idempotency-records-lost': () => once() },
+  },
+  {
     name: 'idempotency.repairs',
     kind: 'counter',
     labels: ['template', 'by'],

@@ -271,6 +271,7 @@ export function provideIdempotency(
   });
   service.subscribe(warnOfUnkept);
   service.subscribe(({ type, label }) => type === 'replayed' && locks.noteRepeat(label));
+  service.subscribe((event) => reportRecordLoss(event, locks));
   idempotencies.set(locks, { service, answers: new FinalAnswers(keeping), caller });
   return service;
 }
@@ -283,6 +284,16 @@ function warnOfUnkept(event: IdempotencyEvent): void {
   if (event.type !== 'result-omitted') return;
   const why = event.cause instanceof Error ? event.cause.message : String(event.cause);
   logger.warn(`${event.label} is done, and its result cannot be kept: ${why} ${UNKEPT}`);
+}
+
+function reportRecordLoss(event: IdempotencyEvent, locks: LockService): void {
+  if (event.type !== 'records-lost') return;
+  locks.inspector.noteRecordLoss();
+  logger.error(
+    `The idempotency store has lost its records within the last ${Math.ceil(event.intactAgoMs / 1_000)} s. ` +
+      'It was flushed, or restarted without persistence. A retry of a call that completed before then runs again, so check for duplicates. ' +
+      'To prevent this, give the records a Redis database of their own with "appendonly yes", or store them in SQL.',
+  );
 }
 
 function storeOf(source: IdempotencyModuleOptions['store'] | undefined): IdempotencyStore {

@@ -36,7 +36,8 @@ export interface LockScripts {
 /** What an idempotency store contributes. */
 export interface RecordScripts {
   readonly store: IdempotencyStore;
-  readonly runner: ScriptRunner;
+  /** Runs the scripts that claim records. */
+  readonly runner: Pick<ScriptRunner, 'run'>;
   readonly claim: RedisScript;
   readonly settle: RedisScript;
   recordKey(id: string): string;

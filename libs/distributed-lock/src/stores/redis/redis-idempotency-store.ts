@@ -28,6 +28,7 @@ import {
   type RedisConnection,
   type RedisScript,
 } from './server/index.js';
+import { LossDetector } from './loss-detector.js';
 import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
 import type { RedisStoreOptions } from './redis-store.js';
 
@@ -54,7 +55,8 @@ const MIN_LEASE_MS = 20;
  * It takes one round trip to claim a call, one to complete it, and one to replay its result.
  *
  * Redis expires records itself. Use a server that evicts nothing. A failover to a replica may lose an
- * acknowledged record. Then a retry does the work again.
+ * acknowledged record. Then a retry does the work again. After a flush, or a restart without persistence, the
+ * event `records-lost` is emitted.
  *
  * @example
  * DistributedLockModule.forRoot({
@@ -266,6 +268,7 @@ class RedisIdempotencyStore implements PairableStore {
   readonly minLeaseMs = MIN_LEASE_MS;
   readonly purgesItself = true;
   readonly #scripts: ScriptRunner;
+  readonly #losses: LossDetector;
   readonly #claims: ScriptBatches;
   readonly #undos: ScriptBatches;
   readonly #pairs = new WeakMap<LockStore, PairedStores>();
@@ -277,8 +280,9 @@ class RedisIdempotencyStore implements PairableStore {
     private readonly server: unknown,
   ) {
     this.#scripts = new ScriptRunner(link);
+    this.#losses = new LossDetector(this.#scripts, keyPrefix, link.isCluster ?? false);
     this.#claims = new ScriptBatches(
-      (keys, args, timeoutMs) => this.#scripts.run(CLAIM, keys, args, timeoutMs),
+      (keys, args, timeoutMs) => this.#losses.run(CLAIM, keys, args, timeoutMs),
       link.isCluster,
     );
     this.#undos = new ScriptBatches(
@@ -293,6 +297,11 @@ class RedisIdempotencyStore implements PairableStore {
     await requireAccepted(this.link.address, this.keyPrefix, (timeoutMs) =>
       touchKey(this.link, this.#key('probe'), timeoutMs),
     ).catch((error: unknown) => process.emitWarning(`Idempotent calls will fail. ${messageOf(error)}`));
+    await this.#losses.check();
+  }
+
+  onRecordsLost(listener: (intactAgoMs: number) => void): void {
+    this.#losses.subscribe(listener);
   }
 
   claim(claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {
@@ -305,7 +314,7 @@ class RedisIdempotencyStore implements PairableStore {
     if (known || !scripts || scripts.server !== this.server) return known;
     const pair = new RedisPairedStores(scripts, {
       store: this,
-      runner: this.#scripts,
+      runner: this.#losses,
       claim: CLAIM,
       settle: SETTLE,
       recordKey: (id) => this.#key(id),
@@ -372,6 +381,7 @@ class RedisIdempotencyStore implements PairableStore {
   }
 
   close(): Promise<void> {
+    this.#losses.close();
     return this.link.close();
   }
 

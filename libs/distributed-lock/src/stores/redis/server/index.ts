@@ -9,7 +9,14 @@ export {
   type ServerInfo,
   type ServerTerms,
 } from './boot-check.js';
-export { redisKeys, releaseChannel, requireKeyPrefix, tagBeside, type RedisKeys } from './keys.js';
+export {
+  redisKeys,
+  releaseChannel,
+  requireKeyPrefix,
+  spreadTags,
+  tagBeside,
+  type RedisKeys,
+} from './keys.js';
 export {
   connectToServer,
   connectTo,

@@ -36,7 +36,15 @@ let tried = 0;
 
 /** The smallest number that, as a hash tag, lies in the same slot of a cluster as `key`, which has a tag. */
 export function tagBeside(key: string): string {
-  const slot = slotOf(key.slice(key.indexOf('{') + 1, key.indexOf('}')));
+  return tagIn(slotOf(key.slice(key.indexOf('{') + 1, key.indexOf('}'))));
+}
+
+/** Hash tags whose slots are evenly spaced. */
+export function spreadTags(count: number): readonly string[] {
+  return Array.from({ length: count }, (_, i) => tagIn(Math.floor((SLOTS * i) / count)));
+}
+
+function tagIn(slot: number): string {
   for (; !tags.has(slot); tried += 1) {
     const tag = String(tried);
     if (!tags.has(slotOf(tag))) tags.set(slotOf(tag), tag);
