@@ -28,7 +28,7 @@ const entryPoints = Object.fromEntries(
 
 // What each suite leaves to the other. scripts/test.mjs sets TEST_SUITE; plain `jest` runs both.
 /** @type {Record<string, string[]>} */
-const EXCLUDED = { short: ['\\.full\\.spec\\.ts$'], full: ['(?<!\\.full)\\.spec\\.ts$'] };
+const EXCLUDED = { short: ['\\.full\\.spec\\.ts$'], full: ['(?<!\\.full)[.-]spec\\.ts$'] };
 
 module.exports = {
   rootDir: __dirname,
@@ -41,7 +41,11 @@ module.exports = {
   reporters: ['default', '<rootDir>/scripts/summary-reporter.mjs'],
   // On a busy machine a server takes seconds to start, and ten thousand rounds on a manual clock take half a minute.
   testTimeout: 90_000,
-  testMatch: ['<rootDir>/{libs,apps}/*/src/**/*.spec.ts', '<rootDir>/{test,simulation}/**/*.spec.ts'],
+  testMatch: [
+    '<rootDir>/{libs,apps}/*/src/**/*.spec.ts',
+    '<rootDir>/apps/*/test/*.e2e-spec.ts',
+    '<rootDir>/{test,simulation}/**/*.spec.ts',
+  ],
   testPathIgnorePatterns: ['/node_modules/', ...(EXCLUDED[process.env.TEST_SUITE ?? ''] ?? [])],
   setupFilesAfterEnv: ['<rootDir>/test/support/seed-math-random.ts'],
   transform: { '^.+\\.ts$': ['@swc/jest', typescript], '^.+\\.m?js$': ['@swc/jest', esModules] },

@@ -1,10 +1,10 @@
 // npm run demo [-- options]: installs and builds what is missing, then runs the demo as if it had been started directly.
 import { join } from 'node:path';
 import { becomeNode } from './pass-through.mjs';
-import { buildDemo, buildPage, installDependencies, REPOSITORY, requireNode } from './prepare.mjs';
+import { buildDemo, buildPage, HARNESS, installDependencies, REPOSITORY, requireNode } from './prepare.mjs';
 
 requireNode();
 installDependencies();
 buildDemo();
 if (process.argv.includes('--serve')) buildPage();
-becomeNode([join(REPOSITORY, 'dist/apps/demo-billing/main.js'), ...process.argv.slice(2)]);
+becomeNode([join(REPOSITORY, HARNESS, 'main.js'), ...process.argv.slice(2)]);

@@ -37,11 +37,24 @@ export function buildLibrary() {
   alone('build', () => build('library', LIBRARY_SOURCES, 'dist/index.js', 'build:lib'));
 }
 
-/** As {@link buildLibrary}, and the demo too. */
-export function buildDemo() {
-  const sources = ['apps/demo-billing', 'nest-cli.json', ...LIBRARY_SOURCES];
+const APPLICATION_SOURCES = ['apps/demo-billing', 'nest-cli.json', ...LIBRARY_SOURCES];
+
+/** As {@link buildLibrary}, and the billing application too. */
+export function buildApplication() {
   buildLibrary();
-  alone('build', () => build('demo', sources, 'dist/apps/demo-billing/main.js', 'build:demo'));
+  alone('build', () =>
+    build('application', APPLICATION_SOURCES, 'dist/apps/demo-billing/main.js', 'build:app'),
+  );
+}
+
+/** The compiled harness. The billing application is compiled beside it. */
+export const HARNESS = 'dist/apps/demo-harness/apps/demo-harness/src';
+
+/** As {@link buildLibrary}, and the harness of the demo too. */
+export function buildDemo() {
+  const sources = ['apps/demo-harness', ...APPLICATION_SOURCES];
+  buildLibrary();
+  alone('build', () => build('demo', sources, `${HARNESS}/main.js`, 'build:demo'));
 }
 
 /** Builds the page "Break it yourself", unless nothing has changed since. */
@@ -109,7 +122,7 @@ function fingerprintOf(paths) {
 function filesIn(path) {
   if (!statSync(join(REPOSITORY, path)).isDirectory()) return [path];
   return readdirSync(join(REPOSITORY, path))
-    .filter((name) => !/^(?:dist|\.build|node_modules)$|\.spec\.ts$/.test(name))
+    .filter((name) => !/^(?:dist|\.build|node_modules)$|[.-]spec\.ts$/.test(name))
     .sort()
     .flatMap((name) => filesIn(join(path, name)));
 }

@@ -3,7 +3,7 @@ import { existsSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 
-import { buildDemo } from '../../scripts/prepare.mjs';
+import { buildDemo, HARNESS } from '../../scripts/prepare.mjs';
 
 const REPOSITORY = resolve(__dirname, '../..');
 const CHINOOK = resolve(REPOSITORY, '../shared/data/chinook-invoices.csv');
@@ -53,7 +53,7 @@ export class DemoRun {
   stderr = '';
 
   constructor(args: readonly string[]) {
-    const program = join(REPOSITORY, 'dist/apps/demo-billing/main.js');
+    const program = join(REPOSITORY, HARNESS, 'main.js');
     this.#child = spawn(process.execPath, [program, ...args], {
       cwd: REPOSITORY,
       env: { ...process.env, TMPDIR: this.#folder },

@@ -2,7 +2,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-import { planFaults } from '../../apps/demo-billing/src/faults/fault-plan.js';
+import { planFaults } from '../../apps/demo-harness/src/faults/fault-plan.js';
 import { anyRuns, descendants } from '../support/servers/process-tree.mjs';
 import { COMPILE_TIMEOUT_MS, compileDemo, SAMPLE, withDemo } from './demo-run.js';
 import { expectRepetitionsToBeAnswered, expectToAddUp } from './expect-account.js';

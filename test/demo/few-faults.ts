@@ -1,7 +1,7 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
-import { planFaults } from '../../apps/demo-billing/src/faults/fault-plan.js';
+import { planFaults } from '../../apps/demo-harness/src/faults/fault-plan.js';
 import { withDemo } from './demo-run.js';
 import { expectRepetitionsToBeAnswered, expectToAddUp } from './expect-account.js';
 

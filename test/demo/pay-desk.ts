@@ -4,18 +4,19 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-import type { StoreChoice } from '../../apps/demo-billing/src/command-line/demo-options.js';
-import type { Charge } from '../../apps/demo-billing/src/gateway/charge.js';
-import { GatewayServer } from '../../apps/demo-billing/src/gateway/gateway-server.js';
-import { Ledger } from '../../apps/demo-billing/src/gateway/ledger.js';
-import type { FromReplica, ReplicaSettings } from '../../apps/demo-billing/src/http/main.js';
-import type { InvoiceLine } from '../../apps/demo-billing/src/invoices/invoice-line.js';
-import { SETTINGS_VARIABLE } from '../../apps/demo-billing/src/processes/child-side.js';
-import { InvoiceBook } from '../../apps/demo-billing/src/storage/invoice-book.js';
-import { storageFor } from '../../apps/demo-billing/src/storage/storage-settings.js';
+import type { StoreChoice } from '../../apps/demo-harness/src/command-line/demo-options.js';
+import type { Charge } from '../../apps/demo-harness/src/gateway/charge.js';
+import { GatewayServer } from '../../apps/demo-harness/src/gateway/gateway-server.js';
+import { Ledger } from '../../apps/demo-harness/src/gateway/ledger.js';
+import type { FromReplica, ReplicaSettings } from '../../apps/demo-harness/src/http/main.js';
+import type { InvoiceLine } from '../../apps/demo-harness/src/invoices/invoice-line.js';
+import { SETTINGS_VARIABLE } from '../../apps/demo-harness/src/processes/child-side.js';
+import { InvoiceBook } from '../../apps/demo-harness/src/storage/invoice-book.js';
+import { storageFor } from '../../apps/demo-harness/src/storage/storage-settings.js';
+import { HARNESS } from '../../scripts/prepare.mjs';
 import { startProxy, type TcpProxy } from '../support/servers/index.js';
 
-const PROGRAM = join(__dirname, '../../dist/apps/demo-billing/http/main.js');
+const PROGRAM = join(__dirname, '../..', HARNESS, 'http/main.js');
 
 export interface Answer {
   readonly status: number;

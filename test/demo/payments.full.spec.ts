@@ -1,5 +1,5 @@
 import { describeWithServers, startPostgres, startRedis, type TestServer } from '../support/servers/index.js';
-import { storeChoice, type StoreChoice } from '../../apps/demo-billing/src/command-line/demo-options.js';
+import { storeChoice, type StoreChoice } from '../../apps/demo-harness/src/command-line/demo-options.js';
 import { COMPILE_TIMEOUT_MS, compileDemo } from './demo-run.js';
 import { invoice, PayDesk, type Answer } from './pay-desk.js';
 

@@ -2,10 +2,10 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-import { InputError } from '../../apps/demo-billing/src/command-line/input-error.js';
-import { storeChoice } from '../../apps/demo-billing/src/command-line/demo-options.js';
-import { openBook } from '../../apps/demo-billing/src/run/open-book.js';
-import { storageFor } from '../../apps/demo-billing/src/storage/storage-settings.js';
+import { InputError } from '../../apps/demo-harness/src/command-line/input-error.js';
+import { storeChoice } from '../../apps/demo-harness/src/command-line/demo-options.js';
+import { openBook } from '../../apps/demo-harness/src/run/open-book.js';
+import { storageFor } from '../../apps/demo-harness/src/storage/storage-settings.js';
 
 const NOBODY = '127.0.0.1:1';
 const REFUSED = `connect ECONNREFUSED ${NOBODY}`;

@@ -6,9 +6,9 @@ import { CurrentManager, Idempotent, IdempotencyService, Locked, LockService } f
 import { fencedTransaction } from 'nestjs-distributed-lock/typeorm';
 import { EntityManager, Repository } from 'typeorm';
 
-import { tellParent } from '../../apps/demo-billing/src/processes/child-side.js';
-import { BareTtlLock } from '../../apps/demo-billing/src/unsafe/bare-ttl-lock.js';
-import { FaultPoints } from '../../apps/demo-billing/src/worker/fault-points.js';
+import { tellParent } from '../../apps/demo-harness/src/processes/child-side.js';
+import { BareTtlLock } from '../../apps/demo-harness/src/unsafe/bare-ttl-lock.js';
+import { FaultPoints } from '../../apps/demo-harness/src/worker/fault-points.js';
 import { Account, addTo, receiptFor, type Payment, type Receipt } from './account.entity.js';
 
 const LONGEST_THOUGHT_MS = 50;

@@ -1,5 +1,5 @@
-import type { Step } from '../../apps/demo-billing/src/faults/fault-plan.js';
-import { seededRandom } from '../../apps/demo-billing/src/faults/seeded-random.js';
+import type { Step } from '../../apps/demo-harness/src/faults/fault-plan.js';
+import { seededRandom } from '../../apps/demo-harness/src/faults/seeded-random.js';
 
 /** Faults of a worker process. */
 const WORKER_FAULTS = ['worker paused', 'worker paused', 'worker killed'] as const;

@@ -1,5 +1,5 @@
-import type { Fault as WorkerFault } from '../../apps/demo-billing/src/faults/fault-plan.js';
-import type { StorageSettings } from '../../apps/demo-billing/src/storage/storage-settings.js';
+import type { Fault as WorkerFault } from '../../apps/demo-harness/src/faults/fault-plan.js';
+import type { StorageSettings } from '../../apps/demo-harness/src/storage/storage-settings.js';
 import type { Payment, Receipt } from './account.entity.js';
 
 /** What a worker process is told when it starts. */

@@ -3,8 +3,8 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { pathToFileURL } from 'node:url';
 
-import type { Fault as WorkerFault } from '../../apps/demo-billing/src/faults/fault-plan.js';
-import { exited, startChild } from '../../apps/demo-billing/src/processes/parent-side.js';
+import type { Fault as WorkerFault } from '../../apps/demo-harness/src/faults/fault-plan.js';
+import { exited, startChild } from '../../apps/demo-harness/src/processes/parent-side.js';
 import type { Payment } from './account.entity.js';
 import type { Answer, FromWorker, ToWorker, WorkerOrder } from './messages.js';
 

@@ -4,11 +4,11 @@ import { DistributedLockModule } from 'nestjs-distributed-lock';
 import { DistributedLockTypeOrmModule, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource, type DataSourceOptions } from 'typeorm';
 
-import { lockDatabase } from '../../apps/demo-billing/src/storage/data-source-options.js';
-import { lockStore } from '../../apps/demo-billing/src/storage/lock-store.js';
-import { recordStore } from '../../apps/demo-billing/src/storage/record-store.js';
-import type { StorageSettings } from '../../apps/demo-billing/src/storage/storage-settings.js';
-import { BareTtlLock } from '../../apps/demo-billing/src/unsafe/bare-ttl-lock.js';
+import { lockDatabase } from '../../apps/demo-harness/src/storage/data-source-options.js';
+import { lockStore } from '../../apps/demo-harness/src/storage/lock-store.js';
+import { recordStore } from '../../apps/demo-harness/src/storage/record-store.js';
+import type { StorageSettings } from '../../apps/demo-harness/src/storage/storage-settings.js';
+import { BareTtlLock } from '../../apps/demo-harness/src/unsafe/bare-ttl-lock.js';
 import { Account, type Payment, type PaymentWay } from './account.entity.js';
 import {
   FencingCashier,

@@ -3,8 +3,8 @@ import 'reflect-metadata';
 import { NestFactory } from '@nestjs/core';
 import { didNotRun, LockEvents } from 'nestjs-distributed-lock';
 
-import { followParent, ownSettings, tellParent } from '../../apps/demo-billing/src/processes/child-side.js';
-import { describeFailure, refuserOf } from '../../apps/demo-billing/src/worker/failure.js';
+import { followParent, ownSettings, tellParent } from '../../apps/demo-harness/src/processes/child-side.js';
+import { describeFailure, refuserOf } from '../../apps/demo-harness/src/worker/failure.js';
 import type { Payment } from './account.entity.js';
 import { faultPoints } from './cashiers.js';
 import { cashierOf, WorkerModule } from './worker.module.js';

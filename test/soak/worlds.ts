@@ -6,7 +6,7 @@ import type {
   ServerDatabase,
   StorageSettings,
   StoreSettings,
-} from '../../apps/demo-billing/src/storage/storage-settings.js';
+} from '../../apps/demo-harness/src/storage/storage-settings.js';
 import type { ServerKind } from '../support/servers/binaries.mjs';
 import { startMariaDb } from '../support/servers/mariadb-server.js';
 import { startMySql } from '../support/servers/mysql-server.js';

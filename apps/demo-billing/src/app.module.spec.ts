@@ -5,32 +5,46 @@ import { join } from 'node:path';
 import { NestFactory } from '@nestjs/core';
 
 import { AppModule } from './app.module.js';
-import { InvoiceBook } from './storage/invoice-book.js';
-import { storageFor } from './storage/storage-settings.js';
 
 interface Audited {
   readonly method: string;
   readonly warnings: readonly string[];
 }
 
-it('has no locked method of which the audit warns', async () => {
-  const folder = mkdtempSync(join(tmpdir(), 'audited-demo-'));
-  const storage = storageFor({ kind: 'embedded' }, folder, '1');
-  await new InvoiceBook(storage).open([]);
-  const options = { storage, gatewayAddress: 'http://127.0.0.1', leaseMs: 1_000, waitMs: 1_000 };
-  const app = await NestFactory.create(AppModule.forRun(options), { logger: false, abortOnError: false });
-  try {
-    // What `npx nestjs-distributed-lock audit` prints.
-    const { audit } = app.get<{ audit: readonly Audited[] }>(Symbol.for('nestjs-distributed-lock/audit'), {
-      strict: false,
-    });
-    expect(audit.map(({ method, warnings }) => [method, warnings])).toEqual([
-      ['BillingService.settle', []],
-      ['TransfersService.transfer', []],
-      ['NightlyReport.write', []],
-    ]);
-  } finally {
-    await app.close();
-    rmSync(folder, { recursive: true });
+describe('AppModule', () => {
+  const folder = mkdtempSync(join(tmpdir(), 'billing-'));
+  const DATABASE_URL = `sqlite:${join(folder, 'billing.db')}`;
+
+  afterEach(() => jest.restoreAllMocks());
+  afterAll(() => rmSync(folder, { recursive: true }));
+
+  function bootWith(environment: NodeJS.ProcessEnv) {
+    jest.replaceProperty(process, 'env', { DATABASE_URL, ...environment });
+    return NestFactory.create(AppModule, { logger: false, abortOnError: false });
   }
+
+  it('has no locked method of which the audit warns', async () => {
+    const app = await bootWith({});
+    try {
+      // What `npx nestjs-distributed-lock audit` prints.
+      const { audit } = app.get<{ audit: readonly Audited[] }>(Symbol.for('nestjs-distributed-lock/audit'));
+      expect(Object.fromEntries(audit.map(({ method, warnings }) => [method, warnings]))).toEqual({
+        'BillingService.settle': [],
+        'StatementsService.snapshot': [],
+        'TransfersService.transfer': [],
+        'NightlyReport.write': [],
+      });
+    } finally {
+      await app.close();
+    }
+  });
+
+  it.each([
+    [{ PORT: 'http' }, 'PORT is "http". Set it to a whole number, such as 3000.'],
+    [{ RUN_JOBS: 'no' }, 'RUN_JOBS is "no". Set it to true or false.'],
+    [{ NODE_ENV: 'production', OPERATOR_PASSWORD: 'secret' }, 'GATEWAY_URL is not set'],
+    [{ NODE_ENV: 'production', GATEWAY_URL: 'http://gateway.invalid' }, 'OPERATOR_PASSWORD is not set'],
+  ])('does not boot with %j', async (environment, message) => {
+    await expect(bootWith(environment)).rejects.toThrow(message);
+  });
 });

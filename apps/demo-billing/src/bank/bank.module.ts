@@ -2,8 +2,10 @@ import { Module } from '@nestjs/common';
 import { TypeOrmModule } from '@nestjs/typeorm';
 
 import { BankAccount } from './bank-account.entity.js';
-import { ExchangeRates, Rate } from './exchange-rates.js';
-import { NightlyReport, Report } from './nightly-report.js';
+import { ExchangeRates } from './exchange-rates.js';
+import { NightlyReport } from './nightly-report.js';
+import { Rate } from './rate.entity.js';
+import { Report } from './report.entity.js';
 import { TransfersService } from './transfers.service.js';
 
 /** What goes on beside the invoices: transfers, a report each night, and one process that reads exchange rates. */

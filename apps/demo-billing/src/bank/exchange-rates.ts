@@ -1,48 +1,33 @@
+// Leader election. One replica reads exchange rates, and another takes over when it dies or is paused.
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Injectable } from '@nestjs/common';
+import { Inject, Injectable } from '@nestjs/common';
 import { InjectRepository } from '@nestjs/typeorm';
 import { Leading, Lease, LockService } from 'nestjs-distributed-lock';
-import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
-import { Column, Entity, PrimaryGeneratedColumn, Repository } from 'typeorm';
+import { Repository } from 'typeorm';
 
-/** Only the leader writes here. A former one is refused. */
-@Entity('demo_billing_rate')
-@FencedBy('exchange rates')
-export class Rate {
-  @PrimaryGeneratedColumn()
-  id!: number;
-
-  @Column('float')
-  dollarsForOneEuro!: number;
-
-  /** The name of the process. */
-  @Column()
-  readBy!: string;
-
-  /** The number of the leader's term. */
-  @LockTokenColumn()
-  lockToken!: number;
-}
+import { appConfig, type AppConfig } from '../config/app.config.js';
+import { Rate } from './rate.entity.js';
 
 @Injectable()
 export class ExchangeRates {
   constructor(
     @InjectRepository(Rate) private readonly rates: Repository<Rate>,
+    @Inject(appConfig.KEY) private readonly config: AppConfig,
     private readonly locks: LockService,
   ) {}
 
-  /** Every process would do it, and one of them does. When it dies or sleeps, another one goes on. */
   @Leading('exchange rates')
   async read({ signal }: Lease): Promise<void> {
     while (!signal.aborted) {
-      await this.rates.insert({ dollarsForOneEuro: await nextRate(), readBy: this.locks.name });
+      await this.rates.insert({ dollarsForOneEuro: currentRate(), readBy: this.locks.name });
+      // It rejects only when the signal aborts, which also ends the loop.
+      await sleep(this.config.rateIntervalMs, undefined, { signal }).catch(() => undefined);
     }
   }
 }
 
 /** Stands for the feed of a bank. */
-async function nextRate(): Promise<number> {
-  await sleep(400);
+function currentRate(): number {
   return 1.1 + Math.random() / 100;
 }

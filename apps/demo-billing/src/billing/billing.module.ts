@@ -1,20 +1,19 @@
-import { Module, type DynamicModule } from '@nestjs/common';
+// Invoices, payments and statements. Locks and idempotency records come from the root module.
+import { Module } from '@nestjs/common';
 import { TypeOrmModule } from '@nestjs/typeorm';
 
-import { PayoutGateway } from '../gateway/payout-gateway.js';
+import { GatewayModule } from '../gateway/gateway.module.js';
 import { BillingService } from './billing.service.js';
 import { Invoice } from './invoice.entity.js';
+import { InvoicesController } from './invoices.controller.js';
 import { PaymentsController } from './payments.controller.js';
+import { SampleInvoices } from './sample-invoices.js';
+import { StatementRenderer } from './statement-renderer.js';
+import { StatementsService } from './statements.service.js';
 
-/** Everything about invoices. Locks and records come from the root module: see `app.module.ts`. */
 @Module({
-  imports: [TypeOrmModule.forFeature([Invoice])],
-  controllers: [PaymentsController],
-  providers: [BillingService],
+  imports: [TypeOrmModule.forFeature([Invoice]), GatewayModule],
+  controllers: [PaymentsController, InvoicesController],
+  providers: [BillingService, StatementsService, StatementRenderer, SampleInvoices],
 })
-export class BillingModule {
-  static forRoot(gatewayAddress: string): DynamicModule {
-    const gateway = { provide: PayoutGateway, useFactory: () => new PayoutGateway(gatewayAddress) };
-    return { module: BillingModule, providers: [gateway] };
-  }
-}
+export class BillingModule {}

@@ -10,15 +10,15 @@ import { Repository } from 'typeorm';
 
 import { Invoice } from './invoice.entity.js';
 
-/** What this needs of a request; `tenant` is there once the guard has let it in. */
+/** The guard sets `tenant`. */
 export interface TenantRequest {
   readonly headers: Readonly<Record<string, string | string[] | undefined>>;
-  readonly params: { readonly id: string };
+  readonly params: { readonly id?: string };
   tenant?: string;
 }
 
 /**
- * Lets each tenant at its own invoices only. `X-Tenant` stands in for a credential: a real service reads the tenant from
+ * Limits each tenant to its own invoices. `X-Tenant` stands in for a credential: a real service reads the tenant from
  * a token that it has checked.
  */
 @Injectable()
@@ -30,7 +30,7 @@ export class InvoiceOwnerGuard implements CanActivate {
     const tenant = tenantOf(request);
     if (!tenant) throw new UnauthorizedException('Identify your tenant with the X-Tenant header.');
     const { id } = request.params;
-    if (!(await this.invoices.existsBy({ id, tenant }))) {
+    if (id !== undefined && !(await this.invoices.existsBy({ id, tenant }))) {
       throw new NotFoundException(`${tenant} has no invoice ${id}.`);
     }
     request.tenant = tenant;
@@ -43,6 +43,6 @@ function tenantOf({ headers }: TenantRequest): string | undefined {
   try {
     return decodeURIComponent(String(headers['x-tenant'] ?? ''));
   } catch {
-    return undefined; // a % that encodes nothing: no name of anybody
+    return undefined; // malformed percent-encoding names no tenant
   }
 }

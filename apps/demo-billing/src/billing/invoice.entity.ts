@@ -3,7 +3,7 @@ import { Column, Entity, PrimaryColumn } from 'typeorm';
 
 export type InvoiceStatus = 'READY' | 'SETTLED';
 
-/** Its rows are protected by the lock `invoice:<id>`: the database refuses a write of an owner that has been succeeded. */
+/** Its rows are protected by the lock `invoice:<id>`: the database rejects a stale write. */
 @Entity('demo_billing_invoice')
 @FencedBy('invoice:<id>')
 export class Invoice {
@@ -34,6 +34,10 @@ export class Invoice {
   /** When it was noted as settled, in ISO 8601. */
   @Column('text', { nullable: true })
   settledAt!: string | null;
+
+  /** The statement that was issued last. */
+  @Column('text', { nullable: true })
+  statement!: string | null;
 
   @LockTokenColumn()
   lockToken!: number;

@@ -1,13 +1,18 @@
+// The response to a payment and to each retry. It is plain data, so the idempotency record stores it as it is.
+import { ApiProperty } from '@nestjs/swagger';
+
 import { formatMoney } from '../money/money.js';
 import type { Invoice } from './invoice.entity.js';
 
-/** What a payer is told, at the first call and at every repetition: plain data, so that it can be kept as it is. */
-export interface Receipt {
-  readonly invoiceId: string;
-  /** For people, e.g. `12.50 EUR`. */
-  readonly amount: string;
-  /** ISO 8601. */
-  readonly settledAt: string | null;
+export class Receipt {
+  @ApiProperty({ example: 'GTC/2025/0003' })
+  readonly invoiceId!: string;
+
+  @ApiProperty({ example: '557.964 KWD' })
+  readonly amount!: string;
+
+  @ApiProperty({ type: String, format: 'date-time', nullable: true })
+  readonly settledAt!: string | null;
 }
 
 export function receiptFor({ id, amountMinor, currency, settledAt }: Invoice): Receipt {

@@ -1,0 +1,21 @@
+// What the team on call needs: the dashboard at /locks, /health and /metrics.
+import { Module } from '@nestjs/common';
+import { TerminusModule } from '@nestjs/terminus';
+import { LockHealthIndicator } from 'nestjs-distributed-lock/health';
+import { LockMetricsModule } from 'nestjs-distributed-lock/metrics';
+import { LockPageModule } from 'nestjs-distributed-lock/page';
+import { register, Registry } from 'prom-client';
+
+import { OperationsController } from './operations.controller.js';
+import { OperatorGuard } from './operator.guard.js';
+
+@Module({
+  imports: [
+    TerminusModule,
+    LockMetricsModule.forRoot(), // into the default registry of prom-client
+    LockPageModule.forRoot({ guards: [OperatorGuard], allowRelease: true }),
+  ],
+  controllers: [OperationsController],
+  providers: [LockHealthIndicator, { provide: Registry, useValue: register }],
+})
+export class OperationsModule {}

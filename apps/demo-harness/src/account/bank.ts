@@ -1,0 +1,39 @@
+import { formatMoney } from '../../../demo-billing/src/money/money.js';
+import { ACCOUNTS, OPENING_CENTS, type BankStatement } from '../storage/bank-book.js';
+
+/** What the company has in all its accounts together. No transfer may change that. */
+export const ALL_CENTS = ACCOUNTS.length * OPENING_CENTS;
+
+export function sumOf({ accounts }: BankStatement): number {
+  return accounts.reduce((sum, { cents }) => sum + cents, 0);
+}
+
+export function euros(cents: number): string {
+  return formatMoney({ amountMinor: BigInt(cents), currency: 'EUR' });
+}
+
+/**
+ * What the tables of the bank should not say.
+ *
+ * A report may be written again if its worker lost the lock before it could say that it was done. Then there is still one for each night.
+ *
+ * @param strikes how many workers were paused or killed. Each may have left a report to somebody who had no time for it in the end
+ */
+export function bankProblems(bank: BankStatement, strikes: number): string[] {
+  const { written, repeated, nights, leastCents, mostCents } = bank.reports;
+  const sums = new Set([sumOf(bank), ...(written > 0 ? [leastCents, mostCents] : [])]);
+  const missing = nights - written;
+  return [
+    ...[...sums]
+      .filter((cents) => cents !== ALL_CENTS)
+      .map((cents) => `the accounts had ${euros(ALL_CENTS)} together, and then ${euros(cents)}`),
+    ...(repeated > written ? ['several workers wrote the same nightly reports'] : []),
+    ...(missing > strikes ? [`${missing} nightly reports are missing`] : []),
+    ...bank.terms
+      .filter(({ token, firstRow }, i) => {
+        const before = bank.terms[i - 1];
+        return before && (before.token >= token || before.lastRow >= firstRow);
+      })
+      .map(({ leader }) => `a stale leader wrote after ${leader} had taken over`),
+  ];
+}

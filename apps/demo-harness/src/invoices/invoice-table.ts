@@ -1,0 +1,128 @@
+import { columnNamed, COLUMNS, type Column } from './columns.js';
+import { fieldOffsets, forEachRecord, type CsvRecord, type Place } from './csv-records.js';
+import { ContentError } from './source-text.js';
+
+/** The cells of one invoice, trimmed and in NFC, and where the row is in the text. */
+export type InvoiceRow = Readonly<Record<Column, string>> & Place;
+
+export interface InvoiceTable {
+  readonly delimiter: string;
+  readonly rows: readonly InvoiceRow[];
+  /** Where a cell begins in the text. */
+  offsetOf(row: InvoiceRow, column: Column): number;
+}
+
+interface Header extends CsvRecord {
+  readonly indexes: Readonly<Record<Column, number>>;
+}
+
+interface HeaderLine {
+  readonly start: number;
+  readonly delimiter: string;
+  readonly knownColumns: number;
+}
+
+const DELIMITERS = [',', ';', '\t', '|'];
+const LINES = /[^\r\n]+/g;
+const NEEDED = `the header needs ${COLUMNS.join(', ')}`;
+
+/**
+ * Finds the table in a CSV text. Skips titles above the header, empty rows, repeated headers and extra columns.
+ *
+ * @throws {ContentError} there is no complete header, or a row does not fit it
+ */
+export function readTable(text: string): InvoiceTable {
+  const { start, delimiter } = findHeader(text);
+  const offsetsOf = (place: Place): number[] => fieldOffsets(text, place, delimiter);
+  const rows: InvoiceRow[] = [];
+  let header: Header | undefined;
+  forEachRecord(text, start, delimiter, (record) => {
+    if (!header) {
+      header = { ...record, indexes: columnIndexes(record, offsetsOf(record)) };
+      requireOnlyTitles(text.slice(0, start), delimiter);
+    } else if (record.fields.some(isFilled) && !repeats(header, record)) {
+      requireWidth(record, header, offsetsOf);
+      rows.push(rowOf(record, header));
+    }
+  });
+  if (!header || rows.length === 0)
+    throw new ContentError(text.length, 'there are no invoices behind the header');
+  const { indexes } = header;
+  return { delimiter, rows, offsetOf: (row, column) => offsetsOf(row)[indexes[column]] as number };
+}
+
+function repeats({ indexes }: Header, { fields }: CsvRecord): boolean {
+  return COLUMNS.every((column) => columnNamed(fields[indexes[column]] ?? '') === column);
+}
+
+function rowOf({ fields, start, end }: CsvRecord, { indexes }: Header): InvoiceRow {
+  const cell = (column: Column): string => (fields[indexes[column]] as string).trim().normalize('NFC');
+  return {
+    id: cell('id'),
+    tenant: cell('tenant'),
+    customer: cell('customer'),
+    amount: cell('amount'),
+    currency: cell('currency').toUpperCase(),
+    due_date: cell('due_date'),
+    start,
+    end,
+  };
+}
+
+/** The first line that names the most columns. Titles are not parsed as CSV, so a stray quote in one does no harm. */
+function findHeader(text: string): HeaderLine {
+  if (!isFilled(text)) throw new ContentError(0, 'the file is empty');
+  let best: HeaderLine | undefined;
+  for (const { 0: line, index: start } of text.matchAll(LINES)) {
+    for (const delimiter of DELIMITERS) {
+      const knownColumns = new Set(line.split(delimiter).flatMap((cell) => columnNamed(cell) ?? [])).size;
+      if (knownColumns > (best?.knownColumns ?? 0)) best = { start, delimiter, knownColumns };
+    }
+    if (best?.knownColumns === COLUMNS.length) break;
+  }
+  if (!best) throw new ContentError(0, `the header is missing; ${NEEDED}`);
+  return best;
+}
+
+function columnIndexes({ fields, start }: CsvRecord, offsets: readonly number[]): Record<Column, number> {
+  const named = fields.map(columnNamed);
+  const missing = COLUMNS.filter((column) => !named.includes(column));
+  if (missing.length > 0)
+    throw new ContentError(
+      start,
+      `missing column${missing.length > 1 ? 's' : ''} ${missing.join(', ')}; ${NEEDED}`,
+    );
+  const twice = named.findIndex((column, i) => column && named.indexOf(column) < i);
+  if (twice >= 0)
+    throw new ContentError(offsets[twice] as number, `there are two columns ${named[twice]}; rename one`);
+  return byColumn((column) => named.indexOf(column));
+}
+
+/** A spreadsheet that is sorted together with its header has invoices above it. They must not be skipped as titles. */
+function requireOnlyTitles(above: string, delimiter: string): void {
+  for (const { 0: line, index } of above.matchAll(LINES))
+    if (/\d/.test(line) && line.split(delimiter).filter(isFilled).length >= COLUMNS.length)
+      throw new ContentError(index, 'this row is above the header; move it below, or delete it');
+}
+
+/** Empty cells at the end are harmless, unless an unquoted comma in the amount has pushed them there. */
+function requireWidth(record: CsvRecord, header: Header, offsetsOf: (place: Place) => number[]): void {
+  const { fields, end } = record;
+  const amountIndex = header.indexes.amount;
+  const width = header.fields.length;
+  const isSplitAmount =
+    fields.length > width && /^\d+,[\d.]+$/.test(fields.slice(amountIndex, amountIndex + 2).join());
+  const unmatched = [...fields.slice(width), ...header.fields.slice(fields.length)];
+  if (!isSplitAmount && !unmatched.some(isFilled)) return;
+  const found = `${fields.length} column${fields.length === 1 ? '' : 's'}`;
+  const advice = isSplitAmount ? '; put quotes around an amount that has a comma' : '';
+  throw new ContentError(offsetsOf(record)[width] ?? end, `${found} instead of ${width}${advice}`);
+}
+
+function byColumn<T>(valueOf: (column: Column) => T): Record<Column, T> {
+  return Object.fromEntries(COLUMNS.map((column) => [column, valueOf(column)])) as Record<Column, T>;
+}
+
+function isFilled(cell: string): boolean {
+  return cell.trim() !== '';
+}

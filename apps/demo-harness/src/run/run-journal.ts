@@ -1,0 +1,102 @@
+import type { Refuser } from '../worker/messages.js';
+
+interface Acquisition {
+  readonly worker: string;
+  readonly token: number;
+}
+
+interface InvoiceHistory {
+  readonly acquisitions: Acquisition[];
+  readonly furtherAttempts: Set<number>;
+  isSettled: boolean;
+  /** The token of the first worker that reported the invoice as settled. */
+  settledUnder: number | null;
+}
+
+/** What happened during a run, as it was seen to happen. */
+export class RunJournal {
+  pauses = 0;
+  kills = 0;
+  /** Deliveries that were answered from the record. */
+  replays = 0;
+  /** Deliveries that met the same payout at work elsewhere: not acknowledged, and delivered again. */
+  inProgress = 0;
+  /** Things that must not happen, whatever the faults: each makes the run fail. */
+  readonly incidents: string[] = [];
+  readonly #refusals = new Map<Refuser, number>();
+  readonly #open = new Map<string, InvoiceHistory>();
+  readonly #closed = { takeOvers: 0, furtherAttempts: 0 };
+  #settledInvoices = 0;
+
+  acquired(invoiceId: string, worker: string, token: number): void {
+    this.#historyOf(invoiceId).acquisitions.push({ worker, token });
+  }
+
+  attempted(invoiceId: string, attempt: number): void {
+    if (attempt > 1) this.#historyOf(invoiceId).furtherAttempts.add(attempt);
+  }
+
+  /** Attempts at a payout beyond the first one. One that found the lock busy has kept its number, and is no further one. */
+  get furtherAttempts(): number {
+    const open = [...this.#open.values()].reduce((sum, { furtherAttempts }) => sum + furtherAttempts.size, 0);
+    return this.#closed.furtherAttempts + open;
+  }
+
+  /** `token` is null when the worker was only told that the invoice is settled. */
+  settled(invoiceId: string, token: number | null): void {
+    const history = this.#historyOf(invoiceId);
+    if (!history.isSettled) this.#settledInvoices += 1;
+    history.isSettled = true;
+    history.settledUnder ??= token;
+  }
+
+  /** Reduces the history of an invoice to counts, so that the journal does not grow with the run. */
+  close(invoiceId: string): void {
+    const history = this.#open.get(invoiceId);
+    if (!history) return;
+    this.#open.delete(invoiceId);
+    this.#closed.furtherAttempts += history.furtherAttempts.size;
+    if (wasTakenOver(history)) this.#closed.takeOvers += 1;
+  }
+
+  /** The worker that was last to get the lock of this invoice. Undefined once the invoice is closed. */
+  lastOwnerOf(invoiceId: string): string | undefined {
+    const [first, ...others] = this.#open.get(invoiceId)?.acquisitions ?? [];
+    return others.reduce((last, each) => (each.token > last.token ? each : last), first as Acquisition)
+      ?.worker;
+  }
+
+  refused(refuser: Refuser): void {
+    this.#refusals.set(refuser, this.refusals(refuser) + 1);
+  }
+
+  refusals(refuser: Refuser): number {
+    return this.#refusals.get(refuser) ?? 0;
+  }
+
+  get settledInvoices(): number {
+    return this.#settledInvoices;
+  }
+
+  /** Invoices that one worker began and another one took over. */
+  get takeOvers(): number {
+    return this.#closed.takeOvers + [...this.#open.values()].filter(wasTakenOver).length;
+  }
+
+  #historyOf(invoiceId: string): InvoiceHistory {
+    const history = this.#open.get(invoiceId) ?? {
+      acquisitions: [],
+      furtherAttempts: new Set(),
+      isSettled: false,
+      settledUnder: null,
+    };
+    this.#open.set(invoiceId, history);
+    return history;
+  }
+}
+
+/** Tokens tell the order, since messages of two processes do not. An acquisition after an orderly end is no takeover. */
+function wasTakenOver({ acquisitions, settledUnder }: InvoiceHistory): boolean {
+  const unfinished = acquisitions.filter(({ token }) => token <= (settledUnder ?? Infinity));
+  return new Set(unfinished.map(({ worker }) => worker)).size > 1;
+}
