@@ -180,9 +180,10 @@ module.exports = {
     },
     {
       name: 'source-does-not-run-tests',
-      comment: './testing works with any test runner, and production code with none.',
+      comment:
+        './testing works with any test runner, and production code with none. The harness overrides providers as a test does.',
       severity: 'error',
-      from: { path: '^(libs|apps)/[^/]+/src/', pathNot: SPEC },
+      from: { path: '^(libs|apps)/[^/]+/src/', pathNot: [SPEC, '^apps/demo-harness/src/application/'] },
       to: { path: '(^|/)node_modules/(@jest|jest|@nestjs/testing|supertest|fast-check)(/|$)' },
     },
     {
@@ -190,6 +191,13 @@ module.exports = {
       severity: 'error',
       from: { path: '^libs/' },
       to: { path: '^apps/' },
+    },
+    {
+      name: 'the-application-does-not-know-its-harness',
+      comment: 'A team copies apps/demo-billing alone.',
+      severity: 'error',
+      from: { path: '^apps/demo-billing/' },
+      to: { path: '^apps/demo-harness/' },
     },
     {
       name: 'customers-use-entry-points',

@@ -111,6 +111,11 @@ const PLANTS: readonly Plant[] = [
     `import '../../../../apps/demo-billing/src/money/money.js';`,
   ),
   plant(
+    'the-application-does-not-know-its-harness',
+    'apps/demo-billing/src/planted-harness.ts',
+    `import '../../demo-harness/src/faults/seeded-random.js';`,
+  ),
+  plant(
     'customers-use-entry-points',
     'apps/demo-billing/src/planted.ts',
     `import '../../../libs/distributed-lock/src/index.js';`,
