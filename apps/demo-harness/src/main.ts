@@ -1,5 +1,5 @@
 import { randomBytes } from 'node:crypto';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
@@ -21,6 +21,8 @@ const EXIT_FAILED = 1;
 /** As a shell reports a program that Ctrl-C has ended. */
 const EXIT_INTERRUPTED = 130;
 const SAME_KEYSTROKE_MS = 500;
+/** To read so much takes seconds, which would otherwise pass in silence. */
+const LARGE_FILE_BYTES = 4_000_000;
 
 async function main(args: readonly string[]): Promise<number> {
   const options = readOptions(args);
@@ -28,9 +30,18 @@ async function main(args: readonly string[]): Promise<number> {
     process.stdout.write(HELP);
     return 0;
   }
+  if (isLarge(options.input)) process.stderr.write(`reading ${options.input}\n`);
   const invoices = readInvoiceFile(options.input, options);
   const { servePort: port } = options;
   return port === null ? settle(options, invoices) : serve({ ...options, port }, invoices);
+}
+
+function isLarge(file: string): boolean {
+  try {
+    return statSync(file).size >= LARGE_FILE_BYTES;
+  } catch {
+    return false; // the reader says why the file cannot be read
+  }
 }
 
 async function settle(options: DemoOptions, invoices: readonly InvoiceLine[]): Promise<number> {

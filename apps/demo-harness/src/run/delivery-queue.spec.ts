@@ -82,6 +82,24 @@ describe('the queue of deliveries', () => {
     expect(queue.finished).toBe(true);
   });
 
+  it('takes the messages of 240,000 invoices, and delivers them in order', () => {
+    const ids = Array.from({ length: 480_000 }, (_, i) => String(i >> 1));
+    const queue = new DeliveryQueue(ids, { visibilityMs: VISIBILITY_MS, onChange: () => undefined });
+    const taken = Array.from({ length: 1_000 }, () => queue.take('w1', false, any)?.invoiceId);
+    expect([taken, queue.waiting]).toEqual([ids.slice(0, 1_000), 479_000]);
+    queue.stop();
+  });
+
+  it('finds a suitable message far behind the others, and loses none of them', () => {
+    const ids = Array.from({ length: 500 }, (_, i) => String(i));
+    const queue = queueOf(...ids);
+    const taken = [queue.take('w1', false, (id) => id === '400')];
+    while (queue.waiting > 0) taken.push(queue.take('w1', false, any));
+    for (const delivery of taken) queue.done(delivery?.deliveryId as number);
+    expect(taken.map((each) => each?.invoiceId)).toEqual(['400', ...ids.filter((id) => id !== '400')]);
+    expect(queue.finished).toBe(true);
+  });
+
   it('passes over what does not suit at the moment', () => {
     const queue = queueOf('a', 'b');
     expect(queue.take('w1', false, (id) => id === 'b')?.invoiceId).toBe('b');

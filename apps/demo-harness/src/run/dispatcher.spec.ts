@@ -39,7 +39,12 @@ describe('the dispatcher', () => {
     jest.useRealTimers();
   });
 
-  const dispatch = (messages: string[], strikes: FaultPlan['strikes'] = new Map(), count = 4): void => {
+  const dispatch = (
+    messages: string[],
+    strikes: FaultPlan['strikes'] = new Map(),
+    count = 4,
+    more = {},
+  ): void => {
     workers = Array.from({ length: count }, (_, i) => new Puppet(`w${i}`));
     journal = new RunJournal();
     finished = false;
@@ -50,6 +55,7 @@ describe('the dispatcher', () => {
       pauseMs: 3_600,
       visibilityMs: 1_500,
       hungAfterMs: 30_000,
+      ...more,
     });
     void dispatcher.finished().then(() => (finished = true));
   };
@@ -67,6 +73,18 @@ describe('the dispatcher', () => {
       delivery: worker.delivery as Delivery,
       failure: { ...AWAY, ...failure },
     });
+
+  it('reports an invoice as done only when its duplicate and its late worker have responded too', () => {
+    const done: string[] = [];
+    dispatch(['a', 'a'], new Map(), 3, { onInvoiceDone: (id: string) => done.push(id) });
+    const [late, duplicate, successor] = workers as [Puppet, Puppet, Puppet];
+    settles(duplicate);
+    jest.advanceTimersByTime(1_500);
+    settles(duplicate.idle ? successor : duplicate);
+    expect(done).toEqual([]);
+    fails(late);
+    expect(done).toEqual(['a']);
+  });
 
   it('keeps every worker busy until everything is settled', async () => {
     dispatch(['a', 'b', 'c'], new Map(), 2);

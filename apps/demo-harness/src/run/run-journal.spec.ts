@@ -63,3 +63,15 @@ describe('the journal of a run', () => {
     expect(journal.refusals('gateway-token')).toBe(0);
   });
 });
+
+it('The journal keeps the counts of a closed invoice, and drops its history', () => {
+  const journal = new RunJournal();
+  journal.acquired('a', 'w1', 1);
+  journal.acquired('a', 'w2', 2);
+  journal.attempted('a', 2);
+  journal.settled('a', 2);
+  journal.close('a');
+  journal.close('a');
+  expect(journal).toMatchObject({ takeOvers: 1, furtherAttempts: 1, settledInvoices: 1 });
+  expect(journal.lastOwnerOf('a')).toBeUndefined();
+});
