@@ -37,8 +37,8 @@ export async function reportOn(root: new () => object): Promise<CommandResult> {
   const { NestFactory } = await import('@nestjs/core');
   const app = await NestFactory.create(root, { logger: false, abortOnError: false });
   try {
-    const { audit: methods } = app.get<LockAudit>(AUDIT, { strict: false });
-    const warnings = methods.flatMap((method) => method.warnings);
+    const { audit: methods, applicationWarnings = [] } = app.get<LockAudit>(AUDIT, { strict: false });
+    const warnings = [...applicationWarnings, ...methods.flatMap((method) => method.warnings)];
     const lines = methods.map(({ method, keys, store, guards, isIdempotent }) => {
       const refused =
         guards.length > 0 ? `stale writes to ${guards.join(', ')} are rejected` : 'no guarded table';

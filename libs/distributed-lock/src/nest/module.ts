@@ -9,7 +9,7 @@ import {
 
 import { LockConfigInvalidError, LockService } from '../locks/index.js';
 import { filterFor, FilterOrderModule } from './application-filters.js';
-import { AUDIT, Campaigns, DecoratedProviders, ScheduledJobs } from './boot/index.js';
+import { AUDIT, Campaigns, DecoratedProviders, ScheduledJobs, UnguardedEntities } from './boot/index.js';
 import { adaptCatchAllFilters } from './catch-all-filters.js';
 import { LOCKS } from './decorators/index.js';
 import { warnOfDefaults } from './diagnostics/index.js';
@@ -93,6 +93,7 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
       ...SERVICE_PROVIDERS,
       DecoratedProviders,
       { provide: AUDIT, useExisting: DecoratedProviders },
+      UnguardedEntities,
       Campaigns,
       ScheduledJobs,
       LockLifecycle,

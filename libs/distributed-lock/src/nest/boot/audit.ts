@@ -1,6 +1,6 @@
 import type { AnyNode } from 'acorn';
 
-import { renderKey, type LockService } from '../../locks/index.js';
+import { matchKey, renderKey, type LockService } from '../../locks/index.js';
 import {
   decoratedMethodsOf,
   filledParametersOf,
@@ -12,12 +12,15 @@ import {
 import { changesData, isCronJob, isHttpHandler } from '../nest-internals.js';
 import { missedPlaceholder } from '../diagnostics/index.js';
 import { memberCall, nodesIn, pathOf, REPOSITORY_WRITES } from './method-syntax.js';
+import type { UnguardedEntity } from './unguarded-entities.js';
 
 /** Under this name, an application has its {@link LockAudit}. There may be two copies of this package, so it is no class. */
 export const AUDIT = Symbol.for('nestjs-distributed-lock/audit');
 
 export interface LockAudit {
   readonly audit: readonly AuditedMethod[];
+  /** Mistakes of the application as a whole. Absent in 0.3. */
+  readonly applicationWarnings?: readonly string[];
 }
 
 /** One method with `@Locked`, and what keeps its data right. */
@@ -29,6 +32,8 @@ export interface AuditedMethod {
   readonly store: string;
   /** The entities whose tables refuse its late writes. */
   readonly guards: readonly string[];
+  /** The entities that are `@FencedBy` one of its keys, and whose DataSource has no guard yet. */
+  readonly unguarded: readonly string[];
   readonly isIdempotent: boolean;
   /** What may go wrong, and what to write. */
   readonly warnings: readonly string[];
@@ -38,25 +43,34 @@ export interface AuditedMethod {
 const EXPLAINED = 'See docs/choose.md';
 
 /** Looks at the locked methods of `owners`, each a prototype or a class. It calls none of them. */
-export function auditOf(owners: Iterable<object>, locks: LockService): readonly AuditedMethod[] {
+export function auditOf(
+  owners: Iterable<object>,
+  locks: LockService,
+  unguardedEntities: readonly UnguardedEntity[],
+): readonly AuditedMethod[] {
   const methods = [...owners].flatMap((owner) => decoratedMethodsOf(owner)).filter(isLocked);
-  return methods.map((method) => audited(method, locks));
+  return methods.map((method) => audited(method, locks, unguardedEntities));
 }
 
-function audited(method: LockedMethod, locks: LockService): AuditedMethod {
+function audited(
+  method: LockedMethod,
+  locks: LockService,
+  unguardedEntities: readonly UnguardedEntity[],
+): AuditedMethod {
   const { label, templates, options } = method;
   const keys = templates.map(({ text }) => text);
-  const guards = templates.flatMap((template) => {
-    const key = renderKey(template, () => 1);
-    return locks.fences.guardedBy({
-      key,
-      qualifiedKey: locks.qualify(key, locks.hasTenants ? null : undefined),
-    });
-  });
+  const samples = templates.map((template) => renderKey(template, () => 1));
+  const guards = samples.flatMap((key) =>
+    locks.fences.guardedBy({ key, qualifiedKey: locks.qualify(key, locks.hasTenants ? null : undefined) }),
+  );
+  const unguarded = unguardedEntities
+    .filter(({ template }) => samples.some((key) => matchKey(template, key)))
+    .map(({ name }) => name);
   const beside = decoratedMethodsOf(method.owner, method.name);
   const facts: Facts = {
     method,
     guards,
+    unguarded,
     isIdempotent: beside.some(isIdempotent),
     nodes: bodyOf(method),
     filled: filledParametersOf(method.owner).get(method.name) ?? [],
@@ -67,6 +81,7 @@ function audited(method: LockedMethod, locks: LockService): AuditedMethod {
     keys,
     store: options.store ?? 'default',
     guards,
+    unguarded,
     isIdempotent: facts.isIdempotent,
     warnings,
   };
@@ -75,6 +90,7 @@ function audited(method: LockedMethod, locks: LockService): AuditedMethod {
 interface Facts {
   readonly method: LockedMethod;
   readonly guards: readonly string[];
+  readonly unguarded: readonly string[];
   readonly isIdempotent: boolean;
   /** All parts of its body. Empty if that cannot be read. */
   readonly nodes: readonly AnyNode[];
@@ -124,14 +140,16 @@ function isSignalOrSpread(property: AnyNode): boolean {
 
 const FENCED_CALLS = new Set(['fencingHeaders', 'fencedTransaction', 'tokenFor', 'tokenOf']);
 
-/** It writes with a repository, and no guard, token or idempotency key is in sight. */
-function noFence({ guards, filled, nodes, method }: Facts): string | undefined {
+/** It writes with a repository, and no guard or token is in sight. An idempotency key is no fence. */
+function noFence({ guards, unguarded, filled, nodes, method }: Facts): string | undefined {
+  if (unguarded.length > 0) return undefined; // the entity is right, and the missing guard has a warning of its own
   const calls = nodes.flatMap((node) => {
     const name = memberCall(node)?.name ?? (node.type === 'CallExpression' && pathOf(node.callee)?.at(-1));
     return name ? [name] : [];
   });
   const isWriting = calls.some((name) => REPOSITORY_WRITES.has(name));
-  const isFenced = guards.length > 0 || filled.length > 0 || calls.some((name) => FENCED_CALLS.has(name));
+  const hasToken = filled.some(({ filling }) => filling !== '@IdempotencyKey');
+  const isFenced = guards.length > 0 || hasToken || calls.some((name) => FENCED_CALLS.has(name));
   const isLock = method.options.permits === undefined && method.templates.length > 0;
   if (!isWriting || isFenced || !isLock) return undefined;
   return (

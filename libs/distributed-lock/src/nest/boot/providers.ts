@@ -21,6 +21,7 @@ import { refuseNestedCalls } from './nested-calls.js';
 import { queuedFunctions } from './queued-functions.js';
 import { oncePerTick } from './schedules.js';
 import { assignStoredNames } from './stored-names.js';
+import { callsGuardDataSource, unguardedEntitiesIn, unguardedMessage } from './unguarded-entities.js';
 
 const logger = new Logger('DistributedLock');
 
@@ -98,7 +99,13 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
 
   /** The locked methods of the application, and what may go wrong with them. */
   get audit(): readonly AuditedMethod[] {
-    return auditOf(this.#checked, this.locks);
+    return auditOf(this.#checked, this.locks, unguardedEntitiesIn(this.modules));
+  }
+
+  /** Only for the `audit` command. A running application has `UnguardedEntities`. */
+  get applicationWarnings(): readonly string[] {
+    const unguarded = unguardedEntitiesIn(this.modules);
+    return unguarded.length === 0 || callsGuardDataSource(this.modules) ? [] : [unguardedMessage(unguarded)];
   }
 
   /** Queues are properties of the objects, so this needs the finished ones. */

@@ -1,4 +1,4 @@
-import { Column, type EntityMetadata, type EntitySchemaColumnOptions } from 'typeorm';
+import { Column, type DataSource, type EntityMetadata, type EntitySchemaColumnOptions } from 'typeorm';
 
 import {
   readOptions,
@@ -50,6 +50,7 @@ interface FenceNotes {
 
 /** Two copies of this package have the same symbols, so that they read each other's notes. */
 const FENCED_BY = Symbol.for('nestjs-distributed-lock/fenced-by');
+const HAS_GUARD = Symbol.for('nestjs-distributed-lock/has-guard');
 const TOKEN_PROPERTY = Symbol.for('nestjs-distributed-lock/token-property');
 
 /** Drivers give a bigint as text. A token is a safe integer, so it can be a number. */
@@ -141,6 +142,11 @@ export function fenceNotes({ target, columns }: EntityMetadata): FenceNotes {
     fencedBy: (byClass ?? notesOn(column?.transformer)[FENCED_BY]) as FenceNotes['fencedBy'],
     tokenProperty: (tokenProperty ?? column?.propertyName) as FenceNotes['tokenProperty'],
   };
+}
+
+/** Without this note, the Nest module reports the fenced entities of `dataSource` as unguarded. */
+export function noteGuarded(dataSource: DataSource): void {
+  note(dataSource, HAS_GUARD, true);
 }
 
 function notesOn(noted: unknown): Readonly<Record<symbol, unknown>> {

@@ -4,6 +4,7 @@ export {
   fenceNotes,
   LockTokenColumn,
   lockTokenColumn,
+  noteGuarded,
   type UnfencedWrites,
 } from './fenced-by.js';
 export {

@@ -51,6 +51,7 @@ import {
   fencedEntitiesOf,
   type FencedEntity,
   fencedJunctionsOf,
+  noteGuarded,
   type UnfencedWrites,
 } from '../fence/index.js';
 import { makeWritesKnown } from '../migrations/index.js';
@@ -206,6 +207,7 @@ export function guardDataSource(
 function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options: GuardOptions): void {
   const guard = install(dataSource, locks, options);
   guards.set(dataSource, guard);
+  noteGuarded(dataSource);
   guardedNow.add(dataSource);
   const removeFence = locks.fences.add(guard.fence);
   const removeEntities = knownClassesOf(locks).add({
