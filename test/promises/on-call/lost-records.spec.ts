@@ -132,6 +132,20 @@ describeWithServers(['redis'], 'a Redis that has lost its records', () => {
     expect([await accounts.credit('1'), await accounts.mail('2'), losses]).toEqual(['1', '2', []]);
   });
 
+  it('fails no call of a user who may not access the generation key', async () => {
+    await run(
+      'ACL',
+      'SETUSER',
+      'default',
+      'resetkeys',
+      '~lock:*',
+      '~idempotency:probe',
+      `~idempotency:${'?'.repeat(43)}`,
+    );
+    const { accounts } = await startReplica(server.url);
+    expect(await Promise.all([accounts.credit('1'), accounts.mail('2')])).toEqual(['1', '2']);
+  });
+
   it('is detected without another command', async () => {
     const client = new Redis(server.url);
     ends.push(() => client.disconnect());

@@ -110,9 +110,7 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
       Promise.all(['a', 'b', 'c'].map((key, i) => calls.runOnce(key, {}, () => i)));
     expect(await runs()).toEqual([0, 1, 2]);
     expect(await runs()).toEqual([0, 1, 2]);
-    expect(Math.max(...asked.splice(0))).toBeGreaterThan(1);
-    expect(await runs()).toEqual([0, 1, 2]);
-    expect(new Set(asked)).toEqual(new Set([1]));
+    expect(asked.filter((keys) => keys > 1)).toEqual([2]); // the first goes alone in any case
   });
 
   it('never writes a key without an end, and keeps one hash for each record beside the generation', async () => {

@@ -85,11 +85,12 @@ export class LossDetector {
         return replies;
       },
       async (error: unknown) => {
-        // Redis raises both before it runs the script. A cluster behind one address shows itself only in this way.
-        if (!/^(?:CROSSSLOT|NOPERM)/.test(messageOf(error))) throw error;
+        // A cluster behind one address shows itself only by this error. The caller then sends each claim alone.
+        if (messageOf(error).startsWith('CROSSSLOT')) this.isSharded = true;
+        if (!messageOf(error).startsWith('NOPERM')) throw error;
+        // The script has not run. If it runs without the generation key, only that key is forbidden.
         const replies = await plain();
-        this.isSharded = true;
-        this.#scheduleCheck();
+        this.#listeners.clear();
         return replies;
       },
     );
