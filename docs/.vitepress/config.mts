@@ -140,11 +140,21 @@ export default defineConfig({
         ],
       },
       {
+        text: 'Stores',
+        items: [
+          page('Overview and TLS', '/stores'),
+          page('Redis and Valkey', '/store/redis'),
+          page('PostgreSQL', '/store/postgresql'),
+          page('MySQL and MariaDB', '/store/mysql'),
+          page('SQLite', '/store/sqlite'),
+          page('etcd', '/store/etcd'),
+          page('ZooKeeper', '/store/zookeeper'),
+          page('Consul', '/store/consul'),
+        ],
+      },
+      {
         text: 'Production',
         items: [
-          page('Stores', '/stores'),
-          page('Production servers', '/production-servers'),
-          page('SQL servers', '/sql-servers'),
           page('Migrations', '/migrations'),
           page('Graceful shutdown', '/graceful-shutdown'),
           page('Operations', '/operations'),
@@ -184,7 +194,6 @@ export default defineConfig({
           page('Guarantees', '/guarantees'),
           page('Limits', '/limits'),
           page('Write paths', '/write-paths'),
-          page('Store reference', '/store-details'),
           page('Stored formats', '/formats'),
           page('Benchmarks', '/benchmarks'),
           page('Glossary', '/glossary'),

@@ -43,7 +43,7 @@ describe('the search of the site', () => {
     ['deadlock', '/locking'],
     ['retry', '/errors'],
     ['timeout', '/locking'],
-    ['TLS', '/production-servers'],
+    ['TLS', '/stores'],
     ['graceful shutdown', '/graceful-shutdown'],
     ['Prisma', '/recipes/prisma'],
     ['GraphQL', '/recipes/graphql'],

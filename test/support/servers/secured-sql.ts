@@ -36,11 +36,12 @@ export async function startSecuredSql(kind: SqlKind): Promise<SecuredSql> {
   return { server, caFile, adminUrl, bareUrl, url: `${bareUrl}?${query}=${caFile}` };
 }
 
-/** The statements that docs/sql-servers.md lists. */
+/** The statements that the manual lists. */
 export function documentedGrants(kind: SqlKind): string[] {
-  const page = readFileSync(join(import.meta.dirname, '../../../docs/sql-servers.md'), 'utf8');
+  const path = `docs/store/${kind === 'postgres' ? 'postgresql' : 'mysql'}.md`;
+  const page = readFileSync(join(import.meta.dirname, '../../..', path), 'utf8');
   const block = new RegExp(`-- ${kind === 'postgres' ? kind : 'mysql'}\n([^\`]+);`).exec(page)?.[1];
-  if (!block) throw new Error(`docs/sql-servers.md lists no grants for ${kind}.`);
+  if (!block) throw new Error(`${path} lists no grants for ${kind}.`);
   return block.split(';');
 }
 

@@ -36,7 +36,7 @@ const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: s
   [
     /NOPERM|permission denied|ER_\w+ACCESS_DENIED/i,
     'denied a permission',
-    'Grant the permissions listed in docs/production-servers.md',
+    'Grant the permissions listed on its page in docs/store/',
   ],
   [
     /WRONGPASS|NOAUTH|password|authentication|access denied|^28000/i,

@@ -83,7 +83,7 @@ async function inspect(
     const denied = await deniedPrivileges(session, database, table);
     if (denied.length > 0)
       findings.push(
-        `${address} denies this user ${denied.join(', ')} on ${table}. Grant the privileges listed in docs/sql-servers.md.`,
+        `${address} denies this user ${denied.join(', ')} on ${table}. Grant the privileges listed in docs/store/.`,
       );
   }
   return { address, findings, clockAheadMs };
