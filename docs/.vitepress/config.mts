@@ -107,7 +107,7 @@ export default defineConfig({
       link: '/start',
     },
     nav: [
-      page('Guide', '/start'),
+      page('Guide', '/guide'),
       page('Recipes', FIRST_RECIPE),
       page('Reference', '/options'),
       { ...page('Break it yourself', BREAK_IT), target: '_self' },
@@ -117,6 +117,7 @@ export default defineConfig({
         text: 'Getting started',
         items: [
           page('Quick start', '/start'),
+          page('Guide', '/guide'),
           page('Choosing a tool', '/choose'),
           page('Adopting in an existing application', '/adopting'),
           page('Comparison', '/comparison'),
@@ -124,7 +125,7 @@ export default defineConfig({
         ],
       },
       {
-        text: 'Guide',
+        text: 'Concepts',
         items: [
           page('Locking', '/locking'),
           page('Fencing tokens', '/fencing-tokens'),

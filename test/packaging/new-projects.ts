@@ -53,6 +53,7 @@ const REPLAYED = { charges: [], responses: paid('replayed', 'replayed', 'replaye
 /** `made()` is the library as it is published, and the folder of `installTools()`. */
 export function describeNewProjects(made: () => { readonly tarball: string; readonly tools: string }): void {
   const readme = stepsOf('README.md').flat();
+  const guide = stepsOf('docs/guide.md').at(-1) ?? [];
   const staleWriteSpec = stepsOf('docs/fencing-tokens.md')
     .flat()
     .filter(({ name }) => name.endsWith('.spec.ts'));
@@ -83,6 +84,15 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
       expect(project.audit('dist/app.module.js')).toContainEqual(
         expect.objectContaining({ method: 'BillingService.pay', warnings: [] }),
       );
+    });
+
+    it('passes the unit test of the guide, and charges its payment once', () => {
+      project.write(guide);
+      project.test('billing.service');
+      project.compile();
+      expect(project.run('dist/requests.js')).toEqual(CHARGED_ONCE);
+      project.write(readme);
+      project.compile();
     });
 
     it('rejects a stale write, which passes without the guard', () => {
