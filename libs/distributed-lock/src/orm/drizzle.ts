@@ -8,6 +8,7 @@ import {
   queryOn,
   tolerateEndedSessions,
 } from './driver-connections.js';
+import { DrizzleCheckout } from './drizzle-checkout.js';
 
 interface DrizzleDatabase<Tx> {
   transaction(
@@ -27,6 +28,8 @@ export type DrizzleTransaction<Db> = Db extends DrizzleDatabase<infer Tx> ? Tx :
 /** Drizzle has no hook for statements, and lets `tx` use its connection even after the transaction. */
 interface Internals {
   readonly session?: { client?: DriverConnection };
+  /** Set by `withReplicas()`. */
+  readonly $primary?: object;
 }
 
 const NEEDS = 'a database of drizzle-orm/node-postgres or drizzle-orm/mysql2, on a pool';
@@ -39,16 +42,23 @@ const NEEDS = 'a database of drizzle-orm/node-postgres or drizzle-orm/mysql2, on
  * const adapter = drizzleAdapter(drizzle('postgres://localhost/billing'));
  */
 export function drizzleAdapter<Tx>(db: DrizzleDatabase<Tx>): TransactionAdapter<Tx> {
+  const primary = (db as Internals | undefined)?.$primary ?? db;
   const pool = (db as Internals | undefined)?.session?.client;
   if (!pool || !(isPgPool(pool) || isMysqlPool(pool))) throw wrongClient('drizzleAdapter', NEEDS);
   tolerateEndedSessions(pool);
   return {
     async transaction({ isolation, guard }, work): Promise<void> {
-      await db.transaction(
+      const checkout = new DrizzleCheckout(pool);
+      const borrowing = derived(
+        primary,
+        'session',
+        derived((primary as Internals).session, 'client', checkout.pool),
+      );
+      const transaction = (borrowing as DrizzleDatabase<Tx>).transaction(
         (tx) => {
           const { session } = tx as Internals;
           const connection = session?.client;
-          if (!connection || connection === pool) throw wrongClient('drizzleAdapter', NEEDS);
+          if (!connection || connection === checkout.pool) throw wrongClient('drizzleAdapter', NEEDS);
           let isOver = false;
           // Drizzle ends the transaction through `tx` too.
           session.client = guarded(
@@ -60,6 +70,16 @@ export function drizzleAdapter<Tx>(db: DrizzleDatabase<Tx>): TransactionAdapter<
         },
         isolation && { isolationLevel: isolation.toLowerCase() as Lowercase<IsolationLevel> },
       );
+      try {
+        await transaction;
+      } finally {
+        checkout.release();
+      }
     },
   };
+}
+
+/** Like `object`, with another value for one property. */
+function derived(object: object | undefined, name: string, value: unknown): object {
+  return Object.create(object ?? null, { [name]: { value } }) as object;
 }
