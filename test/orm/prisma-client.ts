@@ -70,3 +70,18 @@ export function generatedPrismaClient(provider: 'postgresql' | 'mysql'): string 
   }
   return folder;
 }
+
+/** The generated types exist only at run time. */
+// eslint-disable-next-line @typescript-eslint/no-explicit-any
+export type PrismaClient = any;
+
+export async function prismaClientAt(url: string, dialect: string): Promise<PrismaClient> {
+  const generated = await import(
+    join(generatedPrismaClient(dialect === 'postgres' ? 'postgresql' : 'mysql'), 'client.ts')
+  );
+  const adapter =
+    dialect === 'postgres'
+      ? new (await import('@prisma/adapter-pg')).PrismaPg({ connectionString: url })
+      : new (await import('@prisma/adapter-mariadb')).PrismaMariaDb(`${url}?connectTimeout=30000`);
+  return new generated.PrismaClient({ adapter, transactionOptions: { timeout: 60_000, maxWait: 60_000 } });
+}

@@ -1,5 +1,3 @@
-import { join } from 'node:path';
-
 import {
   ClassSerializerInterceptor,
   Controller,
@@ -11,12 +9,11 @@ import {
   type INestApplication,
 } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
-import { PrismaPg } from '@prisma/adapter-pg';
 import { Decimal } from 'decimal.js';
 import { DistributedLockModule, Idempotent, memoryStore } from 'nestjs-distributed-lock';
 import { DataSource } from 'typeorm';
 
-import { createPaymentTableSql, generatedPrismaClient } from '../../orm/prisma-client.js';
+import { createPaymentTableSql, prismaClientAt } from '../../orm/prisma-client.js';
 import { databases, type TestDatabase } from '../../support/databases.js';
 import { describeWithServers } from '../../support/servers/index.js';
 import { describeOnEachStore, type RecordPlace } from '../../support/stores.js';
@@ -139,11 +136,7 @@ describeWithServers(['postgres'], 'a replay without registered classes', () => {
       sources.push(await database.connect({ entities: ENTITIES, synchronize }));
     await sources[0]!.query('CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL)');
     await sources[0]!.query(createPaymentTableSql('postgres'));
-    const { PrismaClient } = await import(join(generatedPrismaClient('postgresql'), 'client.ts'));
-    prisma = new PrismaClient({
-      adapter: new PrismaPg({ connectionString: database.place }),
-      transactionOptions: { maxWait: 60_000, timeout: 60_000 },
-    });
+    prisma = await prismaClientAt(database.place, 'postgres');
   });
   afterAll(async () => {
     await Promise.all([prisma.$disconnect(), ...sources.map((source) => source.destroy())]);

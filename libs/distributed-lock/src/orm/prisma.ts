@@ -1,17 +1,8 @@
-import { type AdapterResult, hasMethod, sqlOf, type TransactionAdapter, wrongClient } from './adapter.js';
+import { type AdapterResult, type TransactionAdapter, wrongClient } from './adapter.js';
+import { PrismaRequests, type RawStatements } from './prisma-requests.js';
 
 interface PrismaTransactions<Tx> {
   $transaction(work: (tx: Tx) => Promise<void>, options?: object): Promise<unknown>;
-}
-
-interface RawClient {
-  $queryRawUnsafe(sql: string, ...parameters: unknown[]): Promise<unknown[]>;
-  $executeRawUnsafe(sql: string, ...parameters: unknown[]): Promise<number>;
-}
-
-interface Operation {
-  readonly args: unknown;
-  readonly query: (args: unknown) => PromiseLike<unknown>;
 }
 
 interface RawError {
@@ -40,38 +31,29 @@ const NO_TIMEOUT_MS = 2 ** 31 - 1;
 
 /**
  * Runs fenced transactions with Prisma 7. Prisma's transaction `timeout` does not apply to them: `maxHoldMs`
- * and the idle limit replace it.
+ * and the idle limit replace it. An operation that a query extension moves into another transaction is rejected.
  *
  * @example
  * const fenced = <Tx>(prisma: Parameters<typeof prismaAdapter<Tx>>[0], database: string) =>
  *   new FencedDatabase({ adapter: prismaAdapter(prisma), database, locks, keys: ['account:<id>'] });
  */
 export function prismaAdapter<Tx>(prisma: PrismaTransactions<Tx>): TransactionAdapter<Tx> {
-  if (!hasMethod(prisma, '$extends')) throw wrongClient('prismaAdapter', 'a PrismaClient');
-  const client = prisma as unknown as { $extends(extension: object): PrismaTransactions<Tx> };
+  const requests = PrismaRequests.of(prisma);
   return {
     async transaction({ isolation, guard }, work): Promise<void> {
-      const ownSql = new Set<unknown>();
-      const $allOperations = async ({ args, query }: Operation): Promise<unknown> =>
-        await (Array.isArray(args) && ownSql.delete(args[0])
-          ? query(args)
-          : guard(async () => await query(args), sqlOf(Array.isArray(args) ? args[0] : args)));
-      await client.$extends({ query: { $allOperations } }).$transaction(
+      await prisma.$transaction(
         (tx) =>
-          work(tx, (sql, parameters) => {
-            ownSql.add(sql);
-            return sendRaw(tx as RawClient, sql, parameters);
-          }),
+          requests.guarding(tx, guard, (raw) => work(tx, (sql, parameters) => sendRaw(raw, sql, parameters))),
         { timeout: NO_TIMEOUT_MS, isolationLevel: isolation && LEVELS[isolation] },
       );
     },
   };
 }
 
-async function sendRaw(tx: RawClient, sql: string, parameters: unknown[]): Promise<AdapterResult> {
+async function sendRaw(raw: RawStatements, sql: string, parameters: unknown[]): Promise<AdapterResult> {
   try {
-    if (/^\s*(?:SELECT|WITH)\b/.test(sql)) return { rows: await tx.$queryRawUnsafe(sql, ...parameters) };
-    return { rows: [], affectedRows: await tx.$executeRawUnsafe(sql, ...parameters) };
+    if (/^\s*(?:SELECT|WITH)\b/.test(sql)) return { rows: await raw.query(sql, parameters) };
+    return { rows: [], affectedRows: await raw.execute(sql, parameters) };
   } catch (cause) {
     const code = (cause as RawError).meta?.driverAdapterError?.cause?.originalCode;
     if (code === undefined) throw cause;
