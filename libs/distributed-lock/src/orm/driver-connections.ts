@@ -34,10 +34,42 @@ function ignoreErrors(emitter: Emitter): void {
   listening.add(emitter);
 }
 
+/** Our statements get ordinary rows, whatever row format the application has chosen for its pool. */
 export function queryOn(connection: DriverConnection): AdapterQuery {
+  return hasMethod(connection, 'execute')
+    ? mysqlQueryOn(connection as MysqlConnection)
+    : pgQueryOn(connection);
+}
+
+function pgQueryOn(client: DriverConnection & { binary?: boolean | undefined }): AdapterQuery {
   return async (sql, parameters) => {
-    const result = await connection.query(sql, parameters);
-    if (!Array.isArray(result)) return result as AdapterResult;
+    // pg corrupts binary values that are not UTF-8, such as most tokens. A statement cannot opt out, but query() reads this at once.
+    const { binary } = client;
+    let result: Promise<unknown>;
+    try {
+      client.binary = false;
+      result = client.query(sql, parameters);
+    } finally {
+      client.binary = binary;
+    }
+    return (await result) as AdapterResult;
+  };
+}
+
+interface MysqlConnection extends DriverConnection {
+  query(sql: string | object, parameters?: unknown[]): Promise<unknown>;
+}
+
+/** Only a function overrides the pool's own `typeCast` function. */
+const PLAIN_ROWS = {
+  rowsAsArray: false,
+  nestTables: false,
+  typeCast: (_: unknown, next: () => unknown): unknown => next(),
+};
+
+function mysqlQueryOn(connection: MysqlConnection): AdapterQuery {
+  return async (sql, parameters) => {
+    const result = await connection.query({ sql, ...PLAIN_ROWS }, parameters);
     const [first] = result as [unknown[] | { readonly affectedRows: number }];
     return Array.isArray(first) ? { rows: first } : { rows: [], affectedRows: first.affectedRows };
   };

@@ -37,6 +37,9 @@ export function kyselyAdapter<Tx>(
 ): TransactionAdapter<Tx> {
   if (!hasMethod(db, 'withoutPlugins') || !(isPgPool(pool) || isMysqlPool(pool)))
     throw wrongClient('kyselyAdapter', 'a Kysely instance, and the pg or mysql2 pool of its dialect');
+  // Kysely hides the connection, so our statements cannot ask for text, and pg corrupts binary tokens.
+  if ((pool as { readonly options?: { readonly binary?: boolean } }).options?.binary)
+    throw wrongClient('kyselyAdapter', 'a pg pool without binary: true');
   tolerateEndedSessions(pool);
   return {
     async transaction({ isolation, guard }, work): Promise<void> {
