@@ -92,7 +92,7 @@ export {
   type LockStores,
   type StoreName,
 } from './options.js';
-export { newOwnerId, nextTurn, sha256, types } from './platform.js';
+export { newOwnerId, nextTurn, requireFromApplication, sha256, types } from './platform.js';
 export { convertOptions, readOptions, unquoted, warnOnce, type OptionRules } from './read-options.js';
 export { Releases } from './releases.js';
 export { Renewals } from './renewals.js';

@@ -1,4 +1,4 @@
-import { requireFromApplication } from '../../locks/platform.js';
+import { requireFromApplication } from '../../locks/index.js';
 import type { KnownClass } from './known-class.js';
 
 /*
