@@ -5,6 +5,7 @@ import { NestFactory } from '@nestjs/core';
 import { Mutation, Resolver } from '@nestjs/graphql';
 import { Test } from '@nestjs/testing';
 import {
+  AcceptFencingToken,
   DistributedLockModule,
   IdempotencyKey,
   Idempotent,
@@ -138,6 +139,25 @@ describe('LockTesting.setup()', () => {
     const keys = [await refunds.refund(), await refunds.refund()];
     expect(keys).toEqual([expect.any(String), expect.any(String)]);
     expect(keys[0]).not.toBe(keys[1]);
+  });
+
+  it('needs no fencing token for a direct call, but for a request', async () => {
+    @Controller()
+    class Ledger {
+      @Post()
+      @AcceptFencingToken('ledger')
+      async book() {
+        charge();
+      }
+    }
+    const module = await Test.createTestingModule({ controllers: [Ledger] }).compile();
+    await module.get(Ledger).book();
+    const app = await module.createNestApplication({ logger: false }).init();
+    await request(app.getHttpServer() as Server)
+      .post('/')
+      .expect(428);
+    expect(charge).toHaveBeenCalledTimes(1);
+    await app.close();
   });
 
   it('treats real requests as production does', async () => {

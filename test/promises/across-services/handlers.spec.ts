@@ -314,19 +314,24 @@ describe('@AcceptFencingToken above, below and among other decorators', () => {
       .expect(({ body }) => expect(body).not.toHaveProperty('code'));
   });
 
-  it.each(NAMES)('%s: keeps name, length and metadata, and is described by OpenAPI as before', (name) => {
+  it.each(NAMES)('%s: keeps name, length and metadata, and adds its header to OpenAPI', (name) => {
     const method = Orders.prototype[name];
     expect({ name: method.name, length: method.length }).toEqual({ name, length: 2 });
     const metadata = (of: object) =>
       Object.fromEntries(
-        Reflect.getMetadataKeys(of).map((key) => [String(key), Reflect.getMetadata(key, of)]),
+        Reflect.getMetadataKeys(of)
+          .filter((key) => !String(key).startsWith('swagger/'))
+          .map((key) => [String(key), Reflect.getMetadata(key, of)]),
       );
     expect({ ...metadata(method), path: '' }).toEqual({ ...metadata(Orders.prototype.without), path: '' });
     const types = Reflect.getMetadata('design:paramtypes', Orders.prototype, name);
     expect(types).toEqual([Number, String]);
     const { paths } = SwaggerModule.createDocument(app, new DocumentBuilder().build());
     const plain = paths['/without/{id}']?.get;
-    expect(paths[`/${pathOf(name)}/{id}`]?.get?.parameters).toEqual(plain?.parameters);
+    expect(paths[`/${pathOf(name)}/{id}`]?.get?.parameters).toEqual([
+      ...(plain?.parameters ?? []),
+      expect.objectContaining({ name: 'Fencing-Token', in: 'header' }),
+    ]);
   });
 });
 

@@ -18,6 +18,7 @@ export {
   Locked,
   provideIdempotency,
   serveStandalone,
+  waiveTokenHeader,
   type AcceptFencingTokenOptions,
   type AcceptingDecorator,
   type BusyLock,

@@ -14,6 +14,7 @@ import {
   provideIdempotency,
   serveStandalone,
   serveTestingModules,
+  waiveTokenHeader,
   type DistributedLockOptions,
   type StaticLockOptions,
 } from '../nest/index.js';
@@ -91,6 +92,7 @@ export class LockTesting {
       );
     }
     LockTesting.install(options);
+    waiveTokenHeader();
     let bench = LockTesting.#current();
     afterEach(async () => {
       await bench.reset();

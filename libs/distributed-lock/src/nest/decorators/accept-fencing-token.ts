@@ -13,7 +13,8 @@ import {
   type TokenOrigin,
 } from '../../locks/index.js';
 import { FENCING_TOKEN_HEADER } from '../lock-context.js';
-import { locksFor } from './app-services.js';
+import { currentExecutionContext } from '../transports/index.js';
+import { locksFor, standaloneLocks } from './app-services.js';
 import { keyOfMethod, type KeyOf, type KeySource } from './method-key.js';
 import {
   isStaticOwner,
@@ -178,11 +179,24 @@ async function runWithToken(call: AcceptingCall): Promise<unknown> {
   const { method, self } = call;
   const locks = locksFor(method, self);
   const [args, header] = splitHeader(call);
+  if (!header && !method.from && isDirectTestCall()) return call.goOn(args);
   const token = tokenOf(method, args, header);
   if (token === undefined) return call.goOn(args);
   const handedOver = { key: labelledKey(method.keyOf(args)).key, token };
   await locks.acceptToken(handedOver, method.store);
   return runHandedOver(beginHandOver([handedOver]), () => call.goOn(args));
+}
+
+const WAIVED = Symbol.for('nestjs-distributed-lock/token-header-waived');
+const shared = globalThis as { [WAIVED]?: true };
+
+/** For `LockTesting.setup()`: a test may call a route directly, and then has no header for the token. */
+export function waiveTokenHeader(): void {
+  shared[WAIVED] = true;
+}
+
+function isDirectTestCall(): boolean {
+  return shared[WAIVED] === true && standaloneLocks() !== undefined && !currentExecutionContext();
 }
 
 /** Undefined when there is none, and none is needed. */

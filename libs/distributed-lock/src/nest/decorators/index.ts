@@ -1,6 +1,7 @@
 export {
   AcceptFencingToken,
   isAccepting,
+  waiveTokenHeader,
   type AcceptFencingTokenOptions,
   type AcceptingDecorator,
   type AcceptingMethod,
