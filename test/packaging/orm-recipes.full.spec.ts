@@ -1,10 +1,11 @@
-import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { cpSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 import { stepsOf } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
 import { prismaGenerate } from '../orm/prisma-client.js';
-import { describeOnDatabases } from '../support/databases.js';
+import { databases } from '../support/databases.js';
+import { describeWithServers, startRedis } from '../support/servers/index.js';
 import { NAME, npm, type PackedLibrary, packLibrary, readJson, run } from './packed-library.js';
 
 const GUIDE = 'docs/fenced-transactions.md';
@@ -16,6 +17,7 @@ const RECIPES = {
 };
 const PACKAGES = [
   'pg',
+  'ioredis',
   '@types/pg',
   '@prisma/client',
   '@prisma/adapter-pg',
@@ -26,16 +28,36 @@ const PACKAGES = [
 ];
 
 /** Runs two replicas of a recipe. */
-const MAIN = `
+const mainOf = (name: string, isTransactional: boolean) => `
   import { AsyncResource } from 'node:async_hooks';
   import { Injectable, Module } from '@nestjs/common';
   import { NestFactory } from '@nestjs/core';
+  import { Redis } from 'ioredis';
   import { CurrentManager, Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
   import pg from 'pg';
   import { Accounts } from './accounts.js';
   import { AppModule } from './app.module.js';
   import { Database } from './database.js';
   import { Payments } from './payments.js';
+
+  const pools = new Set<pg.Pool>();
+  const { connect } = pg.Pool.prototype;
+  pg.Pool.prototype.connect = function (this: pg.Pool, ...args: unknown[]) {
+    pools.add(this);
+    return Reflect.apply(connect, this, args);
+  };
+
+  async function loseLocks(url = process.env.LOCK_STORE!) {
+    if (url.startsWith('redis:')) {
+      const redis = new Redis(url);
+      await redis.del(await redis.keys('*:owner'));
+      return redis.disconnect();
+    }
+    const client = new pg.Client(url);
+    await client.connect();
+    await client.query('DELETE FROM lock_lease');
+    await client.end();
+  }
 
   @Injectable()
   class Once {
@@ -47,7 +69,7 @@ const MAIN = `
       return one.get(Database).transaction((tx) => tx === manager);
     }
   }
-  @Module({ imports: [AppModule], providers: [Once, Payments] })
+  @Module({ imports: [AppModule], providers: [${isTransactional ? 'Once, Payments' : ''}] })
   class Root {}
 
   const start = () => NestFactory.createApplicationContext(Root, { logger: ['error'] });
@@ -56,19 +78,40 @@ const MAIN = `
   // Outside the async context of the stale owner, as in another process.
   const takeOver = AsyncResource.bind(() => two.get(Accounts).deposit(1, 100));
   const stale = await one.get(LockService).withLock('account:1', { ttlMs: 120_000 }, async () => {
-    await new pg.Pool({ connectionString: process.env.DATABASE_URL }).query('DELETE FROM lock_lease');
+    await loseLocks();
     await takeOver();
     // @ts-expect-error tx has the type of its library
     return one.get(Database).transaction((tx) => tx.noSuchMethod());
   }).catch((error) => error.code);
-  const joined = [await one.get(Once).run(1), await one.get(Once).run(1)];
-  if (process.argv[2] === 'pg') for (const app of [one, two]) await app.get(Payments).chargeFee(1, 'may');
-  console.log(JSON.stringify({ stale, joined, runs: one.get(Once).runs }));
+  let once;
+  if (${isTransactional}) {
+    once = { joined: [await one.get(Once).run(1), await one.get(Once).run(1)], runs: one.get(Once).runs };
+    if (${name === 'pg'}) for (const app of [one, two]) await app.get(Payments).chargeFee(1, 'may');
+  }
   await Promise.all([one.close(), two.close()]);
-  process.exit();
+  const openPools = [...pools].filter((pool) => !pool.ending).length;
+  console.log(JSON.stringify({ stale, once, usedPools: pools.size > 0, openPools }));
 `;
 
-describeOnDatabases(['postgres'], 'a new Nest project with the packed library', (start) => {
+/** The two steps under "Transactional idempotency" in the guide. */
+function withIdempotency(code: string): string {
+  return code
+    .replace('LOCK_STORE }', 'LOCK_STORE, idempotency: { store: process.env.DATABASE_URL } }')
+    .replace('import { LockService }', 'import { IdempotencyService, LockService }')
+    .replace('locks: LockService', 'locks: LockService, idempotency: IdempotencyService')
+    .replace(/^ +locks,$/m, 'locks, idempotency,');
+}
+
+const VARIANTS = Object.entries(RECIPES).flatMap(([name, page]) =>
+  [false, true].map((isTransactional) => ({
+    name,
+    page,
+    isTransactional,
+    folder: isTransactional ? `${name}-transactional` : name,
+  })),
+);
+
+describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed library', () => {
   let library: PackedLibrary;
   let project: string;
   const read = (...path: string[]) => readFileSync(join(...path), 'utf8');
@@ -92,18 +135,24 @@ describeOnDatabases(['postgres'], 'a new Nest project with the packed library', 
       project,
     );
 
-    for (const [name, page] of Object.entries(RECIPES)) {
-      mkdirSync(join(project, 'src', name, 'src'), { recursive: true });
-      for (const file of [
-        ...stepsOf(page, stepsOf(GUIDE).at(-1)).at(-1)!,
-        { name: 'src/main.ts', code: MAIN },
-      ])
-        writeFileSync(join(project, 'src', name, file.name), file.code);
+    for (const { name, page, isTransactional, folder } of VARIANTS) {
+      mkdirSync(join(project, 'src', folder, 'src'), { recursive: true });
+      for (const file of stepsOf(page, stepsOf(GUIDE).at(-1)).at(-1)!)
+        writeFileSync(
+          join(project, 'src', folder, file.name),
+          isTransactional ? withIdempotency(file.code) : file.code,
+        );
+      writeFileSync(join(project, 'src', folder, 'src/main.ts'), mainOf(name, isTransactional));
     }
     const schema = join(project, 'src/prisma/prisma/schema.prisma');
     mkdirSync(join(schema, '..'));
     writeFileSync(schema, /```prisma\n(.*?)```/s.exec(read(REPOSITORY, RECIPES.prisma))![1]!);
     prismaGenerate(schema, project);
+    cpSync(
+      join(project, 'src/prisma/src/generated'),
+      join(project, 'src/prisma-transactional/src/generated'),
+      { recursive: true },
+    );
     run(
       process.execPath,
       ['node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json', '--types', 'node'],
@@ -114,30 +163,43 @@ describeOnDatabases(['postgres'], 'a new Nest project with the packed library', 
 
   it('has no TypeORM', () => expect(existsSync(join(project, 'node_modules/typeorm'))).toBe(false));
 
-  it.each(Object.keys(RECIPES))('runs the recipe for %s', async (name) => {
-    const database = await start();
-    const admin = await database.connect();
-    try {
-      const command = new RegExp(`^npx ${NAME} (.*)`, 'm').exec(read(REPOSITORY, GUIDE))![1]!;
-      await admin.query(run(process.execPath, [`node_modules/.bin/${NAME}`, ...command.split(' ')], project));
-      await admin.query(
-        'CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL); INSERT INTO account VALUES (1, 0)',
-      );
-      const printed = run(process.execPath, [`dist/${name}/src/main.js`, name], project, {
-        DATABASE_URL: database.place,
-        NODE_ENV: 'production',
-      });
-      expect(JSON.parse(printed.trim().split('\n').at(-1)!)).toEqual({
-        stale: 'FENCED_OUT',
-        joined: [true, true],
-        runs: 1,
-      });
-      expect(await admin.query('SELECT balance FROM account')).toEqual([
-        { balance: name === 'pg' ? 135 : 140 },
-      ]);
-    } finally {
-      await admin.destroy();
-      await database.stop();
-    }
-  });
+  const runs = VARIANTS.flatMap((variant) => [
+    { ...variant, locks: 'redis' },
+    ...(variant.isTransactional ? [] : [{ ...variant, locks: 'postgres' }]),
+  ]);
+
+  it.each(runs)(
+    'runs $folder with locks on $locks, and closes its pools',
+    async ({ folder, isTransactional, locks }) => {
+      const database = await databases.postgres.start();
+      const redis = locks === 'redis' ? await startRedis({ appendOnly: true }) : undefined;
+      const admin = await database.connect();
+      try {
+        const command = new RegExp(`^npx ${NAME} (.*)`, 'm').exec(read(REPOSITORY, GUIDE))![1]!;
+        await admin.query(
+          run(process.execPath, [`node_modules/.bin/${NAME}`, ...command.split(' ')], project),
+        );
+        await admin.query(
+          'CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL); INSERT INTO account VALUES (1, 0)',
+        );
+        const printed = run(process.execPath, [`dist/${folder}/src/main.js`], project, {
+          DATABASE_URL: database.place,
+          LOCK_STORE: redis?.url ?? database.place,
+          NODE_ENV: 'production',
+        });
+        expect(JSON.parse(printed.trim().split('\n').at(-1)!)).toEqual({
+          stale: 'FENCED_OUT',
+          ...(isTransactional && { once: { joined: [true, true], runs: 1 } }),
+          usedPools: true,
+          openPools: 0,
+        });
+        expect(await admin.query('SELECT balance FROM account')).toEqual([
+          { balance: folder === 'pg-transactional' ? 135 : 140 },
+        ]);
+      } finally {
+        await admin.destroy();
+        await Promise.all([database.stop(), redis?.stop()]);
+      }
+    },
+  );
 });
