@@ -43,8 +43,9 @@ describe('the sources that ship', () => {
     expect(pathsWith(/\benterWith\(/)).toEqual([
       CALL_CHAIN,
       'libs/distributed-lock/src/typeorm/guard/context-slot.ts',
-      'libs/distributed-lock/src/typeorm/guard/helper-transactions.ts',
       'libs/distributed-lock/src/typeorm/guard/request-reads.ts',
+      'libs/distributed-lock/src/typeorm/resume-guesses/context-transactions.ts',
+      'libs/distributed-lock/src/typeorm/resume-guesses/guard-port.ts',
     ]);
     expect(pathsWith(/#around\.enter\(/)).toEqual([TRANSACTIONS]);
     expect(pathsWith(/(?:chain|Chain)\.enter\(/)).toEqual([]);

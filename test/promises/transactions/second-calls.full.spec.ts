@@ -62,10 +62,11 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key',
       expect([await paid(), await isHeld(), violations()]).toEqual([2, false, []]);
     });
 
-    it('with a warning if it reads an unfenced table that has uncommitted writes', async () => {
+    it('with a warning if it passes the manager, but reads uncommitted unfenced writes elsewhere', async () => {
       await db.transaction(async (outer) => {
         await locked(() => label(outer));
-        expect([await locked(() => labels()), await locked(() => labels())]).toEqual([0, 0]);
+        const count = () => locked(() => labels(), { transaction: outer });
+        expect([await count(), await count()]).toEqual([0, 0]);
       });
       expect(violations()).toMatchObject([{ entity: 'label' }, { entity: 'label' }]);
     });
@@ -131,10 +132,20 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key',
     expect(await paid()).toBe(1);
   });
 
+  it('rejects a read that misses an uncommitted unfenced write, if it entered on a guess', async () => {
+    await db.transaction(async (outer) => {
+      await locked(() => label(outer));
+      await expect(locked(() => labels(), { waitMs: 0 })).rejects.toMatchObject({
+        code: 'OUTSIDE_TRANSACTION',
+      });
+    });
+    expect(await labels()).toBe(1);
+  });
+
   it('rejects a read that misses an uncommitted guarded write', async () => {
     await db.transaction(async (outer) => {
       await locked(() => add(outer));
-      await expect(db.transaction((inner) => locked(() => add(inner)))).rejects.toMatchObject({
+      await expect(db.transaction((inner) => locked(() => add(inner), { waitMs: 0 }))).rejects.toMatchObject({
         code: 'OUTSIDE_TRANSACTION',
       });
     });

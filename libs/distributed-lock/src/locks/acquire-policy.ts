@@ -20,6 +20,9 @@ export interface LockRequest extends HoldOptions {
   readonly closing: AbortSignal;
 }
 
+/** What a `LOCK_TIMEOUT` tells the caller to change. A function is called when the time is over. */
+export type TimeoutAdvice = string | (() => string | undefined);
+
 /** The store failed or timed out. */
 export interface Unanswered {
   readonly kind: 'unanswered';
@@ -40,7 +43,7 @@ export class AcquirePolicy {
   constructor(
     private readonly clock: Clock,
     readonly request: LockRequest,
-    private readonly advice: string | undefined,
+    private readonly advice: TimeoutAdvice | undefined,
   ) {}
 
   get waitedMs(): number {
@@ -84,7 +87,8 @@ export class AcquirePolicy {
    */
   timedOut(last: Busy, holder: LockHolder | null, namespace: string): LockTimeoutError {
     const { key, store, permits, timing } = this.request;
-    const { waitedMs, advice = 'Try again later.' } = this;
+    const { waitedMs } = this;
+    const advice = (typeof this.advice === 'function' ? this.advice() : this.advice) ?? 'Try again later.';
     const isLock = permits === undefined;
     const busy = isLock ? `Lock "${key}" was still held` : `No permit of "${key}" was free`;
     const who = holder?.token ? `: ${describeHolder(holder, isLock ? 'it' : 'one')}` : '';

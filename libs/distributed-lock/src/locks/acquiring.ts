@@ -25,6 +25,7 @@ import {
   Backoff,
   throwIfAborted,
   type LockRequest,
+  type TimeoutAdvice,
   type Unanswered,
 } from './acquire-policy.js';
 import { newOwnerId } from './platform.js';
@@ -138,7 +139,7 @@ export class StoreLocks {
    * @throws {ShuttingDownError} the process began to stop meanwhile
    * @throws the reason of `request.signal`
    */
-  async acquire(request: LockRequest, advice?: string): Promise<Hold> {
+  async acquire(request: LockRequest, advice?: TimeoutAdvice): Promise<Hold> {
     const policy = new AcquirePolicy(this.shared.clock, request, advice);
     const key = this.#keys.get(request.qualifiedKey) ?? this.#newKey(request.qualifiedKey, request.permits);
     let backoff: Backoff | undefined;

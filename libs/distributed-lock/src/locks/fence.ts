@@ -3,7 +3,7 @@ import type { Clock } from './clock.js';
 import { hasCode, isLockError, StoreUnavailableError } from './errors.js';
 import type { Lease } from './lease.js';
 import type { StoreName } from './options.js';
-import type { RetainedLocks } from './retained-locks.js';
+import type { ResumeRules } from './retained-locks.js';
 import type { Claim } from './store.js';
 import { ConcurrencyLimit } from './concurrency-limit.js';
 import { commandTimeoutMs, withinTime } from './wait.js';
@@ -66,8 +66,8 @@ export interface Fence {
   requireOutside?(key: string): void;
   /** @internal The older transactions in which the current idempotent call has written. */
   outerTransactions?(): readonly OuterTransaction[];
-  /** @internal Those of the open transactions that a call with this `hint` runs in. `hint` may be a list of arguments. */
-  retainedLocks?(hint: unknown): readonly RetainedLocks[];
+  /** @internal Present if its transactions can retain locks. */
+  readonly resumeRules?: ResumeRules;
   /** @internal As {@link accept}, and ends the transactions of earlier owners. `blocked`: one of them cannot be ended from here. */
   evict?(token: TokenCheck, timeoutMs: number): Promise<'fenced' | 'blocked'>;
 }
@@ -178,13 +178,10 @@ export class Fences {
     return barred();
   }
 
-  /** See {@link Fence.retainedLocks}. Undefined if no fence follows transactions. */
-  retainedLocks(hint: unknown): readonly RetainedLocks[] | undefined {
-    let all: readonly RetainedLocks[] | undefined;
-    for (const fence of this.#fences.keys()) {
-      const own = fence.retainedLocks?.(hint);
-      if (own) all = all?.concat(own) ?? own;
-    }
+  /** See {@link Fence.resumeRules}. Undefined if no fence follows transactions. */
+  get resumeRules(): readonly ResumeRules[] | undefined {
+    let all: ResumeRules[] | undefined;
+    for (const { resumeRules } of this.#fences.keys()) if (resumeRules) (all ??= []).push(resumeRules);
     return all;
   }
 

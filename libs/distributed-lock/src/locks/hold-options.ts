@@ -48,8 +48,6 @@ export interface LocalTurn {
 
 /** What a hold knows of a transaction that retains it. See retained-locks.ts. */
 export interface Retainer<Hold> {
-  /** True if nothing shows which calls belong to it. */
-  readonly isUnidentified: boolean;
   noteResumed(hold: Hold): void;
   wakeNext(hold: Hold): void;
   callsEndedSince(hold: Hold, moment: number): number;
@@ -61,6 +59,10 @@ export interface Resumption<Hold> {
   readonly at: number;
   /** The transactions that retained the lock then. */
   readonly from: readonly Retainer<Hold>[];
-  /** Set if the call is only assumed to belong to one of them: its `waitMs`. */
-  readonly assumedWaitMs: number | undefined;
+  /** Those of them that the call has neither passed nor used. */
+  readonly unconfirmed: Set<Retainer<Hold>>;
+  /** The `waitMs` of the call. */
+  readonly waitMs: number;
+  /** Called when the body has ended. */
+  onEnd?: () => void;
 }

@@ -317,6 +317,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
 
   /** All work under this lock has ended. */
   workEnded(): void {
+    this.resumption?.onEnd?.();
     if (!this.#execution?.isAwaited) this.dependencies.terminations.forget(this);
     if (this.#releasedBy === 'caller') return this.#passTurn();
     for (const transaction of this.retainedBy ?? []) transaction.wakeNext(this);

@@ -140,7 +140,18 @@ export {
 export { warnDeprecated } from './deprecation.js';
 export { connectionFailure, rootCauseMessage, sanitizedError } from './connection-errors.js';
 export type { CommitHook, OuterTransaction, TransactionOutcome } from './fence.js';
-export { RetainedLocks } from './retained-locks.js';
+export type { LockRequest } from './acquire-policy.js';
+export type { Hold } from './lease.js';
+export {
+  type Candidate,
+  isIdle,
+  isProvisional,
+  type PendingCall,
+  RESUMABLE,
+  resume,
+  type ResumeRules,
+  RetainedLocks,
+} from './retained-locks.js';
 export { ERROR_TRAILERS, errorFieldsOf } from './remote-errors.js';
 export { currentRequest, runInRequest, type RequestScope } from './request-scope.js';
 export { currentExecution, Execution } from './execution.js';

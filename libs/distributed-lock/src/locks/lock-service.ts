@@ -46,7 +46,7 @@ import { newOwnerId } from './platform.js';
 import { convertOptions, type OptionRules } from './read-options.js';
 import { Releases } from './releases.js';
 import { leaseFor, leaseForAll } from './resumed-lease.js';
-import { acquireOrResume, RetainedLocks } from './retained-locks.js';
+import { acquireOrResume } from './retained-locks.js';
 import { namedTenant } from './scope.js';
 import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from './several-keys.js';
 import type { LockStore } from './store.js';
@@ -85,13 +85,16 @@ export interface WithLockOptions extends LockOptions {
   readonly lease?: Lease | undefined;
   /**
    * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. If it retains the lock
-   * from an earlier call, this call resumes it. Default: the transaction of the async context. `@Locked` also
-   * checks the method's arguments.
+   * from an earlier call, this call resumes it. `@Locked` also checks the method's arguments. Without a manager,
+   * the guard's options `currentManager` and `resume` decide. `acquire()` takes this option too.
    */
   readonly transaction?: object | undefined;
 }
 
-const WITH_LOCK_RULES: OptionRules<WithLockOptions> = { ...LOCK_RULES, lease: 'any', transaction: 'any' };
+type AcquireOptions = Omit<WithLockOptions, 'lease'>;
+
+const ACQUIRE_RULES: OptionRules<AcquireOptions> = { ...LOCK_RULES, transaction: 'any' };
+const WITH_LOCK_RULES: OptionRules<WithLockOptions> = { ...ACQUIRE_RULES, lease: 'any' };
 const NO_OPTIONS: WithLockOptions = {};
 /** How long {@link LockService.close} waits for unconfirmed releases. */
 const RELEASE_GRACE_MS = 1_000;
@@ -225,15 +228,15 @@ export class LockService {
    *
    * @throws as {@link withLock}
    */
-  async acquire(key: KeysInput, written: LockOptions = NO_OPTIONS): Promise<Lease> {
-    const given = convertOptions(written, LOCK_RULES, 'acquire()');
+  async acquire(key: KeysInput, written: AcquireOptions = NO_OPTIONS): Promise<Lease> {
+    const given = convertOptions(written, ACQUIRE_RULES, 'acquire()');
     const onError = currentExecution()?.beginNestedCall();
     try {
       if (isList(key)) return await leaseForAll(await this.#takeAll(key, given, 'caller'));
       const backlog = this.#pace.step(queueKeyOf(key));
       const options = backlog ? { ...given } : given;
       if (backlog) await backlog;
-      const hold = await this.#take(this.#requestFor(key, options, 'caller'));
+      const hold = await this.#take(this.#requestFor(key, options, 'caller'), options);
       return hold.resumption ? await leaseFor(hold) : hold.lease;
     } catch (error) {
       onError?.(error);
@@ -258,7 +261,7 @@ export class LockService {
   }
 
   /** As {@link acquire}, but resolves with null when the key is busy. It tries once, unless `waitMs` is set. */
-  async tryAcquire(key: KeysInput, options: LockOptions = {}): Promise<Lease | null> {
+  async tryAcquire(key: KeysInput, options: AcquireOptions = {}): Promise<Lease | null> {
     try {
       return await this.acquire(key, { waitMs: 0, ...options });
     } catch (error) {
@@ -452,13 +455,15 @@ export class LockService {
     const locks = this.#locksOf(request.store);
     this.fences.beforeAcquire(request);
     const advice = this.#warnings.beforeTaking(request, locks.store);
-    const mayResume = this.fences.any && request.permits === undefined;
-    const transactions = mayResume ? this.fences.retainedLocks(transaction) : undefined;
-    if (!transactions) return locks.acquire(request, advice);
-    const acquire = (waiting: LockRequest): Promise<Hold> => locks.acquire(waiting, advice);
-    if (transactions.length > 0) return RetainedLocks.take(transactions, request, acquire);
-    const local = locks.localKey(request.qualifiedKey);
-    return local ? acquireOrResume(this.clock, () => local.hold, request, acquire) : acquire(request);
+    const rules = this.fences.any && request.permits === undefined ? this.fences.resumeRules : undefined;
+    if (!rules) return locks.acquire(request, advice);
+    return acquireOrResume(rules, {
+      clock: this.clock,
+      request,
+      hint: transaction,
+      local: locks.localKey(request.qualifiedKey),
+      acquire: (waiting, otherAdvice) => locks.acquire(waiting, advice ?? otherAdvice),
+    });
   }
 
   async #withLocks<T>(keys: readonly KeyInput[], options: WithLockOptions, work: LockedWork<T>): Promise<T> {
@@ -509,7 +514,7 @@ export class LockService {
     if (
       !locks.store.batchesAcquires ||
       permits !== undefined ||
-      this.fences.retainedLocks(transaction)?.length
+      this.fences.resumeRules?.some((rules) => rules.candidates(transaction, 'library').length > 0)
     )
       return undefined;
     return (batch) => {

@@ -1,21 +1,73 @@
-import { type Clock, nextMoment, type Timer } from './clock.js';
+/* Locks that outlast their call because a transaction has used them, and how a later call of that transaction resumes one. See ADR 28. */
+import type { LockRequest, TimeoutAdvice } from './acquire-policy.js';
+import { type Clock, nextMoment } from './clock.js';
 import { isLive } from './lease-life.js';
 import type { Hold } from './lease.js';
-import type { LockRequest } from './acquire-policy.js';
 
-/** Ends the wait of a call whose transaction now has the lock. */
+/** Ends the wait of a call that may now resume the lock. */
 export const RESUMABLE = new Error('The transaction of this call retains the lock.');
 
-/** An unidentified transaction that leaves its lock unused for this long may be waiting for a call of its own. */
-const STALLED_MS = 100;
+/** An open transaction that a call may belong to. */
+export interface Candidate {
+  readonly locks: RetainedLocks;
+  /**
+   * - `passed`: the call shows the transaction's manager.
+   * - `provisional`: it may resume the lock, and the guard verifies its statements.
+   * - `none`: it must not resume the lock.
+   */
+  readonly evidence: 'passed' | 'provisional' | 'none';
+}
 
-type Acquire = (request: LockRequest) => Promise<Hold>;
+/** A call that needs a lock, in a process whose transactions may retain it. */
+export interface PendingCall {
+  readonly clock: Clock;
+  readonly request: LockRequest;
+  readonly candidates: readonly Candidate[];
+  /** Undefined unless this process holds the key or waits for it. */
+  readonly local: { readonly hold: Hold | undefined } | undefined;
+  /** Waits for the lock like any other caller. */
+  readonly acquire: (request: LockRequest) => Promise<Hold>;
+}
 
-/** The locks that a transaction keeps until it ends, because locked bodies have used it. See ADR 28. */
+/** Decides which calls resume the locks that the transactions of one database retain. */
+export interface ResumeRules {
+  /** @param hint the `transaction` option, or the arguments of a locked method */
+  candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[];
+  /** What to change, if transactions may be why the call has timed out. */
+  timeoutAdvice(call: PendingCall): string | undefined;
+  /** Replaces {@link RetainedLocks.take}. */
+  readonly take?: ((call: PendingCall) => Promise<Hold>) | undefined;
+}
+
+interface NewCall extends Pick<PendingCall, 'clock' | 'request' | 'local'> {
+  /** See {@link ResumeRules.candidates}. */
+  readonly hint: unknown;
+  readonly acquire: (request: LockRequest, advice: TimeoutAdvice) => Promise<Hold>;
+}
+
+/** Takes a lock under the rules of all databases whose transactions may retain it. */
+export function acquireOrResume(
+  rules: readonly ResumeRules[],
+  { clock, request, hint, local, acquire }: NewCall,
+): Promise<Hold> {
+  const candidates = rules.flatMap((each) => each.candidates(hint, request.releasedBy));
+  const advice = (): string | undefined => rules.map((each) => each.timeoutAdvice(call)).find(Boolean);
+  const call: PendingCall = {
+    clock,
+    request,
+    candidates,
+    local,
+    acquire: (waiting) => acquire(waiting, advice),
+  };
+  const take = rules.find((each) => each.take)?.take;
+  if (take) return take(call);
+  return candidates.length > 0 ? RetainedLocks.take(call) : call.acquire(request);
+}
+
+/** The locks that a transaction keeps until it ends, because locked bodies have used it. */
 export class RetainedLocks {
   /** The locks that `withLock()` has requested while the transaction was open, even if they were granted later. */
   readonly requested = new WeakSet<Hold>();
-  isUnidentified = false;
   /** When it first retained a lock. */
   since = Infinity;
   readonly #holds = new Map<string, Hold>();
@@ -26,14 +78,10 @@ export class RetainedLocks {
   /** The locks whose last call is in `callEnds`. */
   readonly #idle = new Set<Hold>();
 
-  /**
-   * Resumes the lock if one of `transactions` retains it and no body runs under it. Otherwise waits in `acquire`, like any other caller.
-   */
-  static async take(
-    transactions: readonly RetainedLocks[],
-    request: LockRequest,
-    acquire: Acquire,
-  ): Promise<Hold> {
+  /** Resumes the lock if a candidate retains it and no body runs under it. Otherwise waits in `acquire`, like any other caller. */
+  static async take(call: PendingCall): Promise<Hold> {
+    const { request, candidates, acquire } = call;
+    const transactions = candidates.flatMap(({ locks, evidence }) => (evidence === 'none' ? [] : locks));
     const name = nameOf(request);
     const { signal } = request;
     for (;;) {
@@ -46,14 +94,15 @@ export class RetainedLocks {
         signal?.throwIfAborted();
         for (const transaction of transactions) {
           const hold = transaction.#idleHold(name);
-          if (hold) return resume(hold);
+          if (hold) return resume(hold, call);
         }
         const acquired = await acquire({ ...request, signal: aborter.signal });
         if (request.releasedBy === 'library')
-          for (const { requested } of transactions) requested.add(acquired);
+          for (const { locks } of candidates) locks.requested.add(acquired);
         return acquired;
       } catch (error) {
-        isWoken = error === RESUMABLE;
+        // If the request's own signal says so, the rules that called this method resume the lock.
+        isWoken = error === RESUMABLE && signal?.reason !== RESUMABLE;
         if (!isWoken) throw error;
       } finally {
         signal?.removeEventListener('abort', abort);
@@ -115,57 +164,23 @@ export class RetainedLocks {
   }
 }
 
-/**
- * For a call that shows no transaction, and whose key is in use in this process. It waits in `acquire`, but resumes the lock if an
- * unidentified transaction has stalled with it. If that assumption is wrong, the guard makes its statements wait for the COMMIT.
- */
-export async function acquireOrResume(
-  clock: Clock,
-  currentHold: () => Hold | undefined,
-  request: LockRequest,
-  acquire: Acquire,
-): Promise<Hold> {
-  const { signal, timing } = request;
-  const resumable = (): Hold | undefined => {
-    const hold = currentHold();
-    const retainers = hold?.retainedBy && isIdle(hold) ? [...hold.retainedBy] : [];
-    return retainers.some(({ isUnidentified }) => isUnidentified) ? hold : undefined;
-  };
-  for (let isDue = timing.waitMs < 3 * STALLED_MS; ; isDue = true) {
-    const hold = isDue && !signal?.aborted && resumable();
-    if (hold) return resume(hold, timing.waitMs);
-    const aborter = new AbortController();
-    const abort = (): void => aborter.abort(signal?.reason);
-    if (signal?.aborted) abort();
-    let timer: Timer | undefined;
-    // The transaction's own call arrives just after the lock became idle, so it is the first to see the same state twice.
-    const watch = (before?: object): void => {
-      const idle = resumable();
-      const state = idle?.resumption ?? idle;
-      if (state && state === before) aborter.abort(RESUMABLE);
-      else timer = clock.schedule(STALLED_MS, () => watch(state));
-    };
-    watch();
-    signal?.addEventListener('abort', abort);
-    try {
-      return await acquire({ ...request, signal: aborter.signal });
-    } catch (error) {
-      if (error !== RESUMABLE) throw error;
-    } finally {
-      timer?.cancel();
-      signal?.removeEventListener('abort', abort);
-    }
-  }
-}
-
-function resume(hold: Hold, assumedWaitMs?: number): Hold {
+/** Starts the body of `call` under `hold`, which must be idle. */
+export function resume(hold: Hold, { request, candidates }: PendingCall): Hold {
   const from = [...(hold.retainedBy ?? [])];
+  const unconfirmed = new Set(from);
+  for (const { locks, evidence } of candidates) if (evidence === 'passed') unconfirmed.delete(locks);
   for (const retainer of from) retainer.noteResumed(hold);
-  return hold.resume({ at: nextMoment(), from, assumedWaitMs });
+  return hold.resume({ at: nextMoment(), from, unconfirmed, waitMs: request.timing.waitMs });
 }
 
-function isIdle({ lease, state }: Hold): boolean {
+/** True if the lock is still held, and no body runs under it. */
+export function isIdle({ lease, state }: Hold): boolean {
   return !lease.inUse && isLive(state);
+}
+
+/** True while a resumed call has neither passed nor used any of the transactions that retain its lock. */
+export function isProvisional({ from, unconfirmed }: NonNullable<Hold['resumption']>): boolean {
+  return unconfirmed.size === from.length;
 }
 
 type LockName = Pick<LockRequest, 'store' | 'qualifiedKey'>;

@@ -7,7 +7,6 @@ import {
   type LockService,
   nextMoment,
   type OuterTransaction,
-  type RetainedLocks,
   type TokenCheck,
 } from '../../locks/index.js';
 import { type Dialect, isTransient, createOnce } from '../../sql/index.js';
@@ -23,6 +22,7 @@ import { unguarded } from './driver-query.js';
 import type { WriteToken } from './guard-expression.js';
 import { LOCK_FIRST, OuterTransactions } from './outer-transactions.js';
 import type { Refusals } from './refusals.js';
+import { DataSourceResumeRules, type ResumeOptions } from './resume-rules.js';
 import { SelfTest } from './self-test.js';
 import type { IdleLimits } from './idle-transactions.js';
 import type { Transaction, Transactions } from './transactions.js';
@@ -31,7 +31,7 @@ import { databaseOf } from '../database/index.js';
 /** How long one step at boot may take. */
 const STEP_MS = 5_000;
 
-interface DataSourceFenceOptions {
+interface DataSourceFenceOptions extends ResumeOptions {
   readonly dataSource: DataSource;
   readonly dialect: Dialect;
   /** The table `lock_fence`, as it is written in SQL. */
@@ -51,6 +51,7 @@ interface DataSourceFenceOptions {
 
 /** The fence of a DataSource. It adds what the write guard knows about entities and open transactions. */
 export class DataSourceFence extends DatabaseFence<FencedEntity> {
+  readonly resumeRules: DataSourceResumeRules;
   readonly outer: OuterTransactions;
   readonly #selfTest: SelfTest;
 
@@ -61,7 +62,13 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
       isOpen: () => options.dataSource.isInitialized,
       creator: 'await createLockTables(runner)',
     });
-    this.outer = new OuterTransactions(options.dialect, options.transactions, (lease) => this.upSince(lease));
+    this.resumeRules = new DataSourceResumeRules(options.dataSource, options.transactions, options);
+    this.outer = new OuterTransactions(
+      options.dialect,
+      options.transactions,
+      this.resumeRules.guesses,
+      (lease) => this.upSince(lease),
+    );
     this.#selfTest = new SelfTest({ ...options, rows: this.rows });
   }
 
@@ -71,10 +78,6 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
 
   outerTransactions(): readonly OuterTransaction[] {
     return this.options.transactions.outerOfCall();
-  }
-
-  retainedLocks(hint: unknown): readonly RetainedLocks[] {
-    return this.outer.retainedLocks(hint);
   }
 
   /**

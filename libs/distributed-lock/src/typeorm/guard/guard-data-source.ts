@@ -24,7 +24,7 @@
  *
  * `guardDataSource()` puts all of them around a DataSource.
  */
-import type { DataSource, EntityMetadata, QueryRunner } from 'typeorm';
+import type { DataSource, EntityManager, EntityMetadata, QueryRunner } from 'typeorm';
 
 import {
   type OptionRules,
@@ -139,6 +139,18 @@ export interface GuardOptions {
    * pooler, or if a fenced entity has a `real` column. Default false.
    */
   readonly preparedStatements?: boolean;
+  /**
+   * Which calls resume a lock that an open transaction retains. `explicit` (recommended): only those that pass its manager, or get it from
+   * `currentManager`. `guess` (default): also those that the async context, the request or their timing suggests. A wrong guess gives one
+   * lock to two callers.
+   */
+  readonly resume?: 'explicit' | 'guess';
+  /**
+   * Returns the manager of the current transaction, for nestjs-cls (`() => host.tx`) and typeorm-transactional (`() => dataSource.manager`).
+   * It is called before each lock, also outside transactions. A call that resumes a lock this way is provisional until its first
+   * statement in that transaction.
+   */
+  readonly currentManager?: () => EntityManager | QueryRunner | undefined;
 }
 
 const RULES: OptionRules<GuardOptions> = {
@@ -151,6 +163,8 @@ const RULES: OptionRules<GuardOptions> = {
   idleLimitMs: 'duration',
   tenant: 'any',
   preparedStatements: 'flag',
+  resume: ['explicit', 'guess'],
+  currentManager: 'function',
 };
 
 /** The guards of one DataSource, for the rest of this package. */
@@ -252,6 +266,8 @@ function install(
     idleLimitMs = mode === 'observe' ? false : undefined,
     tenant,
     preparedStatements = false,
+    resume = 'guess',
+    currentManager,
   }: GuardOptions,
 ): DataSourceGuard {
   const dialect = dialectOf(dataSource);
@@ -280,6 +296,8 @@ function install(
     transactions,
     idleLimits,
     staleSessions,
+    resume,
+    currentManager,
     onAcquire: fenceOnAcquire,
     onConcern: (lease) => void guardsByLease.set(lease, [...guardsOfLease(lease), guard]),
   });

@@ -42,7 +42,7 @@ export class RunnerGuard {
     startTransaction: (runner, original: Start, isolation) =>
       this.#startTransaction(runner, original, isolation),
     connect: (runner, original: () => Promise<unknown>) => {
-      if (!this.options.sqlite) this.shared.fence.outer.helpers.beforeConnect(runner);
+      if (!this.options.sqlite) this.shared.fence.resumeRules.guesses?.context.beforeConnect(runner);
       // The runner keeps this promise and its async context. In a loop, that would chain each transaction to the one before.
       return this.shared.transactions.runApart(original);
     },
@@ -137,7 +137,7 @@ export class RunnerGuard {
   /** The checks that depend on when the application issued the statement. */
   #admit(statement: Statement): void {
     this.#idempotentWrites.requireInside(statement);
-    this.shared.fence.outer.helpers.beforeStatement(statement.runner);
+    this.shared.fence.resumeRules.guesses?.context.beforeStatement(statement.runner);
     this.shared.transactions.issued(statement);
     this.#rollbacks.requireNoOrphan(statement);
   }
@@ -184,7 +184,7 @@ export class RunnerGuard {
       steps.push(
         this.options.idleLimits.beforeStatement(runner, sql),
         transaction && this.#owners.beforeStatement(transaction, sql, leases),
-        fence.outer.beforeStatement(runner, sql, leases, () => this.#guardedWrite(statement)),
+        fence.outer.beforeStatement(statement, () => this.#guardedWrite(statement)),
       );
     } else if (transaction && control !== 'begin') {
       if (control === 'commit') fence.outer.beforeCommit(transaction);

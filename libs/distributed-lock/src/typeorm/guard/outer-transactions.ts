@@ -1,22 +1,16 @@
 import type { QueryRunner } from 'typeorm';
 
-import {
-  commandTimeoutMs,
-  type Lease,
-  LockInsideTransactionError,
-  MANY_KEYS,
-  nextMoment,
-  OutsideTransactionError,
-  type RetainedLocks,
-  withinTime,
-} from '../../locks/index.js';
-import { type Dialect, writesOf } from '../../sql/index.js';
+import { type Lease, LockInsideTransactionError, MANY_KEYS, nextMoment } from '../../locks/index.js';
+import type { Dialect } from '../../sql/index.js';
 import type { FencedEntity } from '../fence/index.js';
-import { isUnfenced } from './call-context.js';
+import type { ObservedStatement, ResumeGuesses } from '../resume-guesses/index.js';
+import { currentPersistCall } from './call-context.js';
+import type { Statement } from './connection/statement.js';
 import { driverQuery } from './driver-query.js';
 import type { Violation } from './guard-policy.js';
-import { HelperTransactions } from './helper-transactions.js';
+import { ResumedCalls, type Retaining } from './resumed-calls.js';
 import { LOST_BEFORE_COMMIT, type Transaction, type Transactions } from './transactions.js';
+import { currentWriteCall } from './write-call.js';
 
 type Hazard = Pick<Violation, 'problem' | 'fix'>;
 
@@ -38,32 +32,15 @@ const RELEASED_EARLY: Hazard = {
   problem: 'is committed after its lock was released by lease.release()',
   fix: 'Release after COMMIT, or let withLock() or @Locked release the lock.',
 };
-const UNCOMMITTED: Hazard = {
-  problem: 'bypasses the open transaction that retains its lock, and cannot see its uncommitted writes',
-  fix: `Use the manager of that transaction. ${KEEP_CONTEXT}`,
-};
-
-/** A call that waits for its own transaction must not wait forever. */
-const LONGEST_WAIT_MS = 60_000;
 
 /** These take no snapshot. */
 const READS_NOTHING = /^\s*(?:set|show|savepoint|release|rollback)\b(?![^]*\b(?:select|snapshot)\b)/i;
-const PLAIN_INSERT = /^\s*insert\b(?![^]*\b(?:select|conflict|duplicate)\b)/i;
 
 /** A transaction that began before a lock that it is used under. */
-interface Outer {
-  readonly transaction: Transaction;
+interface Outer extends Retaining {
   readonly leases: Set<Lease>;
-  /** The tables written since the first of these locks, in lower case. */
-  readonly written: Set<string>;
   /** A list of context leases that are all retained and safe. Later statements under the same list skip it. */
   safe?: readonly Lease[];
-  /** For each lock, the last moment at which another connection may have written under it. */
-  readonly freshSince: Map<Lease['hold'], number>;
-  /** True once it has a guarded write or a pin under one of these locks. */
-  isGuarded: boolean;
-  /** True once a statement has waited for its end in vain. */
-  isOverdue: boolean;
 }
 
 /** A write that carries fencing tokens. */
@@ -74,66 +51,60 @@ export interface GuardedWrite {
 
 /** Makes transactions safe that begin outside the lock, in an interceptor or a calling service. See ADR 28. */
 export class OuterTransactions {
-  readonly helpers: HelperTransactions;
   readonly #known = new WeakMap<object, Outer>();
+  readonly #resumed: ResumedCalls;
 
-  /** @param fencedAt since when earlier owners of a lock cannot write any more */
+  /**
+   * @param guesses undefined with `resume: 'explicit'`
+   * @param fencedAt since when earlier owners of a lock cannot write any more
+   */
   constructor(
     private readonly dialect: Dialect,
     private readonly transactions: Transactions,
+    private readonly guesses: ResumeGuesses | undefined,
     private readonly fencedAt: (lease: Lease) => number,
   ) {
-    this.helpers = new HelperTransactions(transactions);
-  }
-
-  /**
-   * Those of the transaction that a call runs in, and of the enclosing ones that retained a lock before that began. The async context also
-   * shows transactions that were merely started side by side.
-   */
-  retainedLocks(hint: unknown): readonly RetainedLocks[] {
-    const passed = this.transactions.passedIn(hint);
-    if (passed) passed.isPassed = true;
-    const around = this.helpers.around();
-    const own = passed ?? around[0];
-    if (!own) return [];
-    const enclosing = around.filter(({ end }) => end.locks.since < own.begunAt);
-    return [own, ...enclosing].map(({ end }) => end.locks);
+    this.#resumed = new ResumedCalls({
+      policy: transactions.policy,
+      guesses,
+      retainingOf: (locks) => this.#known.get(locks),
+      hasOneSnapshot: (transaction) => this.#hasOneSnapshot(transaction),
+    });
   }
 
   /**
    * Called before each statement but BEGIN, COMMIT and ROLLBACK. Undefined when there is nothing to wait for.
    *
    * @throws {LockInsideTransactionError} a guarded write may rest on stale reads
-   * @throws {OutsideTransactionError} the statement needs writes that another connection has not committed
+   * @throws {OutsideTransactionError} the statement bypasses a transaction whose lock its call has resumed
    */
-  beforeStatement(
-    runner: QueryRunner,
-    sql: string,
-    leases: readonly Lease[],
-    guarded: () => GuardedWrite | undefined,
-  ): Promise<unknown> | undefined {
-    if (READS_NOTHING.test(sql)) return undefined;
-    const transaction = this.transactions.usedBy(runner);
-    const checks: Promise<void>[] = [];
-    for (const lease of leases) {
-      if (!lease.hold.resumption || lease.over) continue;
-      for (const retainer of lease.hold.resumption.from) {
-        const other = this.#known.get(retainer);
-        if (!other || other.transaction === transaction) continue;
-        const write = guarded();
-        if (dependsOn(sql, other) || (write && other.isGuarded))
-          checks.push(this.#awaitEnd(other, lease, transaction));
-        if (write && !other.isGuarded) other.freshSince.set(lease.hold, nextMoment());
-      }
+  beforeStatement(statement: Statement, guarded: () => GuardedWrite | undefined): Promise<void> | undefined {
+    if (READS_NOTHING.test(statement.sql)) return undefined;
+    return statement.leases.some(({ hold }) => hold.resumption)
+      ? this.#beforeResumedStatement(statement, guarded())
+      : this.#follow(statement, guarded);
+  }
+
+  /** A statement that is rejected must not make its transaction retain the lock, so the checks come first. */
+  async #beforeResumedStatement(statement: Statement, write: GuardedWrite | undefined): Promise<void> {
+    const observed = observe(statement, write);
+    for (const lease of statement.leases) {
+      const wait = this.#resumed.beforeStatement(lease, observed, statement.transaction);
+      if (wait) await wait;
     }
-    if (transaction) {
-      transaction.snapshotAt ??= nextMoment();
-      const isSafe = this.#known.get(transaction.end.locks)?.safe === leases;
-      const later = isSafe ? [] : leases.filter((lease) => isOuter(transaction, lease));
-      if (later.length > 0 || this.#known.has(transaction.end.locks))
-        checks.push(this.#use(transaction, later, sql, isSafe ? undefined : guarded(), leases));
-    }
-    return checks.length > 0 ? Promise.all(checks) : undefined;
+    await this.#follow(statement, () => write);
+  }
+
+  #follow(statement: Statement, guarded: () => GuardedWrite | undefined): Promise<void> | undefined {
+    const { transaction, leases } = statement;
+    if (!transaction) return undefined;
+    transaction.snapshotAt ??= nextMoment();
+    const outer = this.#known.get(transaction.end.locks);
+    const isSafe = outer?.safe === leases;
+    const later = isSafe ? [] : leases.filter((lease) => isOuter(transaction, lease));
+    if (later.length === 0 && !outer) return undefined;
+    const isCheckNeeded = !isSafe || leases.some(({ hold }) => hold.resumption);
+    return this.#use(transaction, later, statement, isCheckNeeded ? guarded() : undefined);
   }
 
   /** @throws {LockInsideTransactionError} reads in the transaction of `runner` may be older than the lock */
@@ -173,20 +144,21 @@ export class OuterTransactions {
   async #use(
     transaction: Transaction,
     leases: readonly Lease[],
-    sql: string,
+    statement: Statement,
     guarded: GuardedWrite | undefined,
-    context: readonly Lease[],
   ): Promise<void> {
-    const tables = writesOf(this.dialect, sql).flatMap(({ table }) => table.slice(-1));
+    if (this.guesses) this.#resumed.requireNoLostUpdate(transaction, observe(statement, guarded));
+    const tables = statement.writes.flatMap(({ table }) => table.slice(-1));
     for (const table of tables) this.#outer(transaction).written.add(table.toLowerCase());
     if (guarded?.leases.some((lease) => leases.includes(lease))) this.#outer(transaction).isGuarded = true;
     const hazards = await Promise.all(leases.map((lease) => this.#retain(transaction, lease)));
     const outer = this.#outer(transaction);
-    if (leases.length >= MANY_KEYS && outer.isGuarded && !hazards.some(Boolean)) outer.safe = context;
+    if (leases.length >= MANY_KEYS && outer.isGuarded && !hazards.some(Boolean))
+      outer.safe = statement.leases;
     const [entity] = tables;
     for (const [index, lease] of leases.entries()) {
       const hazard = hazards[index];
-      if (!hazard || entity === undefined || isUnfenced()) continue;
+      if (!hazard || entity === undefined || statement.isUnfenced) continue;
       if (guarded?.leases.includes(lease)) await this.requireFresh(transaction.runner, lease, guarded.entity);
       else this.transactions.policy.report({ kind: 'transaction', entity, key: lease.key, ...hazard });
     }
@@ -201,7 +173,7 @@ export class OuterTransactions {
     freshSince.set(hold, since);
     leases.add(lease);
     locks.retain(hold);
-    locks.isUnidentified = !this.helpers.noteRetaining(transaction) && !(isGuarded && transaction.isPassed);
+    this.guesses?.noteRetaining(transaction, isGuarded);
     return this.#hazardOf(transaction, lease, since);
   }
 
@@ -227,36 +199,6 @@ export class OuterTransactions {
     return (transaction.oneSnapshot = !/^read/i.test(String(row?.['Value'])));
   }
 
-  /**
-   * The body resumed the lock of a transaction that it does not use. If a queue started it there, that transaction ends by itself. If
-   * not, the body may know what it does: without guarded writes, such code ran before locks were retained, so it is only reported.
-   */
-  async #awaitEnd(other: Outer, lease: Lease, own: Transaction | undefined): Promise<void> {
-    const { end } = other.transaction;
-    const { key, store, hold } = lease;
-    const assumedWaitMs = hold.resumption?.assumedWaitMs;
-    const isStrict = other.isGuarded || assumedWaitMs !== undefined;
-    const waitMs = Math.max(commandTimeoutMs(hold.ttlMs), Math.min(assumedWaitMs ?? 0, LONGEST_WAIT_MS));
-    const snapshotAt = own?.snapshotAt ?? Infinity;
-    const ended = (): Promise<void> => new Promise((resolve) => end.cleanups.push(resolve));
-    if (end.at === Infinity && (isStrict || !other.isOverdue))
-      await withinTime(hold.clock, waitMs, ended).catch(() => (other.isOverdue = true));
-    if (own && snapshotAt === Infinity) own.snapshotAt = nextMoment();
-    const isStale = end.at === Infinity || (own && snapshotAt < end.at && (await this.#hasOneSnapshot(own)));
-    if (!isStale) return;
-    const [entity = lease.template] = other.written;
-    const violation: Violation = { kind: 'transaction', entity, key, ...UNCOMMITTED };
-    if (!isStrict) return this.transactions.policy.report(violation);
-    this.transactions.policy.enforce(
-      violation,
-      () =>
-        new OutsideTransactionError(
-          `A statement under "${key}" was rejected, because it ${UNCOMMITTED.problem}. ${UNCOMMITTED.fix}`,
-          { key, store },
-        ),
-    );
-  }
-
   #outer(transaction: Transaction): Outer {
     const { locks } = transaction.end;
     const outer = this.#known.get(locks) ?? {
@@ -280,9 +222,16 @@ function isOuter({ begunAt, end }: Transaction, { hold, over }: Lease): boolean 
   );
 }
 
-function dependsOn(sql: string, { written }: Outer): boolean {
-  if (PLAIN_INSERT.test(sql)) return false;
-  const words = (text: string): string => ` ${text.replace(/[^\p{L}\p{N}_$]+/gu, ' ').trim()} `;
-  const statement = words(sql.toLowerCase());
-  return [...written].some((table) => statement.includes(words(table)));
+function observe(
+  { sql, leases, writes, isAuxiliary }: Statement,
+  write: GuardedWrite | undefined,
+): ObservedStatement {
+  return {
+    sql,
+    leases,
+    write,
+    isRead: writes.length === 0 && !isAuxiliary && !currentPersistCall(),
+    hasStaleValues:
+      write !== undefined && currentWriteCall()?.reported.has(`stale-read ${write.entity.name}`) === true,
+  };
 }

@@ -1,0 +1,97 @@
+/* Decides which calls may resume a lock that a transaction of one DataSource retains. `LockService` calls it before each lock. See ADR 28. */
+import type { DataSource, QueryRunner } from 'typeorm';
+
+import {
+  type Candidate,
+  LockConfigInvalidError,
+  type LockRequest,
+  type PendingCall,
+  type ResumeRules,
+} from '../../locks/index.js';
+import { ResumeGuesses } from '../resume-guesses/index.js';
+import { CallSite } from './call-site.js';
+import { ContextSlot } from './context-slot.js';
+import type { Transaction, Transactions } from './transactions.js';
+
+export const PASS_MANAGER =
+  'pass its manager: as an argument of the locked method, or as withLock(key, { transaction: manager }, …)';
+const RETAINED =
+  `An open transaction of this process retains the lock until it ends. If this call belongs to it, ${PASS_MANAGER}. ` +
+  'With nestjs-cls or typeorm-transactional, set the option currentManager of DistributedLockTypeOrmModule.';
+const OCCUPIES_POOL =
+  'This call waited inside a transaction, so it occupied a connection. If such calls exhaust the pool, the holder cannot get a second ' +
+  "connection and finish. Lock before you begin the transaction, use only the transaction's manager under the lock, or increase poolSize.";
+
+const connected = new ContextSlot<readonly QueryRunner[]>();
+
+export interface ResumeOptions {
+  readonly resume: 'explicit' | 'guess';
+  readonly currentManager: (() => unknown) | undefined;
+}
+
+export class DataSourceResumeRules implements ResumeRules {
+  /** Undefined with `resume: 'explicit'`. */
+  readonly guesses: ResumeGuesses | undefined;
+  readonly take: ResumeRules['take'];
+
+  constructor(
+    dataSource: DataSource,
+    private readonly transactions: Transactions,
+    private readonly options: ResumeOptions,
+  ) {
+    this.guesses = options.resume === 'explicit' ? undefined : guessesFor(dataSource, transactions);
+    this.take = this.guesses?.take;
+  }
+
+  /** @throws {LockConfigInvalidError} `currentManager` has thrown, or returned a promise */
+  candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[] {
+    const passed = this.transactions.passedIn(hint);
+    if (passed) passed.isPassed = true;
+    const current = passed ? undefined : this.#currentTransaction();
+    if (this.guesses) return this.guesses.candidates(passed, current);
+    if (passed) return [{ locks: passed.end.locks, evidence: 'passed' }];
+    // The guard does not see which statements belong to a lease of acquire(), so it could not verify the call.
+    if (current && releasedBy === 'library') return [{ locks: current.end.locks, evidence: 'provisional' }];
+    // If it rolls back while this call waits, the call's writes on its runner must not commit by themselves.
+    const enclosing = this.transactions.current();
+    return enclosing ? [{ locks: enclosing.end.locks, evidence: 'none' }] : [];
+  }
+
+  timeoutAdvice({ candidates, local }: PendingCall): string | undefined {
+    const retainers = local?.hold?.retainedBy;
+    const mayResume = candidates.some(({ locks, evidence }) => evidence !== 'none' && retainers?.has(locks));
+    const advice = [retainers?.size && !mayResume && RETAINED, candidates.length > 0 && OCCUPIES_POOL];
+    return advice.filter(Boolean).join(' ') || undefined;
+  }
+
+  #currentTransaction(): Transaction | undefined {
+    const { currentManager } = this.options;
+    if (!currentManager) return undefined;
+    let manager: unknown;
+    try {
+      manager = currentManager();
+    } catch (cause) {
+      throw new LockConfigInvalidError(
+        'The option currentManager has thrown, so the work did not start. Outside a transaction, it must return undefined or a plain manager.',
+        { cause },
+      );
+    }
+    if (!(manager instanceof Promise)) return this.transactions.passedIn(manager);
+    manager.catch(() => undefined); // the error below reports the mistake
+    throw new LockConfigInvalidError(
+      'The option currentManager has returned a promise, so the work did not start. Return the manager itself: () => host.tx.',
+    );
+  }
+}
+
+function guessesFor(dataSource: DataSource, transactions: Transactions): ResumeGuesses {
+  const tables = dataSource.entityMetadatas.filter(({ tableType }) => tableType !== 'view');
+  const names = new Set(tables.map(({ tableName }) => tableName.toLowerCase()));
+  return new ResumeGuesses({
+    transactionOf: (runner) => transactions.of(runner),
+    enclosing: () => transactions.enclosing(),
+    connected,
+    callSite: () => new CallSite(),
+    isEntityTable: (name) => names.has(name),
+  });
+}

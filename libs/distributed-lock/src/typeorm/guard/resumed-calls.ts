@@ -1,0 +1,190 @@
+/*
+ * Checks the statements of a call that resumed a retained lock, when they bypass the retaining transaction. `OuterTransactions` calls it.
+ * See ADR 28.
+ */
+import {
+  commandTimeoutMs,
+  type Hold,
+  isProvisional,
+  type Lease,
+  LockInsideTransactionError,
+  nextMoment,
+  OutsideTransactionError,
+  withinTime,
+} from '../../locks/index.js';
+import type { ObservedStatement, ResumeGuesses } from '../resume-guesses/index.js';
+import type { GuardPolicy, Violation } from './guard-policy.js';
+import { PASS_MANAGER } from './resume-rules.js';
+import type { Transaction } from './transactions.js';
+
+type Hazard = Pick<Violation, 'problem' | 'fix'>;
+
+const START_APART =
+  'If the call is unrelated work, such as an event listener, start it after COMMIT. If a queue started it, wrap the queue: keepContext(queue).';
+const NOT_CONFIRMED: Hazard = {
+  problem: 'bypasses the transaction of currentManager, whose lock its call has resumed',
+  fix: `Use the manager of that transaction first, or ${PASS_MANAGER}. ${START_APART}`,
+};
+const UNCOMMITTED: Hazard = {
+  problem: 'bypasses the open transaction that retains its lock, and cannot see its uncommitted writes',
+  fix: `Use the manager of that transaction. ${START_APART}`,
+};
+const OVERWRITES: Hazard = {
+  problem:
+    'may overwrite a change that it has not read, made by another call that shared its lock on a guess',
+  fix: "Read the row again under the lock, or pass the transaction's manager to its calls and set resume: 'explicit'.",
+};
+
+/** A call that waits for its own transaction must not wait forever. */
+const LONGEST_WAIT_MS = 60_000;
+
+const PLAIN_INSERT = /^\s*insert\b(?![^]*\b(?:select|conflict|duplicate)\b)/i;
+
+/** A transaction that retains locks. */
+export interface Retaining {
+  readonly transaction: Transaction;
+  /** The tables written since the first of these locks, in lower case. */
+  readonly written: Set<string>;
+  /** For each lock, the last moment at which another connection may have written under it. */
+  readonly freshSince: Map<Hold, number>;
+  /** True once it has a guarded write or a pin under one of these locks. */
+  isGuarded: boolean;
+  /** True once a statement has waited for its end in vain. */
+  isOverdue: boolean;
+}
+
+interface Dependencies {
+  readonly policy: GuardPolicy;
+  /** Undefined with `resume: 'explicit'`. */
+  readonly guesses: ResumeGuesses | undefined;
+  /** Undefined for a transaction of another DataSource. */
+  retainingOf(locks: object): Retaining | undefined;
+  hasOneSnapshot(transaction: Transaction): Promise<boolean>;
+}
+
+export class ResumedCalls {
+  constructor(private readonly dependencies: Dependencies) {}
+
+  /**
+   * Confirms the call of `lease` if `own` retains its lock. Undefined when there is nothing to wait for.
+   *
+   * @param own the transaction that the statement runs in
+   * @throws {OutsideTransactionError} the statement must not bypass a retaining transaction
+   */
+  beforeStatement(
+    lease: Lease,
+    statement: ObservedStatement,
+    own: Transaction | undefined,
+  ): Promise<void> | undefined {
+    const { resumption } = lease.hold;
+    if (!resumption || lease.over) return undefined;
+    if (own && resumption.unconfirmed.delete(own.end.locks)) this.dependencies.guesses?.noteConfirmed(own);
+    const bypassed = resumption.from
+      .flatMap((locks) => this.dependencies.retainingOf(locks) ?? [])
+      .filter(({ transaction }) => transaction !== own);
+    return bypassed.length > 0 ? this.#checkBypass(bypassed, lease, resumption, statement, own) : undefined;
+  }
+
+  async #checkBypass(
+    bypassed: readonly Retaining[],
+    lease: Lease,
+    resumption: NonNullable<Hold['resumption']>,
+    statement: ObservedStatement,
+    own: Transaction | undefined,
+  ): Promise<void> {
+    const { guesses } = this.dependencies;
+    for (const other of bypassed) {
+      const { end } = other.transaction;
+      if (!guesses && isProvisional(resumption) && end.at === Infinity) {
+        this.#reject(NOT_CONFIRMED, lease, lease.template);
+        continue;
+      }
+      const isGuess = guesses !== undefined && resumption.unconfirmed.has(end.locks);
+      if (mentionsAny(statement.sql, other.written) || (statement.write && other.isGuarded))
+        await this.#awaitEnd(other, lease, statement, own, isGuess);
+      if (isGuess) this.requireNoLostUpdate(other.transaction, statement, resumption);
+      if (statement.write && !other.isGuarded) other.freshSince.set(lease.hold, nextMoment());
+    }
+  }
+
+  /**
+   * @param guest the resumption of the provisional call that sends the statement elsewhere. Absent: it runs in `transaction`.
+   * @throws {LockInsideTransactionError} the statement may lose an update of a fenced row
+   */
+  requireNoLostUpdate(transaction: Transaction, statement: ObservedStatement, guest?: object): void {
+    const { guesses, policy } = this.dependencies;
+    if (!guesses?.mayLoseUpdate(transaction, statement, guest) || !statement.write) return;
+    const { entity, leases } = statement.write;
+    const { key, store } = leases[0] ?? {};
+    policy.enforce(
+      { kind: 'transaction', entity, key, ...OVERWRITES },
+      () =>
+        new LockInsideTransactionError(
+          `A write under "${key}" was rejected, because it ${OVERWRITES.problem}. ${OVERWRITES.fix}`,
+          { key, store, outcome: 'unknown' },
+        ),
+    );
+  }
+
+  /**
+   * If a queue or an event started the call, the transaction ends by itself. If it does not end, the statement is rejected, with one
+   * exception outside explicit mode: without guarded writes, a call of the transaction may know what it does. Such code ran before locks
+   * were retained, so it is only reported.
+   */
+  async #awaitEnd(
+    other: Retaining,
+    lease: Lease,
+    { sql }: ObservedStatement,
+    own: Transaction | undefined,
+    isGuess: boolean,
+  ): Promise<void> {
+    const { guesses, policy } = this.dependencies;
+    const { end } = other.transaction;
+    const isStrict = !guesses || other.isGuarded || (isGuess && guesses.namesAny(sql, other.written));
+    if (end.at === Infinity && (isStrict || !other.isOverdue)) {
+      await this.#waitForEnd(other.transaction, lease.hold, isGuess && isStrict);
+      other.isOverdue = end.at === Infinity;
+    }
+    const hasOlderSnapshot = own !== undefined && (own.snapshotAt ?? Infinity) < end.at;
+    if (end.at !== Infinity && !(hasOlderSnapshot && (await this.dependencies.hasOneSnapshot(own)))) return;
+    const [entity = lease.template] = other.written;
+    if (isStrict) this.#reject(UNCOMMITTED, lease, entity);
+    else policy.report({ kind: 'transaction', entity, key: lease.key, ...UNCOMMITTED });
+  }
+
+  /** A probable stranger waits as long as it would have for the lock, unless a call of the transaction needs that lock. */
+  async #waitForEnd(transaction: Transaction, hold: Hold, isStranger: boolean): Promise<void> {
+    const strangerMs = isStranger ? Math.min(hold.resumption?.waitMs ?? 0, LONGEST_WAIT_MS) : 0;
+    let unsubscribe: (() => void) | undefined;
+    const ended = (): Promise<void> =>
+      new Promise((resolve) => {
+        transaction.end.cleanups.push(resolve);
+        if (isStranger) unsubscribe = this.dependencies.guesses?.onDemand(transaction, hold, resolve);
+      });
+    const waitMs = Math.max(commandTimeoutMs(hold.ttlMs), strangerMs);
+    await withinTime(hold.clock, waitMs, ended).catch(() => undefined); // the caller sees that the transaction is still open
+    unsubscribe?.();
+  }
+
+  #reject({ problem, fix }: Hazard, { key, store }: Lease, entity: string): void {
+    this.dependencies.policy.enforce(
+      { kind: 'transaction', entity, key, problem, fix },
+      () =>
+        new OutsideTransactionError(
+          `A statement under "${key}" was rejected, because it ${problem}. ${fix}`,
+          {
+            key,
+            store,
+          },
+        ),
+    );
+  }
+}
+
+/** Errs towards true: a column or an alias may have the name of a table. */
+function mentionsAny(sql: string, tables: ReadonlySet<string>): boolean {
+  if (tables.size === 0 || PLAIN_INSERT.test(sql)) return false;
+  const words = (text: string): string => ` ${text.replace(/[^\p{L}\p{N}_$]+/gu, ' ').trim()} `;
+  const statement = words(sql.toLowerCase());
+  return [...tables].some((table) => statement.includes(words(table)));
+}

@@ -1,0 +1,41 @@
+/* What this folder needs from the guard. `guard/resume-rules.ts` provides it. */
+import type { QueryRunner } from 'typeorm';
+
+import type { Lease, RetainedLocks } from '../../locks/index.js';
+import type { FencedEntity } from '../fence/index.js';
+
+export interface OpenTransaction {
+  readonly begunAt: number;
+  readonly over: boolean;
+  readonly rolledBack: boolean;
+  /** True once its manager was passed to a locked call. */
+  readonly isPassed: boolean;
+  readonly end: { readonly locks: RetainedLocks };
+}
+
+export interface GuardPort {
+  transactionOf(runner: QueryRunner): OpenTransaction | undefined;
+  /** The transactions that the async context shows, the innermost first. */
+  enclosing(): readonly OpenTransaction[];
+  /** A value of the async context: the query runners that this code has connected, the latest first. */
+  readonly connected: {
+    getStore(): readonly QueryRunner[] | undefined;
+    enterWith(runners: readonly QueryRunner[]): void;
+  };
+  /** The application code that is running. Its text is formatted on first use. */
+  callSite(): { readonly text: string };
+  /** True for the table of an entity, given in lower case. False for a view and for any unknown name. */
+  isEntityTable(name: string): boolean;
+}
+
+/** A statement that is about to be sent. */
+export interface ObservedStatement {
+  readonly sql: string;
+  readonly leases: readonly Lease[];
+  /** True if the application receives rows from it. What `save()` loads for itself does not count. */
+  readonly isRead: boolean;
+  /** Set if it carries fencing tokens. */
+  readonly write: { readonly entity: FencedEntity; readonly leases: readonly Lease[] } | undefined;
+  /** True if the guard has reported that its values come from an outdated read. */
+  readonly hasStaleValues: boolean;
+}

@@ -1,0 +1,22 @@
+/* Warns about a call that entered on a guess, and ended without confirming it. `admission.ts` calls it. */
+import { type Hold, printable } from '../../locks/index.js';
+
+/** Bounds memory and log volume. */
+const MOST_SITES = 1_000;
+
+const warnedSites = new Set<string>();
+
+/** Warns once per call site. */
+export function warnOfGuess({ key, template }: Hold, site: string): void {
+  const place = site.includes(':') ? site : template; // the stack may show no frame of the application
+  if (warnedSites.has(place) || warnedSites.size >= MOST_SITES) return;
+  warnedSites.add(place);
+  process.emitWarning(
+    printable(
+      `A call resumed "${key}" from an open transaction on a guess, and never used that transaction. If it is unrelated work, two ` +
+        `callers shared one lock. At: ${site}. Fix: pass the transaction's manager to the calls that belong to it, and set ` +
+        "DistributedLockTypeOrmModule.forRoot({ resume: 'explicit' }).",
+    ),
+    { type: 'GuessedResume', code: 'LOCK_RESUME_GUESSED' },
+  );
+}

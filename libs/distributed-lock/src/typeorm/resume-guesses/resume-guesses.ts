@@ -1,0 +1,66 @@
+/* The guesses for one DataSource. The guard creates it unless `resume` is `explicit`, and reports its calls and statements to it. */
+import type { Candidate, Hold } from '../../locks/index.js';
+import { takeOnGuess } from './admission.js';
+import { ContextTransactions } from './context-transactions.js';
+import type { GuardPort, ObservedStatement, OpenTransaction } from './guard-port.js';
+import { tablesNamedIn } from './table-names.js';
+import { watch } from './watched-transaction.js';
+
+export class ResumeGuesses {
+  readonly context: ContextTransactions;
+  readonly take = takeOnGuess;
+
+  constructor(private readonly guard: GuardPort) {
+    this.context = new ContextTransactions(guard);
+  }
+
+  /**
+   * The transaction that a call seems to run in, and the enclosing ones that retained a lock before that began. The async context also
+   * shows transactions that were merely started side by side.
+   */
+  candidates(
+    passed: OpenTransaction | undefined,
+    current: OpenTransaction | undefined,
+  ): readonly Candidate[] {
+    const around = this.context.around();
+    const own = passed ?? current ?? around[0];
+    if (!own) return [];
+    const enclosing = around.filter(({ end }) => end.locks.since < own.begunAt);
+    return [own, ...enclosing].map((one) => ({
+      locks: one.end.locks,
+      evidence: one === passed ? 'passed' : 'provisional',
+    }));
+  }
+
+  /** `transaction` retains a lock of the current call. @param isGuarded true if it has guarded writes */
+  noteRetaining(transaction: OpenTransaction, isGuarded: boolean): void {
+    const watched = watch(transaction, this.guard);
+    watched.isInContext = this.guard.enclosing().includes(transaction);
+    watched.isUnidentified = !this.context.noteRetaining(transaction) && !(isGuarded && transaction.isPassed);
+  }
+
+  /** A provisional call has sent a statement in `transaction`. */
+  noteConfirmed(transaction: OpenTransaction): void {
+    watch(transaction, this.guard).hasConfirmedGuess = true;
+  }
+
+  /** True if the text of `sql` shows that it uses one of `tables`. */
+  namesAny(sql: string, tables: ReadonlySet<string>): boolean {
+    return [...tablesNamedIn(sql)].some((table) => tables.has(table));
+  }
+
+  /** Calls `giveUp` when another call of `transaction` cannot wait for the lock any longer. Returns the function that unsubscribes. */
+  onDemand(transaction: OpenTransaction, hold: Hold, giveUp: () => void): () => void {
+    return watch(transaction, this.guard).onDemand(hold, giveUp);
+  }
+
+  /**
+   * Records a statement. True if it may lose an update of a fenced row.
+   *
+   * @param guest the resumption of the provisional call that sends it on another connection. Absent: it runs in `transaction`.
+   */
+  mayLoseUpdate(transaction: OpenTransaction, statement: ObservedStatement, guest?: object): boolean {
+    const { lostUpdates } = watch(transaction, this.guard);
+    return guest ? lostUpdates.beforeGuest(guest, statement) : lostUpdates.beforeOwn(statement);
+  }
+}

@@ -1,0 +1,304 @@
+import { AsyncLocalStorage } from 'node:async_hooks';
+
+import type { EntityManager } from 'typeorm';
+
+import type { GuardOptions } from 'nestjs-distributed-lock/typeorm';
+
+import { describeOnDatabases } from '../../support/databases.js';
+import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
+import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
+import { promised } from '../../support/promised.js';
+
+const LONG = { ttlMs: 120_000, waitMs: 20_000 };
+
+describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains', (start) => {
+  const ambient = new AsyncLocalStorage<EntityManager>();
+  let owners: Owners;
+  let owner: Owner;
+  let db: EntityManager;
+  let lastId = 0;
+  let id: string;
+  let key: string;
+  let warnings: string[];
+
+  beforeAll(async () => {
+    owners = await Owners.on(await start());
+    const { dataSource } = await owners.add({ plain: true });
+    await dataSource.query('CREATE VIEW balance AS SELECT id, paid FROM invoice');
+  });
+  beforeEach(() => {
+    warnings = [];
+    jest.spyOn(process, 'emitWarning').mockImplementation((text) => void warnings.push(String(text)));
+  });
+  afterAll(() => owners.stop());
+
+  function guardedWith(options: GuardOptions) {
+    beforeAll(async () => {
+      owner = await owners.add(options);
+      db = owner.dataSource.manager;
+    });
+    beforeEach(async () => {
+      await seed(owner, (id = `${++lastId}`));
+      key = `invoice:${id}`;
+    });
+  }
+
+  const locked = <T>(work: () => Promise<T>, options = {}) =>
+    owner.locks.withLock(key, { ...LONG, ...options }, work);
+  const load = (manager = db) => manager.findOneByOrFail(Invoice, { id });
+  const paid = async (manager = db) => (await load(manager)).paid;
+  const setPaid = (manager: EntityManager, amount: number) =>
+    manager.update(Invoice, { id }, { paid: amount });
+  const add = async (manager = db) => setPaid(manager, (await paid(manager)) + 1);
+  const label = (manager: EntityManager) => manager.insert(Label, { name: id });
+  const labels = (manager = db) => manager.countBy(Label, { name: id });
+  const outcomeOf = (call: Promise<unknown>) => call.then(() => 'ok').catch(({ code }) => code);
+  const transaction = <T>(work: (manager: EntityManager) => Promise<T>) =>
+    db.transaction('READ COMMITTED', work);
+  const withAmbient = <T>(work: (manager: EntityManager) => Promise<T>) =>
+    transaction((manager) => ambient.run(manager, work, manager));
+  const guessWarnings = () => warnings.filter((text) => text.includes("resume: 'explicit'"));
+
+  /** Neither the async context nor a request shows this transaction. */
+  async function unidentified(work: (manager: EntityManager) => Promise<unknown>): Promise<void> {
+    const runner = owner.dataSource.createQueryRunner();
+    await Promise.resolve().then(() => runner.startTransaction('READ COMMITTED'));
+    await work(runner.manager)
+      .then(() => runner.commitTransaction())
+      .finally(() => runner.release());
+  }
+
+  /** Resolves when a call has begun to wait for a lock. */
+  function nextWaiter(): Promise<void> {
+    const waiting = promised();
+    const stop = owner.locks.events.subscribe(({ type }) => void (type === 'waiting' && waiting.keep()));
+    return waiting.kept.then(stop);
+  }
+
+  describe('with explicit resume', () => {
+    guardedWith({ resume: 'explicit', currentManager: () => ambient.getStore() });
+
+    it('is resumed by a call that passes the manager, also through acquire()', async () => {
+      await unidentified(async (manager) => {
+        await locked(() => add(manager));
+        await locked(() => add(manager), { transaction: manager, waitMs: 0 });
+        const lease = await owner.locks.acquire(key, { transaction: manager, waitMs: 0 });
+        await lease.run(() => add(manager));
+        await lease.release();
+      });
+      expect([await paid(), warnings]).toEqual([3, []]);
+    });
+
+    it.each([
+      ['in its async context', transaction],
+      ['beside an unidentified transaction', unidentified],
+    ])('is not resumed without the manager %s, and the error names the fix', async (_where, begin) => {
+      await begin(async (manager) => {
+        await locked(() => add(manager));
+        for (const waitMs of [0, 350])
+          await expect(locked(() => add(manager), { waitMs })).rejects.toThrow('{ transaction: manager }');
+        expect(await owner.locks.tryAcquire(key)).toBeNull();
+      });
+      expect(await paid()).toBe(1);
+    });
+
+    it('makes a listener wait for COMMIT', async () => {
+      let listener!: Promise<unknown>;
+      await transaction(async (manager) => {
+        const before = await locked(() => paid(manager));
+        const waiting = nextWaiter();
+        listener = locked(() => add());
+        await waiting;
+        await locked(() => setPaid(manager, before + 1), { transaction: manager });
+      });
+      await listener;
+      expect(await paid()).toBe(2);
+    });
+
+    it('is resumed through currentManager, and the first statement in the transaction confirms the call', async () => {
+      await withAmbient(async (manager) => {
+        await locked(() => add(manager));
+        await locked(() => add(manager).then(() => label(db)), { waitMs: 0 });
+      });
+      expect([await paid(), await labels()]).toEqual([2, 1]);
+    });
+
+    it.each([
+      ['a read', () => labels()],
+      ['a write', () => label(db)],
+      ['a transaction', () => db.transaction(label)],
+    ])('rejects %s of a provisional call on another connection', async (_name, work) => {
+      await withAmbient(async (manager) => {
+        await locked(() => paid(manager));
+        await expect(locked<unknown>(work)).rejects.toMatchObject({
+          code: 'OUTSIDE_TRANSACTION',
+          message: expect.stringContaining('currentManager'),
+        });
+        await locked(() => add(manager));
+      });
+      expect([await paid(), await labels(), owner.locks.busy]).toEqual([1, 0, false]);
+    });
+
+    it('is not resumed by acquire() through currentManager', async () => {
+      await withAmbient(async (manager) => {
+        await locked(() => add(manager));
+        expect(await owner.locks.tryAcquire(key)).toBeNull();
+      });
+    });
+
+    it('rejects the write of a waiting branch whose transaction has rolled back', async () => {
+      const [entered, finish] = [promised(), promised()];
+      const holder = elsewhere(() => locked(() => (entered.keep(), finish.kept)));
+      await entered.kept;
+      let branch!: Promise<unknown>;
+      const failing = transaction((manager) => {
+        branch = outcomeOf(locked(() => label(manager)));
+        return Promise.reject(new Error('undo'));
+      });
+      await expect(failing).rejects.toThrow('undo');
+      finish.keep();
+      await holder;
+      expect([await branch, await labels()]).toEqual([expect.not.stringMatching(/^ok$/), 0]);
+    });
+  });
+
+  describe('with a faulty currentManager', () => {
+    const currentManager = jest.fn();
+    guardedWith({ currentManager });
+
+    it.each([
+      ['throws', () => ambient.getStore()!.queryRunner],
+      ['returns a promise', () => Promise.resolve(db)],
+    ])('starts no work if that %s', async (_how, faulty) => {
+      currentManager.mockImplementation(faulty);
+      await expect(locked(() => add())).rejects.toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+        message: expect.stringContaining('currentManager'),
+      });
+      expect([await paid(), owner.locks.busy]).toEqual([0, false]);
+    });
+  });
+
+  describe('by default', () => {
+    guardedWith({});
+
+    it('is resumed without a warning by a call that then uses the transaction', async () => {
+      await transaction(async (manager) => {
+        await locked(() => add(manager));
+        await locked(() => labels().then(() => add(manager)));
+      });
+      expect([await paid(), warnings]).toEqual([2, []]);
+    });
+
+    it('is resumed by a call without the manager after an earlier call has passed it', async () => {
+      await transaction(async (manager) => {
+        await locked(() => add(manager), { transaction: manager });
+        await locked(() => add(manager));
+      });
+      expect([await paid(), warnings]).toEqual([2, []]);
+    });
+
+    it('warns once per call site about a call that never uses the transaction', async () => {
+      await transaction(async (manager) => {
+        await locked(() => paid(manager));
+        for (let round = 0; round < 3; round += 1) await locked(() => add());
+        await locked(() => add(manager));
+      });
+      expect(await paid()).toBe(4);
+      expect(guessWarnings()).toEqual([expect.stringContaining('resume-modes.spec.ts')]);
+    });
+
+    it('lets acquire() resume from an unidentified transaction, with a warning', async () => {
+      await unidentified(async (manager) => {
+        await locked(() => add(manager));
+        await (await owner.locks.acquire(key, LONG)).release();
+      });
+      expect(guessWarnings()).toHaveLength(1);
+    });
+
+    it('makes work that started beside the transaction wait for COMMIT', async () => {
+      const loaded = promised();
+      const job = async () => {
+        const runner = owner.dataSource.createQueryRunner();
+        await runner.connect();
+        await runner.startTransaction('READ COMMITTED');
+        const before = await locked(() => paid(runner.manager));
+        const waiting = nextWaiter();
+        loaded.keep();
+        await waiting;
+        await locked(() => setPaid(runner.manager, before + 1));
+        await runner.commitTransaction();
+        await runner.release();
+      };
+      await Promise.all([job(), loaded.kept.then(() => locked(() => add()))]);
+      expect([await paid(), warnings]).toEqual([2, []]);
+    });
+
+    it('rejects a blocked listener when a call of the transaction needs the lock', async () => {
+      let listener!: Promise<unknown>;
+      await transaction(async (manager) => {
+        await locked(() => label(manager));
+        const entered = promised();
+        listener = outcomeOf(locked(() => (entered.keep(), labels())));
+        await entered.kept;
+        await locked(() => add(manager), { transaction: manager });
+      });
+      expect([await listener, await paid()]).toEqual(['OUTSIDE_TRANSACTION', 1]);
+    });
+
+    it.each<[string, string, number, (manager: EntityManager, old: Invoice) => Promise<unknown>]>([
+      ['update() from the old read', 'LOCK_INSIDE_TRANSACTION', 1, (m, old) => setPaid(m, old.paid + 1)],
+      [
+        'save() of the old object',
+        'LOCK_INSIDE_TRANSACTION',
+        1,
+        (m, old) => m.save(Object.assign(old, { paid: 9 })),
+      ],
+      [
+        'save() of the old object after a new read',
+        'LOCK_INSIDE_TRANSACTION',
+        1,
+        (m, old) => load(m).then(() => m.save(Object.assign(old, { paid: 9 }))),
+      ],
+      ['update() from a new read', 'ok', 2, add],
+      ['increment()', 'ok', 2, (m) => m.increment(Invoice, { id }, 'paid', 1)],
+      ['update() of another column', 'ok', 1, (m) => m.update(Invoice, { id }, { status: 'SETTLED' })],
+      ['an insert', 'ok', 1, (m) => m.insert(InvoiceLine, { invoice: { id }, text: 'new' })],
+    ])('after a guessed call has changed a fenced row, %s is %s', async (_name, expected, total, write) => {
+      const outcome = transaction(async (manager) => {
+        const old = await locked(() => load(manager));
+        await locked(() => add());
+        await locked(() => write(manager, old));
+      });
+      expect([await outcomeOf(outcome), await paid()]).toEqual([expected, total]);
+    });
+
+    it('rejects a listener that overwrites a fenced row from a view that missed the transaction', async () => {
+      let listener!: Promise<unknown>;
+      await transaction(async (manager) => {
+        await locked(() => add(manager));
+        const hasRead = promised();
+        const addFromView = async () => {
+          const [row] = await db.query(`SELECT paid FROM balance WHERE id = '${id}'`);
+          hasRead.keep();
+          await setPaid(db, row.paid + 10);
+        };
+        listener = outcomeOf(locked(addFromView));
+        await hasRead.kept;
+      });
+      expect([await listener, await paid()]).toEqual(['LOCK_INSIDE_TRANSACTION', 1]);
+    });
+  });
+
+  describe.each(['guess', 'explicit'] as const)('with resume: %s', (resume) => {
+    guardedWith({ resume });
+
+    it('names the pool when a call times out inside a transaction', async () => {
+      const lease = await owners.hold(owner, key);
+      const inside = transaction(() => locked(() => add(), { waitMs: 0 }));
+      await expect(inside).rejects.toThrow('exhaust the pool');
+      await expect(locked(() => add(), { waitMs: 0 })).rejects.toThrow('Try again later.');
+      await lease.release();
+    });
+  });
+});
