@@ -175,6 +175,7 @@ export default defineConfig({
           page('Transfers', '/recipes/transfers'),
           page('Multi-tenancy', '/recipes/tenants'),
           page('Webhooks', '/recipes/webhooks'),
+          page('Swagger', '/recipes/swagger'),
           page('GraphQL', '/recipes/graphql'),
           page('gRPC', '/recipes/grpc'),
           page('WebSockets', '/recipes/websockets'),
