@@ -76,8 +76,8 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'a record is completed inside a foreign decorator',
-    file: 'nest/decorators/adjacent-lock.ts',
-    instead: ' || upper?.method !== lower?.wrapper',
+    file: 'nest/decorators/method-plan.ts',
+    instead: ' && !hasForeignStep()',
     write: '',
     spec: 'test/promises/idempotency/paired-lock.spec.ts',
     test: 'a decorator between the two',

@@ -24,7 +24,8 @@ import {
   type Method,
 } from './method-source.js';
 import type { Fits } from './method-types.js';
-import { wrapMethod, type MethodCall } from './wrap-method.js';
+import type { MethodCall } from './method-plan.js';
+import { wrapMethod } from './wrap-method.js';
 
 /**
  * Where a call carries its fencing token, and which store issued it.
@@ -181,10 +182,10 @@ async function runWithToken(call: AcceptingCall): Promise<unknown> {
   const [args, header] = splitHeader(call);
   if (!header && !method.from && isDirectTestCall()) return call.goOn(args);
   const token = tokenOf(method, args, header);
-  if (token === undefined) return call.goOn(args);
+  if (token === undefined) return call.proceed(args);
   const handedOver = { key: labelledKey(method.keyOf(args)).key, token };
   await locks.acceptToken(handedOver, method.store);
-  return runHandedOver(beginHandOver([handedOver]), () => call.goOn(args));
+  return runHandedOver(beginHandOver([handedOver]), () => call.proceed(args));
 }
 
 const WAIVED = Symbol.for('nestjs-distributed-lock/token-header-waived');

@@ -16,15 +16,14 @@ import { pairedLockOf } from './adjacent-lock.js';
 import { idempotencyOf, locksFor, type AppIdempotency } from './app-services.js';
 import { CallIdentity } from './call-identity.js';
 import { readerOf } from './callers.js';
-import { positionsOf } from './filled-parameters.js';
 import { AnswerKeeper } from './http-answer.js';
 import { finalErrorsOfRoute } from './http-failure.js';
 import { inspectUploads, mayHaveUploads } from './http-payload.js';
 import { splitExchange, type HttpExchange } from './http-request.js';
-import { ClaimedCall, type GoOn, type IdempotentMethod } from './idempotent-method.js';
+import type { IdempotentMethod } from './idempotent-method.js';
 import { LateResultCodec } from './late-result.js';
+import type { Claim, MethodCall } from './method-plan.js';
 import { UnparsedBody } from './unparsed-body.js';
-import { decoratedMethodsOf } from './wrap-method.js';
 import { EscapingLogger } from '../escaping-logger.js';
 
 type Options = RunOnceOptions<unknown>;
@@ -43,21 +42,16 @@ export class IdempotentMethodCall {
   /** Set if the request has a body that is missing from its fingerprint. */
   #unparsedBody: UnparsedBody | undefined;
 
-  constructor(
-    private readonly method: IdempotentMethod,
-    private readonly self: unknown,
-    args: readonly unknown[],
-  ) {
-    [this.#args, this.#exchange] = splitExchange(method, args);
+  constructor(private readonly call: MethodCall<IdempotentMethod>) {
+    [this.#args, this.#exchange] = splitExchange(call.method, call.args);
   }
 
-  /** @param goOn leads the call through all of our decorators to the method */
-  async run(goOn: GoOn): Promise<unknown> {
-    const { method } = this;
-    const app = idempotencyFor(method, this.self);
-    const identity = new CallIdentity(method, app, this.self, this.#args, this.#exchange);
+  async run(): Promise<unknown> {
+    const { plan, method, self } = this.call;
+    const app = idempotencyFor(method, self);
+    const identity = new CallIdentity(method, app, self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
-    if (isUnkeyed && !needsAttempt(method)) return goOn(this.#args, new ClaimedCall((run) => run()));
+    if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
     const compared =
       isUnkeyed || method.options.fingerprint !== undefined ? undefined : this.#exchange?.request;
     this.#unparsedBody = compared && UnparsedBody.of(compared, method.label);
@@ -67,7 +61,7 @@ export class IdempotentMethodCall {
       inspection && (await inspection),
     );
     if (isBoundToCredentials) warnOfUnnamedCaller(method);
-    const pairedLock = pairedLockOf(method, this.#args, locksFor(method, this.self), app.service);
+    const pairedLock = pairedLockOf(this.call, this.#args, locksFor(method, self), app.service);
     // Object.assign(), because V8 is several times slower at a spread that further properties follow.
     const optionsWith = (classes: Options['classes'], finalErrors: FinalErrors): Options =>
       Object.assign<Options, object, Options>({}, method.options, {
@@ -78,7 +72,7 @@ export class IdempotentMethodCall {
         fingerprint,
         equivalentFingerprints,
         comparesAllVersions: this.#exchange && mayHaveUploads(method, this.#exchange.request, this.#args),
-        around: (work) => this.#throughDecorators(goOn, work, pairedLock),
+        around: (work) => this.#proceed(work, pairedLock),
         pairedLock,
       });
     if (!this.#exchange) {
@@ -95,11 +89,7 @@ export class IdempotentMethodCall {
     const keeper = new AnswerKeeper(response, method, app.answers, {
       reader: readerOf(method, app, request),
       takesResponse: this.#args.includes(response),
-      late: new LateResultCodec(
-        call.key,
-        method.options.classes,
-        knownClassesOf(locksFor(method, this.self)),
-      ),
+      late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locksFor(method, self))),
     });
     const { classes } = keeper;
     const finalErrors = withRefusedStreams(finalErrorsOfRoute(method, keeper.finalErrors));
@@ -112,39 +102,29 @@ export class IdempotentMethodCall {
     return this.#wasSkipped ? answer : keeper.give(answer);
   }
 
-  /** The record is claimed. Now the call goes on, e.g. takes a lock, and does the work when it reaches the method. */
-  async #throughDecorators(
-    goOn: GoOn,
-    work: () => Promise<unknown>,
-    pairedLock: PairedLock | undefined,
-  ): Promise<unknown> {
+  /** The record is claimed. The later steps, such as a lock, follow. `work` runs when they reach the body. */
+  async #proceed(work: () => Promise<unknown>, pairedLock: PairedLock | undefined): Promise<unknown> {
     this.#wasSkipped = true;
-    const guardedWork = guardsRetries(this.method) ? untilOutcomeIsUnknown(work) : work;
-    const atMethod: ClaimedCall['atMethod'] = (runMethod) => {
+    const guardedWork = guardsRetries(this.call) ? untilOutcomeIsUnknown(work) : work;
+    const runBody: Claim['runBody'] = (runMethod) => {
       this.#wasSkipped = false;
       this.#runMethod = runMethod;
       this.#unparsedBody?.requireUnread(); // it may have arrived while the call waited
       return guardedWork();
     };
-    return await goOn(this.#args, new ClaimedCall(atMethod, false, pairedLock));
+    return await this.call.proceed(this.#args, { runBody, pairedLock });
   }
 
   async #work(attempt: Attempt): Promise<unknown> {
     const body = currentExecution();
-    if (body instanceof Body) body.startsWithOneCall = () => this.method.startsWithOneCall;
-    return oneValueOf(await this.#runMethod(attempt), this.method.label, this.#exchange !== undefined);
+    if (body instanceof Body) body.startsWithOneCall = () => this.call.method.startsWithOneCall;
+    return oneValueOf(await this.#runMethod(attempt), this.call.method.label, this.#exchange !== undefined);
   }
 }
 
-/**
- * The topmost of our decorators claims the record. A retry decorator between that one and `@Idempotent` therefore repeats the method under
- * one claim, where the store cannot apply `onCrash`.
- */
-function guardsRetries(method: IdempotentMethod): boolean {
-  if ((method.options.onCrash ?? 'rerun') === 'rerun') return false;
-  const fromBottom = decoratedMethodsOf(method.owner, method.name);
-  const upwards = fromBottom.slice(fromBottom.indexOf(method));
-  return upwards.some((upper, i) => i > 0 && upper.method !== upwards[i - 1]?.wrapper);
+/** A retry decorator above `@Idempotent` that runs after the claim repeats the method under that claim, where the store cannot apply `onCrash`. */
+function guardsRetries({ plan, method }: MethodCall<IdempotentMethod>): boolean {
+  return plan.hasForeignAboveIdempotent && (method.options.onCrash ?? 'rerun') !== 'rerun';
 }
 
 /** Once `work` has failed with an unknown outcome, further calls get that error instead of running it. */
@@ -162,9 +142,11 @@ function untilOutcomeIsUnknown(work: () => Promise<unknown>): () => Promise<unkn
 }
 
 /** A call without its optional key still needs a record for these parameters. It gets a random key. */
-function needsAttempt({ owner, name, options }: IdempotentMethod): boolean {
-  return Boolean(options.transactional) || positionsOf(owner, name, '@IdempotencyKey').length > 0;
+function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
+  return Boolean(method.options.transactional) || plan.keyParameters.length > 0;
 }
+
+const WITHOUT_RECORD: Claim = { runBody: (body) => body() };
 
 const logger = new EscapingLogger('DistributedLock');
 const warned = new WeakSet<IdempotentMethod>();

@@ -1,5 +1,5 @@
 import { LockConfigInvalidError, startsWithOneCall, warnDeprecated } from '../../locks/index.js';
-import type { Attempt, PairedLock, RunOnceOptions } from '../../idempotency/index.js';
+import type { RunOnceOptions } from '../../idempotency/index.js';
 import { isHttpHandler, nestParametersOf, type NestParameters } from '../nest-internals.js';
 import { filledParametersOf } from './filled-parameters.js';
 import { keyOfMethod, type KeyOf, type KeySource } from './method-key.js';
@@ -73,39 +73,10 @@ export interface IdempotentMethod extends DecoratedMethod {
   readonly requestIndex: number;
   /** Whether the method, as its class declares it, begins with one call and nothing else. Other decorators do not change this. */
   readonly startsWithOneCall: boolean;
-  readonly claimRecord: FirstStep;
 }
 
 export function isIdempotent(method: DecoratedMethod): method is IdempotentMethod {
   return method.decorator === '@Idempotent';
-}
-
-/** What happens first to a call from outside. It ends with `goOn`. */
-export type FirstStep = (self: unknown, args: readonly unknown[], goOn: GoOn) => unknown;
-
-/** Leads a call through our decorators to the method. */
-export type GoOn = (args: readonly unknown[], claimed?: ClaimedCall) => unknown;
-
-/**
- * What the decorators pass on as the last argument, until the method is reached. Either the record of the call has been claimed, or a
- * schedule has made the call, or both.
- *
- * An async context would not do: a queue may start the call in the context of another one.
- */
-export class ClaimedCall {
-  /**
-   * @param atMethod called when the method is reached, with every lock held; it runs the method, as an attempt if there is a record
-   * @param isTick a schedule has made the call. It waits for its lock for as long as it takes
-   */
-  constructor(
-    readonly atMethod: (run: (attempt?: Attempt) => unknown) => unknown,
-    readonly isTick = false,
-    readonly pairedLock?: PairedLock,
-  ) {}
-
-  static byTick(claimed?: ClaimedCall): ClaimedCall {
-    return new ClaimedCall(claimed?.atMethod ?? ((run) => run()), true, claimed?.pairedLock);
-  }
 }
 
 /**
@@ -117,7 +88,7 @@ export function idempotentMethod(
   key: KeySource | undefined,
   options: IdempotentOptions,
   declaredIn?: object,
-): Omit<IdempotentMethod, 'claimRecord'> {
+): IdempotentMethod {
   const { owner, name, label } = decorated;
   const place = { ...decorated, owner: declaredIn ?? owner };
   const source = readMethodSource(place);

@@ -83,19 +83,14 @@ export function Idempotent(
     target: readonly [object, string | symbol, PropertyDescriptor?],
     declaredIn?: object,
   ): void => {
-    const describe = (decorated: DecoratedMethod): IdempotentMethod => {
-      const method: IdempotentMethod = {
-        ...idempotentMethod(
-          decorated,
-          key,
-          readOptions(`@Idempotent on ${decorated.label}`, options, RULES),
-          declaredIn,
-        ),
-        claimRecord: (self, args, goOn) => new IdempotentMethodCall(method, self, args).run(goOn),
-      };
-      return method;
-    };
-    wrapMethod('@Idempotent', target, describe, (call) => call.goOn());
+    const describe = (decorated: DecoratedMethod): IdempotentMethod =>
+      idempotentMethod(
+        decorated,
+        key,
+        readOptions(`@Idempotent on ${decorated.label}`, options, RULES),
+        declaredIn,
+      );
+    wrapMethod('@Idempotent', target, describe, (call) => new IdempotentMethodCall(call).run());
   };
   return (owner: object, name?: string | symbol, descriptor?: PropertyDescriptor): void => {
     if (name !== undefined) return decorate([owner, name, descriptor]);

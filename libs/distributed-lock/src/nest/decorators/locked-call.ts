@@ -18,8 +18,8 @@ import {
 import { locksFor } from './app-services.js';
 import { positionsOf } from './filled-parameters.js';
 import { keysOfMethod, type KeyOf, type KeysSource } from './method-key.js';
+import type { MethodCall } from './method-plan.js';
 import { readMethodSource, resultKindOf, type DecoratedMethod, type ResultKind } from './method-source.js';
-import type { MethodCall } from './wrap-method.js';
 
 /**
  * Options of `@Locked`. Durations are milliseconds. Omitted options come from the module's `defaults`.
@@ -200,10 +200,10 @@ function answerBusy(
 /** Calls the method, with the lease in its `@CurrentLease()` parameter. */
 export function runMethod(call: LockedCall, lease: Lease): unknown {
   const { leaseParameters } = call.method;
-  if (leaseParameters.length === 0) return call.goOn();
+  if (leaseParameters.length === 0) return call.proceed();
   const args = [...call.args];
   for (const index of leaseParameters) args[index] = lease;
-  return call.goOn(args);
+  return call.proceed(args);
 }
 
 /** Refuses a result whose work begins only when somebody reads it. The lock has been given back by then. */

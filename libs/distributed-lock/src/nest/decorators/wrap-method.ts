@@ -1,70 +1,21 @@
 import 'reflect-metadata';
 
 import { LockConfigInvalidError } from '../../locks/index.js';
-import type { Attempt, PairedLock } from '../../idempotency/index.js';
 import { injectLocks } from './app-services.js';
-import { positionsOf } from './filled-parameters.js';
-import { ClaimedCall, isIdempotent, type FirstStep, type GoOn } from './idempotent-method.js';
+import { enter } from './invoke.js';
+import { planOf, type MethodCall, type MethodPlan } from './method-plan.js';
 import { classOf, isStaticOwner, type DecoratedMethod, type Method } from './method-source.js';
-import { ScheduledCall } from './scheduled-call.js';
 
 /*
- * What `@Locked`, `@Idempotent` and `@AcceptFencingToken` have in common. Each of them wraps the method: it puts a function of its own in
- * the method's place. A call passes these functions from the top down, and then reaches the method:
- *
- *   @Locked('invoice:<id>')       claims the record, because it is the first one; then takes the lock
- *   @Idempotent('invoice:<id>')   only passes the call on
- *   async pay(id: string) { … }   the attempt begins
- *
- * So the order of the two makes no difference. The record is always claimed first, and a busy lock leaves it free.
+ * What `@Locked`, `@Idempotent` and `@AcceptFencingToken` have in common. Each of them puts a wrapper in the method's place, and adds itself
+ * to the class's list of decorated methods. The outermost wrapper then runs them all: see method-plan.ts.
  */
 
-/** One call, as one of our decorators sees it. */
-export class MethodCall<M extends DecoratedMethod = DecoratedMethod> {
-  constructor(
-    readonly method: M,
-    /** The object that the method was called on. */
-    readonly self: unknown,
-    readonly args: readonly unknown[],
-    private readonly claimed: ClaimedCall | undefined,
-  ) {}
-
-  /** See {@link ClaimedCall}. */
-  get isTick(): boolean {
-    return this.claimed?.isTick ?? false;
-  }
-
-  get pairedLock(): PairedLock | undefined {
-    return this.claimed?.pairedLock;
-  }
-
-  /** Calls what the decorator has wrapped: the method, or the function of the decorator below. */
-  goOn(args: readonly unknown[] = this.args): unknown {
-    const { method: decorated, self, claimed } = this;
-    const { owner, name, method } = decorated;
-    if (!claimed) return method.apply(self, args as never[]);
-    const isMethod = decoratedMethodsOf(owner, name)[0] === decorated;
-    if (!isMethod) return method.apply(self, [...args, claimed] as never[]);
-    return claimed.atMethod((attempt) => method.apply(self, withFilled(decorated, args, attempt) as never[]));
-  }
-}
-
-function withFilled(
-  { owner, name }: DecoratedMethod,
-  args: readonly unknown[],
-  attempt: Attempt | undefined,
-): unknown[] {
-  const all = [...args];
-  if (!attempt) return all;
-  for (const index of positionsOf(owner, name, '@IdempotencyKey')) all[index] = attempt.idempotencyKey;
-  for (const index of positionsOf(owner, name, '@CurrentManager')) all[index] = attempt.manager;
-  return all;
-}
-
 /**
- * Puts a function of ours in the place of the method. It hands every call to `run`.
+ * Puts a function of ours in the place of the method.
  *
  * @param describe adds what the decorator knows about the method
+ * @param run the decorator's step in each call
  * @throws {LockConfigInvalidError} the decorator stands on something that is no method
  */
 export function wrapMethod<M extends DecoratedMethod>(
@@ -74,44 +25,20 @@ export function wrapMethod<M extends DecoratedMethod>(
   run: (call: MethodCall<M>) => unknown,
 ): M {
   const method = requireMethod(decorator, owner, name, descriptor);
-  let firstStep: FirstStep | undefined;
+  let plan: MethodPlan | undefined;
   const wrapper = function (this: unknown, ...args: unknown[]): unknown {
-    const goOn: GoOn = (given, claimed) => run(new MethodCall(decorated, this, given, claimed));
-    const last = args.at(-1);
-    if (last instanceof ClaimedCall) return goOn(args.slice(0, -1), last);
-    const first = (firstStep ??= firstStepOf(decorated));
-    if (!(last instanceof ScheduledCall)) return first(this, args, goOn);
-    return last.run(args.slice(0, -1), (own) =>
-      first(this, own, (given, claimed) => goOn(given, ClaimedCall.byTick(claimed))),
-    );
+    plan ??= planOf(decoratedMethodsOf(owner, name));
+    return enter(plan, decorated, this, args);
   };
   copyProperties(method, wrapper);
-  const decorated = describe({ decorator, owner, name, method, wrapper, label: labelOf(owner, name) });
+  const decorated = {
+    ...describe({ decorator, owner, name, method, wrapper, label: labelOf(owner, name) }),
+    run,
+  };
   (descriptor as PropertyDescriptor).value = wrapper;
   Reflect.defineMetadata(DECORATED_METHODS, [...decoratedMethodsOf(owner), decorated], owner);
   if (!isStaticOwner(owner)) injectLocks(owner);
   return decorated;
-}
-
-/** What a decorator does first when a call comes from outside. It is asked at the first call, when all decorators have run. */
-function firstStepOf(decorated: DecoratedMethod): FirstStep {
-  const fromBottom = decoratedMethodsOf(decorated.owner, decorated.name);
-  const claimRecord = fromBottom.find(isIdempotent)?.claimRecord;
-  // An @AcceptFencingToken above the others looks at the token before the record is claimed.
-  const claiming = fromBottom.findLast(({ decorator }) => decorator !== '@AcceptFencingToken');
-  if (!claimRecord || !claiming || fromBottom.indexOf(decorated) > fromBottom.indexOf(claiming))
-    return (_self, args, goOn) => goOn(args);
-  return decorated === claiming ? claimRecord : () => Promise.reject(claimWasDropped(decorated, claiming));
-}
-
-function claimWasDropped(
-  { label, decorator }: DecoratedMethod,
-  { decorator: above }: DecoratedMethod,
-): LockConfigInvalidError {
-  return new LockConfigInvalidError(
-    `${label} did not run. Between ${above} and ${decorator} it has another decorator, which does not forward all arguments. Let that one ` +
-      'call original.apply(this, args), or put it above both.',
-  );
 }
 
 /** The metadata of a prototype or class that lists its decorated methods. Two copies of the package share it. */

@@ -1,0 +1,99 @@
+/*
+ * Decides once what every call of a decorated method does, and in which order. `wrapMethod()` asks for the plan at the first call, when all
+ * decorators have been applied. `invoke()` follows it.
+ *
+ *   @AcceptFencingToken('invoice:<id>')   1. checks the token
+ *   @Locked('invoice:<id>')               3. acquires the lock
+ *   @Traced()                             4. a foreign decorator
+ *   @Idempotent('invoice:<id>')           2. claims the record
+ *   async pay(id: string) { … }           5. the body
+ *
+ * Only `@Idempotent` changes its place: it runs before every lock. So a retry is replayed while a lock is busy, and a busy lock leaves the
+ * record free.
+ */
+import type { Attempt, PairedLock } from '../../idempotency/index.js';
+import { positionsOf } from './filled-parameters.js';
+import type { DecoratedMethod, Method } from './method-source.js';
+
+/** One call, as one of our decorators sees it. */
+export interface MethodCall<M extends DecoratedMethod = DecoratedMethod> {
+  readonly plan: MethodPlan;
+  readonly method: M;
+  /** The object that the method was called on. */
+  readonly self: unknown;
+  readonly args: readonly unknown[];
+  /** A schedule has made the call. It waits for its lock for as long as it takes. */
+  readonly isTick: boolean;
+  readonly pairedLock: PairedLock | undefined;
+  /** Runs the remaining steps. Only `@Idempotent` passes a claim. */
+  proceed(args?: readonly unknown[], claim?: Claim): unknown;
+}
+
+/** What `@Idempotent` hands to the later steps of a call. */
+export interface Claim {
+  /** Called with every lock held. It runs the body, as an attempt if the call has a record. */
+  runBody(body: (attempt?: Attempt) => unknown): unknown;
+  readonly pairedLock?: PairedLock | undefined;
+}
+
+/** One of our decorators on a method, with what it does in each call. */
+interface AppliedDecorator extends DecoratedMethod {
+  run(call: MethodCall): unknown;
+}
+
+export type Step =
+  | { readonly kind: 'claim' | 'token' | 'lock'; readonly method: AppliedDecorator }
+  /** Foreign decorators between two of ours. Those below the lowest of ours are a part of the body. */
+  | { readonly kind: 'foreign' | 'body'; readonly target: Method };
+
+export interface MethodPlan {
+  readonly steps: readonly Step[];
+  /** For each of our decorators, the position in `steps` of a call that arrives at its wrapper. */
+  readonly entries: ReadonlyMap<DecoratedMethod, number>;
+  /** The decorator at whose place the record is claimed, and the position of that step. Undefined without `@Idempotent`. */
+  readonly claim: { readonly at: DecoratedMethod; readonly position: number } | undefined;
+  /** Our two decorators, if there are only two, with nothing between them. */
+  readonly adjacentPair: readonly DecoratedMethod[] | undefined;
+  /** A foreign decorator is written above `@Idempotent`, but below another of ours. */
+  readonly hasForeignAboveIdempotent: boolean;
+  /** Positions of `@IdempotencyKey()`. */
+  readonly keyParameters: readonly number[];
+  /** Positions of `@CurrentManager()`. */
+  readonly managerParameters: readonly number[];
+}
+
+/** @param decorators ours on one method, from the bottom up; at least one */
+export function planOf(decorators: readonly DecoratedMethod[]): MethodPlan {
+  // Those of an older copy of the package have no `run`, and count as foreign.
+  const fromBottom = decorators.filter((method): method is AppliedDecorator => 'run' in method);
+  const { owner, name, method: body } = fromBottom[0] as AppliedDecorator;
+  const idempotent = fromBottom.find(({ decorator }) => decorator === '@Idempotent');
+  const claimsAt = fromBottom.findLast(({ decorator }) => decorator !== '@AcceptFencingToken');
+  const steps: Step[] = [];
+  const entries = new Map<DecoratedMethod, number>();
+  const hasForeignStep = (): boolean => steps.some(({ kind }) => kind === 'foreign');
+  let claim: MethodPlan['claim'];
+  let hasForeignAboveIdempotent = false;
+  for (const [index, method] of [...fromBottom.entries()].reverse()) {
+    entries.set(method, steps.length);
+    if (idempotent && method === claimsAt) {
+      claim = { at: method, position: steps.length };
+      steps.push({ kind: 'claim', method: idempotent });
+    }
+    if (method === idempotent) hasForeignAboveIdempotent = hasForeignStep();
+    if (method.decorator === '@AcceptFencingToken') steps.push({ kind: 'token', method });
+    if (method.decorator === '@Locked') steps.push({ kind: 'lock', method });
+    const below = fromBottom[index - 1];
+    if (below && method.method !== below.wrapper) steps.push({ kind: 'foreign', target: method.method });
+  }
+  steps.push({ kind: 'body', target: body });
+  return {
+    steps,
+    entries,
+    claim,
+    adjacentPair: fromBottom.length === 2 && !hasForeignStep() ? fromBottom : undefined,
+    hasForeignAboveIdempotent,
+    keyParameters: positionsOf(owner, name, '@IdempotencyKey'),
+    managerParameters: positionsOf(owner, name, '@CurrentManager'),
+  };
+}
