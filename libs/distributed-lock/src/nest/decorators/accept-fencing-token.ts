@@ -180,7 +180,7 @@ async function runWithToken(call: AcceptingCall): Promise<unknown> {
   const { method, self } = call;
   const locks = locksFor(method, self);
   const [args, header] = splitHeader(call);
-  if (!header && !method.from && isDirectTestCall()) return call.goOn(args);
+  if (!header && !method.from && isDirectTestCall()) return call.proceed(args);
   const token = tokenOf(method, args, header);
   if (token === undefined) return call.proceed(args);
   const handedOver = { key: labelledKey(method.keyOf(args)).key, token };

@@ -47,7 +47,7 @@ export class IdempotentMethodCall {
   }
 
   async run(): Promise<unknown> {
-    const { plan, method, self } = this.call;
+    const { method, self } = this.call;
     const app = idempotencyFor(method, self);
     const identity = new CallIdentity(method, app, self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
