@@ -178,6 +178,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     const options = { urls: [server.url], queue, queueOptions };
     const imports = [LockTesting.module({ clock, defaults: { ttlMs: 250 } })]; // the pause before a requeue
     const module = await Test.createTestingModule({ imports, controllers }).compile();
+    expect(logged.splice(0)).toEqual([expect.stringContaining('ttlMs is 250 milliseconds')]);
     app = module.createNestMicroservice<MicroserviceOptions>({
       transport: Transport.RMQ,
       options: { ...options, ...(noAck !== undefined && { noAck }) },
