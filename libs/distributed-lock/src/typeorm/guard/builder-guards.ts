@@ -131,7 +131,7 @@ export class BuilderGuards {
     if (result.affected !== 0 || !used || !tokens?.length) return result;
     const runner = used.isReleased ? this.shared.dataSource.createQueryRunner() : used;
     try {
-      await this.shared.fence.requireNewest(runner, entity, tokens);
+      await this.shared.fence.checkEmptyWrite(runner, entity, tokens);
     } finally {
       if (runner !== used) await runner.release();
     }

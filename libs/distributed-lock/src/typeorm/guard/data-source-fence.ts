@@ -9,7 +9,7 @@ import {
   type OuterTransaction,
   type TokenCheck,
 } from '../../locks/index.js';
-import { type Dialect, isTransient, createOnce } from '../../sql/index.js';
+import { type Dialect, driverCode, isTransient, createOnce } from '../../sql/index.js';
 import {
   fenceTableSql,
   DatabaseFence,
@@ -30,6 +30,8 @@ import { databaseOf } from '../database/index.js';
 
 /** How long one step at boot may take. */
 const STEP_MS = 5_000;
+/** PostgreSQL's code for a statement that follows a failed one in its transaction. */
+const IN_FAILED_TRANSACTION = '25P02';
 
 interface DataSourceFenceOptions extends ResumeOptions {
   readonly dataSource: DataSource;
@@ -121,6 +123,21 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
       await refusals.told;
       throw refusal;
     }
+  }
+
+  /**
+   * As {@link requireNewest}, after a write of the application that changed nothing. Another branch of a `Promise.all()` may fail the
+   * transaction before the check is sent. The write then keeps its own result.
+   */
+  async checkEmptyWrite(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+  ): Promise<void> {
+    await this.requireNewest(runner, entity, tokens).catch((error: unknown) => {
+      const isReleased = (error as Error).name === 'QueryRunnerAlreadyReleasedError';
+      if (!isReleased && driverCode(error) !== IN_FAILED_TRANSACTION) throw error;
+    });
   }
 
   /**

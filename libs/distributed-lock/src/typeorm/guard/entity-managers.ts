@@ -92,7 +92,7 @@ export class EntityManagers {
     const runner = manager.queryRunner ?? this.shared.dataSource.createQueryRunner();
     try {
       for (const { entity, writeToken } of unchanged.values())
-        await this.shared.fence.requireNewest(runner, entity, [writeToken]);
+        await this.shared.fence.checkEmptyWrite(runner, entity, [writeToken]);
     } finally {
       if (runner !== manager.queryRunner) await runner.release();
     }
