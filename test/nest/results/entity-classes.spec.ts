@@ -25,7 +25,7 @@ afterEach(async () => {
 
 async function connect(entities: DataSourceOptions['entities']) {
   const database = await databases.sqlite.start();
-  const source = await database.connect({ entities, synchronize: true } as DataSourceOptions);
+  const source = await database.connect({ entities, synchronize: true });
   cleanups.push(() => source.destroy().then(() => database.stop()));
   return source;
 }

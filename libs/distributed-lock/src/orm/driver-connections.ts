@@ -36,9 +36,7 @@ function ignoreErrors(emitter: Emitter): void {
 
 /** Our statements get ordinary rows, whatever row format the application has chosen for its pool. */
 export function queryOn(connection: DriverConnection): AdapterQuery {
-  return hasMethod(connection, 'execute')
-    ? mysqlQueryOn(connection as MysqlConnection)
-    : pgQueryOn(connection);
+  return hasMethod(connection, 'execute') ? mysqlQueryOn(connection) : pgQueryOn(connection);
 }
 
 function pgQueryOn(client: DriverConnection & { binary?: boolean | undefined }): AdapterQuery {
