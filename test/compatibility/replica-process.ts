@@ -270,6 +270,15 @@ const commands = {
     return finish?.();
   },
 
+  /** Resolves with the tokens of concurrent calls for one key. */
+  contend(key: string, calls: number) {
+    const work = ({ token }: { token: number }) => new Promise<number>((done) => setTimeout(done, 5, token));
+    const options = { waitMs: HOUR_MS, ttlMs: HOUR_MS };
+    return Promise.all(
+      Array.from({ length: calls }, () => app.get(LockService).withLock(key, options, work)),
+    );
+  },
+
   list: () => app.get(LockService).list(),
 
   /** Moves the wall clock to New Year's Eve, lets the schedule fire, and returns how often the job ran here. */

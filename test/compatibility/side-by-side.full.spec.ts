@@ -1,5 +1,6 @@
 import { eventually } from '../support/eventually.js';
 import { describeWithServers, startRedis } from '../support/servers/index.js';
+import { redisCommand } from '../support/servers/redis-command.js';
 import { lockServers, sessionLocks } from '../support/stores.js';
 import { CALLS, deploy, describeOnEachStore, KEYED_CALLS, type Deployment } from './deployment.js';
 import { printed, TICK_YEAR } from './fixtures.js';
@@ -178,5 +179,33 @@ describe('locks that live with a session or a quorum', () => {
         Promise.all(servers.map((server) => server.stop())),
       );
     });
+  });
+});
+
+describeWithServers(['redis'], 'a busy key on Redis', () => {
+  it('is taken in turns by 0.3 and the present version', async () => {
+    const server = await startRedis();
+    const [holder, ...waiters] = [replicas['0.2'], replicas['0.3'], replicas.present];
+    try {
+      for (const replica of [holder, ...waiters]) await replica.do('open', { locks: server.url });
+      await holder.do('hold', 'hot');
+      const calls = Promise.all(waiters.map((replica) => replica.do('contend', 'account:hot', 20)));
+      await eventually(async () => {
+        const [queue = ''] = (await redisCommand(server.port, 'KEYS', '*:queue')) as string[];
+        expect(Number(await redisCommand(server.port, 'STRLEN', queue))).toBe(6);
+      });
+      await holder.do('resume', 'hot');
+      const tokens = await calls;
+      const order = tokens
+        .flat()
+        .sort((a, b) => a - b)
+        .map((token) => tokens[0]!.includes(token));
+      const handOffs = order.filter((isOlder, i) => i > 0 && isOlder !== order[i - 1]);
+      // There are 39, unless a process stalls for half a second and so misses turns.
+      expect(handOffs.length).toBeGreaterThanOrEqual(10);
+    } finally {
+      for (const replica of [holder, ...waiters]) await replica.do('close');
+      await server.stop();
+    }
   });
 });

@@ -158,7 +158,7 @@ export class StoreLocks {
         policy.tries += 1;
         const place = key.pending ? undefined : this.#queues.placeOf(request);
         let answer: Busy | Unanswered | undefined =
-          place?.isFirst === false ? await place.checkTurn(policy) : undefined;
+          place?.isDue === false ? await place.checkTurn(policy) : undefined;
         if (!answer) {
           throwIfAborted(request);
           // The caller before us may have given up while the store was being asked. Its claim is still under way, so we wait for that one.

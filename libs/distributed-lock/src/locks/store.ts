@@ -58,6 +58,11 @@ export interface LockStore {
   watch?(key: string, wake: () => void): KeyWatch;
   /** @internal Changes the wait queue of a key atomically, and reads it. Without it, processes compete for a busy key in no order. */
   updateWaitQueue?(change: WaitQueueChange, timeoutMs: number): Promise<WaitQueueState>;
+  /**
+   * @internal Reports the queue and the lock of a key, in order, after each release and each removal from the queue. Without a state,
+   * something may have changed and the queue has to be read. Without this method, waiters poll the queue.
+   */
+  watchWaitQueue?(key: string, listener: (state: WaitQueueState | undefined) => void): KeyWatch;
   /** The registry in which processes publish the locks that they hold and wait for. Optional. */
   readonly board?: ProcessRegistry;
   /** Closes only what the store itself opened. Does no harm when it is called twice. */

@@ -6,17 +6,22 @@ import type { LockStore, WaitQueueState } from './store.js';
 
 const KEY = 'account:house';
 
-/** Replicas of one store without notifications, on a manual clock. `test/stores/wait-queues.ts` covers the real stores. */
+/** Replicas of one store, on a manual clock. `test/stores/wait-queues.ts` covers the real stores. */
 class Cluster {
   readonly clock = new ManualClock();
   readonly #server = memoryStore({ clock: this.clock });
   waiters = '';
   queueCommands = 0;
+  readonly #listeners = new Set<(state: WaitQueueState) => void>();
+
+  /** @param messageMs how long a notification about the queue takes. Undefined: there are none */
+  constructor(private readonly messageMs: number | undefined) {}
 
   replica(latencyMs = 0.1, overrides: Partial<LockStore> = {}): LockService {
     const { clock } = this;
     const store = new ScriptedStore(clock);
-    store.onRelease = (request) => after(clock, latencyMs, () => this.#server.release(request, 0));
+    store.onRelease = (request) =>
+      after(clock, latencyMs, () => this.#server.release(request, 0).finally(() => this.#publish()));
     store.onAcquire = (claim) =>
       after(clock, latencyMs, async () => ({
         ...(await this.#server.tryAcquire(claim, 0)),
@@ -24,7 +29,11 @@ class Cluster {
       }));
     const updateWaitQueue: LockStore['updateWaitQueue'] = ({ add, remove }) =>
       after(clock, latencyMs, () => this.#update(add, remove));
-    const stores = { default: Object.assign(store, { updateWaitQueue }, overrides) };
+    const watchWaitQueue: LockStore['watchWaitQueue'] = (_, listener) => {
+      this.#listeners.add(listener);
+      return { hears: this.messageMs !== undefined, stop: () => this.#listeners.delete(listener) };
+    };
+    const stores = { default: Object.assign(store, { updateWaitQueue, watchWaitQueue }, overrides) };
     return new LockService({ stores, clock, defaults: { ttlMs: 60_000 } });
   }
 
@@ -32,16 +41,31 @@ class Cluster {
     this.queueCommands += 1;
     for (const id of remove) this.waiters = this.waiters.replace(id, '');
     if (!this.waiters.includes(add)) this.waiters += add;
+    if (remove.length > 0) await this.#publish();
+    return this.#state();
+  }
+
+  async #publish(): Promise<void> {
+    if (this.messageMs === undefined) return;
+    const state = await this.#state();
+    this.clock.schedule(this.messageMs, () => this.#listeners.forEach((listener) => listener(state)));
+  }
+
+  async #state(): Promise<WaitQueueState> {
     return { waiters: this.waiters, remainingMs: (await this.#server.look?.(KEY, 0))?.remainingMs ?? null };
   }
 }
 
-describe('the wait queue of a key', () => {
+describe.each([
+  ['no', undefined],
+  ['fast', 0],
+  ['slow', 5],
+])('the wait queue of a key, with %s notifications', (_, messageMs) => {
   let cluster: Cluster;
   let order: string;
 
   beforeEach(() => {
-    cluster = new Cluster();
+    cluster = new Cluster(messageMs);
     order = '';
   });
 

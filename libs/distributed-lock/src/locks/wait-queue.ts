@@ -2,7 +2,7 @@ import type { AcquirePolicy, LockRequest, Polling } from './acquire-policy.js';
 import type { Clock } from './clock.js';
 import type { ConcurrencyLimit } from './concurrency-limit.js';
 import { newOwnerId } from './platform.js';
-import type { Busy, Grant, LockStore, WaitQueueChange, WaitQueueState } from './store.js';
+import type { Busy, Grant, KeyWatch, LockStore, WaitQueueChange, WaitQueueState } from './store.js';
 import { withinTime } from './wait.js';
 
 /*
@@ -17,11 +17,16 @@ const MIN_WAIT_MS = 100;
 const QUEUE_TTL_MS = 30_000;
 /** How often the first replica checks that it is still in the queue. */
 const RECHECK_MS = 1_000;
+/** With notifications, how long a free key may stay silent before the queue is read. The first replica may have left without one. */
+const FREE_RECHECK_MS = 100;
 const COMMAND_TIMEOUT_MS = 1_000;
 const CLOSE_TIMEOUT_MS = 250;
 
 /** Sends a change for one key. Resolves with undefined if the store failed. */
 type SendChange = (change: Omit<WaitQueueChange, 'key' | 'ttlMs'>) => Promise<WaitQueueState | undefined>;
+
+/** Undefined if the store sends no notifications about its queues. */
+type WatchQueue = (listener: (state: WaitQueueState | undefined) => void) => KeyWatch | undefined;
 
 /** The places of this process in the wait queues of one store. */
 export class WaitQueues {
@@ -52,7 +57,8 @@ export class WaitQueues {
   /** The call has to wait: joins the queue, or keeps the place alive. */
   stay(policy: AcquirePolicy): QueuePlace | undefined {
     const key = policy.request.qualifiedKey;
-    if (this.#canJoin(policy)) this.#places.set(key, new QueuePlace(this.clock, this.#senderFor(key)));
+    const watch: WatchQueue = (listener) => this.store.watchWaitQueue?.(key, listener);
+    if (this.#canJoin(policy)) this.#places.set(key, new QueuePlace(this.clock, this.#senderFor(key), watch));
     const place = this.placeOf(policy.request);
     place?.keepAlive();
     return place;
@@ -95,6 +101,11 @@ function takesTurns({ permits, timing: { waitMs, maxHoldMs } }: LockRequest): bo
   return permits === undefined && waitMs >= MIN_WAIT_MS && Math.min(waitMs, maxHoldMs) < Infinity;
 }
 
+/** A command in flight, with the last notification since it was sent. Its response may be older, and must not overwrite that. */
+interface InFlight {
+  notification?: { readonly state: WaitQueueState | undefined };
+}
+
 /** The place of this process in the queue of one key. All its local callers share it. */
 export class QueuePlace {
   readonly #id = newWaiterId();
@@ -114,16 +125,25 @@ export class QueuePlace {
   #hasAdvanced = false;
   /** Commands are sent one after the other. Never rejects. */
   #commands: Promise<void> = Promise.resolve();
+  readonly #watch: KeyWatch | undefined;
+  /** When {@link #ahead} and {@link #remainingMs} were last updated. */
+  #observedAtMs = -Infinity;
+  /** True if something may have changed since then. */
+  #isOutdated = true;
+  #inFlight: InFlight | undefined;
 
   constructor(
     private readonly clock: Clock,
     private readonly send: SendChange,
+    watch: WatchQueue,
   ) {
     this.#movedAtMs = clock.monotonicMs();
+    this.#watch = watch((state) => this.#onNotification(state));
   }
 
-  get isFirst(): boolean {
-    return this.#ahead?.length === 0;
+  /** True if this replica is the first, and the key is not known to be held. */
+  get isDue(): boolean {
+    return this.#isFirst && !(this.#isCurrent && this.#remainingMs !== null);
   }
 
   /** False once no other replica has queued for a whole turn. */
@@ -134,8 +154,9 @@ export class QueuePlace {
   /** The key is idle until the next replica notices its turn. So polling is fast near the front, and slows down while nothing moves. */
   get polling(): Polling {
     const position = this.#ahead?.length ?? 0;
+    const shortestMs = this.#watch?.hears ? FREE_RECHECK_MS / 4 : 1;
     return {
-      intervalMs: Math.max(1, 2 * position, (this.clock.monotonicMs() - this.#movedAtMs) / 3),
+      intervalMs: Math.max(shortestMs, 2 * position, (this.clock.monotonicMs() - this.#movedAtMs) / 3),
       awaitsRelease: position === 0 || this.#remainingMs !== null,
     };
   }
@@ -143,13 +164,21 @@ export class QueuePlace {
   /** Undefined if the call may try to acquire the lock. If the store is unavailable, that attempt reports it. */
   async checkTurn(policy: AcquirePolicy): Promise<Busy | undefined> {
     const { attemptTimeoutMs, limit, request } = policy;
+    const { waitMs } = request.timing;
+    // A call fails, or skips a replica, only on a response of the store.
+    const isKnown = (): boolean => this.#isCurrent && policy.remainingMs > 0 && !this.#isOverdue(waitMs);
     // The response to an earlier command may be older than the notification that has woken the caller.
-    const read = (): Promise<void> => this.#enqueue(() => (this.isFirst ? undefined : this.#update()));
+    const read = (): Promise<void> =>
+      this.#enqueue(() => (this.#isFirst || isKnown() ? undefined : this.#update()));
     const options = { signals: limit.signals, read: () => true, recover: () => false };
-    if (!(await withinTime(this.clock, attemptTimeoutMs, read, options)) || this.isFirst) return undefined;
+    if (!(await withinTime(this.clock, attemptTimeoutMs, read, options))) return undefined;
+    if (this.isDue || (this.#isFirst && policy.remainingMs === 0)) return undefined;
     const isLastChance = this.#isStalled && policy.remainingMs === 0;
-    if (this.#remainingMs !== null || !(isLastChance || this.#isOverdue(request.timing.waitMs)))
-      return { kind: 'busy', retryAfterMs: this.#remainingMs };
+    if (this.#remainingMs !== null || !(isLastChance || this.#isOverdue(waitMs)))
+      return {
+        kind: 'busy',
+        retryAfterMs: this.#remainingMs && Math.max(0, this.#remainingMs - this.#ageMs),
+      };
     this.#skipped = this.#ahead ?? [];
     return undefined;
   }
@@ -165,6 +194,7 @@ export class QueuePlace {
     const remove = [...this.#skipped, this.#id];
     this.#skipped = [];
     this.#ahead = undefined;
+    this.#isOutdated = true;
     this.#hasAdvanced = true;
     void this.#enqueue(() => {
       this.#ahead = undefined; // an earlier command may have set it again
@@ -174,10 +204,27 @@ export class QueuePlace {
   }
 
   leave(): Promise<void> {
+    this.#watch?.stop();
     return this.#enqueue(async () => {
       const skipped = this.#isStalled ? (this.#ahead ?? []) : this.#skipped;
       await this.send({ remove: [...skipped, this.#id], add: '' });
     });
+  }
+
+  get #isFirst(): boolean {
+    return this.#ahead?.length === 0;
+  }
+
+  get #ageMs(): number {
+    return this.clock.monotonicMs() - this.#observedAtMs;
+  }
+
+  /** True while notifications keep this place up to date, so that it need not read the queue. None reports that a lease has expired. */
+  get #isCurrent(): boolean {
+    if (this.#isOutdated || !this.#watch?.hears) return false;
+    return (
+      this.#ageMs < (this.#remainingMs === null ? FREE_RECHECK_MS : Math.min(this.#remainingMs, RECHECK_MS))
+    );
   }
 
   /**
@@ -202,18 +249,40 @@ export class QueuePlace {
   async #update(remove: readonly string[] = []): Promise<void> {
     const sentAtMs = (this.#checkedAtMs = this.clock.monotonicMs());
     const writes = remove.length > 0 || sentAtMs - this.#writtenAtMs >= QUEUE_TTL_MS / 3;
+    const inFlight: InFlight = (this.#inFlight = {});
     const state = await this.send({ remove, add: writes ? this.#id : '' });
-    const waiters: readonly string[] = state?.waiters.match(WAITER_ID) ?? [];
-    const position = waiters.indexOf(this.#id);
-    if (position < 0) this.#writtenAtMs = -Infinity;
+    this.#inFlight = undefined;
+    const isQueued = this.#observe(state ?? { waiters: '', remainingMs: null });
+    if (!isQueued) this.#writtenAtMs = -Infinity;
     else if (writes) this.#writtenAtMs = sentAtMs;
-    if (waiters.some((id) => id !== this.#id)) this.#isAlone = false;
-    this.#observe(position < 0 ? waiters : waiters.slice(0, position), state?.remainingMs ?? null);
-    if (state && position < 0 && !writes) await this.#update();
+    if (state && !isQueued && !writes) return this.#update();
+    if (!inFlight.notification) return;
+    // A notification from before the move would make this replica the first one again.
+    const notified = inFlight.notification.state;
+    const mayPredateMove = remove.length > 0 && !this.#isFirst && notified?.waiters.startsWith(this.#id);
+    this.#onNotification(mayPredateMove ? undefined : notified);
   }
 
-  #observe(ahead: readonly string[], remainingMs: number | null): void {
-    const nowMs = this.clock.monotonicMs();
+  /** A queue without this place may be older than its join. */
+  #onNotification(state: WaitQueueState | undefined): void {
+    if (this.#inFlight) this.#inFlight.notification = { state };
+    if (this.#inFlight || !this.#ahead || !state?.waiters.includes(this.#id)) {
+      this.#isOutdated = true;
+      return;
+    }
+    this.#observe(state);
+    // Others write to the queue, which keeps it from expiring.
+    this.#checkedAtMs = this.clock.monotonicMs();
+  }
+
+  /** Returns whether this place is in the queue. */
+  #observe({ waiters, remainingMs }: WaitQueueState): boolean {
+    const ids: readonly string[] = waiters.match(WAITER_ID) ?? [];
+    const position = ids.indexOf(this.#id);
+    const ahead = position < 0 ? ids : ids.slice(0, position);
+    const nowMs = (this.#observedAtMs = this.clock.monotonicMs());
+    this.#isOutdated = position < 0;
+    if (ids.some((id) => id !== this.#id)) this.#isAlone = false;
     if (!this.#ahead || ahead[0] !== this.#ahead[0]) {
       this.#hasAdvanced ||= this.#ahead !== undefined;
       this.#movedAtMs = nowMs;
@@ -222,6 +291,7 @@ export class QueuePlace {
     if (remainingMs === null && this.#freeSinceMs === undefined) this.#freeSinceMs = this.#movedAtMs = nowMs;
     this.#ahead = ahead;
     this.#remainingMs = remainingMs;
+    return position >= 0;
   }
 }
 

@@ -10,9 +10,12 @@ interface KeyListener {
   end?(name: string): void;
 }
 
+/** @param message what the store has published with the notification, if anything */
+type Wake = (message?: string) => void;
+
 /** Knows who waits for which key in this process, and wakes them. */
 export class Waiters {
-  readonly #waiting = new Map<string, Set<() => void>>();
+  readonly #waiting = new Map<string, Set<Wake>>();
 
   constructor(private readonly listener: KeyListener) {}
 
@@ -29,9 +32,9 @@ export class Waiters {
     return this.#waiting.has(name);
   }
 
-  watch(name: string, wake: () => void): KeyWatch {
+  watch(name: string, wake: Wake): KeyWatch {
     const { listener } = this;
-    const waiter = (): void => wake(); // a function of its own, since the same `wake` may wait twice
+    const waiter: Wake = (message) => wake(message); // a function of its own, since the same `wake` may wait twice
     const waiters = this.#waiting.get(name) ?? new Set();
     this.#waiting.set(name, waiters.add(waiter));
     if (waiters.size === 1) listener.begin?.(name);
@@ -49,8 +52,8 @@ export class Waiters {
   }
 
   /** Wakes all who wait for `name`. Those who then wait again at once are not woken a second time. */
-  wake(name: string): void {
-    for (const wake of [...(this.#waiting.get(name) ?? [])]) wake();
+  wake(name: string, message?: string): void {
+    for (const wake of [...(this.#waiting.get(name) ?? [])]) wake(message);
   }
 
   /** For a store that has just subscribed, and may have missed any release. */

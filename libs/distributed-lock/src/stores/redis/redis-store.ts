@@ -43,7 +43,7 @@ import {
 } from './server/index.js';
 import { pairableLockStores, serverOf } from './paired-scripts.js';
 import { permitHolders, RedisPermits } from './permits.js';
-import { queueBeside, updateWaitQueue } from './wait-queue.js';
+import { queueBeside, queueInMessage, updateWaitQueue } from './wait-queue.js';
 
 interface RedisStoreSettings {
   /** The key prefix, after the client's own. Default `lock:`. */
@@ -221,6 +221,9 @@ const RENEW = script(`
  *
  * A user who may not publish can still release; the waiters ask by themselves then. A server without memory may refuse to keep a key. The
  * others are given back all the same.
+ *
+ * The message carries the wait queue, as `queueInMessage()` reads it. The queue key is in the slot of the owner key. It is not passed in KEYS,
+ * which every release would pay for. If a server rejects it for that reason, the message is empty and the waiters read the queue.
  */
 const RELEASE = script(`
   local answers, nameStart = {}, #KEYS[1] - #ARGV[1] + 1
@@ -232,7 +235,8 @@ const RELEASE = script(`
       answers[i] = 'released'
       if ARGV[2 * i + 1] == '0' then
         redis.call('DEL', key)
-        redis.pcall('PUBLISH', string.sub(key, nameStart) .. ':released', '')
+        local queue = redis.pcall('GET', string.sub(key, 1, -6) .. 'queue')
+        redis.pcall('PUBLISH', string.sub(key, nameStart) .. ':released', type(queue) == 'string' and queue .. ' -2' or '')
       else
         local kept = redis.pcall('SET', key, '', 'PX', ARGV[2 * i + 1])
         if kept.err then answers[i] = kept end
@@ -355,7 +359,16 @@ class RedisStore implements LockStore {
   }
 
   watch(key: string, wake: () => void): KeyWatch {
-    return this.#watch.watch(releaseChannel(this.#ownerKey(key)), wake);
+    return this.#watch.watch(releaseChannel(this.#ownerKey(key)), (message) => {
+      const isHeld = typeof queueInMessage(message)?.remainingMs === 'number';
+      if (!isHeld) wake();
+    });
+  }
+
+  watchWaitQueue(key: string, listener: (state: WaitQueueState | undefined) => void): KeyWatch {
+    return this.#watch.watch(releaseChannel(this.#ownerKey(key)), (message) =>
+      listener(queueInMessage(message)),
+    );
   }
 
   close(): Promise<void> {

@@ -32,7 +32,7 @@ export class ReleaseWatch {
 
   constructor(private readonly link: RedisConnection) {}
 
-  watch(channel: string, wake: () => void): KeyWatch {
+  watch(channel: string, wake: (message?: string) => void): KeyWatch {
     return this.#waiters.watch(channel, wake);
   }
 
@@ -73,7 +73,7 @@ export class ReleaseWatch {
     const subscriber = this.link.openSubscriber?.();
     if (!subscriber) return this.#openLater();
     this.#subscriber = subscriber;
-    subscriber.on('message', (channel) => this.#waiters.wake(channel));
+    subscriber.on('message', (channel, message?: string) => this.#waiters.wake(channel, message));
     subscriber.on('error', () => undefined); // the 'end' event follows
     subscriber.on('end', () => this.#ended(subscriber));
     this.#pingLater(subscriber);
