@@ -56,6 +56,15 @@ describe('the payment gateway', () => {
     expect(await chargesOf('lost')).toHaveLength(1);
   });
 
+  it('lists its ledger in pages', async () => {
+    for (const invoiceId of ['P1', 'P2', 'P3']) await gateway.send({ ...money, invoiceId });
+    const response = await fetch(`${address}/ledger?after=${ledger.report().charges.length - 3}&limit=2`);
+    expect(parseLedgerReport(await response.text()).charges.map(({ invoiceId }) => invoiceId)).toEqual([
+      'P1',
+      'P2',
+    ]);
+  });
+
   it('says that it is away rather than that it refused', async () => {
     const nobody = new HttpGateway('http://127.0.0.1:1', 5_000);
     await expect(nobody.send({ ...money, invoiceId: 'B' })).rejects.toThrow(GatewayUnreachableError);

@@ -18,7 +18,7 @@ import { WorkerDeaths } from './worker-deaths.js';
 import { WorkerPool } from './worker-pool.js';
 
 const GOODBYE_WITHIN_MS = 3_000;
-/** To store so many takes seconds, which would otherwise pass in silence. */
+/** To store or check so many takes seconds, which would otherwise pass in silence. */
 const MANY_INVOICES = 10_000;
 
 /** One run: a gateway, a number of workers, and every invoice through their hands. */
@@ -44,7 +44,7 @@ export class BillingRun {
    */
   async settleAll(storage: StorageSettings, folder: string): Promise<Account> {
     const startedAtMs = performance.now();
-    if (this.invoices.length >= MANY_INVOICES) this.progress.note(`storing ${this.invoices.length} invoices`);
+    this.#announce('storing');
     const { book, times } = await openBook(storage, this.invoices, this.options.store, WISHED_LEASE_MS);
     const ledgerFile = join(folder, 'ledger.jsonl');
     const gateway = new GatewayProcess({ ledgerFile, loseAnswersOf: [...this.#plan.lostAnswers] }, (what) =>
@@ -55,6 +55,7 @@ export class BillingRun {
       const { unsafe } = this.options;
       if (gatewayAddress) await this.#work({ storage, gatewayAddress, ...times, unsafe }, runTimes(times));
       if (this.#interrupted) throw new RunInterrupted('interrupted');
+      this.#announce('checking');
       return drawUpAccount({
         invoices: this.invoices,
         messages: 2 * this.invoices.length,
@@ -128,6 +129,11 @@ export class BillingRun {
       signal.addEventListener('abort', () => resolve(undefined), { once: true }),
     );
     return Promise.race([work, ended]);
+  }
+
+  #announce(step: string): void {
+    const { length } = this.invoices;
+    if (length >= MANY_INVOICES) this.progress.note(`${step} ${length} invoices`);
   }
 
   #show(): void {

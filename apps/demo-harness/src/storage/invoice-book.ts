@@ -110,7 +110,7 @@ async function layOut(database: DataSource, invoices: readonly InvoiceLine[]): P
 }
 
 async function insert(database: DataSource, invoices: readonly InvoiceLine[]): Promise<void> {
-  for (const rows of batchesOf(invoices, ROWS_PER_STATEMENT)) {
+  for await (const rows of batchesOf(invoices, ROWS_PER_STATEMENT)) {
     await database.getRepository(Invoice).insert(rows.map((row) => ({ ...row, status: 'READY' as const })));
   }
 }
@@ -120,7 +120,7 @@ async function readStatuses(
   invoiceIds: readonly string[],
 ): Promise<Map<string, InvoiceStatus>> {
   const statuses = new Map<string, InvoiceStatus>();
-  for (const ids of batchesOf(invoiceIds, ROWS_PER_STATEMENT)) {
+  for await (const ids of batchesOf(invoiceIds, ROWS_PER_STATEMENT)) {
     const rows = await database
       .getRepository(Invoice)
       .find({ select: { id: true, status: true }, where: { id: In(ids) } });

@@ -31,7 +31,7 @@ export async function countPaidOut(storage: StorageSettings, invoiceIds: readonl
   const service = new IdempotencyService({ store: recordStore(storage), namespace: storage.namespace });
   try {
     let paidOut = 0;
-    for (const ids of batchesOf(invoiceIds, CONCURRENT_READS)) {
+    for await (const ids of batchesOf(invoiceIds, CONCURRENT_READS)) {
       const records = await Promise.all(ids.map((id) => service.inspect(PayoutKey({ id }))));
       paidOut += records.filter((record) => record?.state === 'done').length;
     }
