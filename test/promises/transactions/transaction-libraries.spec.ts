@@ -6,7 +6,7 @@ import { TransactionHost } from '@nestjs-cls/transactional';
 import { TransactionalAdapterTypeOrm } from '@nestjs-cls/transactional-adapter-typeorm';
 import { ClsModule } from 'nestjs-cls';
 import PQueue from 'p-queue';
-import { Repository } from 'typeorm';
+import { DataSource, Repository } from 'typeorm';
 import {
   addTransactionalDataSource,
   deleteDataSourceByName,
@@ -24,8 +24,9 @@ import {
   Locked,
   LockService,
 } from 'nestjs-distributed-lock';
+import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 
-import { describeOnEachDialect } from '../../support/databases.js';
+import { describeOnDatabases, describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, Label } from '../../support/invoices.js';
 import { Owners, seed, type Owner } from '../../support/owners.js';
 import { promised } from '../../support/promised.js';
@@ -143,6 +144,53 @@ const libraries = {
     end: () => undefined,
   },
 };
+
+/** The recipes of docs/transactions.md. */
+const explicitGuards = {
+  'typeorm-transactional': DistributedLockTypeOrmModule.forRootAsync({
+    inject: [DataSource],
+    useFactory: (dataSource: DataSource) => ({
+      resume: 'explicit',
+      currentManager: () => dataSource.manager,
+    }),
+  }),
+  '@nestjs-cls/transactional': DistributedLockTypeOrmModule.forRootAsync({
+    inject: [TransactionHost],
+    useFactory: (host: TransactionHost<TransactionalAdapterTypeOrm>) => ({
+      resume: 'explicit',
+      currentManager: () => host.tx,
+    }),
+  }),
+};
+
+describeOnDatabases(['postgres'], 'Explicit resume through currentManager', (start) => {
+  it.each(Object.keys(libraries) as (keyof typeof libraries)[])('works with %s', async (library) => {
+    const { begin, end, ...wiring } = libraries[library];
+    const owners = await Owners.on(await start());
+    const reader = await owners.add();
+    await seed(reader, 'b');
+    begin();
+    const module = await startBilling(owners, { ...wiring, guard: explicitGuards[library] });
+    try {
+      const billing = module.get<Billing>(wiring.service);
+      const locked = (work: () => Promise<unknown>) => module.get(LockService).withLock('invoice:b', work);
+      const bypass = async () => {
+        const runner = module.get(DataSource).createQueryRunner();
+        await runner.query('SELECT 1').finally(() => runner.release());
+      };
+      await billing.transactionFirst('a', async () => {
+        await locked(() => billing.label('first'));
+        await expect(locked(bypass)).rejects.toMatchObject({ code: 'OUTSIDE_TRANSACTION' });
+        await locked(() => billing.settle('b'));
+      });
+      expect(await reader.repository(Invoice).findOneBy({ id: 'b' })).toMatchObject({ status: 'SETTLED' });
+    } finally {
+      await module.close();
+      end();
+      await owners.stop();
+    }
+  });
+});
 
 describeOnEachDialect('An application whose transactions are begun', (start, dialect) => {
   let owners: Owners;

@@ -1,4 +1,4 @@
-import type { Type } from '@nestjs/common';
+import type { DynamicModule, Type } from '@nestjs/common';
 import { Test, type TestingModule } from '@nestjs/testing';
 import { TypeOrmModule } from '@nestjs/typeorm';
 import type { DataSource } from 'typeorm';
@@ -29,13 +29,15 @@ interface Wiring {
   readonly service: Type<Billing>;
   /** What the library asks of the DataSource. */
   readonly prepare: (dataSource: DataSource) => DataSource;
+  /** Default: `forRoot()` without options. */
+  readonly guard?: DynamicModule;
   readonly imports?: NonNullable<Parameters<typeof Test.createTestingModule>[0]['imports']>;
 }
 
 /** A Nest application on the database and lock store of `owners`. */
 export async function startBilling(
   owners: Owners,
-  { service, prepare, imports = [] }: Wiring,
+  { service, prepare, guard = DistributedLockTypeOrmModule.forRoot(), imports = [] }: Wiring,
 ): Promise<TestingModule> {
   const entities = [Invoice, InvoiceLine, Label];
   const module = await Test.createTestingModule({
@@ -49,7 +51,7 @@ export async function startBilling(
         store: () => owners.store,
         idempotency: { store: () => memoryIdempotencyStore() },
       }),
-      DistributedLockTypeOrmModule.forRoot(),
+      guard,
       ...imports,
     ],
     providers: [service],
