@@ -1,5 +1,5 @@
 import crypto, { randomFillSync } from 'node:crypto';
-import { createRequire } from 'node:module';
+import Module from 'node:module';
 import { hostname } from 'node:os';
 import { resolve } from 'node:path';
 import { performance } from 'node:perf_hooks';
@@ -61,7 +61,8 @@ export function processName(): string {
 export function requireFromApplication(specifier: string, build: 'cjs' | 'esm'): unknown {
   for (const base of [process.argv[1], 'package.json']) {
     try {
-      const load = createRequire(resolve(base ?? 'package.json'));
+      // webpack would rewrite a named import of createRequire, and warn.
+      const load = Module.createRequire(resolve(base ?? 'package.json'));
       return load(build === 'cjs' ? specifier : load.resolve(specifier).replace(/\.js$/, '.mjs'));
     } catch {
       // It is not installed there. Callers treat its classes as unknown.
