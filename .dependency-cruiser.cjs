@@ -11,6 +11,7 @@ const FOLDER = `${SRC}/(locks|inspection|idempotency|http-client|addresses|store
 /** One layer in two folders, which import each other's files. */
 const CORE = `${SRC}/(locks|inspection)/`;
 const SQL = `${SRC}/(sql|stores/sql|orm)/`;
+const GUARD = `${SRC}/typeorm/guard/`;
 const SPEC = '\\.spec\\.ts$';
 
 module.exports = {
@@ -100,11 +101,18 @@ module.exports = {
     {
       name: 'inner-folders-through-their-index',
       severity: 'error',
-      from: { path: `(${SRC}/.+/)[^/]+$` },
+      from: { path: `(${SRC}/.+/)[^/]+$`, pathNot: GUARD },
       to: {
         path: `${FOLDER}[^/]+/`,
         pathNot: ['$1[^/]+$', '/index\\.ts$'],
       },
+    },
+    {
+      name: 'inner-folders-through-their-index',
+      comment: 'The folders of the guard are one layer, and import files of each other.',
+      severity: 'error',
+      from: { path: GUARD },
+      to: { path: `${FOLDER}[^/]+/`, pathNot: [GUARD, '/index\\.ts$'] },
     },
     {
       name: 'root-through-the-index',
