@@ -24,6 +24,8 @@ import type { Participant } from './transaction-end.js';
 
 export type { Isolation, Transaction };
 
+type WithState = QueryRunner & Record<symbol, ConnectionState | undefined>;
+
 export interface IdempotentCall {
   readonly key: string;
   readonly begunAt: number;
@@ -39,7 +41,8 @@ export interface IdempotentCall {
  * code. So the chain mostly chooses between several errors.
  */
 export class Transactions {
-  readonly #connections = new WeakMap<QueryRunner, ConnectionState>();
+  /** Names the property of a runner that has its state. In a `WeakMap`, each runner would survive the young generation's collections. */
+  readonly #stateKey = Symbol('ConnectionState');
   /** The transactions and idempotent calls that this code runs in. */
   readonly #around = new AsyncContext<Transaction | IdempotentCall>();
 
@@ -57,14 +60,12 @@ export class Transactions {
   }
 
   connectionOf(runner: QueryRunner): ConnectionState {
-    let connection = this.#connections.get(runner);
-    if (!connection) this.#connections.set(runner, (connection = new ConnectionState(runner)));
-    return connection;
+    return ((runner as WithState)[this.#stateKey] ??= new ConnectionState(runner));
   }
 
   /** The open transaction of `runner`. */
   of(runner: QueryRunner): Transaction | undefined {
-    return this.#connections.get(runner)?.transaction;
+    return (runner as WithState)[this.#stateKey]?.transaction;
   }
 
   /** As {@link of}, unless this statement only shares the connection with the transaction of another call. */
@@ -81,7 +82,7 @@ export class Transactions {
         valueOf(given, 'queryRunner'),
         valueOf(valueOf(given, 'manager'), 'queryRunner'),
       ];
-      const transaction = runners.map((runner) => this.of(runner as QueryRunner)).find(Boolean);
+      const transaction = runners.map((runner) => (valueOf(runner, this.#stateKey) as ConnectionState | undefined)?.transaction).find(Boolean);
       if (transaction) return transaction;
     }
     return undefined;
@@ -438,7 +439,7 @@ function isCall(part: Transaction | IdempotentCall): part is IdempotentCall {
 }
 
 /** Runs no getter: `object` may be any argument of a locked method. */
-function valueOf(object: unknown, name: string): unknown {
+function valueOf(object: unknown, name: string | symbol): unknown {
   return typeof object === 'object' && object !== null
     ? Object.getOwnPropertyDescriptor(object, name)?.value
     : undefined;
