@@ -268,6 +268,23 @@ describeOnDatabases(['postgres'], 'FencedDatabase', () => {
     expect(await balance()).toBe(1);
   });
 
+  it('appends its mark to the name that the session has now', async () => {
+    const { locks, db, client, key } = await setUp();
+    await bank.admin.query('CREATE TABLE audit (who text)');
+    const audit = () =>
+      locks.withLock(key, () =>
+        db.transaction(async (tx) => {
+          await client.execute(tx, "INSERT INTO audit VALUES (current_setting('application_name'))");
+          await client.execute(tx, "SET application_name = 'alice'");
+        }),
+      );
+    await audit();
+    await audit(); // the pool returns the connection that was released last
+    const names = await bank.admin.query("SELECT who FROM audit WHERE who LIKE 'alice%'");
+    await bank.admin.query('DROP TABLE audit');
+    expect(names).toEqual([{ who: expect.stringMatching(/^alice lock:\S+$/) }]);
+  });
+
   it('purges old fence rows, and still rejects their stale owners', async () => {
     const { locks, key, pay, balance } = await setUp();
     const lease = await locks.acquire(key);

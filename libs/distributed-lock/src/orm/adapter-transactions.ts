@@ -30,8 +30,6 @@ interface OpenTransaction<Tx> {
 /** Leads fenced transactions through an adapter: begin, pin, work, check, commit. */
 export class AdapterTransactions<Tx> {
   readonly nesting = new Nesting<Tx>();
-  /** Of the application's PostgreSQL sessions. Session marks keep it as their prefix. */
-  applicationName = '';
 
   constructor(
     private readonly adapter: TransactionAdapter<Tx>,
@@ -48,7 +46,7 @@ export class AdapterTransactions<Tx> {
     const leases = neededLeases(request);
     assertHeld(request);
     await this.fence.upFor(leases);
-    const settings = { leases, idleLimitMs: this.#limitOf(request), applicationName: this.applicationName };
+    const settings = { leases, idleLimitMs: this.#limitOf(request) };
     return runPinned<OpenTransaction<Tx>, T>({
       transaction: (body) => this.#transaction(request, body),
       pin: async (open) => {

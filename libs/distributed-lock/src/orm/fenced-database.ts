@@ -252,11 +252,6 @@ export class FencedDatabase<Tx> {
       const records = await pool.run(BOOT_STEP_MS, (own) => identify(own, database, table));
       requireSameTable(table, 'The idempotency store', records, await identify(session, database, table));
     }
-    if (this.#database.dialect !== 'postgres') return;
-    const [row] = (await session.query("SELECT current_setting('application_name') AS name")) as {
-      name: string;
-    }[];
-    this.#transactions.applicationName = row?.name ?? '';
   }
 }
 

@@ -1,5 +1,10 @@
 import type { Lease } from '../locks/index.js';
-import { advisoryMarks, markedName, MOST_MARKED_KEYS, RolledBackAtCommitError } from '../sql/fence/index.js';
+import {
+  advisoryMarks,
+  markedNameSql,
+  MOST_MARKED_KEYS,
+  RolledBackAtCommitError,
+} from '../sql/fence/index.js';
 import {
   type Dialect,
   driverCode,
@@ -14,7 +19,6 @@ export interface SessionSettings {
   /** Undefined: the session is neither limited nor marked. */
   readonly idleLimitMs: number | undefined;
   readonly leases: readonly Lease[];
-  readonly applicationName: string;
 }
 
 /** What a fenced transaction sends around the application's work. It does not see the application's statements, or their errors. */
@@ -45,11 +49,11 @@ export const POSTGRES: SessionProtocol = {
     },
   }),
 
-  async begin(session, { idleLimitMs, leases, applicationName }): Promise<boolean> {
+  async begin(session, { idleLimitMs, leases }): Promise<boolean> {
     const owners = idleLimitMs === undefined ? [] : leases.slice(0, MOST_MARKED_KEYS);
     let columns = `, current_setting('transaction_isolation') AS level, set_config('${MARKER}', 'on', true) AS marker`;
     if (owners.length > 0)
-      columns += `, set_config('application_name', '${markedName(applicationName, owners)}', true) AS name`;
+      columns += `, set_config('application_name', ${markedNameSql(owners)}, true) AS name`;
     const [row] = (await session.query(postgresIdleLimit(idleLimitMs, columns))) as { level: string }[];
     const marks = advisoryMarks(owners);
     if (marks) await session.query(marks);

@@ -8,6 +8,6 @@ export {
   runPinned,
   USUAL_IDLE_LIMIT_MS,
 } from './pinning.js';
-export { advisoryMarks, markedName, MOST_MARKED_KEYS, nameMark, replacedName } from './session-marks.js';
+export { advisoryMarks, markedNameSql, MOST_MARKED_KEYS, nameMark, replacedName } from './session-marks.js';
 export { STALE_GRACE_MS, StaleSessions } from './stale-sessions.js';
 export { TenantKeys } from './tenant-keys.js';

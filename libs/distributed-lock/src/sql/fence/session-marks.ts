@@ -31,7 +31,10 @@ const MARK = /(?:^| )lock:[\w-]{8}\.\w+(?:,[\w-]{8}\.\w+)?\+?$|(?:^| )lock:$/;
  * shows the real one: see {@link replacedName}.
  */
 export function nameMark(applicationName: string, owners: readonly Owner[]): string {
-  const name = withMark(applicationName.replace(/[^ -~]/g, '?'), owners);
+  const mark = markOf(owners);
+  const name = (
+    applicationName.replace(/[^ -~]/g, '?').slice(0, NAME_BYTES - mark.length) + mark
+  ).trimStart();
   return `${READ_NAME}; SET LOCAL application_name = ${textLiteral('postgres', name)}`;
 }
 
@@ -45,17 +48,19 @@ export function replacedName(sql: string, response: unknown): string | undefined
     ?.replace(MARK, '');
 }
 
-/** Needs no escaping in SQL. */
-export function markedName(applicationName: string, owners: readonly Owner[]): string {
-  return withMark(applicationName.replace(/[^\w .:/@-]/g, '?'), owners);
+/** An expression for the session's current name with the mark, which replaces an earlier one. For a statement that may take a snapshot. */
+export function markedNameSql(owners: readonly Owner[]): string {
+  const mark = markOf(owners);
+  const name = "split_part(' ' || current_setting('application_name'), ' lock:', 1)";
+  return `ltrim(left(${name}, ${1 + NAME_BYTES - mark.length}) || '${mark}')`;
 }
 
-function withMark(applicationName: string, owners: readonly Owner[]): string {
+/** Needs no escaping in SQL. */
+function markOf(owners: readonly Owner[]): string {
   const entries = owners
     .slice(0, KEYS_IN_NAME)
     .map((owner) => `${nameOf(owner)}.${owner.token.toString(36)}`);
-  const mark = ` lock:${entries.join(',')}${owners.length > KEYS_IN_NAME ? '+' : ''}`;
-  return (applicationName.slice(0, NAME_BYTES - mark.length) + mark).trimStart();
+  return ` lock:${entries.join(',')}${owners.length > KEYS_IN_NAME ? '+' : ''}`;
 }
 
 /** For the keys that do not fit in the name. */

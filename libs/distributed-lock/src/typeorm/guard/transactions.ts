@@ -82,7 +82,9 @@ export class Transactions {
         valueOf(given, 'queryRunner'),
         valueOf(valueOf(given, 'manager'), 'queryRunner'),
       ];
-      const transaction = runners.map((runner) => (valueOf(runner, this.#stateKey) as ConnectionState | undefined)?.transaction).find(Boolean);
+      const transaction = runners
+        .map((runner) => (valueOf(runner, this.#stateKey) as ConnectionState | undefined)?.transaction)
+        .find(Boolean);
       if (transaction) return transaction;
     }
     return undefined;
