@@ -72,6 +72,12 @@ describeOnDatabases(['postgres'], 'Jobs that start in one Promise.all()', (start
     expect(await outcomesOf(report, afterOwnRead)).toEqual(['ok', 'ok']);
   });
 
+  it('may write a row that another job read while they waited for the lock', async () => {
+    const holder = await elsewhere(() => owners.hold(owner, 'invoice:1'));
+    const report = () => read('1').then(() => holder.release());
+    expect(await outcomesOf(report, () => write(5))).toEqual(['ok', 'ok']);
+  });
+
   it('may not write a value of their own earlier read', async () => {
     const stale = async () => write((await read('1')).paid + 1);
     expect(await outcomesOf(stale)).toEqual(['UNFENCED_WRITE']);

@@ -41,11 +41,7 @@ export class RunnerGuard {
       this.#stream(this.#statement(runner, sql), (sent) => original(sent, ...rest)),
     startTransaction: (runner, original: Start, isolation) =>
       this.#startTransaction(runner, original, isolation),
-    connect: (runner, original: () => Promise<unknown>) => {
-      if (!this.options.sqlite) this.shared.fence.resumeRules.guesses?.context.beforeConnect(runner);
-      // The runner keeps this promise and its async context. In a loop, that would chain each transaction to the one before.
-      return this.shared.transactions.runApart(original);
-    },
+    connect: (runner, original: () => Promise<unknown>) => this.#connect(runner, original),
     release: (runner, original: () => Promise<void>) => this.#release(runner, original),
   });
   readonly #rollbacks: Rollbacks;
@@ -137,7 +133,7 @@ export class RunnerGuard {
   /** The checks that depend on when the application issued the statement. */
   #admit(statement: Statement): void {
     this.#idempotentWrites.requireInside(statement);
-    this.shared.fence.resumeRules.guesses?.context.beforeStatement(statement.runner);
+    statement.connection.isUsed = true;
     this.shared.transactions.issued(statement);
     this.#rollbacks.requireNoOrphan(statement);
   }
@@ -223,6 +219,16 @@ export class RunnerGuard {
         leases: this.shared.writeTokens.carriedTo(entity).flatMap(({ lease }) => lease ?? []),
       }
     );
+  }
+
+  #connect(runner: QueryRunner, original: () => Promise<unknown>): Promise<unknown> {
+    const { transactions, fence } = this.shared;
+    const connection = transactions.connectionOf(runner);
+    // TypeORM connects its own runners from within their first statement. They are of no interest.
+    if (!connection.isUsed && !this.options.sqlite) fence.resumeRules.guesses?.context.beforeConnect(runner);
+    connection.isUsed = true;
+    // The runner keeps this promise and its async context. In a loop, that would chain each transaction to the one before.
+    return transactions.hasContext ? transactions.runApart(original) : original();
   }
 
   // Not an async function: it has to mark the call chain of the caller.

@@ -27,6 +27,8 @@ export class IdempotentWrites {
    */
   requireInside(statement: Statement): void {
     const { runner, dialect, sql } = statement;
+    // Most statements have nothing to do with an idempotent call.
+    if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
     this.#followOuter(statement);
     const place = this.transactions.placeOf(runner);
     if (place === 'apart') this.#warnOnce(statement);

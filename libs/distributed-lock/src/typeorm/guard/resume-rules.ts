@@ -11,6 +11,7 @@ import {
 import { ResumeGuesses } from '../resume-guesses/index.js';
 import { CallSite } from './call-site.js';
 import { ContextSlot } from './context-slot.js';
+import { noteNewWork } from './request-reads.js';
 import type { Transaction, Transactions } from './transactions.js';
 
 export const PASS_MANAGER =
@@ -45,6 +46,7 @@ export class DataSourceResumeRules implements ResumeRules {
 
   /** @throws {LockConfigInvalidError} `currentManager` has thrown, or returned a promise */
   candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[] {
+    noteNewWork();
     const passed = this.transactions.passedIn(hint);
     if (passed) passed.isPassed = true;
     const current = passed ? undefined : this.#currentTransaction();

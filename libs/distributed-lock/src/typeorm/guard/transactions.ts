@@ -90,6 +90,11 @@ export class Transactions {
     return undefined;
   }
 
+  /** True if the async context refers to a transaction or an idempotent call, even one that is over. */
+  get hasContext(): boolean {
+    return this.#around.current !== undefined;
+  }
+
   /** The innermost transaction that this code runs in. */
   current(): Transaction | undefined {
     return this.enclosing()[0];
@@ -407,7 +412,7 @@ export class Transactions {
   }
 
   #openAround(): readonly (Transaction | IdempotentCall)[] {
-    return this.#around.parts.filter(({ over }) => !over);
+    return this.hasContext ? this.#around.parts.filter(({ over }) => !over) : [];
   }
 }
 

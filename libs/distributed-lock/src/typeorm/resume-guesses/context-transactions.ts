@@ -13,14 +13,8 @@ export class ContextTransactions {
 
   constructor(private readonly guard: GuardPort) {}
 
-  /** TypeORM connects its own runners from within their first statement. They are of no interest. */
-  beforeStatement(runner: QueryRunner): void {
-    this.#seen.add(runner);
-  }
-
-  /** Must be called synchronously, to mark the context of the caller. */
+  /** Called when the application connects an unused runner. Must be called synchronously, to mark the context of the caller. */
   beforeConnect(runner: QueryRunner): void {
-    if (this.#seen.has(runner)) return;
     this.#seen.add(runner);
     this.guard.connected.enterWith([runner, ...this.#openRunners()].slice(0, MOST_RUNNERS));
   }

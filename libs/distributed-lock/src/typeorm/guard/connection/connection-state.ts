@@ -22,6 +22,8 @@ export class ConnectionState {
   readonly queue = new StatementQueue();
   /** True once the guard intercepts the runner's methods. On SQLite, TypeORM returns the same runner again and again. */
   isGuarded = false;
+  /** True from its first statement or `connect()` on. */
+  isUsed = false;
   /** The open transaction. */
   transaction: Transaction | undefined;
   /** The last transaction of an idempotent call: a statement may come after its end. */
