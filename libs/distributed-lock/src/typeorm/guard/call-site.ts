@@ -18,18 +18,20 @@ export interface Place {
   readonly entity: string;
 }
 
+type Budgets = readonly [outsideLocks: CaptureBudget, underLocks: CaptureBudget];
+
 /**
  * A stack trace is the most expensive step of the guard, and few calls break a rule. So each operation on each entity has a budget, one
  * under locks and one outside. Only a report refills it.
  */
 class CaptureBudget {
-  static readonly #byPlace = new Map<string, Map<string, readonly [CaptureBudget, CaptureBudget]>>();
+  static readonly #byPlace = new Map<string, Map<string, Budgets>>();
   #refill = CAPTURES_PER_PLACE;
   #left = CAPTURES_PER_PLACE;
 
   static of({ operation, entity }: Place): CaptureBudget {
     let byOperation = this.#byPlace.get(entity);
-    if (!byOperation) this.#byPlace.set(entity, (byOperation = new Map()));
+    if (!byOperation) this.#byPlace.set(entity, (byOperation = new Map<string, Budgets>()));
     let budgets = byOperation.get(operation);
     if (!budgets) byOperation.set(operation, (budgets = [new CaptureBudget(), new CaptureBudget()]));
     return budgets[contextLeases().some(({ over }) => !over) ? 1 : 0];
