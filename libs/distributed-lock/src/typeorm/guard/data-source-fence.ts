@@ -110,6 +110,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     runner: QueryRunner,
     entity: FencedEntity,
     tokens: readonly WriteToken[],
+    { mayBeRolledBack = false } = {},
   ): Promise<void> {
     const { transactions, refusals } = this.options;
     transactions.checkPlace(runner, entity, tokens);
@@ -118,6 +119,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
       const fence = await this.rows.read(runner, writeToken.qualifiedKey);
       const isOwner = writeToken.ownerId === null || fence?.ownerId === writeToken.ownerId;
       if (isOwner && fence?.token === writeToken.token) continue;
+      if (mayBeRolledBack && writeToken.lease && (fence?.token ?? 0) < writeToken.token) continue;
       const refusal = refusals.stale(entity, writeToken);
       transactions.doom(runner, refusal);
       await refusals.told;
@@ -134,7 +136,9 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     entity: FencedEntity,
     tokens: readonly WriteToken[],
   ): Promise<void> {
-    await this.requireNewest(runner, entity, tokens).catch((error: unknown) => {
+    // On SQLite, the ROLLBACK also undoes a fence that was raised inside the transaction. A lower token shows no newer owner.
+    const mayBeRolledBack = this.options.dialect === 'sqlite';
+    await this.requireNewest(runner, entity, tokens, { mayBeRolledBack }).catch((error: unknown) => {
       const isReleased = (error as Error).name === 'QueryRunnerAlreadyReleasedError';
       if (!isReleased && driverCode(error) !== IN_FAILED_TRANSACTION) throw error;
     });
