@@ -10,6 +10,26 @@ export interface PlantedMistake extends SourceChange {
   readonly on: string;
 }
 
+const GENERATED_PROGRAMS = {
+  spec: 'test/promises/differential/same-behaviour.spec.ts',
+  test: 'have the same rows, statement order and outcome',
+};
+
+/** On a new MariaDB connection, statements that match `verb` wait for a round trip after their turn has ended. */
+function awaitedConnectionMark(verb: string): SourceChange {
+  return {
+    file: 'typeorm/migrations/write-trigger.ts',
+    instead: 'if (!runner.isReleased)',
+    write: `if (/^(?:${verb})/.test(sql))
+      return runner.connect().then(async (connection) => {
+        if (!marked.has(connection)) await connection.promise().query('DO 0');
+        mark(connection);
+        return send(sql);
+      });
+    if (!runner.isReleased)`,
+  };
+}
+
 export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'an ORM transaction ignores a newer owner',
@@ -167,7 +187,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'the check of all keys outlives a rollback to a savepoint',
     file: 'typeorm/guard/checked-fences.ts',
-    instead: 'checked.get(transaction)?.clear()',
+    instead: 'transaction.checkedLocks?.clear()',
     write: 'undefined',
     spec: 'test/promises/fences/many-keys.spec.ts',
     test: 'rollback to a savepoint',
@@ -423,6 +443,26 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
     write: 'return `/*${this.#nonce}*/ ${guard}`',
     spec: 'test/promises/adoption/ordinary-code.spec.ts',
     test: 'but never its guard',
+    on: 'mariadb',
+  },
+  {
+    name: 'ROLLBACK overtakes a write on a new connection',
+    ...awaitedConnectionMark('INSERT|UPDATE|DELETE'),
+    ...GENERATED_PROGRAMS,
+    on: 'mariadb',
+  },
+  {
+    name: 'ROLLBACK overtakes an observed write',
+    file: 'typeorm/guard/connection/statement.ts',
+    instead: 'return this.connection.queue.take();',
+    write: 'return undefined;',
+    ...GENERATED_PROGRAMS,
+    on: 'postgres',
+  },
+  {
+    name: 'COMMIT overtakes a read on a new connection',
+    ...awaitedConnectionMark('SELECT'),
+    ...GENERATED_PROGRAMS,
     on: 'mariadb',
   },
 ];

@@ -7,7 +7,7 @@ import type { TestDatabase } from '../../support/databases.js';
 import { type Owner, Owners } from '../../support/owners.js';
 import { startProxy, type TcpProxy } from '../../support/servers/tcp-proxy.js';
 import { ENTITIES } from './calls.js';
-import { describeProgram, type Program, simplerPrograms } from './programs.js';
+import { describeProgram, generateProgram, type Program, simplerPrograms } from './programs.js';
 import { runProgram } from './run-program.js';
 import { StatementLog } from './statement-log.js';
 import { subscriberOf } from './subscribers.js';
@@ -26,11 +26,12 @@ export interface Difference {
   readonly guarded: Partial<Trace>;
 }
 
-/** One database and three DataSources, which all programs reuse. */
+/** One database and its DataSources, which all programs reuse. */
 export class Comparison {
   private constructor(
     private readonly owners: Owners,
-    private readonly replicas: Record<Mode, Owner>,
+    /** Only programs with latency pay for the proxy. */
+    private readonly replicas: Record<'direct' | 'delayed', Record<Mode, Owner>>,
     private readonly tables: Tables,
     private readonly log: StatementLog,
     private readonly proxy: TcpProxy | undefined,
@@ -43,16 +44,17 @@ export class Comparison {
       database.dialect === 'sqlite' ? undefined : new URL(database.place.replace('mariadb:', 'mysql:'));
     const proxy = url && (await startProxy(Number(url.port)));
     if (url && proxy) url.port = String(proxy.port);
-    const source = { logger: log, ...(url && { url: url.href }) } as Partial<DataSourceOptions>;
-    const replicas = {
-      unguarded: await owners.add(MODES.unguarded, source),
-      observing: await owners.add(MODES.observing, source),
-      enforcing: await owners.add(MODES.enforcing, source),
-    };
-    // The guard's self-test runs before its first lock.
-    for (const { locks } of Object.values(replicas))
-      await locks.withLock('invoice:a', () => Promise.resolve());
-    return new Comparison(owners, replicas, await Tables.of(database), log, proxy);
+    // On SQLite, TypeORM lets a cached statement overtake an uncached one, so the order would depend on earlier programs.
+    const direct = await replicasOf(owners, { logger: log, ...(!url && { statementCacheSize: 0 }) });
+    const delayed = url ? await replicasOf(owners, { logger: log, url: url.href }) : direct;
+    return new Comparison(owners, { direct, delayed }, await Tables.of(database), log, proxy);
+  }
+
+  /** Generates program number `index`, and returns the simplest form of its difference, if it has one. */
+  async check(index: number): Promise<(Difference & { readonly index: number }) | undefined> {
+    const program = generateProgram(this.owners.database.dialect, index);
+    const found = await this.difference(program);
+    return found && { index, ...(await this.shrink(program, found)) };
   }
 
   /** The first mode in which the guard changes what `program` does. */
@@ -74,7 +76,7 @@ export class Comparison {
   }
 
   /** Removes steps for as long as a difference remains. */
-  async shrink(program: Program, found: Difference): Promise<Difference> {
+  private async shrink(program: Program, found: Difference): Promise<Difference> {
     for (const simpler of simplerPrograms(program)) {
       const difference = await this.difference(simpler, [found.mode]);
       if (difference) return this.shrink(simpler, difference);
@@ -82,8 +84,8 @@ export class Comparison {
     return found;
   }
 
-  async trace(program: Program, mode: Mode): Promise<Trace> {
-    const replica = this.replicas[mode];
+  private async trace(program: Program, mode: Mode): Promise<Trace> {
+    const replica = this.replicas[program.latencyMs > 0 ? 'delayed' : 'direct'][mode];
     const { dataSource, events } = replica;
     await this.tables.reset();
     if (program.newConnections) await emptyPool(dataSource);
@@ -94,7 +96,6 @@ export class Comparison {
     this.proxy?.delayReplies(program.latencyMs);
     const outcome = await runProgram(replica, program);
     const subscriberReads = (await Promise.all(reads)).sort();
-    this.proxy?.delayReplies(0);
     if (subscriber) dataSource.subscribers.shift();
     const violations = events
       .splice(0)
@@ -113,6 +114,17 @@ export class Comparison {
     await this.owners.stop();
     await this.proxy?.stop();
   }
+}
+
+async function replicasOf(owners: Owners, source: Partial<DataSourceOptions>): Promise<Record<Mode, Owner>> {
+  const replicas = {
+    unguarded: await owners.add(MODES.unguarded, source),
+    observing: await owners.add(MODES.observing, source),
+    enforcing: await owners.add(MODES.enforcing, source),
+  };
+  // The guard's self-test runs before its first lock.
+  for (const { locks } of Object.values(replicas)) await locks.withLock('invoice:a', () => undefined);
+  return replicas;
 }
 
 interface Pools {

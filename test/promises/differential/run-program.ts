@@ -152,6 +152,8 @@ const UNSTABLE = new Set(['raw', 'lockToken', 'identifiers', 'generatedMaps']);
 export function describeResult(result: unknown): string {
   return JSON.stringify(result ?? null, (key, value: unknown) => {
     if (UNSTABLE.has(key) || (key === 'id' && typeof value === 'number')) return undefined;
+    // No query of a program orders its rows.
+    if (Array.isArray(value)) return value.map(describeResult).sort();
     return key === 'deletedAt' ? value !== null : value;
   });
 }
