@@ -101,6 +101,20 @@ describeOnEachDatabase('The statements of one query runner', (start, dialect) =>
       expect([counts > 0, await reader.repository(Invoice).countBy({ id })]).toEqual([true, 0]);
     });
 
+    it('do not block a query subscriber while later writes wait for it', async () => {
+      subscribe({
+        afterQuery: ({ query, queryRunner }) =>
+          query.startsWith('INSERT') ? queryRunner.query('SELECT 1') : undefined,
+      });
+      const insert = (name: string) => runner.query(`INSERT INTO label VALUES ('${id} ${name}')`);
+      await locked(async () => {
+        await runner.startTransaction();
+        await Promise.all([insert('a'), insert('b'), runner.manager.softDelete(Invoice, { id })]);
+        await runner.commitTransaction();
+      });
+      expect(await reader.repository(Invoice).countBy({ id })).toBe(0);
+    });
+
     if (dialect === 'sqlite') return; // it has only one runner
 
     it('may write beside a transaction that another job starts at the same time', async () => {

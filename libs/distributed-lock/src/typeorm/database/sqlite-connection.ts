@@ -40,12 +40,17 @@ export class SqliteConnection {
     return sql === 'BEGIN TRANSACTION' ? 'BEGIN IMMEDIATE TRANSACTION' : sql;
   }
 
-  /** Sends a statement when it is its turn, and again while another connection is writing. */
-  send<T>(sql: string, statement: () => Promise<T>): Promise<T> {
+  /**
+   * Sends a statement when it is its turn, and again while another connection is writing.
+   *
+   * @param isUrgent true for a read that blocks other statements. It does not wait for earlier writes, which may be waiting for those
+   */
+  send<T>(sql: string, statement: () => Promise<T>, isUrgent = false): Promise<T> {
     const patiently = (): Promise<T> =>
       retryTransient(this.#patienceMs, () => this.#sendInOrder(sql, statement), isBusy);
     if (!READS.test(sql)) return this.turns.takeForStatement(patiently);
-    return this.turns.earlierWritesSent()?.then(patiently) ?? patiently();
+    const earlier = isUrgent ? undefined : this.turns.earlierWritesSent();
+    return earlier?.then(patiently) ?? patiently();
   }
 
   /** TypeORM hands a ROLLBACK to the driver faster than a write. So it could overtake the write, which would then stay. */

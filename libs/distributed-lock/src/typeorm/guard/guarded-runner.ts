@@ -198,7 +198,7 @@ export class RunnerGuard {
   #send(statement: Statement, send: Query): Promise<unknown> {
     const { sqlite, idleLimits, staleSessions } = this.options;
     const { runner, sql, control, transaction } = statement;
-    if (sqlite) return sqlite.send(sql, () => send(sqlite.immediate(sql)));
+    if (sqlite) return sqlite.send(sql, () => send(sqlite.immediate(sql)), statement.isAuxiliary);
     if (transaction && control === 'begin')
       return send(this.#owners.beginning(transaction, idleLimits.beginning(sql), statement.leases));
     const leases = transaction?.owners ?? statement.leases;
