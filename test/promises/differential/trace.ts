@@ -24,10 +24,12 @@ export function withoutIntendedDifferences(trace: Trace, program: Program): Trac
   const ownControl = new Set(
     calls
       .filter(({ call }) => OWN_TRANSACTION.test(call))
-      .flatMap(({ n }) => ['BEGIN', 'COMMIT', 'ROLLBACK'].map((verb) => `#${n} ${verb}`)),
+      .flatMap(({ n }) =>
+        ['BEGIN', 'COMMIT', 'ROLLBACK', 'SAVEPOINT', 'RELEASE', 'ROLLBACK TO'].map((verb) => `#${n} ${verb}`),
+      ),
   );
   const hasUpsert = calls.some(({ call }) => UPSERT.test(call));
-  const unversioned = (text: string) => (hasUpsert ? text.replace(/"version":\d+| v\d+/g, '') : text);
+  const unversioned = (text: string) => (hasUpsert ? text.replace(/version\\*":\d+| v\d+/g, '') : text);
   return {
     ...trace,
     calls: mapValues(trace.calls, unversioned),
