@@ -208,13 +208,18 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       expect(guessWarnings()).toEqual([expect.stringContaining('resume-modes.spec.ts')]);
     });
 
-    it('lets acquire() resume from an unidentified transaction, with a warning', async () => {
-      await unidentified(async (manager) => {
-        await locked(() => add(manager));
-        await (await owner.locks.acquire(key, LONG)).release();
-      });
-      expect(guessWarnings()).toHaveLength(1);
-    });
+    it.each(['acquire', 'tryAcquire'] as const)(
+      'lets %s() resume from an unidentified transaction, with a warning',
+      async (method) => {
+        await unidentified(async (manager) => {
+          await locked(() => add(manager));
+          // Two lines, because each call site warns only once.
+          if (method === 'acquire') await (await owner.locks.acquire(key, LONG)).release();
+          else await (await owner.locks.tryAcquire(key))!.release();
+        });
+        expect(guessWarnings()).toHaveLength(1);
+      },
+    );
 
     it('makes work that started beside the transaction wait for COMMIT', async () => {
       const loaded = promised();

@@ -41,7 +41,8 @@ async function takeContended(call: PendingCall): Promise<Hold> {
   const passed = watchedOf(candidates.filter(({ evidence }) => evidence === 'passed'));
   demand(passed);
   // After an `await`, the stack no longer shows a caller that does not await this call.
-  const early = passed.length > 0 ? undefined : possibleOwners(call)[0]?.guard.callSite();
+  const earlyGuard = passed.length > 0 ? undefined : possibleOwners(call)[0]?.guard;
+  const earlySite = earlyGuard?.callSite();
   const { waitMs } = request.timing;
   const timer = Number.isFinite(waitMs)
     ? clock.schedule(waitMs * DEMAND_AFTER, () => demand(possibleOwners(call)))
@@ -50,8 +51,10 @@ async function takeContended(call: PendingCall): Promise<Hold> {
     const hold = await (candidates.length > 0 ? takeByContext(call) : takeAfterStall(call));
     const { resumption } = hold;
     if (!resumption || !isProvisional(resumption)) return hold;
-    const site = early ?? retainersOf(hold)[0]?.guard.callSite();
-    if (site) resumption.onEnd = (): void => void (isProvisional(resumption) && warnOfGuess(hold, site.text));
+    const guard = earlyGuard ?? retainersOf(hold)[0]?.guard;
+    if (!guard) return hold;
+    const site = earlySite ?? guard.callSite();
+    resumption.onEnd = (): void => void (isProvisional(resumption) && warnOfGuess(hold, site.text, guard));
     return hold;
   } finally {
     timer?.cancel();
