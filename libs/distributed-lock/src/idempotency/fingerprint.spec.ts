@@ -195,7 +195,7 @@ describe('a fingerprint', () => {
         })(),
       ],
     ],
-    ['something too deep', [Array.from({ length: 20_000 }).reduce<unknown>((inner) => [inner], null)]],
+    ['something too deep', [Array.from({ length: 50_001 }).reduce<unknown>((inner) => [inner], null)]],
   ])('is refused for %s, with advice', (_, data) => {
     let error: unknown;
     try {
