@@ -3,18 +3,28 @@
 import { keyPartText, type KeyTemplate, type Lease, leasesAround, matchKey } from '../../locks/index.js';
 import type { FencedEntity } from '../fence/index.js';
 
-/** It names the locks that the call holds instead, because a different spelling of the key is the usual cause. */
-export function missingLockAdvice(entity: FencedEntity, key: string | null | undefined): string {
+/**
+ * It names the locks that the call holds instead, because a different spelling of the key is the usual cause.
+ *
+ * @param ofProcess all leases of this process. If the row's lock is among them, a queue has probably lost its context
+ */
+export function missingLockAdvice(
+  entity: FencedEntity,
+  key: string | null | undefined,
+  ofProcess: readonly Lease[] = [],
+): string {
   const held = leasesAround().filter(({ over }) => !over);
   const isOfEntity = (lease: Lease): boolean => matchKey(entity.template, lease.key) !== null;
   if (held.some((lease) => lease.hold.permits !== undefined && isOfEntity(lease)))
     return 'There is a permit, but others may have one at the same time. Lock this key without permits.';
+  const hasKey = (lease: Lease): boolean => lease.key === key;
+  if (!held.some(hasKey) && ofProcess.some(hasKey))
+    return 'Another call of this process holds it. If a queue runs this write for that call, wrap the queue: keepContext(queue). Otherwise add @Locked.';
   const addLock = `Put ${lockedFor(entity, 'the outermost method that reads or writes the row')}.`;
   const [first] = held;
   if (!first) return addLock;
   const holds = `This call holds "${first.key}"${held.length > 1 ? ` and ${held.length - 1} more` : ''}.`;
-  if (held.some((lease) => lease.key === key))
-    return `${holds} Take that lock in the tenant and the store of the row.`;
+  if (held.some(hasKey)) return `${holds} Take that lock in the tenant and the store of the row.`;
   if (held.some(isOfEntity)) return `${holds} ${addLock}`;
   const similar = held.find((lease) => mayBeMisspelled(lease, entity.template, key));
   if (!similar) return `${holds} ${addLock}`;

@@ -54,7 +54,7 @@ export class Refusals {
     return this.#unfenced(
       { entity, path, key },
       `A write to ${entity.name} by ${path} carries no token: no lock on ${lock} is held here. It was not sent. ` +
-        missingLockAdvice(entity, key),
+        missingLockAdvice(entity, key, this.locks.leases),
     );
   }
 
