@@ -38,8 +38,9 @@ function warn(place: string, mistake: string | undefined): void {
   if (mistake) logger.warn(`${place}: ${mistake}`);
 }
 
-function secondsAsMs(option: string, value: number | undefined): string | undefined {
-  if (value === undefined || value <= 0 || value >= SHORTEST_LIKELY_TTL_MS) return undefined;
+/** The options may not be validated yet. */
+function secondsAsMs(option: string, value: unknown): string | undefined {
+  if (typeof value !== 'number' || !(value > 0 && value < SHORTEST_LIKELY_TTL_MS)) return undefined;
   return (
     `${option} is ${value} milliseconds, so a short pause or a slow renewal loses the lease. ` +
     `If you meant ${value} seconds, write ${option}: ${value * 1_000}.`
