@@ -1,5 +1,6 @@
 import { dirname, join } from 'node:path';
 import { Logger } from '@nestjs/common';
+import { LockTesting } from 'nestjs-distributed-lock/testing';
 import ts from 'typescript';
 import { docstringExamples } from './docstring-examples.js';
 import { type CodeBlock, stepsOf } from './document-code.js';
@@ -13,7 +14,10 @@ const OPTIONS: ts.CompilerOptions = {
 };
 
 describe('the code of documents and docstrings', () => {
-  beforeAll(() => Logger.overrideLogger(false));
+  beforeAll(() => {
+    Logger.overrideLogger(false);
+    jest.spyOn(LockTesting, 'setup').mockImplementation(); // it registers a hook, and the tests of documents do not run here
+  });
 
   // Decisions show parts of code. The Prisma recipe needs a generated client, so orm-recipes.full.spec.ts compiles and runs it.
   const pages = documents
