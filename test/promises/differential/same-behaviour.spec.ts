@@ -37,6 +37,19 @@ describeOnEachDialect('generated programs', (start, _, kind) => {
   const differenceOf = (step: Step) =>
     comparison.difference({ ids: ['a'], newConnections: false, latencyMs: 0, steps: [step] });
 
+  // On SQLite, concurrent transactions get in each other's way without the guard too.
+  if (kind !== 'sqlite')
+    it('do not take a job that created its runner beside BEGIN for a part of that transaction', async () => {
+      const first: Step = {
+        kind: 'transaction',
+        style: 'runner',
+        steps: [{ kind: 'pause' }, { kind: 'pause' }],
+      };
+      const second: Step = { kind: 'transaction', style: 'helper', steps: [call('settle if ready', 1)] };
+      const jobs: Step = { kind: 'independent', steps: [first, second] };
+      expect(await differenceOf({ kind: 'locked', steps: [jobs] })).toBeUndefined();
+    });
+
   it.each(['require a missing note', 'insert a duplicate note'])(
     'keep the result of a write without rows, beside "%s"',
     async (failure) => {

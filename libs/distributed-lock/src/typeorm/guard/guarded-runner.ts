@@ -63,6 +63,7 @@ export class RunnerGuard {
     const connection = this.shared.transactions.connectionOf(runner);
     if (connection.isGuarded) return runner;
     connection.isGuarded = true;
+    this.shared.transactions.noteUse(runner);
     this.#followed.putOn(runner);
     if (!this.options.sqlite) this.#poolWaits.follow(runner);
     this.options.prepared?.follow(runner);

@@ -111,15 +111,19 @@ export class Transactions {
    */
   surrounding(runner: QueryRunner): readonly Transaction[] {
     const enclosing = this.enclosing();
-    const [innermost] = enclosing;
-    if (!innermost) return enclosing;
-    if (innermost.runner !== runner && !innermost.hasBegun) innermost.isLeaked = true;
+    if (enclosing.length === 0) return enclosing;
+    this.noteUse(runner, enclosing[0]);
     let actedAt = Infinity;
     return enclosing.filter((transaction) => {
       const isAround = transaction.confirmedAt < actedAt && !transaction.isLeaked;
       actedAt = Math.min(actedAt, transaction.begunAt);
       return isAround || transaction.runner === runner;
     });
+  }
+
+  /** Code that creates or uses another runner before BEGIN has its response does not run inside that transaction. */
+  noteUse(runner: QueryRunner, innermost = this.current()): void {
+    if (innermost && innermost.runner !== runner && !innermost.hasBegun) innermost.isLeaked = true;
   }
 
   // From BEGIN to COMMIT
