@@ -63,7 +63,9 @@ const ASYNC_FUNCTION =
 function withLastingGenerators(code: string): string {
   let count = 0;
   return code.replace(ASYNC_FUNCTION, (_, head: string, outer: string, args: string, inner: string) => {
-    const [given, params] = args === 'null' ? [`[${outer}]`, outer] : [args, inner];
+    // The outer function has applied the defaults. In the list of arguments, `graceMs = 1e4` would be an assignment.
+    const names = outer.replace(/ = [^,]*/g, '');
+    const [given, params] = args === 'null' ? [`[${names}]`, names] : [args, inner];
     return `${head}${given}, steps[${count++}] ??= function* (${params}) {`;
   });
 }
