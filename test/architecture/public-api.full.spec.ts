@@ -39,7 +39,9 @@ describe('the page of metrics', () => {
   });
 
   it('has no metric without a test that brings it about', () => {
-    const tests = readFileSync(join(REPOSITORY, 'test/promises/on-call/metrics.spec.ts'), 'utf8');
+    const tests = ['metrics', 'lost-records']
+      .map((name) => readFileSync(join(REPOSITORY, `test/promises/on-call/${name}.spec.ts`), 'utf8'))
+      .join();
     const named = new Set(tests.match(/\w+/g)?.map((name) => name.replace(/_count$/, '')));
     expect(METRIC_NAMES.filter((name) => !named.has(name))).toEqual([]);
   });
