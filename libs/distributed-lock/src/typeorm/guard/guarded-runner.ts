@@ -63,7 +63,8 @@ export class RunnerGuard {
     const connection = this.shared.transactions.connectionOf(runner);
     if (connection.isGuarded) return runner;
     connection.isGuarded = true;
-    this.shared.transactions.noteUse(runner);
+    const around = this.shared.transactions.current();
+    if (around && !around.hasBegun) connection.createdBeside = around;
     this.#followed.putOn(runner);
     if (!this.options.sqlite) this.#poolWaits.follow(runner);
     this.options.prepared?.follow(runner);

@@ -111,19 +111,15 @@ export class Transactions {
    */
   surrounding(runner: QueryRunner): readonly Transaction[] {
     const enclosing = this.enclosing();
-    if (enclosing.length === 0) return enclosing;
-    this.noteUse(runner, enclosing[0]);
+    const [innermost] = enclosing;
+    if (!innermost) return enclosing;
+    if (innermost.runner !== runner && !innermost.hasBegun) innermost.isLeaked = true;
     let actedAt = Infinity;
     return enclosing.filter((transaction) => {
       const isAround = transaction.confirmedAt < actedAt && !transaction.isLeaked;
       actedAt = Math.min(actedAt, transaction.begunAt);
       return isAround || transaction.runner === runner;
     });
-  }
-
-  /** Code that creates or uses another runner before BEGIN has its response does not run inside that transaction. */
-  noteUse(runner: QueryRunner, innermost = this.current()): void {
-    if (innermost && innermost.runner !== runner && !innermost.hasBegun) innermost.isLeaked = true;
   }
 
   // From BEGIN to COMMIT
@@ -298,7 +294,8 @@ export class Transactions {
         { key, store },
       );
     // An implicit one is for the write of save() alone, so nobody means to write into that.
-    if (isBeside(this.surrounding(runner).find(({ implicit }) => !implicit)))
+    const { createdBeside } = this.connectionOf(runner);
+    if (isBeside(this.surrounding(runner).find((each) => !each.implicit && each !== createdBeside)))
       this.policy.enforce(
         { ...OUTSIDE_OPEN_TRANSACTION, entity, key },
         () =>

@@ -22,6 +22,8 @@ export class ConnectionState {
   readonly queue = new StatementQueue();
   /** True once the guard intercepts the runner's methods. On SQLite, TypeORM returns the same runner again and again. */
   isGuarded = false;
+  /** The transaction whose BEGIN had no response yet when this runner was created. The runner belongs to another job. */
+  createdBeside: Transaction | undefined;
   /** True from its first statement or `connect()` on. */
   isUsed = false;
   /** The open transaction. */
