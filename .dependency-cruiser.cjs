@@ -216,7 +216,7 @@ module.exports = {
       from: { path: '^(apps|test|bench)/' },
       to: {
         path: '^libs/',
-        pathNot: `${SRC}/cli/run\\.ts$`,
+        pathNot: `${SRC}/cli/(run|audit)\\.ts$`,
         dependencyTypesNot: ['aliased', 'aliased-tsconfig', 'aliased-tsconfig-paths'],
       },
     },

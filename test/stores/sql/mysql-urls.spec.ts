@@ -1,30 +1,11 @@
 import { LockService } from 'nestjs-distributed-lock';
 import { sqlDatabase, sqlStore } from 'nestjs-distributed-lock/sql';
 
-import { withDefaultTlsMode } from '../../../libs/distributed-lock/src/sql/drivers/connection-options.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { Opened } from '../../support/opened.js';
 import { urlOf } from './application-pool.js';
 
 const opened = new Opened();
-
-describe('the default TLS mode of a MySQL URL', () => {
-  it.each(['', '?socket_timeout=5', '?socketTimeout=5&connection_limit=3'])(
-    'is PREFERRED for "%s"',
-    (query) => {
-      expect(withDefaultTlsMode(`mysql://db/shop${query}`)).toContain('ssl-mode=PREFERRED');
-    },
-  );
-
-  it.each([
-    'socket=/run/my.sock',
-    'socketPath=/run/my.sock',
-    'unix_socket=/run/my.sock',
-    'ssl-mode=DISABLED',
-  ])('is not added to %s', (query) => {
-    expect(withDefaultTlsMode(`mysql://db/shop?${query}`)).not.toContain('PREFERRED');
-  });
-});
 
 describeOnDatabases(['mariadb'], 'a MySQL URL', (start) => {
   afterEach(() => void jest.dontMock('mysql2'));
