@@ -2,7 +2,7 @@ import { Inject, Injectable, Logger } from '@nestjs/common';
 import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
-import { hasCode, LockService, withinTime, type ClusterSnapshot } from '../locks/index.js';
+import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot } from '../locks/index.js';
 import { PAGE_OPTIONS, type LockPageOptions } from './options.js';
 
 /** What is known of all locks at one moment. */
@@ -32,7 +32,7 @@ export class LockFeed {
   /** The last answer, and when it came. */
   #known: { readonly told: ClusterSnapshot & Pick<Snapshot, 'only'>; readonly atMs: number } | undefined;
   #awaySinceMs: number | undefined;
-  #hasWarned = false;
+  readonly #warned = new WarnOnce();
 
   /** It goes on for a second after the last page has gone. So whoever searches or reloads asks the store no sooner. */
   readonly snapshots: Observable<Snapshot> = defer(() => {
@@ -79,8 +79,7 @@ export class LockFeed {
     const { store } = this.options;
     const told = await this.locks.inspector.snapshot(store).catch((error: unknown) => {
       if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
-      if (!this.#hasWarned) logger.warn((error as Error).message); // the table for it is missing
-      this.#hasWarned = true;
+      if (this.#warned.isFirst()) logger.warn((error as Error).message); // the table for it is missing
       return null;
     });
     if (told) return { ...told, only: null };

@@ -1,6 +1,7 @@
 import { warn } from './platform.js';
+import { WarnOnce } from './warn-once.js';
 
-const reported = new Set<string>();
+const warned = new WarnOnce();
 
 /**
  * Warns once per process that `name` is deprecated. Node's `--no-deprecation` and `--trace-deprecation` apply.
@@ -8,7 +9,5 @@ const reported = new Set<string>();
  * @param advice whole sentences that name the replacement
  */
 export function warnDeprecated(name: string, advice: string): void {
-  if (reported.has(name)) return;
-  reported.add(name);
-  warn(`${name} is deprecated. ${advice}`, 'DeprecationWarning', 'LOCK_DEPRECATED');
+  if (warned.isFirst(name)) warn(`${name} is deprecated. ${advice}`, 'DeprecationWarning', 'LOCK_DEPRECATED');
 }

@@ -93,7 +93,7 @@ export {
   type StoreName,
 } from './options.js';
 export { newOwnerId, nextTurn, requireFromApplication, sha256, types } from './platform.js';
-export { convertOptions, readOptions, unquoted, warnOnce, type OptionRules } from './read-options.js';
+export { convertOptions, readOptions, unquoted, type OptionRules } from './read-options.js';
 export { Releases } from './releases.js';
 export { Renewals } from './renewals.js';
 export { leasesOn, MANY_KEYS, oncePerList } from './lease-lists.js';
@@ -137,6 +137,7 @@ export {
   type WaitEnd,
   type WaitLimit,
 } from './wait.js';
+export { WarnOnce, warnOnce } from './warn-once.js';
 export { warnDeprecated } from './deprecation.js';
 export { connectionFailure, rootCauseMessage, sanitizedError } from './connection-errors.js';
 export type { CommitHook, OuterTransaction, TransactionOutcome } from './fence.js';

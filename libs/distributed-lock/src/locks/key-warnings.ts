@@ -1,13 +1,14 @@
 import { matchKey, type KeyTemplate } from './key-template.js';
 import { escapeValue } from './key-text.js';
 import { warn } from './platform.js';
+import { WarnOnce } from './warn-once.js';
 
 /** Far more than an application has, unless it makes templates from data. */
 const MOST_TEMPLATES = 1_000;
 /** The templates that `lockKey()` has made in this process, by their text. */
 const knownTemplates = new Map<string, KeyTemplate>();
 /** One warning for each template is enough to find the code. */
-const warnedOf = new Set<KeyTemplate>();
+const warned = new WarnOnce();
 
 export function registerTemplate(template: KeyTemplate): void {
   const { text } = template;
@@ -24,11 +25,10 @@ export function warnOfTwoKeys(key: string): void {
   for (const template of knownTemplates.values()) {
     const values = valuesByHand(template, key);
     if (values && matchKey(template, key)) return;
-    if (values && !warnedOf.has(template)) lookAlikes.set(template, values);
+    if (values && warned.isDue(template)) lookAlikes.set(template, values);
   }
   for (const [template, values] of lookAlikes) {
-    warnedOf.add(template);
-    warn(twoKeys(key, template, values), 'TwoKeys', 'LOCK_KEY_INVALID');
+    if (warned.isFirst(template)) warn(twoKeys(key, template, values), 'TwoKeys', 'LOCK_KEY_INVALID');
   }
 }
 

@@ -1,4 +1,4 @@
-import { warn } from './platform.js';
+import { WarnOnce, warnOnce } from './warn-once.js';
 
 /*
  * Options often come from the environment or from a factory, where the compiler checks neither names nor types. Every public entry point
@@ -55,7 +55,7 @@ export function convertOptions<Options extends object>(
   let copy: Values | undefined;
   for (const name in given) {
     const rule = rules[name];
-    if (rule === undefined && owner && !unknownNames.has(name) && unknownNames.size < MOST_UNKNOWN_NAMES)
+    if (rule === undefined && owner && unknownNames.isDue(name))
       warnOnce(`${owner}: ${unknownName(name, rules, '')}`);
     const value = convert(given[name], rule);
     if (Object.is(value, given[name])) continue;
@@ -124,11 +124,10 @@ function mistakesIn(given: unknown, rules: Rules, prefix: string): readonly stri
 }
 
 /** Names that have had their warning. A decorator passes its options on with each call. */
-const unknownNames = new Set<string>();
-const MOST_UNKNOWN_NAMES = 100;
+const unknownNames = new WarnOnce(100);
 
 function unknownName(name: string, rules: Rules, prefix: string): string {
-  unknownNames.add(name);
+  unknownNames.isFirst(name);
   return `the option "${prefix}${name}" is unknown and has no effect.${suggestion(name, pathsIn(rules, prefix))}`;
 }
 
@@ -175,11 +174,4 @@ function editDistance(a: string, b: string): number {
 
 function isRecord(value: unknown): value is Values {
   return typeof value === 'object' && value !== null && !Array.isArray(value);
-}
-
-const warned = new Set<string>();
-
-export function warnOnce(message: string, type: string = 'LockOptions'): void {
-  if (!warned.has(message)) warn(message, type, 'LOCK_CONFIG_INVALID');
-  warned.add(message);
 }

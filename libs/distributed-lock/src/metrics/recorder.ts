@@ -1,5 +1,6 @@
 import { Logger } from '@nestjs/common';
 
+import { WarnOnce } from '../locks/index.js';
 import type { ApplicationEvent, KnownLock } from '../nest/index.js';
 import {
   SIGNALS,
@@ -45,7 +46,7 @@ export class SignalRecorder {
   readonly #stops: (() => void)[] = [];
   readonly #templates = new FewValues();
   readonly #tenants = new FewValues();
-  #hasWarned = false;
+  readonly #warned = new WarnOnce();
 
   constructor(
     private readonly backend: MetricsBackend,
@@ -153,8 +154,7 @@ export class SignalRecorder {
   }
 
   #warn(error: unknown): void {
-    if (!this.#hasWarned) logger.error('Metrics are incomplete; locks are not affected.', error);
-    this.#hasWarned = true;
+    if (this.#warned.isFirst()) logger.error('Metrics are incomplete; locks are not affected.', error);
   }
 }
 

@@ -1,6 +1,6 @@
 import type { ArgumentsHost } from '@nestjs/common';
 
-import type { LockError } from '../locks/index.js';
+import { WarnOnce, type LockError } from '../locks/index.js';
 import { EscapingLogger } from './escaping-logger.js';
 import { retryDelayMs, statusOf } from './lock-problem.js';
 import { expectsReply, rmqContextOf } from './rabbitmq.js';
@@ -26,20 +26,18 @@ const LOG_EVERY_MS = 60_000;
 
 /** Thousands of requests may have the same problem, and the log names it once a minute. */
 class LogThrottle {
-  readonly #logged = new Set<string>();
+  #logged: WarnOnce | undefined;
   #sinceMs = -Infinity;
 
   constructor(private readonly maxSubjects: number) {}
 
   isNew(subject: string): boolean {
     const nowMs = performance.now();
-    if (nowMs - this.#sinceMs >= LOG_EVERY_MS) {
-      this.#logged.clear();
+    if (!this.#logged || nowMs - this.#sinceMs >= LOG_EVERY_MS) {
+      this.#logged = new WarnOnce(this.maxSubjects);
       this.#sinceMs = nowMs;
     }
-    if (this.#logged.has(subject) || this.#logged.size >= this.maxSubjects) return false;
-    this.#logged.add(subject);
-    return true;
+    return this.#logged.isFirst(subject);
   }
 }
 const stuckLocks = new LogThrottle(Infinity);

@@ -9,6 +9,7 @@ import {
 } from '@nestjs/common';
 
 import type { FinalErrors } from '../../idempotency/index.js';
+import { WarnOnce } from '../../locks/index.js';
 import { EscapingLogger } from '../escaping-logger.js';
 import { LockHttpException } from '../lock-problem.js';
 import type { IdempotentMethod } from './idempotent-method.js';
@@ -74,11 +75,10 @@ export function finalErrorsOfRoute(method: IdempotentMethod, byStatus: FinalErro
 }
 
 const logger = new EscapingLogger('DistributedLock');
-const warned = new WeakSet<IdempotentMethod>();
+const warned = new WarnOnce();
 
 function warnOfStoredError(method: IdempotentMethod, status: number): void {
-  if (warned.has(method)) return;
-  warned.add(method);
+  if (!warned.isFirst(method)) return;
   logger.warn(
     `${method.label} failed with status ${status}, which is stored under its written key. Every call with that key gets this error until ` +
       'retentionMs has passed, even if its cause is gone. Set finalErrors to choose the errors that are stored, or throw a 503 for a ' +

@@ -2,7 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { isObservable, lastValueFrom } from 'rxjs';
 
-import { Body, currentExecution, isLockError, LockConfigInvalidError } from '../../locks/index.js';
+import { Body, currentExecution, isLockError, LockConfigInvalidError, WarnOnce } from '../../locks/index.js';
 import {
   knownClassesOf,
   type Attempt,
@@ -149,11 +149,10 @@ function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
 const WITHOUT_RECORD: Claim = { runBody: (body) => body() };
 
 const logger = new EscapingLogger('DistributedLock');
-const warned = new WeakSet<IdempotentMethod>();
+const warned = new WarnOnce();
 
 function warnOfUnnamedCaller(method: IdempotentMethod): void {
-  if (warned.has(method)) return;
-  warned.add(method);
+  if (!warned.isFirst(method)) return;
   logger.warn(
     `${method.label} was called with credentials that identify no caller. A retry with a new cookie or token will be rejected instead of ` +
       "replayed. Set forRoot({ idempotency: { caller: (request) => request.user.id } }), or @Idempotent({ caller: 'anybody' }).",

@@ -1,5 +1,6 @@
 import type { DataSource, DataSourceOptions } from 'typeorm';
 
+import { WarnOnce } from '../../locks/index.js';
 import {
   type MysqlDriver,
   type MysqlSettings,
@@ -82,7 +83,7 @@ function postgresSettings(options: OptionsOf<'postgres'>): PgSettings {
   };
 }
 
-const warned = new WeakSet<MysqlOptions>();
+const warned = new WarnOnce();
 
 /** TypeORM drops the parameters of a MySQL URL. We honour those about TLS, but cannot change the application's pool. */
 function mysqlPool(driver: LoadedDriver, options: MysqlOptions, size: number): Promise<SqlPool> {
@@ -93,8 +94,7 @@ function mysqlPool(driver: LoadedDriver, options: MysqlOptions, size: number): P
     primary,
   );
   const ssl = (settings['ssl'] ?? settings['uri']) === undefined ? mysqlTls(url) : undefined;
-  if (ssl && !warned.has(options)) {
-    warned.add(options);
+  if (ssl && warned.isFirst(options)) {
     process.emitWarning(
       'The URL of a MySQL DataSource requires TLS, but TypeORM ignores its parameters and connects without TLS. ' +
         'Write new DataSource({ ...connectionOptions(url) }), or set its ssl option.',

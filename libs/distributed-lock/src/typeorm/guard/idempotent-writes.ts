@@ -1,4 +1,4 @@
-import { LockInsideTransactionError, OutsideTransactionError } from '../../locks/index.js';
+import { LockInsideTransactionError, OutsideTransactionError, WarnOnce } from '../../locks/index.js';
 import { endsTransaction, mayHideWrite } from '../../sql/index.js';
 import type { Statement } from './connection/statement.js';
 import type { Participant } from './transaction-end.js';
@@ -16,8 +16,7 @@ const KEEPS_RECORD =
  * A write elsewhere would stay when the call is rolled back, and would be done again when the call is repeated.
  */
 export class IdempotentWrites {
-  #warned = false;
-  #warnedOfOuter = false;
+  readonly #warned = new WarnOnce();
 
   constructor(private readonly transactions: Transactions) {}
 
@@ -92,8 +91,7 @@ export class IdempotentWrites {
   }
 
   #warnOfOuter(): void {
-    if (this.#warnedOfOuter) return;
-    this.#warnedOfOuter = true;
+    if (!this.#warned.isFirst('outer')) return;
     process.emitWarning(
       `A statement of a transactional idempotent call may write in a transaction that began before the call. ${KEEPS_RECORD}`,
       { type: 'BesideIdempotentCall', code: 'LOCK_INSIDE_TRANSACTION' },
@@ -102,9 +100,8 @@ export class IdempotentWrites {
 
   /** Such a write may be on purpose. If it is a mistake, that costs money, so somebody should look at it once. */
   #warnOnce(statement: Statement): void {
-    const [write] = this.#warned ? [] : statement.writes;
-    if (!write || statement.isUnfenced) return;
-    this.#warned = true;
+    const [write] = this.#warned.isDue('apart') ? statement.writes : [];
+    if (!write || statement.isUnfenced || !this.#warned.isFirst('apart')) return;
     process.emitWarning(
       `A write to ${write.table.join('.')} went past the transaction of its idempotent call, because it has a lock or a transaction of its ` +
         'own. If the call fails, the write stays, and the next attempt does it again. To prevent that, take the lock around the call, and ' +

@@ -1,19 +1,18 @@
 /* Warns about a call that entered on a guess, and ended without confirming it. `admission.ts` calls it. */
-import { type Hold, printable } from '../../locks/index.js';
+import { printable, WarnOnce, type Hold } from '../../locks/index.js';
 import type { GuardPort } from './guard-port.js';
 
 /** Bounds memory and log volume. */
 const MOST_SITES = 1_000;
 
-const warnedSitesOf = new WeakMap<GuardPort, Set<string>>();
+const warnedSitesOf = new WeakMap<GuardPort, WarnOnce>();
 
 /** Warns once per call site and DataSource. The fix is an option of that DataSource's guard. */
 export function warnOfGuess({ key, template }: Hold, site: string, guard: GuardPort): void {
-  const warnedSites = warnedSitesOf.get(guard) ?? new Set<string>();
+  const warnedSites = warnedSitesOf.get(guard) ?? new WarnOnce(MOST_SITES);
   warnedSitesOf.set(guard, warnedSites);
   const place = site.includes(':') ? site : template; // the stack may show no frame of the application
-  if (warnedSites.has(place) || warnedSites.size >= MOST_SITES) return;
-  warnedSites.add(place);
+  if (!warnedSites.isFirst(place)) return;
   process.emitWarning(
     printable(
       `A call resumed "${key}" from an open transaction on a guess, and never used that transaction. If it is unrelated work, two ` +
