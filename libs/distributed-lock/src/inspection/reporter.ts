@@ -1,3 +1,4 @@
+import { backoffMs } from '../locks/backoff.js';
 import type { Clock, Timer } from '../locks/clock.js';
 import { hasCode } from '../locks/errors.js';
 import type { LockStore } from '../locks/store.js';
@@ -28,7 +29,8 @@ export class Reporter {
   #timer: Timer | undefined;
   /** Others may see locks of this process. */
   #isListed = false;
-  #pauseMs = REPORT_EVERY_MS;
+  /** Reports in a row that failed because the store has no table for them. */
+  #failures = 0;
   /** The last report, if it listed only long waits. */
   #standby: { readonly waits: string; readonly dueAtMs: number } | undefined;
 
@@ -44,7 +46,9 @@ export class Reporter {
   /** Called when the process begins to use locks, and when something has happened. */
   begin(): void {
     if (this.#timer || !this.store.board) return;
-    this.#timer = this.clock.schedule(this.#pauseMs, () => void this.#report());
+    const pauseMs = backoffMs({ firstMs: REPORT_EVERY_MS, maxMs: LONGEST_PAUSE_MS }, this.#failures);
+    this.#timer = this.clock.schedule(pauseMs,      () => void this.#report(),
+    );
     this.#timer.unref?.();
   }
 
@@ -87,11 +91,10 @@ export class Reporter {
       );
       this.#isListed = !isEmpty(overview);
       if (waits) this.#standby = { waits, dueAtMs: this.clock.monotonicMs() + STANDBY_REPORT_MS };
-      this.#pauseMs = REPORT_EVERY_MS;
+      this.#failures = 0;
     } catch (error) {
       this.past.isDirty ||= isDirty;
-      const isMissing = hasCode(error, 'LOCK_CONFIG_INVALID');
-      this.#pauseMs = isMissing ? Math.min(this.#pauseMs * 2, LONGEST_PAUSE_MS) : REPORT_EVERY_MS;
+      this.#failures = hasCode(error, 'LOCK_CONFIG_INVALID') ? this.#failures + 1 : 0;
     }
   }
 }

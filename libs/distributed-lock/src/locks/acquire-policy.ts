@@ -1,3 +1,4 @@
+import { backoffMs, jittered, type BackoffPolicy } from './backoff.js';
 import type { Clock } from './clock.js';
 import { LockTimeoutError, StoreUnavailableError, type LockHolder } from './errors.js';
 import { describeDuration, describeHolder, shellCommand } from '../inspection/format.js';
@@ -5,7 +6,7 @@ import { longHoldMs } from '../inspection/holders.js';
 import type { HoldOptions } from './hold-options.js';
 import { shuttingDown } from './lifecycle.js';
 import type { Busy, KeyWatch, LockStore } from './store.js';
-import { isSilent, jittered, NoAnswer, retryBusyAfterMs, Wait, type WaitLimit } from './wait.js';
+import { isSilent, NoAnswer, retryBusyAfterMs, Wait, type WaitLimit } from './wait.js';
 
 /*
  * The timeout, backoff and final error of one caller. `acquiring.ts` decides which caller goes next.
@@ -129,8 +130,8 @@ export function throwIfAborted({ signal, closing, key, store }: LockRequest): vo
   if (closing.aborted) throw shuttingDown(`The work under lock "${key}"`, { key, store });
 }
 
-const FIRST_PAUSE_MS = 8;
 const LONGEST_PAUSE_MS = 250;
+const POLLS: BackoffPolicy = { firstMs: 8, maxMs: LONGEST_PAUSE_MS };
 const SHORTEST_PAUSE_MS = 4;
 /** The poll interval while release notifications work. It bounds the delay if one is lost. */
 const WATCHED_PAUSE_MS = 2_000;
@@ -148,7 +149,7 @@ export interface Polling {
 export class Backoff {
   readonly #watch: KeyWatch | undefined;
   #wait: Wait | undefined;
-  #nextMs = FIRST_PAUSE_MS;
+  #pauses = 0;
   /** A notification arrived during an attempt, whose response may be older. The next pause is skipped. */
   #wasWoken = false;
 
@@ -172,10 +173,10 @@ export class Backoff {
   ): Promise<void> {
     const isWatched = response.kind === 'busy' && this.#watch?.hears && polling?.awaitsRelease !== false;
     const watchedMs = timeoutMs === Infinity ? STANDBY_PAUSE_MS : WATCHED_PAUSE_MS;
+    const nextMs = backoffMs(POLLS, this.#pauses++);
     const pauseMs = jittered(
-      isWatched ? watchedMs : Math.min(polling?.intervalMs ?? this.#nextMs, LONGEST_PAUSE_MS),
+      isWatched ? watchedMs : Math.min(polling?.intervalMs ?? nextMs, LONGEST_PAUSE_MS),
     );
-    this.#nextMs = Math.min(this.#nextMs * 2, LONGEST_PAUSE_MS);
     const holderEndsMs = response.kind === 'busy' ? (response.retryAfterMs ?? Infinity) + 1 : Infinity;
     const delayMs = Math.min(pauseMs, Math.max(SHORTEST_PAUSE_MS, holderEndsMs), timeoutMs);
     if (!this.#wasWoken)

@@ -1,4 +1,5 @@
 export { AsyncContext, contextChain, runOutside } from './async-context.js';
+export { Backoff, backoffMs, jittered, type BackoffPolicy } from './backoff.js';
 export { nextMoment, readInstant, systemClock, type Clock, type Instant, type Timer } from './clock.js';
 export {
   beginHandOver,
@@ -124,7 +125,6 @@ export { markUnsent, wasUnsent } from './unsent.js';
 export {
   commandTimeoutMs,
   isSilent,
-  jittered,
   keepListening,
   NoAnswer,
   pause,

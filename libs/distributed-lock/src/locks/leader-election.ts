@@ -1,4 +1,5 @@
 import { runOutside } from './async-context.js';
+import { backoffMs, jittered, type BackoffPolicy } from './backoff.js';
 import type { Timer } from './clock.js';
 import { LockConfigInvalidError } from './errors.js';
 import type { LockEventDetails } from './events.js';
@@ -6,7 +7,7 @@ import { labelledKey } from './keys.js';
 import type { Lease } from './lease.js';
 import type { LockService } from './lock-service.js';
 import { requireDurationMs, type LockOptions } from './options.js';
-import { jittered, pause, Wait } from './wait.js';
+import { pause, Wait } from './wait.js';
 
 /*
  * A leader is the holder of a lock that does not wait for others: the role. Its work is a promise, and its term lasts as long as that. So
@@ -130,10 +131,8 @@ export class LeaderElection {
 
 /** A term that ends sooner has failed, whatever its work says. */
 export const SHORT_TERM_MS = 1_000;
-/** Between two campaigns, so that others are first. */
-const PAUSE_MS = 1_000;
-/** After many short terms. */
-const LONGEST_PAUSE_MS = 60_000;
+/** Between two campaigns, so that others are first. It grows with each short term in a row. */
+const TERM_PAUSES: BackoffPolicy = { firstMs: 1_000, maxMs: 60_000 };
 
 class Candidate {
   #state: LeaderStatus['state'] = 'campaigning';
@@ -179,7 +178,7 @@ class Candidate {
       const term = await this.#serve();
       const requested = this.#wasAskedToEnd;
       shortTerms = term && !requested && term.ledMs < SHORT_TERM_MS ? shortTerms + 1 : 0;
-      const pauseMs = jittered(Math.min(PAUSE_MS * 2 ** shortTerms, LONGEST_PAUSE_MS));
+      const pauseMs = jittered(backoffMs(TERM_PAUSES, shortTerms));
       if (term) this.#tell({ type: 'term-ended', ...term, pauseMs, ...(requested && { requested }) });
       await pause(this.locks.clock, { timeoutMs: pauseMs, signals: [signal] });
     }

@@ -1,10 +1,10 @@
 import { runOutside } from './async-context.js';
+import { jittered } from './backoff.js';
 import { readInstant, type Instant, type Timer } from './clock.js';
 import type { UncertaintyReason, LossReason } from './errors.js';
 import { tellQuietly } from './events.js';
 import type { Renewable, Renewals } from './renewals.js';
 import type { Claim, RenewalAnswer } from './store.js';
-import { jittered } from './wait.js';
 
 /**
  * What is known about a lease at a moment. `deadline`: from then on, the store may have granted the key to

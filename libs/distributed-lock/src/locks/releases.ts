@@ -1,9 +1,9 @@
+import { Backoff, jittered, type BackoffPolicy } from './backoff.js';
 import type { Clock } from './clock.js';
 import type { ReleaseAnswer, ReleaseRequest } from './store.js';
-import { commandTimeoutMs, jittered, Wait, withinTime } from './wait.js';
+import { commandTimeoutMs, Wait, withinTime } from './wait.js';
 
-const FIRST_DELAY_MS = 20;
-const LONGEST_DELAY_MS = 1_000;
+const RETRIES: BackoffPolicy = { firstMs: 20, maxMs: 1_000 };
 const MOST_AT_ONCE = 1_000;
 
 /** Where releases are sent: the store of a lock, or that of an idempotent call. */
@@ -36,7 +36,7 @@ interface KeyQueue<Request, Answer> {
   readonly releases: OpenRelease<Request, Answer>[];
   /** Resolves when the queue is empty. */
   served: Promise<void>;
-  delayMs: number;
+  readonly backoff: Backoff;
   pause: Wait | undefined;
 }
 
@@ -102,7 +102,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
       store,
       releases: [release],
       served: Promise.resolve(),
-      delayMs: FIRST_DELAY_MS,
+      backoff: new Backoff(RETRIES),
       pause: undefined,
     };
     keys.set(request.key, begun);
@@ -118,7 +118,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
   served(store: ReleaseTarget<Request, Answer>, key: string): Promise<void> | undefined {
     const queue = this.#queues.get(store)?.get(key);
     if (!queue) return undefined;
-    queue.delayMs = FIRST_DELAY_MS;
+    queue.backoff.reset();
     queue.pause?.wake();
     return queue.served;
   }
@@ -137,7 +137,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
       if (first.untilMs <= this.clock.monotonicMs()) releases.shift();
       else if (await this.#isAnswered(queue, first)) {
         releases.shift();
-        queue.delayMs = FIRST_DELAY_MS;
+        queue.backoff.reset();
         await this.#sendOthers(queue);
       } else await this.#pause(queue);
     }
@@ -145,8 +145,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
   }
 
   async #pause(queue: KeyQueue<Request, Answer>): Promise<void> {
-    const limit = { timeoutMs: jittered(queue.delayMs), signals: this.#signals };
-    queue.delayMs = Math.min(queue.delayMs * 2, LONGEST_DELAY_MS);
+    const limit = { timeoutMs: jittered(queue.backoff.nextMs()), signals: this.#signals };
     await new Promise((resolve) => (queue.pause = new Wait(this.clock, limit, resolve)));
   }
 

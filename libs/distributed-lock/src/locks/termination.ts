@@ -1,4 +1,5 @@
 import { runOutside } from './async-context.js';
+import { Backoff } from './backoff.js';
 import type { Clock, Timer } from './clock.js';
 import type { LossReason } from './errors.js';
 import {
@@ -43,7 +44,8 @@ export class Terminations {
   watch(hold: LostHold, reason: LossReason): void {
     this.#watched.set(hold, []);
     this.#after(hold.maxHoldMs - hold.heldMs, hold, () => hold.terminate());
-    if (reason === 'taken-over') runOutside(() => void this.#terminateIfForced(hold, hold.ttlMs / 3));
+    if (reason === 'taken-over')
+      runOutside(() => void this.#terminateIfForced(hold, new Backoff({ firstMs: hold.ttlMs / 3 })));
   }
 
   /** The work has ended. */
@@ -57,7 +59,7 @@ export class Terminations {
   }
 
   /** A forced release is published just after the key is freed, and the query can fail. So it is repeated, with backoff. */
-  async #terminateIfForced(hold: LostHold, retryMs: number): Promise<void> {
+  async #terminateIfForced(hold: LostHold, backoff: Backoff): Promise<void> {
     const { board } = this.store;
     // Without a list, every takeover may be a forced release. The work gets one more TTL.
     if (!board) return this.#after(hold.ttlMs, hold, () => hold.terminate());
@@ -67,7 +69,7 @@ export class Terminations {
       .catch(() => [])
       .finally(() => (this.#query = undefined)));
     if (lists.some((list) => mayInclude(list, hold))) hold.terminate();
-    else this.#after(retryMs, hold, () => void this.#terminateIfForced(hold, retryMs * 2));
+    else this.#after(backoff.nextMs(), hold, () => void this.#terminateIfForced(hold, backoff));
   }
 
   #after(delayMs: number, hold: LostHold, run: () => void): void {

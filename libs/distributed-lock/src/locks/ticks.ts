@@ -1,3 +1,4 @@
+import { Backoff, type BackoffPolicy } from './backoff.js';
 import { didNotRun, hasCode } from './errors.js';
 import type { LockEventDetails } from './events.js';
 import { isLive } from './lease-life.js';
@@ -18,9 +19,8 @@ interface Failure {
   readonly error: unknown;
 }
 
-const FIRST_PAUSE_MS = 50;
-const MAX_COMMAND_PAUSE_MS = 1_000;
-const MAX_RETRY_PAUSE_MS = 10_000;
+const COMMAND_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
+const RUN_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 10_000 };
 const MAX_QUEUED = 100;
 /** A job with `maxHoldMs: Infinity` and a key for each run must not block its later runs for ever. */
 const MAX_TURN_MS = 3_600_000;
@@ -118,16 +118,13 @@ class TickRun {
     // If this fails, the replica that gets the tick's lock tries again.
     const isMarked = tick.origin !== 'timer' || !(await failureOf(this.#markers.markDue()));
     await turn;
-    for (
-      let pauseMs = FIRST_PAUSE_MS;
-      !this.#closing.aborted;
-      pauseMs = Math.min(pauseMs * 2, MAX_RETRY_PAUSE_MS)
-    ) {
+    const backoff = new Backoff(RUN_RETRIES);
+    while (!this.#closing.aborted) {
       const notStarted = await this.#attempt(isMarked);
       if (!notStarted || this.#closing.aborted) return;
       if (!isTransient(notStarted.error) || locks.clock.monotonicMs() >= this.#retryUntilMs)
         return reportMissed(locks, tick, 'not-started', notStarted.error);
-      await pause(locks.clock, { timeoutMs: pauseMs, signals: [this.#closing] });
+      await pause(locks.clock, { timeoutMs: backoff.nextMs(), signals: [this.#closing] });
     }
   }
 
@@ -190,12 +187,16 @@ class TickRun {
 
   /** Retries until a lease has ended. Another replica then owns the tick. */
   async #retryCommand<T>(leases: readonly Lease[], command: () => Promise<T>): Promise<T> {
-    for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(pauseMs * 2, MAX_COMMAND_PAUSE_MS)) {
+    const backoff = new Backoff(COMMAND_RETRIES);
+    for (;;) {
       try {
         return await command();
       } catch {
         for (const lease of leases) if (!isLive(lease.state)) lease.assertHeld();
-        await pause(this.locks.clock, { timeoutMs: pauseMs, signals: leases.map(({ signal }) => signal) });
+        await pause(this.locks.clock, {
+          timeoutMs: backoff.nextMs(),
+          signals: leases.map(({ signal }) => signal),
+        });
       }
     }
   }

@@ -1,5 +1,6 @@
+import { backoffMs, jittered, type BackoffPolicy } from './backoff.js';
 import { systemClock, type Clock, type Timer } from './clock.js';
-import { nextTurn, random } from './platform.js';
+import { nextTurn } from './platform.js';
 
 const NO_SIGNALS: readonly AbortSignal[] = [];
 
@@ -221,11 +222,6 @@ function endNext(waits: Iterator<Wait, undefined>): void {
   nextTurn(() => endNext(waits));
 }
 
-/** A random time between half of `delayMs` and all of it, so that many processes do not come back at the same moment. */
-export function jittered(delayMs: number): number {
-  return delayMs * (0.5 + random() / 2);
-}
-
 /** When less than this share of a lease is left, its holder has missed its renewals. They are due when two thirds are left. */
 const SILENT_SHARE = 1 / 2;
 
@@ -250,8 +246,7 @@ export function retryBusyAfterMs(remainingMs: number | null, ttlMs: number): num
   return isSilent(remainingMs, ttlMs) ? remainingMs : Math.min(remainingMs, SOON_MS);
 }
 
-const FIRST_RECONNECT_MS = 50;
-const LONGEST_RECONNECT_MS = 1_000;
+const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 
 /**
  * Lets a store listen until `signal` aborts: whenever `listen` has ended, it is called again. Never rejects.
@@ -259,9 +254,9 @@ const LONGEST_RECONNECT_MS = 1_000;
  * @param listen resolves with whether anything was heard; while nothing is, the pauses between the calls grow
  */
 export async function keepListening(signal: AbortSignal, listen: () => Promise<boolean>): Promise<void> {
-  for (let delayMs = FIRST_RECONNECT_MS; !signal.aborted;) {
+  for (let failures = 0; !signal.aborted;) {
     const heard = await listen().catch(() => false); // meanwhile, those who wait ask the store in short intervals
-    delayMs = heard ? FIRST_RECONNECT_MS : Math.min(delayMs * 2, LONGEST_RECONNECT_MS);
-    await pause(systemClock, { timeoutMs: jittered(delayMs), signals: [signal] });
+    failures = heard ? 0 : failures + 1;
+    await pause(systemClock, { timeoutMs: jittered(backoffMs(RECONNECTS, failures)), signals: [signal] });
   }
 }

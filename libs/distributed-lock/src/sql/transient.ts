@@ -1,4 +1,4 @@
-import { jittered } from '../locks/index.js';
+import { backoffMs, jittered, type BackoffPolicy } from '../locks/index.js';
 
 /**
  * The database asks for another try: serialization failure, deadlock, lock not available (PostgreSQL, MySQL), or another
@@ -11,8 +11,7 @@ const SERIALIZATION_FAILURE = /^(?:40001|ER_LOCK_DEADLOCK|ER_CHECKREAD)$/;
 const READ_ONLY =
   /^(?:25006|ER_OPTION_PREVENTS_STATEMENT|ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION|ER_READ_ONLY_MODE)$/;
 
-const FIRST_PAUSE_MS = 2;
-const LONGEST_PAUSE_MS = 50;
+const RETRIES: BackoffPolicy = { firstMs: 2, maxMs: 50 };
 
 export function isTransient(error: unknown): boolean {
   return TRANSIENT_CODE.test(driverCode(error));
@@ -54,10 +53,11 @@ export async function retryTransient<T>(
   mayPass = isTransient,
 ): Promise<T> {
   const remainingMs = countdown(timeoutMs);
-  for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(pauseMs * 2, LONGEST_PAUSE_MS)) {
+  for (let retries = 0; ; retries += 1) {
     try {
       return await attempt();
     } catch (error) {
+      const pauseMs = backoffMs(RETRIES, retries);
       if (!mayPass(error) || remainingMs() < pauseMs) throw error;
       const delayMs = jittered(pauseMs);
       await new Promise((resolve) => setTimeout(resolve, delayMs));

@@ -2,6 +2,7 @@ import { Inject, Injectable, Logger, type OnApplicationBootstrap } from '@nestjs
 import { ModulesContainer } from '@nestjs/core';
 
 import {
+  Backoff,
   hasCode,
   isLockError,
   labelledKey,
@@ -146,18 +147,18 @@ class Recovery {
         if (this.#visited.has(callback)) continue;
         this.#visited.add(callback);
         const job = Job.of(callback);
-        if (job) this.#recover(job, cronJob as CronJob, RECOVERY_DELAY_MS);
+        if (job) this.#recover(job, cronJob as CronJob, new Backoff({ firstMs: RECOVERY_DELAY_MS }));
         else this.onJobWithoutTicks(callback);
       }
     });
   }
 
-  #recover(job: Job, cronJob: CronJob, retryMs: number): void {
+  #recover(job: Job, cronJob: CronJob, backoff: Backoff): void {
     job.recover(cronJob).catch((error: unknown) => {
       // Its key or tenant is known only inside a call, so its markers cannot be found from here.
       if (hasCode(error, 'LOCK_KEY_INVALID')) return;
-      if (retryMs < MAX_RECOVERY_DELAY_MS)
-        this.#after(retryMs, () => this.#recover(job, cronJob, retryMs * 2));
+      const retryMs = backoff.nextMs();
+      if (retryMs < MAX_RECOVERY_DELAY_MS) this.#after(retryMs, () => this.#recover(job, cronJob, backoff));
       else logger.warn(`Could not look for unfinished scheduled runs: ${String(error)}`);
     });
   }

@@ -1,3 +1,4 @@
+import { backoffMs } from '../../locks/index.js';
 import { ConnectionLost, type ZkConnection } from './zk-connection.js';
 import { hasZkCode, NO_TICKET, ZkCode, type SessionTicket } from './zk-protocol.js';
 
@@ -120,7 +121,7 @@ const FIRST_PATIENCE_MS = 500;
  */
 export async function again<T>(signal: AbortSignal, step: (signal: AbortSignal) => Promise<T>): Promise<T> {
   for (let tries = 1; ; tries += 1) {
-    const silence = AbortSignal.timeout(FIRST_PATIENCE_MS * 2 ** (tries - 1));
+    const silence = AbortSignal.timeout(backoffMs({ firstMs: FIRST_PATIENCE_MS }, tries - 1));
     try {
       return await step(AbortSignal.any([signal, silence]));
     } catch (error) {

@@ -1,10 +1,12 @@
 import {
+  Backoff,
   jittered,
   systemClock,
   Waiters,
   withDeadline,
   withinTime,
   type KeyWatch,
+  type BackoffPolicy,
 } from '../../locks/index.js';
 import {
   hasZkCode,
@@ -20,8 +22,7 @@ import type { ZkConnection } from './zk-connection.js';
 
 /** After so much silence, another connection is tried. */
 const PATIENCE_MS = 3_000;
-const FIRST_RECONNECT_MS = 50;
-const LONGEST_RECONNECT_MS = 1_000;
+const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 
 interface Watched {
   /** The connection that will tell of the next change. Undefined: none will. */
@@ -76,11 +77,9 @@ export class NodeReader {
   async #rearm(): Promise<void> {
     if (this.#rearming) return;
     this.#rearming = true;
-    for (
-      let delayMs = FIRST_RECONNECT_MS;
-      !this.#closed;
-      delayMs = Math.min(delayMs * 2, LONGEST_RECONNECT_MS)
-    ) {
+    const backoff = new Backoff(RECONNECTS);
+    while (!this.#closed) {
+      const delayMs = backoff.nextMs();
       const deaf = [...this.#watched].filter(([, { armedOn }]) => !armedOn?.open);
       if (deaf.length === 0) break;
       const armed = await Promise.all(

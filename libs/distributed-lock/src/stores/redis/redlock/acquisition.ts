@@ -1,10 +1,12 @@
 import {
+  backoffMs,
   jittered,
   reliableMs,
   systemClock,
   type Busy,
   type Claim,
   type Grant,
+  type BackoffPolicy,
 } from '../../../locks/index.js';
 import { Ballot } from './ballot.js';
 import { majorityOf, poll } from './poll.js';
@@ -20,8 +22,7 @@ export const LONGEST_ACQUISITION_MS = 5_000;
 const PATIENCE_MS = 500;
 /** Contenders that come at the same time agree after one or two; more are needed only when others come in between. */
 const MOST_ROUNDS = 8;
-const FIRST_PAUSE_MS = 1;
-const LONGEST_PAUSE_MS = 16;
+const ROUND_PAUSES: BackoffPolicy = { firstMs: 1, maxMs: 16 };
 const GIVE_BACK_TIMEOUT_MS = 1_000;
 
 /**
@@ -64,7 +65,7 @@ export class Acquisition {
       if (!this.#ballot.heard) throw this.#tooFew('The lock was not taken');
       if (this.#ballot.yields(this.claim.ownerId) || round === MOST_ROUNDS || this.#leftMs === 0)
         return this.#ballot.busy;
-      await pauseMs(jittered(Math.min(FIRST_PAUSE_MS * 2 ** (round - 1), LONGEST_PAUSE_MS)));
+      await pauseMs(jittered(backoffMs(ROUND_PAUSES, round - 1)));
       await this.#ask(this.#ballot.takenOn());
     }
   }

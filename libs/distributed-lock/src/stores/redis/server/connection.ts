@@ -3,7 +3,14 @@ import type { ConnectionOptions } from 'node:tls';
 import ioredis, { Cluster, type Redis, type RedisOptions } from 'ioredis';
 
 import { mergeTls } from '../../../addresses/index.js';
-import { jittered, LockConfigInvalidError, sanitizedError, unlessAnswered } from '../../../locks/index.js';
+import {
+  backoffMs,
+  jittered,
+  LockConfigInvalidError,
+  sanitizedError,
+  unlessAnswered,
+  type BackoffPolicy,
+} from '../../../locks/index.js';
 import { serverOptions, sharesLoginWithSentinels, type RedisAccess } from './client-options.js';
 
 export type { RedisAccess };
@@ -308,8 +315,7 @@ function subscriberOfCluster(cluster: ClusterClient): RedisSubscriber | undefine
 }
 
 const CONNECT_TIMEOUT_MS = 2_000;
-const FIRST_RECONNECT_MS = 50;
-const LONGEST_RECONNECT_MS = 1_000;
+const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 /** Reconnecting costs more than waiting for a slow server. */
 const MIN_REPLY_TIMEOUT_MS = 1_000;
 /** A graceful close hangs on an unresponsive server. */
@@ -329,8 +335,7 @@ const OWN_CLIENT: RedisOptions = {
 };
 
 function reconnectDelayMs(attempt: number): number {
-  const delayMs = Math.min(FIRST_RECONNECT_MS * 2 ** Math.min(attempt - 1, 10), LONGEST_RECONNECT_MS);
-  return jittered(delayMs);
+  return jittered(backoffMs(RECONNECTS, attempt - 1));
 }
 
 /**
