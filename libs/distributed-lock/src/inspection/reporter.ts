@@ -47,8 +47,7 @@ export class Reporter {
   begin(): void {
     if (this.#timer || !this.store.board) return;
     const pauseMs = backoffMs({ firstMs: REPORT_EVERY_MS, maxMs: LONGEST_PAUSE_MS }, this.#failures);
-    this.#timer = this.clock.schedule(pauseMs,      () => void this.#report(),
-    );
+    this.#timer = this.clock.schedule(pauseMs, () => void this.#report());
     this.#timer.unref?.();
   }
 

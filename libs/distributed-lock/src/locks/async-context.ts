@@ -1,3 +1,4 @@
+import { globalSlot, type GlobalSlotName } from './global-slots.js';
 import { AsyncLocalStorage } from './platform.js';
 
 /**
@@ -15,9 +16,9 @@ export class AsyncContext<Part extends { readonly over: boolean }> {
   readonly #storage: AsyncLocalStorage<Frame<Part> | undefined>;
 
   /** @param name two copies of this package share the chain of this name; without a name, each has its own */
-  constructor(name?: string) {
-    const shared = globalThis as { [name: symbol]: AsyncLocalStorage<Frame<Part> | undefined> | undefined };
-    this.#storage = name ? (shared[Symbol.for(name)] ??= new AsyncLocalStorage()) : new AsyncLocalStorage();
+  constructor(name?: GlobalSlotName) {
+    const slot = name && globalSlot<AsyncLocalStorage<Frame<Part> | undefined>>(name);
+    this.#storage = slot ? (slot.value ??= new AsyncLocalStorage()) : new AsyncLocalStorage();
   }
 
   /** The innermost frame of the present chain. Keep it to continue from here later, with {@link runFrom}. */
@@ -78,7 +79,7 @@ function withoutEnded<Part extends { readonly over: boolean }>(
  * The leases that code runs under, and the tokens that were handed over to it. There is one chain for the process, even with two copies
  * of the package. See `context.ts` for what is read from it.
  */
-export const contextChain = new AsyncContext<{ readonly over: boolean }>('nestjs-distributed-lock/context');
+export const contextChain = new AsyncContext<{ readonly over: boolean }>('context');
 
 /** Runs `work` outside of all locks, so that its timers and promises do not keep the leases of their caller in memory. */
 export function runOutside<T>(work: () => T): T {

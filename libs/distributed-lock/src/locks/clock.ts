@@ -1,3 +1,5 @@
+import { globalSlot } from './global-slots.js';
+
 /**
  * The clocks and timers of this process. Tests replace them to control time.
  *
@@ -56,9 +58,7 @@ export const systemClock: Clock = {
   schedule: (delayMs, run) => new NodeTimer(delayMs, run),
 };
 
-const MOMENTS = Symbol.for('nestjs-distributed-lock/moments');
-const shared = globalThis as { [MOMENTS]?: { last: number } };
-const moments = (shared[MOMENTS] ??= { last: 0 });
+const moments = (globalSlot<{ last: number }>('sequence').value ??= { last: 0 });
 
 /** A number that is larger than all before it in this process. It tells which of two things came first. */
 export function nextMoment(): number {

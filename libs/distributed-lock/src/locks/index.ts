@@ -50,6 +50,8 @@ export {
   type LockSubject,
 } from './events.js';
 export type { Fence, Fences, TokenCheck, TokenOrigin } from './fence.js';
+export { escapePattern } from './escape-pattern.js';
+export { globalSlot } from './global-slots.js';
 export { contextWasKept, isContextKept, keepContext } from './keep-context.js';
 export { KeySpace, type KeySpaceOptions } from './key-space.js';
 export {
@@ -68,6 +70,7 @@ export {
   isLockKey,
   labelledKey,
   lockKey,
+  property,
   type KeyInput,
   type KeysInput,
   type LabelledKey,

@@ -1,4 +1,5 @@
 import { LockConfigInvalidError, LockKeyInvalidError } from './errors.js';
+import { escapePattern } from './escape-pattern.js';
 import {
   canonicalText,
   describeValue,
@@ -164,8 +165,4 @@ function patternOf(template: KeyTemplate): RegExp {
   const pattern = new RegExp(`^${template.literals.map(escapePattern).join('([A-Za-z0-9_.%-]+)')}$`);
   patterns.set(template, pattern);
   return pattern;
-}
-
-function escapePattern(literal: string): string {
-  return literal.replace(/[.*+?^${}()|[\]\\]/g, '\\$&');
 }

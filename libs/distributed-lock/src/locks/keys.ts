@@ -85,7 +85,8 @@ export function isLockKey(key: unknown): key is LockKey {
   return typeof key === 'function' && 'template' in key;
 }
 
-function property(holder: unknown, name: string): unknown {
+/** One step along the path of a placeholder. */
+export function property(holder: unknown, name: string): unknown {
   return holder === null || holder === undefined ? undefined : (holder as Record<string, unknown>)[name];
 }
 

@@ -15,7 +15,7 @@ export interface RequestScope {
   untrack?: () => void;
 }
 
-const requests = new AsyncContext<RequestScope>('nestjs-distributed-lock/request');
+const requests = new AsyncContext<RequestScope>('request');
 
 /** The request that the current code runs for. Undefined in jobs, guards and middleware. */
 export function currentRequest(): RequestScope | undefined {

@@ -1,3 +1,4 @@
+import { globalSlot } from '../../locks/index.js';
 import { decimalClassNamed, decimalClassOf } from './decimals.js';
 import { EntityClasses, type NamedSource } from './entities.js';
 import type { KnownClass } from './known-class.js';
@@ -49,9 +50,7 @@ interface Application {
   readonly fences?: object | undefined;
 }
 
-const KNOWN_CLASSES = Symbol.for('nestjs-distributed-lock/known-classes');
-const shared = globalThis as { [KNOWN_CLASSES]?: WeakMap<object, KnownClasses> };
-const byApplication = (shared[KNOWN_CLASSES] ??= new WeakMap<object, KnownClasses>());
+const byApplication = (globalSlot<WeakMap<object, KnownClasses>>('knownClasses').value ??= new WeakMap());
 
 export function knownClassesOf({ fences, lifecycle }: Application): KnownClasses {
   const existing = (fences && byApplication.get(fences)) ?? byApplication.get(lifecycle);

@@ -3,10 +3,11 @@ import { defer, isObservable, Observable, of } from 'rxjs';
 import { mergeMap } from 'rxjs/operators';
 
 import {
-  readOptions,
   beginHandOver,
+  globalSlot,
   labelledKey,
   LockConfigInvalidError,
+  readOptions,
   TokenInvalidError,
   TokenRequiredError,
   type OpenHandOver,
@@ -188,16 +189,15 @@ async function runWithToken(call: AcceptingCall): Promise<unknown> {
   return runHandedOver(beginHandOver([handedOver]), () => call.proceed(args));
 }
 
-const WAIVED = Symbol.for('nestjs-distributed-lock/token-header-waived');
-const shared = globalThis as { [WAIVED]?: true };
+const isWaived = globalSlot<true>('tokenHeaderWaived');
 
 /** For `LockTesting.setup()`: a test may call a route directly, and then has no header for the token. */
 export function waiveTokenHeader(): void {
-  shared[WAIVED] = true;
+  isWaived.value = true;
 }
 
 function isDirectTestCall(): boolean {
-  return shared[WAIVED] === true && standaloneLocks() !== undefined && !currentExecutionContext();
+  return isWaived.value === true && standaloneLocks() !== undefined && !currentExecutionContext();
 }
 
 /** Undefined when there is none, and none is needed. */

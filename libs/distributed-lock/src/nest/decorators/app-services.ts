@@ -4,6 +4,7 @@ import { Inject } from '@nestjs/common';
 
 import type { StoreUrl } from '../../addresses/index.js';
 import {
+  globalSlot,
   LockConfigInvalidError,
   ownStore,
   requireDurationMs,
@@ -39,9 +40,6 @@ export const LOCKS = Symbol.for(
 /** The property that holds the service of an object, or of a class with static methods. */
 const LOCKS_PROPERTY = Symbol.for('nestjs-distributed-lock/locks');
 
-/** Where `LockTesting.install()` puts the service for objects that Nest did not make. */
-const STANDALONE_LOCKS = Symbol.for('nestjs-distributed-lock/standalone');
-
 /** The services of an object that several applications share, such as a `useValue`. */
 class SharedBetween {
   constructor(readonly services: readonly LockService[]) {}
@@ -51,7 +49,7 @@ interface WithLocks {
   [LOCKS_PROPERTY]?: LockService | SharedBetween;
 }
 
-const standalone = globalThis as { [STANDALONE_LOCKS]?: LockService };
+const standalone = globalSlot<LockService>('standaloneLocks');
 /** Services of applications that have stopped. */
 const retired = new WeakSet<LockService>();
 
@@ -92,11 +90,11 @@ export function retireLocks(locks: LockService): void {
 
 /** For `LockTesting`: the service of all objects that Nest did not make. Undefined: they have none. */
 export function serveStandalone(locks: LockService | undefined): void {
-  standalone[STANDALONE_LOCKS] = locks;
+  standalone.value = locks;
 }
 
 export function standaloneLocks(): LockService | undefined {
-  return standalone[STANDALONE_LOCKS];
+  return standalone.value;
 }
 
 /** For `LockTesting`: a test may call the handlers of this application without a request. */
@@ -115,7 +113,7 @@ export function locksFor(method: DecoratedMethod, self: unknown): LockService {
   if (locks instanceof SharedBetween) return theRunningOne(method, locks);
   if (locks) return locks;
   if (!isInstanceOf(self, method.owner)) throw calledWithoutObject(method);
-  if (standalone[STANDALONE_LOCKS]) return standalone[STANDALONE_LOCKS];
+  if (standalone.value) return standalone.value;
   throw madeOutsideNest(method);
 }
 
@@ -225,11 +223,9 @@ export interface AppIdempotency {
 const logger = new EscapingLogger('DistributedLock');
 const HOUR_MS = 60 * 60 * 1_000;
 
-const IDEMPOTENCY = Symbol.for('nestjs-distributed-lock/idempotency-of-app');
-const shared = globalThis as { [IDEMPOTENCY]?: WeakMap<LockService, AppIdempotency> };
-
 /** By the `LockService` of the application. */
-const idempotencies = (shared[IDEMPOTENCY] ??= new WeakMap<LockService, AppIdempotency>());
+const idempotencies = (globalSlot<WeakMap<LockService, AppIdempotency>>('idempotency').value ??=
+  new WeakMap());
 
 /** Undefined if the application has no option `idempotency`. */
 export function idempotencyOf(locks: LockService): AppIdempotency | undefined {

@@ -5,6 +5,7 @@ import {
   lockKey,
   LockKeyInvalidError,
   parseKeyTemplate,
+  property,
   renderKey,
   type KeyInput,
   type KeysInput,
@@ -188,8 +189,4 @@ function unknownName(name: string, parameters: readonly Parameter[] | undefined)
 
 function namesOf(value: unknown): string[] {
   return typeof value === 'object' && value !== null && !ArrayBuffer.isView(value) ? Object.keys(value) : [];
-}
-
-function property(holder: unknown, name: string): unknown {
-  return holder === null || holder === undefined ? undefined : (holder as Record<string, unknown>)[name];
 }

@@ -1,5 +1,6 @@
 import type { EntityMetadata } from 'typeorm';
 
+import { escapePattern } from '../../locks/index.js';
 import type { FencedEntity } from '../fence/index.js';
 import { type SqlWrite, type WriteVerb } from '../../sql/index.js';
 import type { BuilderGuards } from './builder-guards.js';
@@ -151,10 +152,6 @@ const ONE_WRITE =
 function endsAlike(written: readonly string[], fenced: readonly string[]): boolean {
   const depth = Math.min(written.length, fenced.length);
   return depth > 0 && written.slice(-depth).join('\0') === fenced.slice(-depth).join('\0');
-}
-
-function escapePattern(text: string): string {
-  return text.replace(/[.*+?^${}()|[\]\\]/g, '\\$&');
 }
 
 function pathOf(verb: WriteVerb, onConflict: boolean): string {

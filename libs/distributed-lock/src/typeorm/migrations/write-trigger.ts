@@ -1,5 +1,6 @@
 import type { DataSource, QueryRunner } from 'typeorm';
 
+import { escapePattern } from '../../locks/index.js';
 import { type Dialect } from '../../sql/index.js';
 import { dialectOf, MethodLayer, dataSourceOf } from '../database/index.js';
 import { derivedName, quoteName, runStatements, tableName, type TableName, tableOf } from './token-column.js';
@@ -251,8 +252,4 @@ const TRANSACTION_CONTROL =
 function writesOf({ tables, isUnfenced }: KnownWritesOptions): (sql: string) => boolean {
   const mention = new RegExp(tables.map(escapePattern).join('|'), 'i');
   return (sql) => mention.test(sql) || (isUnfenced() && !TRANSACTION_CONTROL.test(sql));
-}
-
-function escapePattern(text: string): string {
-  return text.replace(/[.*+?^${}()|[\]\\]/g, '\\$&');
 }

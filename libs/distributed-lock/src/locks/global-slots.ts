@@ -1,0 +1,39 @@
+/*
+ * All state that this library keeps on `globalThis`. Two copies of the package in one process share it, also across versions, so a
+ * symbol's text and the shape of its value never change.
+ */
+
+const SYMBOLS = {
+  /** The async context with the leases and received tokens of a call. */
+  context: Symbol.for('nestjs-distributed-lock/context'),
+  /** The async context with the current request. */
+  request: Symbol.for('nestjs-distributed-lock/request'),
+  /** The async context of `unfenced()`. */
+  unfenced: Symbol.for('nestjs-distributed-lock/unfenced'),
+  /** The last sequence number, which orders reads, locks and transactions. */
+  sequence: Symbol.for('nestjs-distributed-lock/moments'),
+  /** The result classes of each application. */
+  knownClasses: Symbol.for('nestjs-distributed-lock/known-classes'),
+  /** The idempotency service of each application. */
+  idempotency: Symbol.for('nestjs-distributed-lock/idempotency-of-app'),
+  /** The lock service that `LockTesting.install()` provides for objects that Nest did not create. */
+  standaloneLocks: Symbol.for('nestjs-distributed-lock/standalone'),
+  /** Set by `LockTesting.setup()`: a route that a test calls directly needs no token header. */
+  tokenHeaderWaived: Symbol.for('nestjs-distributed-lock/token-header-waived'),
+} as const;
+
+export type GlobalSlotName = keyof typeof SYMBOLS;
+
+/** Reads and writes one slot. Each slot has one user, which defines the type of its value. */
+export function globalSlot<Value>(name: GlobalSlotName): { value: Value | undefined } {
+  const slots = globalThis as Record<symbol, Value | undefined>;
+  const symbol: symbol = SYMBOLS[name];
+  return {
+    get value(): Value | undefined {
+      return slots[symbol];
+    },
+    set value(value: Value | undefined) {
+      slots[symbol] = value;
+    },
+  };
+}
