@@ -10,7 +10,8 @@ import {
   withinTime,
   type Instant,
 } from '../locks/index.js';
-import { claimUnanswered, inProgress, keyReused, notAdmitted, outcomeUnknown } from './idempotency-errors.js';
+import { claimUntilDecided } from './claim-loop.js';
+import { claimUnanswered, notAdmitted } from './idempotency-errors.js';
 import type { ClaimAnswer, Claimed, RecordClaim, StoredRecord, StoredResult } from './idempotency-store.js';
 import { OwnedRecord, type RunOnceCall } from './owned-record.js';
 import { sendClaim, withSharedRecord } from './record-matching.js';
@@ -20,7 +21,7 @@ export type ClaimOutcome =
   | { readonly kind: 'owned'; readonly record: OwnedRecord }
   | { readonly kind: 'done'; readonly result: StoredResult };
 
-/** Claims the record of a call, or waits while somebody else is at work on it. */
+/** Claims the record of a call with a lease, before the work begins. claim-loop.ts lists the steps. */
 export class Claiming {
   readonly #startedAtMs: number;
   /** Of the claim that was sent last. */
@@ -72,24 +73,18 @@ export class Claiming {
    * @param first the answer to the first claim
    * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError | StoreUnavailableError}
    */
-  async askUntilDecided(first: ClaimAnswer | undefined): Promise<ClaimOutcome> {
+  askUntilDecided(first: ClaimAnswer | undefined): Promise<ClaimOutcome> {
     const { call } = this;
-    for (let answer = this.#checked(first); ; answer = this.#checked(await this.askOnce())) {
-      switch (answer.kind) {
-        case 'claimed':
-          tellClaimed(call, answer);
-          return { kind: 'owned', record: new OwnedRecord(call, this.#ownerId, answer, this.#sentAt) };
-        case 'done':
-          return answer;
-        case 'running':
-          if (await endsWithin(call, call.options.waitMs - this.waitedMs)) break;
-          throw inProgress(call, this.waitedMs, answer.retryAfterMs);
-        case 'mismatch':
-          throw keyReused(call);
-        case 'abandoned':
-          throw outcomeUnknown(call);
-      }
-    }
+    return claimUntilDecided<ClaimOutcome>(call, this.#checked(first), {
+      claim: async () => this.#checked(await this.askOnce()),
+      waitForOwner: () => endsWithin(call, call.options.waitMs - this.waitedMs),
+      waitedMs: () => this.waitedMs,
+      outcomeOf: (decision) => {
+        if (decision.kind === 'done') return decision;
+        tellClaimed(call, decision);
+        return { kind: 'owned', record: new OwnedRecord(call, this.#ownerId, decision, this.#sentAt) };
+      },
+    });
   }
 
   #checked(answer: ClaimAnswer | undefined): ClaimAnswer {

@@ -15,10 +15,10 @@ import {
   type LossReason,
 } from '../locks/index.js';
 import { ClaimQueue } from './claim-queue.js';
-import { labelledIdempotencyKey } from './deprecated.js';
+import { ClaimedAttempt } from './claimed-attempt.js';
 import { leaseLost, type IdempotencyLeaseLostError } from './idempotency-errors.js';
 import type { IdempotencyHappening } from './idempotency-events.js';
-import type { Attempt, ResolvedOptions, ResultEncryption } from './idempotency-options.js';
+import type { ResolvedOptions, ResultEncryption } from './idempotency-options.js';
 import type { Claimed, IdempotencyStore, OwnedClaim, RecordEnding } from './idempotency-store.js';
 import { LateClaims } from './late-claims.js';
 import type { LocalCall } from './local-calls.js';
@@ -47,14 +47,9 @@ export interface RunOnceCall<T = unknown> {
  *
  * The record has a lease, as a lock has. The code of locks renews it, and knows when it ends. From then on another attempt may run.
  */
-export class OwnedRecord implements Attempt, OwnedClaim, LeaseOwner {
+export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwner {
   /** Set when the transaction of the work has begun. */
   manager: unknown;
-  readonly id: string;
-  readonly key: string;
-  readonly attempt: number;
-  readonly fence: number;
-  readonly takenOver: boolean;
   readonly #lease: LeaseLife;
   /** Made when somebody asks for the signal, which is rare. */
   #lost: AbortController | undefined;
@@ -62,16 +57,12 @@ export class OwnedRecord implements Attempt, OwnedClaim, LeaseOwner {
   /** @param sentAt when the claim was sent: the lease counts from then on */
   constructor(
     private readonly call: RunOnceCall,
-    readonly ownerId: string,
-    { attempt, fence, takenOver }: Claimed,
+    ownerId: string,
+    claimed: Claimed,
     sentAt: Instant,
   ) {
-    const { identity, leases, options } = call;
-    this.id = identity.id;
-    this.key = identity.key;
-    this.attempt = attempt;
-    this.fence = fence;
-    this.takenOver = takenOver;
+    super(call.identity, ownerId, claimed);
+    const { leases, options } = call;
     const terms = { sentAt, ttlMs: options.leaseMs, maxHoldMs: Infinity };
     this.#lease = new LeaseLife(leases.renewals, terms, this);
   }
@@ -89,10 +80,6 @@ export class OwnedRecord implements Attempt, OwnedClaim, LeaseOwner {
     this.#lost ??= new AbortController();
     if (this.#lease.check().kind === 'lease-lost') this.#lost.abort(this.lossError());
     return this.#lost.signal;
-  }
-
-  idempotencyKeyFor(label: string): string {
-    return labelledIdempotencyKey(this, label);
   }
 
   assertOwned(): void {

@@ -7,7 +7,8 @@ import {
   withinTime,
   type LossReason,
 } from '../locks/index.js';
-import { labelledIdempotencyKey } from './deprecated.js';
+import { claimUntilDecided } from './claim-loop.js';
+import { ClaimedAttempt } from './claimed-attempt.js';
 import { abandoned, crashVerdict, doneWith, failedWith, runBody, tellFailed } from './claimed-work.js';
 import {
   checkedAnswer,
@@ -21,17 +22,15 @@ import {
 import {
   claimUnanswered,
   commitUnanswered,
-  inProgress,
   keyReused,
   leaseLost,
   outcomeUnknown,
 } from './idempotency-errors.js';
-import type { Attempt, IdempotentWork } from './idempotency-options.js';
+import type { IdempotentWork } from './idempotency-options.js';
 import {
   type ClaimAnswer,
   type Claimed,
   type RecordEnding,
-  type RecordOwner,
   type RecordTransactions,
   type StoredRecord,
   type StoredResult,
@@ -93,22 +92,17 @@ export class TransactionWithClaim<T> {
   async #transactUntilDecided(work: IdempotentWork<T>): Promise<T> {
     const { call } = this;
     const { waitMs } = call.options;
-    for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = longerPause(pauseMs)) {
-      const answer = await this.#transact(work);
-      switch (answer.kind) {
-        case 'claimed':
-          return this.#committedValue();
-        case 'done':
-          return this.#replay(answer.result);
-        case 'mismatch':
-          throw keyReused(call);
-        case 'abandoned':
-          throw outcomeUnknown(call);
-        case 'running':
-          if (await pausedBefore(this.#startedAtMs + waitMs, pauseMs, call)) break;
-          throw inProgress(call, Math.min(waitMs, this.#passedMs), answer.retryAfterMs);
-      }
-    }
+    let nextPauseMs = FIRST_PAUSE_MS;
+    return claimUntilDecided<T>(call, await this.#transact(work), {
+      claim: () => this.#transact(work),
+      waitForOwner: () => {
+        const pauseMs = nextPauseMs;
+        nextPauseMs = longerPause(pauseMs);
+        return pausedBefore(this.#startedAtMs + waitMs, pauseMs, call);
+      },
+      waitedMs: () => Math.min(waitMs, this.#passedMs),
+      outcomeOf: (decision) => (decision.kind === 'done' ? this.#replay(decision.result) : this.#committedValue()),
+    });
   }
 
   async #transact(work: IdempotentWork<T>): Promise<ClaimAnswer> {
@@ -175,13 +169,8 @@ export class TransactionWithClaim<T> {
 }
 
 /** An attempt that claimed its record inside its transaction. Nobody can take it over before that ends, so there is no lease. */
-class UnleasedAttempt<T> implements Attempt, RecordOwner {
-  readonly id: string;
-  readonly key: string;
+class UnleasedAttempt<T> extends ClaimedAttempt {
   readonly idempotencyKey: string;
-  readonly attempt: number;
-  readonly fence: number;
-  readonly takenOver: boolean;
   readonly #terminated = new AbortController();
   readonly signal = this.#terminated.signal;
   value: T | undefined;
@@ -193,21 +182,12 @@ class UnleasedAttempt<T> implements Attempt, RecordOwner {
 
   constructor(
     private readonly call: RunOnceCall<T>,
-    readonly ownerId: string,
-    { attempt, fence, takenOver }: Claimed,
+    ownerId: string,
+    claimed: Claimed,
     readonly manager: unknown,
   ) {
-    const { id, key, idempotencyKey } = call.identity;
-    this.id = id;
-    this.key = key;
-    this.idempotencyKey = idempotencyKey;
-    this.attempt = attempt;
-    this.fence = fence;
-    this.takenOver = takenOver;
-  }
-
-  idempotencyKeyFor(label: string): string {
-    return labelledIdempotencyKey(this, label);
+    super(call.identity, ownerId, claimed);
+    this.idempotencyKey = call.identity.idempotencyKey;
   }
 
   assertOwned(): void {

@@ -1,0 +1,34 @@
+import { labelledIdempotencyKey } from './deprecated.js';
+import type { Attempt } from './idempotency-options.js';
+import type { Claimed, RecordOwner } from './idempotency-store.js';
+import type { RecordIdentity } from './record-identity.js';
+
+/** What the work knows of its granted claim. `OwnedRecord` adds a lease, and `UnleasedAttempt` a transaction. */
+export abstract class ClaimedAttempt implements Attempt, RecordOwner {
+  readonly id: string;
+  readonly key: string;
+  readonly attempt: number;
+  readonly fence: number;
+  readonly takenOver: boolean;
+  abstract readonly idempotencyKey: string;
+  abstract readonly signal: AbortSignal;
+  abstract readonly manager: unknown;
+
+  constructor(
+    { id, key }: RecordIdentity,
+    readonly ownerId: string,
+    { attempt, fence, takenOver }: Claimed,
+  ) {
+    this.id = id;
+    this.key = key;
+    this.attempt = attempt;
+    this.fence = fence;
+    this.takenOver = takenOver;
+  }
+
+  abstract assertOwned(): void;
+
+  idempotencyKeyFor(label: string): string {
+    return labelledIdempotencyKey(this, label);
+  }
+}
