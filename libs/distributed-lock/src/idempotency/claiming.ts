@@ -14,7 +14,7 @@ import { claimUntilDecided } from './claim-loop.js';
 import { claimUnanswered, notAdmitted } from './idempotency-errors.js';
 import type { ClaimAnswer, Claimed, RecordClaim, StoredRecord, StoredResult } from './idempotency-store.js';
 import { OwnedRecord, type RunOnceCall } from './owned-record.js';
-import { sendClaim, withSharedRecord } from './record-matching.js';
+import { sendClaim } from './record-matching.js';
 
 /** `owned`: this call has to do the work. `done`: another one has done it. */
 export type ClaimOutcome =
@@ -162,32 +162,6 @@ export function checkedAnswer(answer: ClaimAnswer | undefined): ClaimAnswer {
 export function readRecord({ store, clock, identity, options }: RunOnceCall): Promise<StoredRecord | null> {
   const timeoutMs = commandTimeoutMs(options.leaseMs);
   return withinTime(clock, timeoutMs, () => store.read(identity.id, timeoutMs));
-}
-
-/**
- * Directs the call to the record of a released version, if that had another id for it and the current id has no record.
- *
- * @throws {StoreUnavailableError}
- */
-export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOnceCall<T>> {
-  const { former, ...current } = call.identity;
-  if (!former) return call;
-  const identities = [current, ...former];
-  const timeoutMs = commandTimeoutMs(call.options.leaseMs);
-  const readAll = (): Promise<(StoredRecord | null)[]> =>
-    Promise.all(identities.map(({ id }) => call.store.read(id, timeoutMs)));
-  const recover = (cause: unknown): never => {
-    throw claimUnanswered(call, cause);
-  };
-  const records = await call.leases.claimQueue.run(current.id, timeoutMs, readAll, { signals: [], recover });
-  // A failed attempt keeps its record, so that the retry sends the same key to other services. But not where providers shared the record.
-  for (const [i, identity] of identities.entries()) {
-    const record = records[i];
-    if (!record || (identity.label !== current.label && record.state === 'absent')) continue;
-    const redirected = identity.shared ? withSharedRecord(call, identity, record) : { ...call, identity };
-    if (redirected) return redirected;
-  }
-  return { ...call, identity: current };
 }
 
 /** With more calls waiting than this, the next one is told at once, so that the memory does not fill up. */

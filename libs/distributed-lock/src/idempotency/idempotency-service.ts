@@ -17,7 +17,7 @@ import {
   type LockService,
 } from '../locks/index.js';
 import { ClaimedWork } from './claimed-work.js';
-import { Claiming, retryClaim, withExistingRecord } from './claiming.js';
+import { Claiming, retryClaim } from './claiming.js';
 import { claimUnanswered, notAdmitted } from './idempotency-errors.js';
 import { IdempotencyListeners, STORE_SUBJECT, type IdempotencyListener } from './idempotency-events.js';
 import {
@@ -30,6 +30,7 @@ import {
   type RunOnceOptions,
 } from './idempotency-options.js';
 import type { IdempotencyStore, StoredRecord, StoredResult } from './idempotency-store.js';
+import { withExistingRecord } from './legacy-records.js';
 import { LocalCall, LocalCalls } from './local-calls.js';
 import { TransactionWithClaim } from './transaction-with-claim.js';
 import { RecordLeases, type OwnedRecord, type RunOnceCall } from './owned-record.js';

@@ -1,12 +1,7 @@
-import { sameRequest, type ClaimAnswer, type RecordClaim, type StoredRecord } from './idempotency-store.js';
+import { sameRequest, type ClaimAnswer, type RecordClaim } from './idempotency-store.js';
+import { hadOtherVersionIn01, mayBeFrom01 } from './legacy-records.js';
 import type { RunOnceCall } from './owned-record.js';
-import {
-  fingerprintOfRequest,
-  isVersionedFingerprint,
-  NO_FINGERPRINT,
-  OF_DATA,
-  type RecordIdentity,
-} from './record-identity.js';
+import { NO_FINGERPRINT } from './record-identity.js';
 
 /*
  * A store compares fingerprints as text. But one request can have several: an id can be spelled in several ways, and version 0.1 used
@@ -19,17 +14,10 @@ export function matchesRequest({ options }: RunOnceCall, stored: string): boolea
   const { fingerprint, givenFingerprint, equivalentFingerprints } = options;
   // 0.1 stored a fingerprint that was given as text without hashing it.
   if (stored === fingerprint || stored === givenFingerprint || stored === NO_FINGERPRINT) return true;
-  const mayBeFrom01 = stored.startsWith(OF_DATA) || !isVersionedFingerprint(stored);
-  const isStrict = options.comparesAllVersions || (mayBeFrom01 && hadOtherVersionIn01(options));
+  const isStrict = options.comparesAllVersions || (mayBeFrom01(stored) && hadOtherVersionIn01(options));
   if (sameRequest(stored, fingerprint) && !isStrict) return true;
   for (const equivalent of equivalentFingerprints?.() ?? []) if (equivalent === stored) return true;
   return false;
-}
-
-/** Stores accept any fingerprint of another version, so they cannot compare this call with a record of 0.1. */
-function hadOtherVersionIn01({ givenFingerprint }: RunOnceCall['options']): boolean {
-  if (givenFingerprint === NO_FINGERPRINT) return false;
-  return !givenFingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(givenFingerprint);
 }
 
 /** Sends a claim, and corrects the reply where the store's comparison differs from {@link matchesRequest}. */
@@ -53,25 +41,4 @@ export function sendClaim(
   return send(claim).then((reply) =>
     reply?.kind === 'mismatch' || (checksReplays && reply?.kind === 'done') ? check(reply) : reply,
   );
-}
-
-/**
- * Directs a call to a record that released versions shared among calls. They stored no fingerprint there, and this version always does.
- * Undefined if the record belongs to another call of this version.
- */
-export function withSharedRecord<T>(
-  call: RunOnceCall<T>,
-  identity: RecordIdentity,
-  record: StoredRecord,
-): RunOnceCall<T> | undefined {
-  // After a failed attempt, the first call to come takes the record for itself, and so keeps the key for other services.
-  const mark = fingerprintOfRequest(call.identity.id);
-  const isOwn = record.fingerprint === mark;
-  if (!isOwn && record.fingerprint !== NO_FINGERPRINT) return undefined;
-  const fingerprint = isOwn || record.state === 'absent' ? mark : NO_FINGERPRINT;
-  return {
-    ...call,
-    identity: isOwn ? { ...identity, shared: undefined } : identity,
-    options: { ...call.options, fingerprint, givenFingerprint: fingerprint },
-  };
 }

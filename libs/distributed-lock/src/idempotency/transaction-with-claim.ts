@@ -101,7 +101,8 @@ export class TransactionWithClaim<T> {
         return pausedBefore(this.#startedAtMs + waitMs, pauseMs, call);
       },
       waitedMs: () => Math.min(waitMs, this.#passedMs),
-      outcomeOf: (decision) => (decision.kind === 'done' ? this.#replay(decision.result) : this.#committedValue()),
+      outcomeOf: (decision) =>
+        decision.kind === 'done' ? this.#replay(decision.result) : this.#committedValue(),
     });
   }
 

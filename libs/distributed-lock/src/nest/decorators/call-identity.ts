@@ -16,10 +16,17 @@ import { TokenHeader } from './accept-fencing-token.js';
 import { standaloneLocks, type AppIdempotency } from './app-services.js';
 import { anyUserIdOf, credentialsOf, requireName, requireSender, senderOf, userIdOf } from './callers.js';
 import { clientKeyOf } from './client-key.js';
-import { equivalentFingerprints, ifComparable, keyIn01, type CallData } from './equivalent-calls.js';
+import { equivalentFingerprints, ifComparable, type CallData } from './equivalent-calls.js';
 import { fingerprintOfHttpRequest, type FileHashes } from './http-payload.js';
 import { routeOf, type HttpExchange } from './http-request.js';
 import type { IdempotentMethod } from './idempotent-method.js';
+import {
+  argumentsIdentifyUser,
+  fingerprintIn01,
+  formerAddress,
+  keyIn01,
+  type CallFacts,
+} from './legacy-records.js';
 import type { KeyOf } from './method-key.js';
 import { storedNameOf } from './provider-identity.js';
 
@@ -163,8 +170,7 @@ export class CallIdentity {
         : requireSender(method, app, request)
       : (this.#declaredCaller(args) ?? this.#sender());
     const key = alias === undefined ? clientKey : fingerprintOf([clientKey, alias]);
-    // Versions up to 0.2 ignored the headers of a message.
-    const former = this.#expectsClientKey ? undefined : ifComparable(() => this.#formerAddress(caller, key));
+    const former = this.#expectsClientKey ? undefined : formerAddress(this.#facts, caller, key);
     const call = { ...former, tenant: method.options.tenant, caller, key, operation: this.#operation };
     const fingerprint = this.#fingerprint(this.#data, hashes);
     const address = { call, fingerprint, equivalentFingerprints: () => this.#equivalents(() => fingerprint) };
@@ -184,53 +190,39 @@ export class CallIdentity {
     const sender = this.#sender();
     const caller = this.#declaredCaller(this.args) ?? sender;
     const key = this.#keyOfArguments(sender === undefined ? this.args : this.#withUserId(this.args));
-    const former = ifComparable(() => this.#formerAddress(caller, key));
+    const former = formerAddress(this.#facts, caller, key);
     const call = { ...former, tenant: options.tenant, caller, key, operation: this.#operation };
     if (caller !== undefined || options.caller) return { call };
     const request = this.#incoming?.request;
     if (!request) return { call, fingerprint: OF_JOB };
     const credentials = request.user ? credentialsOf(request) : null;
     return {
-      call: { ...call, needsFingerprint: credentials !== null && !this.#argumentsName(undefined) },
+      call: {
+        ...call,
+        needsFingerprint: credentials !== null && !argumentsIdentifyUser(this.#facts, undefined),
+      },
       fingerprint: fingerprintOfRequest(credentials),
       equivalentFingerprints: () => [OF_JOB, fingerprintOfRequest(null)],
       isBoundToCredentials: credentials !== null,
     };
   }
 
-  /** Where versions up to 0.2 stored this call: by its arguments, and without its user. */
-  #formerAddress(caller: string | undefined, key: string): Partial<IdempotentCall> {
+  get #facts(): CallFacts {
     const { method, args } = this;
-    const isPerUser = caller !== undefined && !method.options.caller;
-    const isMoved = isPerUser || this.#clientKey !== undefined;
-    const keyIn02 = isMoved ? this.#keyOfArguments(args) : key;
-    const withholdsResult = isPerUser && !this.#argumentsName(caller);
     return {
-      formerKey: keyIn02 === key ? keyIn01(method, args, key) : keyIn02,
-      formerOperation: method.options.name ?? method.label,
-      formerlyShared: isMoved ? { caller: isPerUser ? undefined : caller, withholdsResult } : undefined,
+      method,
+      args,
+      user: this.#incoming?.request.user,
+      hasClientKey: this.#clientKey !== undefined,
+      ownArguments: () => this.#ownArguments(args),
+      keyOfArguments: () => this.#keyOfArguments(args),
     };
   }
 
-  #argumentsName(sender: string | undefined): boolean {
-    const { fingerprint } = this.method.options;
-    if (fingerprint !== undefined) return false;
-    const user = this.#incoming?.request.user;
-    const fieldsOf = (one: unknown): [string, unknown][] =>
-      typeof one === 'object' && one && !ArrayBuffer.isView(one) ? Object.entries(one) : [];
-    // A number could be any other id or an amount, unless its field says what it is.
-    const isSender = ([name, value]: [string, unknown]): boolean =>
-      sender !== undefined &&
-      (value === sender || value === Number(sender)) &&
-      (!/^\d+$/.test(sender) || /^user_?id$/i.test(name));
-    return this.#ownArguments(this.args).some(
-      (one) => (user && one === user) || isSender(['', one]) || fieldsOf(one).some(isSender),
-    );
-  }
-
   *#equivalents(current: (data: CallData) => string | undefined): Iterable<string | undefined> {
-    yield ifComparable(() => this.#fingerprint(this.#data)); // without a sender, as 0.2 and anonymous requests store it
+    yield ifComparable(() => this.#fingerprint(this.#data)); // without a sender, as an anonymous request stores it
     if (this.#clientKey !== undefined) yield boundTo(null, undefined); // an anonymous call that compared no data
+    yield fingerprintIn01(this.method, this.#data);
     yield* equivalentFingerprints(this.method, this.#data, current);
   }
 
