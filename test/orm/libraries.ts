@@ -17,6 +17,8 @@ import { generatedPrismaClient } from './prisma-client.js';
 /** A database library, with the table `account` accessed in its own way. */
 export interface Client<Tx = unknown> {
   readonly adapter: TransactionAdapter<Tx>;
+  /** The library's client or pool, outside any transaction. */
+  readonly main: unknown;
   read(tx: Tx, id: number): Promise<number | undefined>;
   write(tx: Tx, id: number, balance: number): PromiseLike<unknown>;
   execute(tx: Tx, sql: string): PromiseLike<unknown>;
@@ -41,6 +43,7 @@ export const driver: Library = async (url, kind, size) => {
     const pool = pgPool(url, size);
     return client({
       adapter: pgAdapter(pool),
+      main: pool,
       read: async (tx, id) =>
         (await tx.query<Account>('SELECT * FROM account WHERE id = $1', [id])).rows[0]?.balance,
       write: (tx, id, balance) => tx.query('UPDATE account SET balance = $1 WHERE id = $2', [balance, id]),
@@ -51,6 +54,7 @@ export const driver: Library = async (url, kind, size) => {
   const pool = mysqlPool(url, size);
   return client({
     adapter: mysql2Adapter(pool),
+    main: pool,
     read: async (tx, id) =>
       ((await tx.query('SELECT * FROM account WHERE id = ?', [id]))[0] as Account[])[0]?.balance,
     write: (tx, id, balance) => tx.execute('UPDATE account SET balance = ? WHERE id = ?', [balance, id]),
@@ -66,6 +70,7 @@ export const kysely: Library = async (url, kind, size) => {
   const db = new Kysely<{ account: Account }>({ dialect, plugins: [new CamelCasePlugin()] });
   return client({
     adapter: kyselyAdapter(db, pool),
+    main: db,
     read: async (tx, id) =>
       (await tx.selectFrom('account').selectAll().where('id', '=', id).executeTakeFirst())?.balance,
     write: (tx, id, balance) => tx.updateTable('account').set({ balance }).where('id', '=', id).execute(),
@@ -82,6 +87,7 @@ export const drizzle: Library = async (url, kind, size) => {
     const db = (await import('drizzle-orm/node-postgres')).drizzle(pgPool(url, size));
     return client({
       adapter: drizzleAdapter(db),
+      main: db,
       read: async (tx, id) => (await tx.select().from(account).where(eq(account.id, id)))[0]?.balance,
       write: (tx, id, balance) => tx.update(account).set({ balance }).where(eq(account.id, id)),
       execute: (tx, sql) => tx.execute(sql),
@@ -94,6 +100,7 @@ export const drizzle: Library = async (url, kind, size) => {
   const db = (await import('drizzle-orm/mysql2')).drizzle(mysqlPool(url, size));
   return client({
     adapter: drizzleAdapter(db),
+    main: db,
     read: async (tx, id) => (await tx.select().from(account).where(eq(account.id, id)))[0]?.balance,
     write: (tx, id, balance) => tx.update(account).set({ balance }).where(eq(account.id, id)),
     execute: (tx, sql) => tx.execute(sql),
@@ -124,6 +131,7 @@ export const prisma: Library = async (url, kind, size) => {
   const db = new PrismaClient({ adapter, transactionOptions: { timeout: 1, maxWait: 60_000 } });
   return client({
     adapter: prismaAdapter<PrismaTx>(db),
+    main: db,
     read: async (tx, id) => (await tx.account.findUnique({ where: { id } }))?.balance,
     write: (tx, id, balance) => tx.account.update({ where: { id }, data: { balance } }),
     execute: (tx, sql) => tx.$executeRawUnsafe(sql),
