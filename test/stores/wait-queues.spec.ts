@@ -34,8 +34,11 @@ describeWithServers(['redis'], 'a hand-off among four replicas on Redis', () => 
     return client;
   }
 
-  /** @param older how many replicas behave as version 0.3: they poll the queue, and publish only empty messages, on release */
-  async function takeTurns(older: number) {
+  /**
+   * @param older how many replicas behave as version 0.3: they poll the queue, and publish only empty messages, on release
+   * @param callers in each replica. Together they make `CALLS` calls, each caller one after the other
+   */
+  async function takeTurns(older: number, callers = CALLS) {
     // Time stands still, so that no replica misses its turn on a slow machine.
     const clock = { ...systemClock, monotonicMs: () => 0 };
     let commands = 0;
@@ -66,8 +69,11 @@ describeWithServers(['redis'], 'a hand-off among four replicas on Redis', () => 
     const calls: Promise<unknown>[] = [];
     for (const [i, name] of [...'abcd'].entries()) {
       const locks = replica(i % 2 === 0 && i < 2 * older);
-      for (let call = 0; call < CALLS; call += 1)
-        calls.push(locks.withLock('hot', () => ((order += name), sleep(5))));
+      const loop = async () => {
+        for (let call = 0; call < CALLS / callers; call += 1)
+          await locks.withLock('hot', () => ((order += name), sleep(5)));
+      };
+      calls.push(...Array.from({ length: callers }, loop));
       await until(`${name} queues`, async () => (await raw.strlen(QUEUE)) === 3 * (i + 1));
     }
     const listeners = async () => (await raw.pubsub('NUMSUB', 'lock:{hot}:owner:released'))[1];
@@ -75,7 +81,7 @@ describeWithServers(['redis'], 'a hand-off among four replicas on Redis', () => 
     commands = 0;
     await lease.release();
     await Promise.all(calls);
-    return { order, perHandOff: commands / calls.length };
+    return { order, perHandOff: commands / order.length };
   }
 
   it('takes three commands', async () => {
@@ -85,9 +91,18 @@ describeWithServers(['redis'], 'a hand-off among four replicas on Redis', () => 
     expect(perHandOff).toBeLessThan(4); // a few reads follow the subscription, or a response that a message has overtaken
   });
 
-  it('keeps the order beside replicas that neither publish the queue nor read the messages', async () => {
-    expect((await takeTurns(2)).order).toBe('abcd'.repeat(CALLS));
+  it('takes four commands with one caller per replica, which has to join the queue for each call', async () => {
+    const { order, perHandOff } = await takeTurns(0, 1);
+    expect(order).toBe('abcd'.repeat(CALLS));
+    expect(perHandOff).toBeLessThan(5);
   });
+
+  it.each([CALLS, 1])(
+    'keeps the order beside replicas that neither publish the queue nor read the messages, with %i callers each',
+    async (callers) => {
+      expect((await takeTurns(2, callers)).order).toBe('abcd'.repeat(CALLS));
+    },
+  );
 });
 
 describeOnEachDialect('the wait queue', (start) => testWaitQueue(async () => withLockTables(await start())));

@@ -156,7 +156,7 @@ export class StoreLocks {
       while (!hold) {
         throwIfAborted(request);
         policy.tries += 1;
-        const place = key.pending ? undefined : this.#queues.placeOf(request);
+        const place = key.pending ? undefined : this.#queues.placeFor(policy);
         let answer: Busy | Unanswered | undefined =
           place?.isDue === false ? await place.checkTurn(policy) : undefined;
         if (!answer) {
@@ -255,12 +255,12 @@ export class StoreLocks {
 
   /**
    * Sends the first attempt of a call that is about to follow, through `command`. The next {@link acquire} of the key inherits it. Does
-   * nothing if this process already uses the key. The returned function releases a grant that no call has inherited.
+   * nothing if this process already uses the key, or expects a wait queue. The returned function releases a grant that no call has inherited.
    */
   acquireAhead(request: LockRequest, timeoutMs: number, command: AcquireCommand): (() => void) | undefined {
     const used = this.#keys.get(request.qualifiedKey);
     if (used?.pending?.isAhead && used.turns.idle) command.follow(used.pending.answer);
-    if (used || isAborted(request)) return undefined;
+    if (used || isAborted(request) || this.#queues.expectsQueue(request)) return undefined;
     const key = this.#newKey(request.qualifiedKey, request.permits);
     const pending = this.#ask(request, { attemptTimeoutMs: timeoutMs }, key, command);
     return () => {

@@ -99,6 +99,35 @@ describe.each([
     expect([order, cluster.queueCommands]).toEqual(['abc', 0]);
   });
 
+  describe('after a call has waited for another replica', () => {
+    let locks: LockService;
+
+    async function queueCommandsOfCall(): Promise<number> {
+      const before = cluster.queueCommands;
+      const call = locks.withLock(KEY, () => 'ran');
+      await cluster.clock.advance(10);
+      expect([await call, cluster.waiters]).toEqual(['ran', '']);
+      return cluster.queueCommands - before;
+    }
+
+    beforeEach(async () => {
+      locks = cluster.replica(1);
+      void cluster.replica().withLock(KEY, turnOf('a'));
+      void locks.withLock(KEY, turnOf('b'));
+      await cluster.clock.advance(100);
+      expect(order).toBe('ab');
+    });
+
+    it('is joined before the first attempt, until a call finds the key idle', async () => {
+      expect([await queueCommandsOfCall(), await queueCommandsOfCall()]).toEqual([2, 0]);
+    });
+
+    it('is not joined by a call that comes seconds later', async () => {
+      await cluster.clock.advance(2_000);
+      expect(await queueCommandsOfCall()).toBe(0);
+    });
+  });
+
   it.each([100, 5_000])(
     'skips all dead waiters within a second, and within a waitMs of %i',
     async (waitMs) => {

@@ -19,6 +19,8 @@ const QUEUE_TTL_MS = 30_000;
 const RECHECK_MS = 1_000;
 /** With notifications, how long a free key may stay silent before the queue is read. The first replica may have left without one. */
 const FREE_RECHECK_MS = 100;
+/** For this long after a call has met another replica, the next call for the key joins the queue before its first attempt. */
+const CONTENDED_MS = 2_000;
 const COMMAND_TIMEOUT_MS = 1_000;
 const CLOSE_TIMEOUT_MS = 250;
 
@@ -32,6 +34,8 @@ type WatchQueue = (listener: (state: WaitQueueState | undefined) => void) => Key
 export class WaitQueues {
   readonly #places = new Map<string, QueuePlace>();
   readonly #leaving = new Set<Promise<void>>();
+  /** When this process left the queue of each key on which it has met another replica. The oldest entry is the first. */
+  readonly #contendedAtMs = new Map<string, number>();
 
   constructor(
     private readonly clock: Clock,
@@ -39,8 +43,22 @@ export class WaitQueues {
     private readonly limit: ConcurrencyLimit,
   ) {}
 
-  /** Undefined unless this process is in the queue, and the call has to respect it. */
-  placeOf(request: LockRequest): QueuePlace | undefined {
+  /** The place that the call has to respect before an attempt. Undefined if it may try at once. */
+  placeFor(policy: AcquirePolicy): QueuePlace | undefined {
+    return this.expectsQueue(policy.request) ? this.stay(policy) : this.#placeOf(policy.request);
+  }
+
+  /**
+   * True if the key was contended a short time ago. An attempt would probably fail, or take the key between two turns, which costs a
+   * release and a failed attempt of the replica that is due.
+   */
+  expectsQueue(request: LockRequest): boolean {
+    const contendedAtMs = this.#contendedAtMs.get(request.qualifiedKey);
+    if (contendedAtMs === undefined) return false;
+    return takesTurns(request) && this.clock.monotonicMs() - contendedAtMs < CONTENDED_MS;
+  }
+
+  #placeOf(request: LockRequest): QueuePlace | undefined {
     return this.#places.size > 0 && takesTurns(request) ? this.#places.get(request.qualifiedKey) : undefined;
   }
 
@@ -59,7 +77,8 @@ export class WaitQueues {
     const key = policy.request.qualifiedKey;
     const watch: WatchQueue = (listener) => this.store.watchWaitQueue?.(key, listener);
     if (this.#canJoin(policy)) this.#places.set(key, new QueuePlace(this.clock, this.#senderFor(key), watch));
-    const place = this.placeOf(policy.request);
+    this.#contendedAtMs.delete(key);
+    const place = this.#placeOf(policy.request);
     place?.keepAlive();
     return place;
   }
@@ -72,9 +91,11 @@ export class WaitQueues {
   }
 
   leave(key: string): void {
-    const leaving = this.#places.get(key)?.leave();
-    if (!leaving) return;
+    const place = this.#places.get(key);
+    if (!place) return;
     this.#places.delete(key);
+    if (place.hasMetOthers) this.#noteContention(key);
+    const leaving = place.leave();
     this.#leaving.add(leaving);
     void leaving.then(() => this.#leaving.delete(leaving));
   }
@@ -84,6 +105,15 @@ export class WaitQueues {
     for (const key of this.#places.keys()) this.leave(key);
     if (this.#leaving.size === 0) return;
     await withinTime(this.clock, CLOSE_TIMEOUT_MS, () => Promise.all(this.#leaving)).catch(() => undefined);
+  }
+
+  #noteContention(key: string): void {
+    const nowMs = this.clock.monotonicMs();
+    for (const [oldKey, atMs] of this.#contendedAtMs) {
+      if (nowMs - atMs < CONTENDED_MS) break;
+      this.#contendedAtMs.delete(oldKey);
+    }
+    this.#contendedAtMs.set(key, nowMs);
   }
 
   #senderFor(key: string): SendChange {
@@ -121,6 +151,7 @@ export class QueuePlace {
   #checkedAtMs = -Infinity;
   #writtenAtMs = -Infinity;
   #isAlone = false;
+  #hasMetOthers = false;
   /** False while the first replica is the one that was first when this one joined. */
   #hasAdvanced = false;
   /** Commands are sent one after the other. Never rejects. */
@@ -149,6 +180,11 @@ export class QueuePlace {
   /** False once no other replica has queued for a whole turn. */
   get isContended(): boolean {
     return !this.#isAlone;
+  }
+
+  /** True if another replica has queued, or the key was held, at any time since this place was taken. */
+  get hasMetOthers(): boolean {
+    return this.#hasMetOthers;
   }
 
   /** The key is idle until the next replica notices its turn. So polling is fast near the front, and slows down while nothing moves. */
@@ -249,6 +285,7 @@ export class QueuePlace {
   async #update(remove: readonly string[] = []): Promise<void> {
     const sentAtMs = (this.#checkedAtMs = this.clock.monotonicMs());
     const writes = remove.length > 0 || sentAtMs - this.#writtenAtMs >= QUEUE_TTL_MS / 3;
+    const isJoin = this.#writtenAtMs === -Infinity;
     const inFlight: InFlight = (this.#inFlight = {});
     const state = await this.send({ remove, add: writes ? this.#id : '' });
     this.#inFlight = undefined;
@@ -257,8 +294,10 @@ export class QueuePlace {
     else if (writes) this.#writtenAtMs = sentAtMs;
     if (state && !isQueued && !writes) return this.#update();
     if (!inFlight.notification) return;
-    // A notification from before the move would make this replica the first one again.
     const notified = inFlight.notification.state;
+    // A queue without this place is from before the join, so the response is newer.
+    if (isJoin && notified?.waiters.includes(this.#id) === false) return;
+    // A notification from before the move would make this replica the first one again.
     const mayPredateMove = remove.length > 0 && !this.#isFirst && notified?.waiters.startsWith(this.#id);
     this.#onNotification(mayPredateMove ? undefined : notified);
   }
@@ -282,7 +321,9 @@ export class QueuePlace {
     const ahead = position < 0 ? ids : ids.slice(0, position);
     const nowMs = (this.#observedAtMs = this.clock.monotonicMs());
     this.#isOutdated = position < 0;
-    if (ids.some((id) => id !== this.#id)) this.#isAlone = false;
+    const hasOthers = ids.some((id) => id !== this.#id);
+    if (hasOthers) this.#isAlone = false;
+    if (hasOthers || remainingMs !== null) this.#hasMetOthers = true;
     if (!this.#ahead || ahead[0] !== this.#ahead[0]) {
       this.#hasAdvanced ||= this.#ahead !== undefined;
       this.#movedAtMs = nowMs;
