@@ -1,6 +1,6 @@
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import type { CodeBlock } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
 import { npm, run } from './packed-library.js';
@@ -87,12 +87,18 @@ export class NewProject {
     for (const { name, code } of files) {
       // As the README says: only Nest 12 has `.js` there.
       const own = this.#versions.nest === 12 ? code : code.replaceAll(/(from '\.[^']*)\.js'/g, "$1'");
-      writeFileSync(join(this.#folder, name), own);
+      const path = join(this.#folder, name);
+      mkdirSync(dirname(path), { recursive: true });
+      writeFileSync(path, own);
     }
   }
 
+  read(name: string): Pick<CodeBlock, 'name' | 'code'> {
+    return { name, code: readFileSync(join(this.#folder, name), 'utf8') };
+  }
+
   change(name: string, from: string | RegExp, to: string): void {
-    const code = readFileSync(join(this.#folder, name), 'utf8');
+    const { code } = this.read(name);
     const changed = code.replace(from, to);
     if (changed === code) throw new Error(`${name} has no ${String(from)}:\n${code}`);
     this.write([{ name, code: changed }]);

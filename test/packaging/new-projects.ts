@@ -28,7 +28,7 @@ const REQUESTS = {
       console.log = (...line) => charges.push(line);
       const app = await NestFactory.create(AppModule, { logger: ['error'] });
       await app.listen(0, '127.0.0.1');
-      const url = (await app.getUrl()) + '/invoices/7/pay';
+      const url = (await app.getUrl()) + '/invoices/42/pay';
       const responses: unknown[] = [];
       for (const key of ['first', 'first', 'second']) {
         const response = await fetch(url, { method: 'POST', headers: { 'Idempotency-Key': key, Cookie: 'theme=dark' } });
@@ -42,13 +42,19 @@ const REQUESTS = {
   `,
 };
 
-const paid = (...statuses: string[]) => statuses.map((status) => [status, { invoice: '7', status: 'PAID' }]);
+const responses = (body: object, ...statuses: string[]) => statuses.map((status) => [status, body]);
+const PAID = { invoice: '42', status: 'PAID' };
 const CHARGED_ONCE = {
-  charges: [['charged', '7', { idempotencyKey: 'payment:7', fencingToken: expect.any(Number) }]],
-  responses: paid('created', 'replayed', 'created'),
+  charges: [['charged', '42', { idempotencyKey: 'payment:42', fencingToken: expect.any(Number) }]],
+  responses: responses(PAID, 'created', 'replayed', 'created'),
   withoutKey: 400,
 };
-const REPLAYED = { charges: [], responses: paid('replayed', 'replayed', 'replayed'), withoutKey: 400 };
+const REPLAYED = { charges: [], responses: responses(PAID, 'replayed', 'replayed', 'replayed'), withoutKey: 400 };
+const CHARGED_ONCE_IN_GUIDE = {
+  charges: [['charged', { invoiceId: '42', idempotencyKey: 'payout:42', fencingToken: expect.any(Number) }]],
+  responses: responses({ invoiceId: '42', status: 'SETTLED' }, 'created', 'replayed', 'created'),
+  withoutKey: 400,
+};
 
 /** `made()` is the library as it is published, and the folder of `installTools()`. */
 export function describeNewProjects(made: () => { readonly tarball: string; readonly tools: string }): void {
@@ -87,12 +93,16 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
     });
 
     it('passes the unit test of the guide, and charges its payment once', () => {
-      project.write(guide);
-      project.test('billing.service');
-      project.compile();
-      expect(project.run('dist/requests.js')).toEqual(CHARGED_ONCE);
-      project.write(readme);
-      project.compile();
+      const rootModule = project.read('src/app.module.ts');
+      try {
+        project.write(guide);
+        project.test('billing.service');
+        project.compile();
+        expect(project.run('dist/requests.js')).toEqual(CHARGED_ONCE_IN_GUIDE);
+      } finally {
+        project.write([rootModule]);
+        project.compile();
+      }
     });
 
     it('rejects a stale write, which passes without the guard', () => {
