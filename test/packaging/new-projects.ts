@@ -49,7 +49,11 @@ const CHARGED_ONCE = {
   responses: responses(PAID, 'created', 'replayed', 'created'),
   withoutKey: 400,
 };
-const REPLAYED = { charges: [], responses: responses(PAID, 'replayed', 'replayed', 'replayed'), withoutKey: 400 };
+const REPLAYED = {
+  charges: [],
+  responses: responses(PAID, 'replayed', 'replayed', 'replayed'),
+  withoutKey: 400,
+};
 const CHARGED_ONCE_IN_GUIDE = {
   charges: [['charged', { invoiceId: '42', idempotencyKey: 'payout:42', fencingToken: expect.any(Number) }]],
   responses: responses({ invoiceId: '42', status: 'SETTLED' }, 'created', 'replayed', 'created'),
