@@ -88,7 +88,7 @@ export class StoreLocks {
       readonly lifecycle: Lifecycle;
     },
   ) {
-    const { clock, events, releases, lifecycle } = shared;
+    const { clock, events, fences, releases, lifecycle } = shared;
     this.#tries = new ConcurrencyLimit(clock, store.triesAtOnce);
     this.#queues = new WaitQueues(clock, store, this.#tries);
     this.#discarded = new DiscardedAttempts(clock, store, releases);
@@ -96,7 +96,7 @@ export class StoreLocks {
     const { past } = this;
     const terminations = new Terminations(clock, store);
     const renewals = new Renewals(store, clock);
-    this.#dependencies = { store, events, releases, past, renewals, lifecycle, terminations };
+    this.#dependencies = { store, events, fences, releases, past, renewals, lifecycle, terminations };
     lifecycle.afterGrace(() => this.#takeBack());
     this.reporter = new Reporter(clock, store, shared, this.past, this);
   }

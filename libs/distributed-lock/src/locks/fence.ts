@@ -1,3 +1,4 @@
+import { AmbientTransactions } from './ambient-transactions.js';
 import { warnDeprecated } from './deprecation.js';
 import type { Clock } from './clock.js';
 import { hasCode, isLockError, StoreUnavailableError } from './errors.js';
@@ -128,6 +129,8 @@ const FENCE_SHARE = 0.9;
 
 /** All fences of one lock service. */
 export class Fences {
+  /** @internal */
+  readonly ambient = new AmbientTransactions();
   readonly #fences = new Map<Fence, ConcurrencyLimit>();
 
   constructor(private readonly clock: Clock) {}
@@ -175,7 +178,7 @@ export class Fences {
       const bar = fence.barOpenTransactions?.bind(fence);
       if (bar) barred = () => bar(key, inner);
     }
-    return barred();
+    return this.ambient.watchRecord(key, barred());
   }
 
   /** See {@link Fence.resumeRules}. Undefined if no fence follows transactions. */

@@ -1,3 +1,4 @@
+import type { AmbientTransactions } from './ambient-transactions.js';
 import type { Instant } from './clock.js';
 import type { LockEventHub, LockSubject } from './events.js';
 import type { Lifecycle } from './lifecycle.js';
@@ -36,6 +37,7 @@ export interface HoldDependencies {
   readonly releases: Releases;
   readonly events: LockEventHub;
   readonly lifecycle: Lifecycle;
+  readonly fences: { readonly ambient: AmbientTransactions };
   readonly terminations: Terminations;
   readonly past: Pick<ActivityLog, 'noteHold'>;
 }

@@ -267,6 +267,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    * resolves with the error and retries in the background.
    */
   release(): Promise<ReleaseResult | Error> {
+    if (!this.#releasing && this.permits === undefined) this.dependencies.fences.ambient.onRelease(this.key);
     // Outside of the call chain, because the promise would keep the chain in memory, with the leases of all its earlier rounds.
     return (this.#releasing ??= runOutside(() => this.#sendRelease()));
   }

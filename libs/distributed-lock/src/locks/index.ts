@@ -1,3 +1,4 @@
+export type { AmbientSource, AmbientTransactions } from './ambient-transactions.js';
 export { AsyncContext, contextChain, runOutside } from './async-context.js';
 export { Backoff, backoffMs, jittered, type BackoffPolicy } from './backoff.js';
 export { nextMoment, readInstant, systemClock, type Clock, type Instant, type Timer } from './clock.js';

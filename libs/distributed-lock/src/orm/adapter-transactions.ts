@@ -27,9 +27,14 @@ interface OpenTransaction<Tx> {
   oneSnapshot?: boolean | undefined;
 }
 
+export type WorkWrapper<Tx> = <T>(tx: Tx, work: () => Promise<T>) => Promise<T>;
+
 /** Leads fenced transactions through an adapter: begin, pin, work, check, commit. */
 export class AdapterTransactions<Tx> {
   readonly nesting = new Nesting<Tx>();
+  readonly wrappers: WorkWrapper<Tx>[] = [];
+  readonly #sessions = new WeakMap<object, SqlSession>();
+  #savepoints = 0;
 
   constructor(
     private readonly adapter: TransactionAdapter<Tx>,
@@ -54,8 +59,30 @@ export class AdapterTransactions<Tx> {
         for (const owner of owners) await this.#pin(open.session, owner, request);
         assertHeld(request);
       },
-      work: (open) => this.nesting.run({ ...open, owners, isolation }, async () => await work(open)),
+      work: (open) => {
+        this.#sessions.set(Object(open.tx) as object, open.session);
+        const wrapped = this.wrappers.reduce<() => Promise<T>>(
+          (inner, wrapper) => () => wrapper(open.tx, inner),
+          async () => await work(open),
+        );
+        return this.nesting.run({ ...open, owners, isolation }, wrapped);
+      },
     });
+  }
+
+  async savepoint<T>(tx: Tx, work: () => Promise<T>): Promise<T> {
+    const session = this.#sessions.get(tx as object) as SqlSession;
+    const name = `lock_nested_${(this.#savepoints += 1)}`;
+    await session.query(`SAVEPOINT ${name}`);
+    try {
+      const result = await work();
+      await session.query(`RELEASE SAVEPOINT ${name}`);
+      return result;
+    } catch (error) {
+      // If this fails too, the transaction is broken and cannot commit. The first error is the cause.
+      await session.query(`ROLLBACK TO SAVEPOINT ${name}`).catch(() => undefined);
+      throw error;
+    }
   }
 
   async #pin(session: SqlSession, owner: PinOwner, request: Owners): Promise<void> {

@@ -1,5 +1,6 @@
 import { type IdempotencyService, ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
 import {
+  type AmbientTransactions,
   isLockError,
   isLockKey,
   type KeyTemplate,
@@ -16,13 +17,13 @@ import {
   runOutside,
   sanitizedError,
 } from '../locks/index.js';
-import { FENCE_TABLE } from '../sql/fence/index.js';
+import { FENCE_TABLE, USUAL_IDLE_LIMIT_MS } from '../sql/fence/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSession, type SqlSource } from '../sql/index.js';
 import type { RecordTableStore } from '../stores/sql/idempotency-table/index.js';
 import { hasMethod, type TransactionAdapter } from './adapter.js';
 import { AdapterFence, BOOT_STEP_MS, type Owners } from './adapter-fence.js';
 import { attachRecords } from './adapter-records.js';
-import { AdapterTransactions } from './adapter-transactions.js';
+import { AdapterTransactions, type WorkWrapper } from './adapter-transactions.js';
 import { identify, requireSameTable, type TableIdentity } from './same-database.js';
 import { MYSQL, POSTGRES } from './session-protocols.js';
 
@@ -67,6 +68,19 @@ export interface DatabaseTransactionOptions {
   readonly independent?: boolean;
 }
 
+/** What a transaction library needs of a database, beyond its public methods. */
+export interface TransactionControl<Tx> {
+  readonly ambient: AmbientTransactions;
+  /** Whether transactional idempotent calls run in this database. */
+  readonly hasRecords: boolean;
+  /** Begins a separate transaction. It needs no lock, and pins the matching ones that are held. */
+  begin<T>(isolation: IsolationLevel | undefined, work: (tx: Tx) => Promise<T>): Promise<T>;
+  /** If `work` fails, only its own statements are rolled back. */
+  savepoint<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
+  /** Wraps the work of each later transaction, whoever begins it. */
+  aroundWork(wrapper: WorkWrapper<Tx>): void;
+}
+
 const RULES: OptionRules<FencedDatabaseOptions<unknown>> = {
   adapter: 'any',
   database: 'url',
@@ -96,6 +110,7 @@ const CALL_RULES: OptionRules<DatabaseTransactionOptions> = {
  */
 export class FencedDatabase<Tx> {
   readonly #database: SqlDatabase;
+  readonly #locks: LockService;
   readonly #fence: AdapterFence;
   readonly #transactions: AdapterTransactions<Tx>;
   readonly #records: RecordTableStore | undefined;
@@ -121,7 +136,7 @@ export class FencedDatabase<Tx> {
     const database = (this.#database = sqlDatabase(options.database));
     if (database.dialect === 'sqlite')
       throw invalid('supports PostgreSQL, MySQL and MariaDB, but not SQLite');
-    const locks = options.locks.self;
+    const locks = (this.#locks = options.locks.self);
     this.#fence = new AdapterFence({
       database,
       locks,
@@ -184,6 +199,22 @@ export class FencedDatabase<Tx> {
     this.#removeFence();
     if (this.#records) this.#records.transactions = undefined;
     await this.#fence.close();
+  }
+
+  /** @internal Static, so that it takes no name from the application's subclass. */
+  static controlOf<Tx>(db: FencedDatabase<Tx>): TransactionControl<Tx> {
+    return {
+      ambient: db.#locks.fences.ambient,
+      hasRecords: db.#records !== undefined,
+      async begin(isolation, work) {
+        const held = db.#fence.ownersInContext();
+        await db.open();
+        const idleLimitMs = held.owners.length > 0 ? Infinity : USUAL_IDLE_LIMIT_MS;
+        return db.#transactions.run({ ...held, isolation, idleLimitMs }, ({ tx }) => work(tx));
+      },
+      savepoint: (tx, work) => db.#transactions.savepoint(tx, work),
+      aroundWork: (wrapper) => db.#transactions.wrappers.push(wrapper),
+    };
   }
 
   /** Called by Nest. */

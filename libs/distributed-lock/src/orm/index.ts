@@ -1,5 +1,10 @@
 export { RolledBackAtCommitError } from '../sql/fence/index.js';
 export type { TransactionAdapter } from './adapter.js';
+export {
+  FencedTransactionalAdapter,
+  type FencedTransactionalAdapterOptions,
+  type FencedTransactionalOptions,
+} from './cls-adapter.js';
 export { drizzleAdapter, type DrizzleTransaction } from './drizzle.js';
 export {
   type DatabaseTransactionOptions,

@@ -69,6 +69,7 @@ export function checkTransactional(owner: object, locks: LockService): void {
   for (const method of decoratedMethodsOf(owner).filter(isIdempotent))
     naming(method, () => {
       idempotencyOf(locks)?.service.checkOptions({ ...method.options, fingerprint: undefined });
+      if (!locks.fences.ambient.sharesRecordTransactions) requireManager(method);
     });
 }
 
@@ -118,7 +119,12 @@ function checkIdempotent(method: IdempotentMethod, locks: LockService): void {
   const transactional =
     !['postgres', 'mysql'].includes(app.service.storeKind) && method.options.transactional;
   app.service.checkOptions({ ...method.options, fingerprint: undefined, transactional });
-  checkManager(method);
+  if (transactional) requireManager(method);
+  if (takesManager(method) && !method.options.transactional) {
+    refuse(
+      'it has a @CurrentManager() parameter and no transaction to fill it from. Write { transactional: true }.',
+    );
+  }
   if (isHttpHandler(method)) return checkHttpHandler(method, app);
   if (!method.keyOf && isGraphQlMethod(method) && !isMutation(method) && !isQuery(method)) {
     refuse(
@@ -128,19 +134,17 @@ function checkIdempotent(method: IdempotentMethod, locks: LockService): void {
 }
 
 /** A transactional method needs the manager of its transaction, because only what it writes through that is a part of it. */
-function checkManager({ owner, name, options }: IdempotentMethod): void {
-  const takesManager = positionsOf(owner, name, '@CurrentManager').length > 0;
-  if (options.transactional && !takesManager) {
+function requireManager(method: IdempotentMethod): void {
+  if (method.options.transactional && !takesManager(method)) {
     refuse(
       'it is transactional and takes no manager, so its writes would not be in the transaction. Add a parameter, ' +
         '`@CurrentManager() manager?: EntityManager`, and write through it: manager.withRepository(this.payments).insert(…).',
     );
   }
-  if (takesManager && !options.transactional) {
-    refuse(
-      'it has a @CurrentManager() parameter and no transaction to fill it from. Write { transactional: true }.',
-    );
-  }
+}
+
+function takesManager({ owner, name }: IdempotentMethod): boolean {
+  return positionsOf(owner, name, '@CurrentManager').length > 0;
 }
 
 /** Checks the handler, and then has Nest pass the request to it. */

@@ -21,6 +21,7 @@ import { refuseNestedCalls } from './nested-calls.js';
 import { queuedFunctions } from './queued-functions.js';
 import { oncePerTick } from './schedules.js';
 import { assignStoredNames } from './stored-names.js';
+import { transactionLibrariesOf } from './transaction-libraries.js';
 import { callsGuardDataSource, unguardedEntitiesIn, unguardedMessage } from './unguarded-entities.js';
 
 const logger = new Logger('DistributedLock');
@@ -72,6 +73,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
   onModuleInit(): void {
     this.#visitAll();
     this.#isInitialized = true;
+    for (const library of transactionLibrariesOf(this.modules)) this.locks.fences.ambient.add(library);
     for (const owner of this.#checked) checkTransactional(owner, this.locks);
     assignStoredNames(providersOf(this.modules));
     requireSamePermits(this.lockedMethods);

@@ -107,6 +107,10 @@ function isDataSource(instance: unknown): instance is DataSourceLike {
   return kind === Symbol.for('DataSource') && Array.isArray((instance as DataSourceLike).entityMetadatas);
 }
 
+export function hasGuard(dataSource: object | undefined): boolean {
+  return (dataSource as DataSourceLike | undefined)?.[HAS_GUARD] === true;
+}
+
 /** A DataSource knows its entities only once it is initialised. */
 function mayBeUnguarded(dataSource: DataSourceLike): boolean {
   return dataSource.isInitialized ? unguardedEntitiesOf(dataSource).length > 0 : !dataSource[HAS_GUARD];

@@ -1,0 +1,104 @@
+/*
+ * Finds nestjs-cls and typeorm-transactional in an application, so that a lock or record that ends before their COMMIT is reported.
+ * For providers.ts. It imports neither library, and reads only their public API.
+ */
+import Module from 'node:module';
+import { resolve } from 'node:path';
+
+import { Logger } from '@nestjs/common';
+import type { ModulesContainer } from '@nestjs/core';
+
+import type { AmbientSource } from '../../locks/index.js';
+import { providersOf } from '../nest-internals.js';
+import { dataSourcesOf } from './data-sources.js';
+import { hasGuard } from './unguarded-entities.js';
+
+const logger = new Logger('DistributedLock');
+
+interface TransactionHost {
+  readonly tx: object;
+  isTransactionActive(): boolean;
+}
+
+/** TypeORM 1.0 renames `connection` to `dataSource`. */
+interface ManagerLike {
+  readonly dataSource?: object;
+  readonly connection?: object;
+  readonly queryRunner?: { readonly isTransactionActive: boolean };
+}
+
+interface DataSourceLike {
+  readonly manager?: ManagerLike;
+}
+
+interface TypeOrmTransactional {
+  getDataSourceByName(name: string): DataSourceLike | undefined;
+}
+
+const IMPORT_GUARD = 'Import DistributedLockTypeOrmModule.forRoot() for this DataSource';
+const USE_ADAPTER =
+  'Give ClsPluginTransactional the FencedTransactionalAdapter of nestjs-distributed-lock/orm';
+
+export function transactionLibrariesOf(modules: ModulesContainer): readonly AmbientSource[] {
+  const instances = new Set(providersOf(modules).map(({ instance }) => instance));
+  return [...[...instances].filter(isTransactionHost).map(nestjsCls), ...typeOrmTransactional(modules)];
+}
+
+function nestjsCls(host: TransactionHost): AmbientSource {
+  return {
+    host,
+    current: () => (host.isTransactionActive() && !isGuarded(host.tx) ? host.tx : undefined),
+    warn: (subject, tx) => warn(subject, 'nestjs-cls', isManager(tx) ? IMPORT_GUARD : USE_ADAPTER),
+  };
+}
+
+/** Inside its transaction, the library replaces `dataSource.manager`. A DataSource that is no provider is found by its default name. */
+function typeOrmTransactional(modules: ModulesContainer): readonly AmbientSource[] {
+  const library = alreadyLoaded('typeorm-transactional') as TypeOrmTransactional | undefined;
+  const provided = dataSourcesOf(modules).map(({ dataSource }) => dataSource as DataSourceLike);
+  if (!library && provided.length === 0) return [];
+  const current = (): object | undefined =>
+    [...provided, library?.getDataSourceByName('default')]
+      .map((dataSource) => dataSource?.manager)
+      .find((manager) => manager?.queryRunner?.isTransactionActive && !isGuarded(manager));
+  return [{ current, warn: (subject) => warn(subject, 'typeorm-transactional', IMPORT_GUARD) }];
+}
+
+function warn(subject: string, library: string, fix: string): void {
+  logger.warn(
+    `${subject} ended inside a transaction of ${library} that is still open. So the next owner of a lock can read old rows, and a ` +
+      `retry can replay a call that was rolled back. ${fix}: locks and records then last until COMMIT. Or begin the transaction ` +
+      'inside @Locked and @Idempotent. This is reported once.',
+  );
+}
+
+/** By its class, because a proxy provider may throw when a property is read outside its request. */
+function isTransactionHost(instance: unknown): instance is TransactionHost {
+  const prototype = Object(Object.getPrototypeOf(Object(instance))) as object;
+  return ['tx', 'isTransactionActive', 'withTransaction', 'withoutTransaction'].every((name) =>
+    Object.hasOwn(prototype, name),
+  );
+}
+
+function isManager(tx: object): tx is ManagerLike {
+  return Object.getOwnPropertyDescriptor(tx, '@instanceof')?.value === Symbol.for('EntityManager');
+}
+
+function isGuarded(tx: object): boolean {
+  return isManager(tx) && hasGuard(tx.dataSource ?? tx.connection);
+}
+
+/** Loading it here would load TypeORM into applications that only have it installed. */
+function alreadyLoaded(specifier: string): unknown {
+  for (const base of [process.argv[1], 'package.json']) {
+    try {
+      // webpack would rewrite a named import of createRequire, and warn.
+      const load = Module.createRequire(resolve(base ?? 'package.json'));
+      const loaded = load.cache[load.resolve(specifier)];
+      if (loaded) return loaded.exports;
+    } catch {
+      // It is not installed there.
+    }
+  }
+  return undefined;
+}

@@ -1,0 +1,165 @@
+/* Connects `FencedDatabase` to the transactional plugin of nestjs-cls, which calls it. It imports nothing from that package. */
+import { ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
+import { LockConfigInvalidError, type OptionRules, readOptions } from '../locks/index.js';
+import { FencedDatabase, type TransactionControl } from './fenced-database.js';
+
+type ProviderToken<Value> = string | symbol | (abstract new (...args: never[]) => Value);
+
+/**
+ * Options of {@link FencedTransactionalAdapter}.
+ *
+ * @example
+ * const options: FencedTransactionalAdapterOptions<unknown> = { databaseToken: 'database', clientToken: 'pool' };
+ */
+export interface FencedTransactionalAdapterOptions<Tx> {
+  /** The provider of the `FencedDatabase`. */
+  readonly databaseToken: ProviderToken<FencedDatabase<Tx>>;
+  /** The provider of your library's client or pool. Outside a transaction, `txHost.tx` is this client. */
+  readonly clientToken: ProviderToken<unknown>;
+  /** For each transaction that does not set them. */
+  readonly defaultTxOptions?: FencedTransactionalOptions;
+}
+
+/**
+ * Options of `@Transactional()` with {@link FencedTransactionalAdapter}.
+ *
+ * @example
+ * const options: FencedTransactionalOptions = { isolationLevel: 'SERIALIZABLE' };
+ */
+export interface FencedTransactionalOptions {
+  /** Also as Prisma, Drizzle and Kysely spell it. Default: that of the library or database. */
+  readonly isolationLevel?: IsolationLevel | Lowercase<IsolationLevel> | PrismaIsolationLevel | undefined;
+}
+
+type PrismaIsolationLevel = 'ReadUncommitted' | 'ReadCommitted' | 'RepeatableRead' | 'Serializable';
+type Work = () => Promise<unknown>;
+type SetTx<Tx> = (tx?: Tx) => void;
+
+/** What nestjs-cls calls for one connection. */
+interface ConnectionMethods<Tx> {
+  wrapWithTransaction: (
+    options: FencedTransactionalOptions,
+    work: Work,
+    setTx: SetTx<Tx>,
+  ) => Promise<unknown>;
+  wrapWithNestedTransaction: (options: unknown, work: Work, setTx: SetTx<Tx>, tx: Tx) => Promise<unknown>;
+  getFallbackInstance: () => Tx;
+}
+
+/** The public part of its `TransactionHost` that is used here. */
+interface TransactionHost {
+  readonly tx: unknown;
+  withTransaction<T>(propagation: 'REQUIRES_NEW', options: object, work: () => Promise<T>): Promise<T>;
+}
+
+const RULES: OptionRules<FencedTransactionalAdapterOptions<unknown>> = {
+  databaseToken: 'any',
+  clientToken: 'any',
+  defaultTxOptions: 'any',
+};
+const CALL_RULES: OptionRules<FencedTransactionalOptions> = { isolationLevel: 'any' };
+
+/** The option with which a transaction that is already open passes through `withTransaction()`. */
+const OPEN_TX = Symbol('open transaction');
+
+/**
+ * Makes `@Transactional()` of nestjs-cls run fenced transactions, with any library that `FencedDatabase` supports.
+ * `txHost.tx` is also set inside `FencedDatabase.transaction()` and transactional idempotent calls.
+ *
+ * @example
+ * const { ClsPluginTransactional } = await import('@nestjs-cls/transactional');
+ * const adapter = new FencedTransactionalAdapter({ databaseToken: 'database', clientToken: 'pool' });
+ * const plugin = new ClsPluginTransactional({ adapter });
+ */
+export class FencedTransactionalAdapter<Tx> {
+  /** Read by nestjs-cls. */
+  readonly connectionToken: ProviderToken<unknown>;
+  /** Read by nestjs-cls. */
+  readonly extraProviderTokens: (string | symbol | (abstract new (...args: never[]) => unknown))[];
+  /** Read by nestjs-cls. */
+  readonly defaultTxOptions: FencedTransactionalOptions;
+
+  /** @throws {LockConfigInvalidError} a token is missing, or a default is not supported */
+  constructor(given: FencedTransactionalAdapterOptions<Tx>) {
+    const options = readOptions('FencedTransactionalAdapter', { ...given }, RULES);
+    if (!options.databaseToken) throw invalid('needs databaseToken, the provider of your FencedDatabase');
+    if (!options.clientToken)
+      throw invalid('needs clientToken, the provider of the client that txHost.tx is outside a transaction');
+    this.connectionToken = options.databaseToken;
+    this.extraProviderTokens = [options.clientToken];
+    this.defaultTxOptions = options.defaultTxOptions ?? {};
+    isolationOf(this.defaultTxOptions);
+  }
+
+  /** Called by nestjs-cls, once for each application. */
+  readonly optionsFactory = (database: FencedDatabase<Tx>, providers?: unknown[]): ConnectionMethods<Tx> => {
+    if (!providers) throw invalid('needs a newer @nestjs-cls/transactional. Install version 3.3 or later');
+    if (!(database instanceof FencedDatabase))
+      throw invalid('needs a FencedDatabase as the provider of databaseToken');
+    return new ClsConnection(FencedDatabase.controlOf(database), providers[0] as Tx).methods;
+  };
+}
+
+/** Keeps one `TransactionHost` and one database on the same transaction, whichever of them begins it. */
+class ClsConnection<Tx> {
+  readonly #transactions = new WeakSet<object>();
+  #host: TransactionHost | undefined;
+  #wasClientRead = false;
+
+  constructor(
+    private readonly control: TransactionControl<Tx>,
+    private readonly client: Tx,
+  ) {
+    control.aroundWork((tx, work) => this.#share(tx, work));
+    if (control.hasRecords) control.ambient.sharesRecordTransactions = true;
+  }
+
+  /** nestjs-cls copies own properties. It has already decided, by the propagation mode, that a call does not join. */
+  readonly methods: ConnectionMethods<Tx> = {
+    wrapWithTransaction: async (options, work, setTx) => {
+      const runIn = (tx: Tx): Promise<unknown> => {
+        this.#transactions.add(Object(tx) as object);
+        this.control.ambient.track(Object(tx) as object);
+        setTx(tx);
+        return work();
+      };
+      if (OPEN_TX in options) return runIn(options[OPEN_TX] as Tx);
+      return this.control.begin(isolationOf(options), runIn);
+    },
+    wrapWithNestedTransaction: (_options, work, _setTx, tx) => this.control.savepoint(tx, work),
+    getFallbackInstance: () => {
+      this.#wasClientRead = true;
+      return this.client;
+    },
+  };
+
+  #share<T>(tx: Tx, work: () => Promise<T>): Promise<T> {
+    this.#host ??= (this.control.ambient.hosts as TransactionHost[]).find((host) => this.#isOurs(host));
+    return this.#host ? this.#host.withTransaction('REQUIRES_NEW', { [OPEN_TX]: tx }, work) : work();
+  }
+
+  /** nestjs-cls does not give an adapter its host. Ours gets its `tx` from this object. */
+  #isOurs(host: TransactionHost): boolean {
+    this.#wasClientRead = false;
+    return this.#transactions.has(Object(host.tx) as object) || this.#wasClientRead;
+  }
+}
+
+function isolationOf(options: FencedTransactionalOptions): IsolationLevel | undefined {
+  const { isolationLevel } = readOptions(
+    '@Transactional() with FencedTransactionalAdapter',
+    options,
+    CALL_RULES,
+  );
+  if (isolationLevel === undefined) return undefined;
+  const letters = (level: unknown): string => String(level).replaceAll(' ', '').toUpperCase();
+  const level = (ISOLATION_LEVELS as readonly IsolationLevel[]).find(
+    (known) => letters(known) === letters(isolationLevel),
+  );
+  if (level) return level;
+  throw invalid(`has no isolation level ${isolationLevel}. Write one of ${ISOLATION_LEVELS.join(', ')}`);
+}
+
+function invalid(problem: string): LockConfigInvalidError {
+  return new LockConfigInvalidError(`FencedTransactionalAdapter ${problem}.`);
+}

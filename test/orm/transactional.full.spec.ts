@@ -1,0 +1,309 @@
+/* `@Transactional()` of nestjs-cls with FencedTransactionalAdapter, in a Nest application on each library. */
+import { Global, Inject, Injectable, Module } from '@nestjs/common';
+import { Test } from '@nestjs/testing';
+import {
+  ClsPluginTransactional,
+  getTransactionHostToken,
+  Propagation,
+  Transactional,
+  TransactionHost,
+} from '@nestjs-cls/transactional';
+import { ClsModule } from 'nestjs-cls';
+import {
+  DistributedLockModule,
+  IdempotencyService,
+  Idempotent,
+  Locked,
+  LockService,
+  memoryStore,
+} from 'nestjs-distributed-lock';
+import {
+  FencedDatabase,
+  FencedTransactionalAdapter,
+  type FencedTransactionalOptions,
+} from 'nestjs-distributed-lock/orm';
+
+import { describeOnDatabases } from '../support/databases.js';
+import { Bank, deposit } from './bank.js';
+import { type Client, driver, drizzle, kysely, type Library, prisma } from './libraries.js';
+
+type Adapter = FencedTransactionalAdapter<unknown>;
+type Work = () => Promise<unknown>;
+
+const MAIN_CLIENT = { name: 'the main client' };
+const FAILURE = new Error('a later step fails');
+const fail = (): Promise<never> => Promise.reject(FAILURE);
+
+@Injectable()
+class Accounts {
+  constructor(
+    @Inject(TransactionHost) private readonly host: TransactionHost<Adapter>,
+    @Inject('client') private readonly client: Client,
+  ) {}
+
+  /** A repository method: it has no `tx` parameter. */
+  add(id: number, amount: number): Promise<number> {
+    return deposit(this.client, this.host.tx, id, amount);
+  }
+
+  @Locked('account:<id>')
+  @Transactional()
+  async lockFirst(id: number, then?: Work): Promise<void> {
+    await this.add(id, 1);
+    await then?.();
+  }
+
+  @Transactional<Adapter>({ isolationLevel: 'READ COMMITTED' })
+  @Locked('account:<0>')
+  async transactionFirst(id: number, then?: Work): Promise<void> {
+    await this.add(id, 1);
+    await then?.();
+  }
+
+  @Locked('account:<id>')
+  async locked(id: number): Promise<void> {
+    await this.add(id, 1);
+  }
+
+  @Idempotent('credit:<id>')
+  async credit(id: number): Promise<string> {
+    await this.add(id, 100);
+    return 'credited';
+  }
+
+  @Idempotent('fee:<id>', { transactional: true, fingerprint: false })
+  @Locked('account:<id>')
+  async fee(id: number, then?: Work): Promise<void> {
+    await this.add(id, -5);
+    await then?.();
+  }
+}
+
+async function startApplication(bank: Bank, library: Library) {
+  await bank.replica(); // creates the tables
+  const store = memoryStore();
+  const client = await library(bank.url, bank.kind, 6);
+  bank.afterTest(() => client.close());
+  const database = (provide: string, more: (idempotency: IdempotencyService) => object) => ({
+    provide,
+    inject: [LockService, IdempotencyService],
+    useFactory: (locks: LockService, idempotency: IdempotencyService) =>
+      new FencedDatabase({
+        adapter: client.adapter,
+        database: bank.url,
+        keys: [],
+        locks,
+        ...more(idempotency),
+      }),
+  });
+
+  @Global()
+  @Module({
+    providers: [
+      { provide: 'client', useValue: client },
+      { provide: 'main', useValue: MAIN_CLIENT },
+      database('db', (idempotency) => ({ keys: ['account:<id>'], idempotency })),
+      database('archive', () => ({})),
+    ],
+    exports: ['client', 'main', 'db', 'archive'],
+  })
+  class DatabaseModule {}
+
+  const adapter = (databaseToken: string) =>
+    new FencedTransactionalAdapter({ databaseToken, clientToken: 'main' });
+  const plugins = [
+    new ClsPluginTransactional({ adapter: adapter('archive'), connectionName: 'archive' }),
+    new ClsPluginTransactional({ adapter: adapter('db') }),
+  ];
+  const warnings: string[] = [];
+  const warn = (message: string): number => warnings.push(message);
+  const module = await Test.createTestingModule({
+    imports: [
+      DistributedLockModule.forRoot({
+        store: () => store,
+        defaults: { ttlMs: 120_000, waitMs: 60_000 },
+        idempotency: { store: bank.url },
+      }),
+      DatabaseModule,
+      ClsModule.forRoot({ plugins }),
+    ],
+    providers: [Accounts],
+  })
+    .setLogger({ log: () => undefined, warn, error: warn })
+    .compile();
+  bank.afterTest(() => module.close());
+  await module.init();
+  return {
+    store,
+    client,
+    warnings,
+    accounts: module.get(Accounts),
+    locks: module.get(LockService),
+    db: module.get<FencedDatabase<unknown>>('db'),
+    host: module.get<TransactionHost<Adapter>>(TransactionHost),
+    archiveHost: module.get<TransactionHost<Adapter>>(getTransactionHostToken('archive')),
+  };
+}
+
+const READ_COMMITTED: FencedTransactionalOptions = { isolationLevel: 'READ COMMITTED' };
+
+for (const [name, library] of Object.entries({
+  'the driver': driver,
+  Kysely: kysely,
+  Drizzle: drizzle,
+  Prisma: prisma,
+}))
+  describeOnDatabases(['postgres', 'mariadb'], `@Transactional() with ${name}`, (_start, _dialect, kind) => {
+    const bank = new Bank(kind, library);
+    let app: Awaited<ReturnType<typeof startApplication>>;
+    beforeEach(async () => void (app = await startApplication(bank, library)));
+
+    it.each(['lockFirst', 'transactionFirst'] as const)('loses no concurrent deposit: %s', async (order) => {
+      const { id, key, balance } = await bank.account();
+      await Promise.all(Array.from({ length: 5 }, () => app.accounts[order](id)));
+      expect(await balance()).toBe(5);
+      expect(app.locks.leases.filter((lease) => lease.key === key)).toEqual([]);
+      expect(app.warnings.filter((text) => text.includes('ended inside'))).toEqual([]);
+    });
+
+    it.each(['lockFirst', 'transactionFirst'] as const)(
+      'does not commit after the lock is lost: %s',
+      async (order) => {
+        const { id, balance } = await bank.account();
+        const lose = async () => app.locks.leases.forEach((lease) => lease.lose('expired'));
+        await expect(app.accounts[order](id, lose)).rejects.toMatchObject({ code: 'LEASE_LOST' });
+        expect(await balance()).toBe(0);
+      },
+    );
+
+    it('rejects a stale owner', async () => {
+      const { id, key, balance } = await bank.account();
+      const call = app.locks.withLock(key, async ({ qualifiedKey, ownerId }) => {
+        await app.store.release({ key: qualifiedKey, ownerId, keepForMs: 0 }, 5_000);
+        const successor = new LockService({ stores: { default: app.store } });
+        const fence = new FencedDatabase({
+          adapter: app.client.adapter,
+          database: bank.url,
+          keys: ['account:<id>'],
+          locks: successor,
+        });
+        bank.afterTest(() => fence.close());
+        await (await successor.acquire(key)).release();
+        await app.host.withTransaction(() => app.accounts.add(id, 1));
+      });
+      await expect(call).rejects.toMatchObject({ code: 'FENCED_OUT' });
+      expect(await balance()).toBe(0);
+    });
+
+    it('commits and rolls back without a lock', async () => {
+      const { id, balance } = await bank.account();
+      await app.host.withTransaction(() => app.accounts.add(id, 1));
+      await expect(app.host.withTransaction(() => app.accounts.add(id, 10).then(fail))).rejects.toBe(FAILURE);
+      expect([await balance(), app.host.tx]).toEqual([1, MAIN_CLIENT]);
+    });
+
+    it.each([
+      [Propagation.Required, 0],
+      [Propagation.Mandatory, 0],
+      [Propagation.Supports, 0],
+      [Propagation.Nested, 0],
+      [Propagation.RequiresNew, 1],
+    ])('after an outer rollback, %s leaves %d', async (propagation, left) => {
+      const [outer, inner] = [await bank.account(), await bank.account()];
+      const work = () =>
+        app.host.withTransaction(propagation, () => app.accounts.add(inner.id, 1)).then(fail);
+      await expect(app.accounts.lockFirst(outer.id, work)).rejects.toBe(FAILURE);
+      expect([await outer.balance(), await inner.balance()]).toEqual([0, left]);
+    });
+
+    it('rolls back only the nested part, also after an SQL error', async () => {
+      const { id, balance } = await bank.account();
+      await app.accounts.lockFirst(id, async () => {
+        const nested = app.host.withTransaction(Propagation.Nested, async () => {
+          await app.accounts.add(id, 10);
+          await app.client.execute(app.host.tx, `INSERT INTO account VALUES (${id}, 0)`);
+        });
+        await expect(nested).rejects.toThrow();
+        await app.host.withTransaction(Propagation.Nested, () => app.accounts.add(id, 100));
+      });
+      expect(await balance()).toBe(101);
+    });
+
+    it('begins a separate transaction below NotSupported', async () => {
+      const [outer, inner] = [await bank.account(), await bank.account()];
+      const work = () =>
+        app.host.withTransaction(Propagation.NotSupported, async () => {
+          expect(app.host.tx).toBe(MAIN_CLIENT);
+          await app.accounts.lockFirst(inner.id);
+          throw FAILURE;
+        });
+      await expect(app.accounts.lockFirst(outer.id, work)).rejects.toBe(FAILURE);
+      expect([await outer.balance(), await inner.balance()]).toEqual([0, 1]);
+    });
+
+    it('shares the transaction of db.transaction() with its own connection name only', async () => {
+      const { key } = await bank.account();
+      const seen = await app.locks.withLock(key, () =>
+        app.db.transaction(async (tx) => [
+          app.host.tx === tx,
+          await app.host.withTransaction(async () => app.host.tx === tx),
+          app.archiveHost.isTransactionActive(),
+        ]),
+      );
+      expect(seen).toEqual([true, true, false]);
+    });
+
+    it('lets db.transaction() join', async () => {
+      const { id, balance } = await bank.account();
+      const work = () => app.db.transaction((tx) => deposit(app.client, tx, id, 10)).then(fail);
+      await expect(app.accounts.lockFirst(id, work)).rejects.toBe(FAILURE);
+      expect(await balance()).toBe(0);
+    });
+
+    it('commits the writes of repositories with the record of a transactional call', async () => {
+      const { id, balance } = await bank.account();
+      await expect(app.accounts.fee(id, fail)).rejects.toBe(FAILURE);
+      await app.accounts.fee(id);
+      await app.accounts.fee(id);
+      expect(await balance()).toBe(-5);
+    });
+
+    it.each(['REPEATABLE READ', 'repeatable read', 'RepeatableRead', 'ReadCommitted'] as const)(
+      'applies the isolation level %s',
+      async (isolationLevel) => {
+        const { id } = await bank.account();
+        const reread = await app.host.withTransaction({ isolationLevel }, async () => {
+          await app.client.read(app.host.tx, id);
+          await bank.admin.query(`UPDATE account SET balance = 7 WHERE id = ${id}`);
+          return app.client.read(app.host.tx, id);
+        });
+        expect(reread).toBe(isolationLevel === 'ReadCommitted' ? 7 : 0);
+      },
+    );
+  });
+
+describe('FencedTransactionalAdapter', () => {
+  const tokens = { databaseToken: 'db', clientToken: 'client' };
+
+  it.each([
+    [undefined, 'needs databaseToken'],
+    [{ databaseToken: 'db' }, 'needs clientToken'],
+    [{ ...tokens, defaultTxOptions: { isolationLevel: 'Snapshot' } }, 'no isolation level Snapshot'],
+  ])('rejects the options %j', (options, message) =>
+    expect(() => new FencedTransactionalAdapter(options as never)).toThrow(message),
+  );
+
+  it('fails the boot if databaseToken is the client', async () => {
+    @Module({
+      providers: ['db', 'client'].map((provide) => ({ provide, useValue: {} })),
+      exports: ['db', 'client'],
+    })
+    class DatabaseModule {}
+    const plugin = new ClsPluginTransactional({
+      imports: [DatabaseModule],
+      adapter: new FencedTransactionalAdapter(tokens),
+    });
+    const builder = Test.createTestingModule({ imports: [ClsModule.forRoot({ plugins: [plugin] })] });
+    await expect(builder.compile()).rejects.toThrow('needs a FencedDatabase');
+  });
+});
