@@ -35,7 +35,7 @@ const SECTIONS = {
   '`leaseBatch()`': ['LeaseBatchOptions'],
   '`LockMetricsModule.forRoot()`': ['LockMetricsOptions'],
   '`LockHealthIndicator.check()`': ['LockHealthOptions'],
-  '`LockPageModule.forRoot()`': ['LockPageOptions'],
+  '`LockDashboardModule.forRoot()`': ['LockDashboardOptions'],
   '`storesAt()`': ['StoresAtOptions'],
   '`redisStore()`': ['RedisStoreOptions'],
   '`redisIdempotencyStore()`': ['RedisIdempotencyStoreOptions'],

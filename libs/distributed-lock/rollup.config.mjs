@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { dts } from 'rollup-plugin-dts';
 
+import { publishedDeclarations } from './scripts/declarations.mjs';
 import { pageAssets } from './scripts/page-assets.mjs';
 
 const BUILD = join(import.meta.dirname, '.build');
@@ -22,6 +23,7 @@ const ENTRIES = Object.entries(paths).map(([name, [source]]) => [
  */
 const ONCE = {
   core: /\/js\/(locks|inspection|idempotency|http-client|stores\/memory|addresses|store-loader)\//,
+  store: /\/js\/store\.js$/,
   redis: /\/js\/stores\/redis\//,
   etcd: /\/js\/stores\/etcd\//,
   zookeeper: /\/js\/stores\/zookeeper\//,
@@ -56,7 +58,7 @@ const onwarn = (warning, warn) => {
   warn(warning);
 };
 
-/** What `LockPageModule` serves, in place of src/dashboard/assets.ts: one file, which both formats load. */
+/** What `LockDashboardModule` serves, in place of src/dashboard/assets.ts: one file, which both formats load. */
 const filesOfPage = {
   name: 'files-of-page',
   resolveId: (id, importer = '') =>
@@ -155,10 +157,16 @@ const typesOfModules = {
   },
 };
 
+const withoutInternals = {
+  name: 'without-internals',
+  renderChunk: (code, { facadeModuleId: entry }) =>
+    publishedDeclarations(code, entry ? readFileSync(entry, 'utf8') : ''),
+};
+
 const types = {
   input: inputs(ENTRIES, fileOf('types', '.d.ts')),
   external: isPackage,
-  plugins: [dts(), typesOfModules],
+  plugins: [dts(), withoutInternals, typesOfModules],
   output: {
     ...filesWith('.d.cts'),
     manualChunks: (id) =>

@@ -14,7 +14,7 @@ const APPLICATION = `
   import { DistributedLockModule, Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
   import { LockHealthIndicator } from 'nestjs-distributed-lock/health';
   import { LockMetricsModule } from 'nestjs-distributed-lock/metrics';
-  import 'nestjs-distributed-lock/page';
+  import 'nestjs-distributed-lock/dashboard';
   import { claimBatch, DistributedLockTypeOrmModule, FencedBy, guardDataSource, LockTokenColumn, readAndFence, unfenced } from 'nestjs-distributed-lock/typeorm';
   import { register } from 'prom-client';
   import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';

@@ -1,4 +1,5 @@
 import { join } from 'node:path';
+import { openInEditor, type OpenFile } from './editor.js';
 import { ENTRY_POINTS, NAME, packLibrary, readJson, run, type PackedLibrary } from './packed-library.js';
 
 describe('the tarball of npm pack', () => {
@@ -10,7 +11,7 @@ describe('the tarball of npm pack', () => {
   it('holds dist, package.json and what people read, and nothing else', () => {
     const others = library.files.filter((file) => !file.startsWith('dist/'));
     expect(others.sort()).toEqual(['CHANGELOG.md', 'LICENSE', 'README.md', 'package.json']);
-    expect(library.files.length).toBeLessThanOrEqual(50);
+    expect(library.files.length).toBeLessThanOrEqual(60);
     expect(library.bytes).toBeLessThanOrEqual(600_000);
     expect(library.files.filter((file) => file.includes('.spec.') || file.endsWith('.tsbuildinfo'))).toEqual(
       [],
@@ -63,6 +64,92 @@ describe('the tarball of npm pack', () => {
       console.log(imported.LockService === LockService, typeof imported.memoryStore);
     `);
     expect(output).toBe('true function\n');
+  });
+
+  it('loads the entry point for authors of stores without NestJS', () => {
+    const { output } = library.project(['@nestjs/common', '@nestjs/core']).run(`
+      import { LockConfigInvalidError } from '${NAME}/store';
+      console.log(new LockConfigInvalidError('Set a password.').code);
+    `);
+    expect(output).toBe('LOCK_CONFIG_INVALID\n');
+  });
+
+  it('has one dashboard module under its present and its released name', () => {
+    const { output } = library.project().run(`
+      import { LockDashboardModule } from '${NAME}/dashboard';
+      import { LockPageModule } from '${NAME}/page';
+      console.log(LockPageModule.forRoot().module === LockDashboardModule);
+    `);
+    expect(output).toBe('true\n');
+  });
+
+  describe('in an editor', () => {
+    const released: Record<string, string[]> = readJson(
+      'libs/distributed-lock/scripts/released-internals.json',
+    );
+    const owners = Object.keys(released);
+    const membersOf = (owner: string) => released[owner]?.filter((name) => name !== 'constructor') ?? [];
+    let file: OpenFile;
+
+    beforeAll(() => {
+      const uses = owners.map((owner) => {
+        const type = owner === 'RunOnceOptions' ? `${owner}<unknown>` : owner;
+        return `declare const a${owner}: ${type}; [${membersOf(owner)
+          .map((name) => `a${owner}.${name}`)
+          .join()}];`;
+      });
+      file = openInEditor(
+        library.project(),
+        `${ENTRY_POINTS.map((name) => `import '${name}';`).join('\n')}
+        import type { Claim, ${owners.filter((owner) => owner !== 'SqlDatabase').join()} } from '${NAME}';
+        import type { SqlDatabase } from '${NAME}/sql';
+        import type { Busy, Claim as StoreClaim } from '${NAME}/store';
+        import { LockDashboardModule } from '${NAME}/dashboard';
+        import { LockPageModule, type LockPageOptions } from '${NAME}/page';
+        ${uses.join('\n')}
+        export const acquire = (claim: Claim): StoreClaim | Busy => claim;
+        export const modules = (options: LockPageOptions) => [LockPageModule.forRoot(options), LockDashboardModule.forRoot(options)];
+        export async function reenter(lease: Lease): Promise<number> {
+          const inner = await lease.nearestInUse.join({ timeoutMs: lease.hold.claim.ttlMs, signals: [] });
+          if (typeof inner === 'string' || !inner.isInside(lease)) return 0;
+          return inner.runInContext(() => inner.token).finally(() => inner.userEnded());
+        }`,
+      );
+    }, 300_000);
+
+    it('compiles a program that uses released names and internals', () => {
+      expect(file.errors).toEqual([]);
+    });
+
+    it.each(owners)('marks the released internals of %s as deprecated', (owner) => {
+      expect(file.completionsAfter(`a${owner}.`).deprecated).toEqual(
+        expect.arrayContaining(membersOf(owner)),
+      );
+    });
+
+    it.each([
+      [
+        'Lease',
+        'assertHeld each extend heldMs key lose lossError onStateChange ownerId qualifiedKey release remainingMs run signal state ' +
+          'store storeId template toJSON token tokenOf',
+      ],
+      ['Fence', 'accept barOpenTransactions concerns guards probe raise raisesAtOnce'],
+      ['LockEventHub', 'emit subscribe'],
+    ])('offers only the public members of %s as current', (owner, members) => {
+      expect(file.completionsAfter(`a${owner}.`).current.sort()).toEqual(members.split(' '));
+    });
+
+    it('does not offer an internal member that was never released', () => {
+      const { current, deprecated } = file.completionsAfter('aFence.');
+      expect([...current, ...deprecated]).not.toContain('resumeRules');
+    });
+
+    it('strikes through the names that have moved to another entry point, and not their successors', () => {
+      const struck = file.deprecated.join(' ').split(/\W+/);
+      expect(struck).toEqual(expect.arrayContaining(['Claim', 'LockPageModule', 'LockPageOptions']));
+      for (const name of ['StoreClaim', 'Busy', 'LockStore', 'LockDashboardModule'])
+        expect(struck).not.toContain(name);
+    });
   });
 
   it('runs its CLI', () => {

@@ -10,7 +10,7 @@ import type { Browser, Page } from 'playwright-core';
 import { DataSource } from 'typeorm';
 
 import { DistributedLockModule, LockService, type Lease } from 'nestjs-distributed-lock';
-import { LockPageModule } from 'nestjs-distributed-lock/page';
+import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
 import {
   createLockTables,
   DistributedLockTypeOrmModule,
@@ -92,7 +92,7 @@ class Office {
         TypeOrmModule.forRoot({ ...database.source({ entities }).options, retryAttempts: 0 }),
         DistributedLockModule.forRoot({ store: lockStoreAt({ place }), namespace: 'shop', name: 'office' }),
         DistributedLockTypeOrmModule.forRoot(),
-        LockPageModule.forRoot({ allowRelease: true }),
+        LockDashboardModule.forRoot({ allowRelease: true }),
       ],
     })
     class OfficeModule {}

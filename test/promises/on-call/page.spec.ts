@@ -23,7 +23,7 @@ import {
   memoryStore,
   type LockStore,
 } from 'nestjs-distributed-lock';
-import { LockPageModule, type LockPageOptions } from 'nestjs-distributed-lock/page';
+import { LockDashboardModule, type LockDashboardOptions } from 'nestjs-distributed-lock/dashboard';
 
 import { eventually } from '../../support/eventually.js';
 
@@ -57,13 +57,13 @@ afterEach(async () => {
 });
 
 async function serve(
-  options: LockPageOptions = {},
+  options: LockDashboardOptions = {},
   { store = memoryStore(), adapter, prepare }: Serving = {},
 ): Promise<{ app: INestApplication; url: string; locks: LockService }> {
   @Module({
     imports: [
       DistributedLockModule.forRoot({ store, name: 'office', shutdownGraceMs: 0 }),
-      LockPageModule.forRoot(options),
+      LockDashboardModule.forRoot(options),
     ],
   })
   class Office {}
@@ -99,7 +99,7 @@ function watch(url: string) {
   return { views, ended, leave: () => gone.abort() };
 }
 
-describe('LockPageModule', () => {
+describe('LockDashboardModule', () => {
   it.each([
     ['Express', ['', '/'], () => undefined],
     ['Fastify', [''], () => new FastifyAdapter()],
@@ -158,10 +158,10 @@ describe('LockPageModule', () => {
     const before = process.env['NODE_ENV'];
     process.env['NODE_ENV'] = 'production';
     try {
-      expect(() => LockPageModule.forRoot({ path: 'locks' })).toThrow(
-        /any client could see .* Add a guard: LockPageModule\.forRoot\(\{ guards: \[AdminGuard\] \}\)/,
+      expect(() => LockDashboardModule.forRoot({ path: 'locks' })).toThrow(
+        /any client could see .* Add a guard: LockDashboardModule\.forRoot\(\{ guards: \[AdminGuard\] \}\)/,
       );
-      expect(() => LockPageModule.forRoot({ guards: [AdminGuard] })).not.toThrow();
+      expect(() => LockDashboardModule.forRoot({ guards: [AdminGuard] })).not.toThrow();
     } finally {
       process.env['NODE_ENV'] = before;
     }

@@ -3,7 +3,7 @@ import { Module } from '@nestjs/common';
 import { TerminusModule } from '@nestjs/terminus';
 import { LockHealthIndicator } from 'nestjs-distributed-lock/health';
 import { LockMetricsModule } from 'nestjs-distributed-lock/metrics';
-import { LockPageModule } from 'nestjs-distributed-lock/page';
+import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
 import { register, Registry } from 'prom-client';
 
 import { OperationsController } from './operations.controller.js';
@@ -13,7 +13,7 @@ import { OperatorGuard } from './operator.guard.js';
   imports: [
     TerminusModule,
     LockMetricsModule.forRoot(), // into the default registry of prom-client
-    LockPageModule.forRoot({ guards: [OperatorGuard], allowRelease: true }),
+    LockDashboardModule.forRoot({ guards: [OperatorGuard], allowRelease: true }),
   ],
   controllers: [OperationsController],
   providers: [LockHealthIndicator, { provide: Registry, useValue: register }],

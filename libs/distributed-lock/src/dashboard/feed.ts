@@ -3,7 +3,7 @@ import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
 import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot } from '../locks/index.js';
-import { PAGE_OPTIONS, type LockPageOptions } from './options.js';
+import { PAGE_OPTIONS, type LockDashboardOptions } from './options.js';
 
 /** What is known of all locks at one moment. */
 export interface Snapshot extends ClusterSnapshot {
@@ -50,7 +50,7 @@ export class LockFeed {
 
   constructor(
     @Inject(LockService) private readonly locks: LockService,
-    @Inject(PAGE_OPTIONS) private readonly options: LockPageOptions,
+    @Inject(PAGE_OPTIONS) private readonly options: LockDashboardOptions,
   ) {}
 
   /** Ends all snapshots. */

@@ -1,2 +1,2 @@
-export type { LockPageOptions } from './options.js';
-export { LockPageModule } from './page.module.js';
+export type { LockDashboardOptions } from './options.js';
+export { LockDashboardModule } from './page.module.js';

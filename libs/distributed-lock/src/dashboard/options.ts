@@ -6,9 +6,9 @@ import type { StoreName } from '../locks/index.js';
  * The route and access control of the dashboard.
  *
  * @example
- * const options: LockPageOptions = { path: 'admin/locks', guards: [AdminGuard], imports: [AuthModule], allowRelease: true };
+ * const options: LockDashboardOptions = { path: 'admin/locks', guards: [AdminGuard], imports: [AuthModule], allowRelease: true };
  */
-export interface LockPageOptions {
+export interface LockDashboardOptions {
   /** The route, after the global prefix. Default `locks`. */
   readonly path?: string;
   /** Guards, as in `@UseGuards()`. Required with `NODE_ENV=production`. */

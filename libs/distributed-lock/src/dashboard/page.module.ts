@@ -11,7 +11,7 @@ import {
 
 import { readOptions, LockConfigInvalidError } from '../locks/index.js';
 import { LockFeed } from './feed.js';
-import { PAGE_OPTIONS, type LockPageOptions } from './options.js';
+import { PAGE_OPTIONS, type LockDashboardOptions } from './options.js';
 import { PageRoutes } from './routes.js';
 
 /**
@@ -22,15 +22,15 @@ import { PageRoutes } from './routes.js';
  *
  * @example
  * // in the imports of the root module
- * LockPageModule.forRoot({ path: 'locks', guards: [AdminGuard] });
+ * LockDashboardModule.forRoot({ path: 'locks', guards: [AdminGuard] });
  */
 @Module({})
-export class LockPageModule implements OnModuleDestroy {
+export class LockDashboardModule implements OnModuleDestroy {
   constructor(@Inject(LockFeed) private readonly feed: LockFeed) {}
 
   /** @throws {LockConfigInvalidError} in production, if the dashboard has no guard */
-  static forRoot(given: LockPageOptions = {}): DynamicModule {
-    const options = readOptions('LockPageModule', given, {
+  static forRoot(given: LockDashboardOptions = {}): DynamicModule {
+    const options = readOptions('LockDashboardModule', given, {
       path: 'any',
       guards: 'any',
       imports: 'any',
@@ -40,8 +40,8 @@ export class LockPageModule implements OnModuleDestroy {
     const { path = 'locks', guards = [], imports = [] } = options;
     if (guards.length === 0 && process.env['NODE_ENV'] === 'production') {
       throw new LockConfigInvalidError(
-        'LockPageModule has no guard, and NODE_ENV is "production", so any client could see who holds which lock. ' +
-          'Add a guard: LockPageModule.forRoot({ guards: [AdminGuard] }).',
+        'LockDashboardModule has no guard, and NODE_ENV is "production", so any client could see who holds which lock. ' +
+          'Add a guard: LockDashboardModule.forRoot({ guards: [AdminGuard] }).',
       );
     }
 
@@ -51,7 +51,7 @@ export class LockPageModule implements OnModuleDestroy {
     class LockPage extends PageRoutes {}
 
     return {
-      module: LockPageModule,
+      module: LockDashboardModule,
       imports,
       controllers: [LockPage],
       providers: [{ provide: PAGE_OPTIONS, useFactory: () => options }, LockFeed],

@@ -15,7 +15,7 @@ import {
 import { DecoratedProviders } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { LockFeed } from './feed.js';
-import { PAGE_OPTIONS, type LockPageOptions } from './options.js';
+import { PAGE_OPTIONS, type LockDashboardOptions } from './options.js';
 import { readQuery, viewOf, type About } from './view.js';
 
 /** What requests and responses of Express and Fastify have in common. */
@@ -48,7 +48,7 @@ export class PageRoutes {
     @Inject(LockService) private readonly locks: LockService,
     @Inject(DecoratedProviders) private readonly providers: DecoratedProviders,
     @Inject(LockFeed) private readonly feed: LockFeed,
-    @Inject(PAGE_OPTIONS) private readonly options: LockPageOptions,
+    @Inject(PAGE_OPTIONS) private readonly options: LockDashboardOptions,
   ) {}
 
   @Get()

@@ -230,6 +230,8 @@ export class Lease implements AsyncDisposable {
     return this.hold.lockStore;
   }
 
+  // The members from here on, and `hold`, are internal. Releases have shipped them: see scripts/released-internals.json.
+
   /** @internal */
   get execution(): Execution {
     return this.hold.execution;

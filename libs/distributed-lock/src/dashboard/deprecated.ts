@@ -1,0 +1,6 @@
+/* The entry point `nestjs-distributed-lock/page`, with the dashboard's released names. */
+
+/** @deprecated Import `LockDashboardModule` from `nestjs-distributed-lock/dashboard`. */
+export { LockDashboardModule as LockPageModule } from './index.js';
+/** @deprecated Import `LockDashboardOptions` from `nestjs-distributed-lock/dashboard`. */
+export type { LockDashboardOptions as LockPageOptions } from './index.js';

@@ -1,0 +1,33 @@
+/*
+ * The entry point `nestjs-distributed-lock/store`, for authors of lock stores and idempotency stores. It does not load NestJS. The
+ * conformance suites are in `nestjs-distributed-lock/testing`.
+ */
+export {
+  LockConfigInvalidError,
+  type Busy,
+  type Claim,
+  type Grant,
+  type Holder,
+  type KeyWatch,
+  type LockStore,
+  type PostedReport,
+  type ProcessRegistry,
+  type ProcessReport,
+  type ReleaseAnswer,
+  type ReleaseRequest,
+  type RenewalAnswer,
+} from './locks/index.js';
+export type {
+  ClaimAnswer,
+  Claimed,
+  FinalAnswer,
+  IdempotencyStore,
+  IsolationLevel,
+  OwnedClaim,
+  RecordClaim,
+  RecordEnding,
+  RecordRenewal,
+  RecordTransactions,
+  StoredRecord,
+  StoredResult,
+} from './idempotency/index.js';
