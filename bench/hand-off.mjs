@@ -1,12 +1,9 @@
 // How long a lock is idle between its holder and the next one, and how many commands that costs Redis.
-import { once } from 'node:events';
-import { connect as connectTo } from 'node:net';
-import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { connect, OURS, PEERS } from './setup/libraries.mjs';
 import { startContenders, stop } from './setup/processes.mjs';
-import { startRedis } from './setup/redis-server.mjs';
+import { countCommands, startRedis } from './setup/redis-server.mjs';
 import { atMost, bestFirst } from './setup/results.mjs';
 import { takeTurns } from './setup/rounds.mjs';
 
@@ -51,7 +48,7 @@ export async function measure({ rounds, warmUpMs, peers }) {
   const teams = [];
   for (const name of [OURS, ...peers]) teams.push({ name, members: await start(name, 2) });
   for (const team of teams) await warmUp(team, warmUpMs);
-  const delays = await takeTurns(teams, rounds * 3, (team) => handOffMs(team));
+  const delays = await takeTurns(teams, rounds, (team) => handOffMs(team));
 
   // Who asks rarely needs few commands, but leaves the lock idle. So only the fastest peers are compared.
   const fastest = bestFirst(delays, 'lowest')
@@ -109,19 +106,5 @@ async function commandsPerHandOff({ members }, waiters, port) {
   const stopCounting = await countCommands(port);
   await members[0].call('letGo');
   await Promise.all(done);
-  return stopCounting() / (PROCESSES * waiters);
-}
-
-/** Redis tells each command that it runs. What a script calls inside the server was not on the wire, so it does not count. */
-async function countCommands(port) {
-  const socket = connectTo(port, '127.0.0.1');
-  socket.write('MONITOR\r\n');
-  const lines = createInterface({ input: socket });
-  await once(lines, 'line'); // its OK
-  let commands = 0;
-  lines.on('line', (line) => (commands += / \[\d+ lua\] /.test(line) ? 0 : 1));
-  return () => {
-    socket.destroy();
-    return commands;
-  };
+  return (await stopCounting()) / (PROCESSES * waiters);
 }

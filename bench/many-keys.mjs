@@ -60,6 +60,14 @@ export async function measure() {
           Math.max(...rows.map((row) => row.at(-1))),
           'times the cost for 10 times the keys, at worst',
         ),
+        {
+          ...atMost(
+            11,
+            Math.max(...rows.filter(([, unit]) => unit === 'kB of SQL').map((row) => row.at(-1))),
+            'times the SQL for 10 times the keys, at worst',
+          ),
+          isCount: true,
+        },
       ],
     },
   ];

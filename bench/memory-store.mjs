@@ -21,8 +21,6 @@ export async function measure({ rounds, roundMs }) {
       unit: 'µs',
       best: 'lowest',
       figures,
-      aims: [],
-      summary: [{ figure: figures[OURS], unit: 'µs' }],
     },
   ];
 }

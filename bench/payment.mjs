@@ -1,50 +1,51 @@
-// The whole payment: @Idempotent, @Locked, findOne() and save(), beside an unprotected and a hand-made one.
+// The whole payment: @Idempotent, @Locked, findOne() and save(), beside an unprotected one and two hand-made ones.
 import { join } from 'node:path';
+import { isDeepStrictEqual } from 'node:util';
 
 import { DataSource } from 'typeorm';
 
-import { CONTENDERS } from './payment/cells.mjs';
+import { CONTENDERS, isBatchedByHand, LOOPBACK, NETWORK } from './payment/cells.mjs';
 import { DATABASES } from './payment/databases.mjs';
 import { CPUS, startContenders, startProcess, stop } from './setup/processes.mjs';
 import { startRedis } from './setup/redis-server.mjs';
-import { atLeast, atMost } from './setup/results.mjs';
-import { median } from './setup/rounds.mjs';
+import { atMost } from './setup/results.mjs';
+import { interleave, median, ratioOf } from './setup/rounds.mjs';
 
 /** @typedef {{ name: string, call: (name: string, ...args: unknown[]) => Promise<unknown> }} Contender */
 /** @typedef {{ rate: number, cpuMs: number, commits: number, connections: number }} Round */
+/** @typedef {import('./payment/cells.mjs').Cell} Cell */
+/** @typedef {import('./setup/results.mjs').Result} Result */
+/** @typedef {import('./setup/rounds.mjs').Effort} Effort */
 
-/** Node optimizes code by the number of calls, so warm-up is a count. A new application object undoes a part of it. */
-const WARM_UP_PAYMENTS = { first: 8_000, again: 2_000 };
-const HEADLINE = { rounds: 7, roundMs: 600 };
-const OTHER = { rounds: 3, roundMs: 300 };
-/** Regression limits against the hand-made payment, in the headline cell. */
-const LEAST_RATIO = { redis: 0.8, sql: 0.6 };
-const UNPROTECTED_ROUND_TRIPS = 5;
+/** Node optimizes code by the number of calls, so the warm-up is a count. A time limit keeps the run short on a slow machine. */
+const WARM_UP_PAYMENTS = 12_000;
+/** Over those of an unprotected payment, on PostgreSQL. */
+const MOST_ADDED_ROUND_TRIPS = 3;
 const HEAD = [
   'Latency',
   'In flight',
   'Payment',
   'Payments/s',
-  '× hand-made (range)',
-  'Node CPU, ms',
+  '× hand-made',
+  'CPU, ms',
   'Commits',
   'Connections',
 ];
 
-const isCeiling = (name) => name.endsWith('by-hand');
 const databaseOf = (name) => `pay_${name.replaceAll('-', '_')}`;
 
-/** @param {{ cells: typeof import('./payment/cells.mjs').DIMENSIONS }} settings @returns {Promise<object[]>} */
-export async function measure({ cells }) {
+/** @param {Effort & { payments: import('./payment/cells.mjs').Selection }} settings @returns {Promise<Result[]>} */
+export async function measure({ payments, ...effort }) {
   const results = [];
-  for (const type of cells.database) {
+  for (const type of payments.databases) {
     const servers = await startServers(type);
-    const names = cells.contender.filter((name) => type === 'postgres' || !isCeiling(name));
+    const names = payments.names.filter((name) => type === 'postgres' || !isBatchedByHand(name));
     let contenders = [];
     try {
       contenders = await startContenders(join(import.meta.dirname, 'payment/application.mjs'), names);
       for (const contender of contenders) await createTables(servers, contender);
-      results.push(await throughput(servers, contenders, cells), await roundTrips(servers, contenders));
+      results.push(await throughput(servers, contenders, payments.cells, effort));
+      results.push(await counts(servers, contenders));
     } finally {
       await stop(...contenders, servers);
     }
@@ -92,104 +93,133 @@ async function createTables(servers, { name, call }) {
   await call('createTables', servers.type, servers.urlsOf(name, false).database);
 }
 
-/** @param {Contender} contender @param {object} urls @param {number} payments @returns {Promise<void>} */
-async function connectAndWarmUp({ call }, urls, payments) {
-  await call('connect', urls);
-  for (let paid = 0; paid < payments;) {
-    await call('createInvoices');
-    paid += (await call('round', 32, 500)).count;
-  }
-}
-
-/** @param {Servers} servers @param {Contender[]} contenders @param {object} cells @returns {Promise<object>} */
-async function throughput(servers, contenders, cells) {
-  const result = { title: `The whole payment on ${servers.title}`, head: HEAD, rows: [], aims: [] };
-  for (const latencyMs of cells.latency) {
-    await servers.network.call('delay', latencyMs);
-    const connected = contenders.filter(({ name }) => latencyMs === 0 || !isCeiling(name));
-    const payments = WARM_UP_PAYMENTS[latencyMs === cells.latency[0] ? 'first' : 'again'];
-    for (const one of connected)
-      await connectAndWarmUp(one, servers.urlsOf(one.name, latencyMs > 0), payments);
-    for (const inFlight of cells['in-flight']) {
-      const isHeadline = servers.type === 'postgres' && latencyMs === 0 && inFlight === 32;
-      const present = contenders.filter(({ name }) => isHeadline || !isCeiling(name));
-      const byName = await measureCell(servers, present, inFlight, isHeadline ? HEADLINE : OTHER);
-      for (const [name, rounds] of Object.entries(byName)) {
-        const ratios = rounds.map(({ rate }, i) => rate / byName['hand-made'][i].rate);
-        result.rows.push([
-          `${latencyMs} ms`,
-          inFlight,
-          CONTENDERS[name],
-          ...figuresOf(rounds, ratios, inFlight),
-        ]);
-        if (isHeadline && name in LEAST_RATIO)
-          result.aims.push(
-            atLeast(LEAST_RATIO[name], median(ratios), `× hand-made, 32 in flight, ${CONTENDERS[name]}`),
-          );
-      }
-    }
-    for (const { call } of connected) await call('verifyAndDisconnect');
-  }
-  return result;
-}
-
-/** @param {Round[]} rounds @param {number[]} ratios @param {number} inFlight @returns {(string | number)[]} */
-function figuresOf(rounds, ratios, inFlight) {
-  const all = (figure) => rounds.map((round) => round[figure]);
-  const [middle, least, most] = [median(ratios), Math.min(...ratios), Math.max(...ratios)].map((ratio) =>
-    ratio.toFixed(2),
-  );
-  const ratio = least === most ? middle : `${middle} (${least}–${most})`;
-  return [
-    median(all('rate')),
-    ratio,
-    median(all('cpuMs')),
-    median(all('commits')),
-    inFlight > 1 ? Math.max(...all('connections')) : '', // the pools are still full from the warm-up
-  ];
-}
-
-/**
- * @param {Servers} servers @param {Contender[]} contenders @param {number} inFlight @param {typeof HEADLINE} effort
- * @returns {Promise<Record<string, Round[]>>}
- */
-async function measureCell(servers, contenders, inFlight, { rounds, roundMs }) {
-  const byName = Object.fromEntries(contenders.map(({ name }) => [name, []]));
-  // Round 0 opens the connections, and is discarded.
-  for (let round = 0; round <= rounds; round += 1) {
-    for (const { name, call } of contenders) {
-      await call('createInvoices');
-      const before = await servers.commits();
-      const { rate, cpuMs, count } = await call('round', inFlight, roundMs);
-      const commits = ((await servers.commits()) - before) / count;
-      if (round > 0)
-        byName[name].push({ rate, cpuMs, commits, connections: await servers.connections(name) });
-    }
-  }
-  return byName;
-}
-
-/** @param {Servers} servers @param {Contender[]} contenders @returns {Promise<object>} */
-async function roundTrips({ type, title, network, urlsOf }, contenders) {
+/** @param {Servers} servers @param {Contender[]} contenders @param {Cell[]} cells @param {Effort} effort @returns {Promise<Result>} */
+async function throughput(servers, contenders, cells, effort) {
   const result = {
-    title: `Round trips of one payment on ${title}`,
-    head: ['Payment', 'Round trips'],
+    title: `The whole payment on ${servers.title}`,
+    head: HEAD,
     rows: [],
-    aims: [],
+    headlines: {},
+    chart: [],
   };
-  await network.call('delay', 5);
-  for (const { name, call } of contenders) {
-    await call('connect', urlsOf(name, true));
-    const counts = [];
-    for (let i = 0; i < 7; i += 1) {
-      const before = await network.call('roundTrips');
-      await call('pay');
-      counts.push((await network.call('roundTrips')) - before);
+  for (const cell of cells) {
+    const { latencyMs, inFlight } = cell;
+    await servers.network.call('delay', latencyMs);
+    // Each cell has a new application object, which undoes only a part of the warm-up.
+    const warmUpMs = effort.warmUpMs * (cell === cells[0] ? 4 : 0.5);
+    for (const one of contenders)
+      await connectAndWarmUp(one, servers.urlsOf(one.name, latencyMs > 0), warmUpMs);
+    const roundMs = effort.roundMs * (latencyMs > 0 ? 0.5 : 1); // timers set the pace then, not the CPU
+    const measureOnce = (contender) => measureRound(servers, contender, inFlight, roundMs);
+    const byName = await interleave(contenders, effort.rounds, measureOnce, 0);
+    for (const { call } of contenders) await call('verifyAndDisconnect');
+
+    const all = (name, figure) => byName[name].map((round) => round[figure]);
+    const ratio = (name, baseline = 'hand-made') =>
+      byName[name] && byName[baseline] && ratioOf(all(name, 'rate'), all(baseline, 'rate'));
+    for (const { name } of contenders) {
+      const [rate, cpuMs, commits] = ['rate', 'cpuMs', 'commits'].map((figure) => median(all(name, figure)));
+      const connections = inFlight > 1 ? Math.max(...all(name, 'connections')) : ''; // the warm-up has filled the pools
+      result.rows.push([
+        `${latencyMs} ms`,
+        inFlight,
+        CONTENDERS[name],
+        rate,
+        ratio(name),
+        cpuMs,
+        commits,
+        connections,
+      ]);
     }
-    await call('verifyAndDisconnect');
-    result.rows.push([CONTENDERS[name], median(counts)]);
-    if (type === 'postgres' && name in LEAST_RATIO)
-      result.aims.push(atMost(3, median(counts) - UNPROTECTED_ROUND_TRIPS, `added, ${CONTENDERS[name]}`));
+    const headlines = servers.type === 'postgres' && headlinesOf(cell, ratio);
+    if (!headlines) continue;
+    for (const [id, figure] of Object.entries(headlines)) if (figure) result.headlines[id] = figure;
+    result.chart.push({
+      title: `${latencyMs > 0 ? `${latencyMs} ms latency` : 'Loopback'}, ${inFlight} in flight`,
+      bars: contenders.map(({ name }) => [CONTENDERS[name], ratio(name)]),
+    });
   }
   return result;
+}
+
+/** Undefined for a cell that is not in the summary. @param {Cell} cell @param {Function} ratio @returns {Result['headlines']} */
+function headlinesOf(cell, ratio) {
+  if (isDeepStrictEqual(cell, NETWORK)) return { 'payments-latency': ratio('redis') };
+  if (!isDeepStrictEqual(cell, LOOPBACK)) return undefined;
+  return {
+    'payments-redis': ratio('redis'),
+    'payments-sql': ratio('sql'),
+    'payments-update': ratio('redis', 'hand-made-update'),
+  };
+}
+
+/** @param {Contender} contender @param {object} urls @param {number} longestMs @returns {Promise<void>} */
+async function connectAndWarmUp({ call }, urls, longestMs) {
+  await call('connect', urls);
+  const endsAtMs = performance.now() + longestMs;
+  const stepMs = Math.min(longestMs, 500);
+  for (let paid = 0; paid < WARM_UP_PAYMENTS && performance.now() < endsAtMs;) {
+    await call('createInvoices', stepMs);
+    paid += (await call('round', LOOPBACK.inFlight, stepMs)).count;
+  }
+}
+
+/** @param {Servers} servers @param {Contender} contender @param {number} inFlight @param {number} forMs @returns {Promise<Round>} */
+async function measureRound(servers, { name, call }, inFlight, forMs) {
+  await call('createInvoices', forMs);
+  await call('round', inFlight, forMs / 20); // reopens the connections that a pool has closed while the others ran
+  const before = await servers.commits();
+  const { rate, cpuMs, count } = await call('round', inFlight, forMs);
+  const commits = ((await servers.commits()) - before) / count;
+  return { rate, cpuMs, commits, connections: await servers.connections(name) };
+}
+
+/** @param {Servers} servers @param {Contender[]} contenders @returns {Promise<Result>} */
+async function counts(servers, contenders) {
+  const byName = {};
+  for (const contender of contenders) {
+    await contender.call('connect', servers.urlsOf(contender.name, true));
+    byName[contender.name] = await countOne(servers.network, contender);
+    await contender.call('verifyAndDisconnect');
+  }
+  const isPostgres = servers.type === 'postgres';
+  const result = {
+    title: `Counts of one payment on ${servers.title}`,
+    head: ['Payment', 'Round trips', 'Promises', ...(isPostgres ? ['SQL statements'] : [])],
+    rows: Object.entries(byName).map(([name, { roundTrips, promises, statements }]) => [
+      CONTENDERS[name],
+      roundTrips,
+      promises,
+      ...(isPostgres ? [statements] : []),
+    ]),
+  };
+  if (!isPostgres) return result;
+  const { redis, unprotected, 'hand-made': handMade } = byName;
+  result.headlines = redis && {
+    statements: { figure: redis.statements },
+    promises: { figure: redis.promises / handMade.promises },
+  };
+  result.aims = ['redis', 'sql']
+    .filter((name) => unprotected && byName[name])
+    .map((name) => {
+      const added = byName[name].roundTrips - unprotected.roundTrips;
+      return {
+        ...atMost(MOST_ADDED_ROUND_TRIPS, added, `Added round trips, ${CONTENDERS[name]}`),
+        isCount: true,
+      };
+    });
+  return result;
+}
+
+/** @param {Contender} network @param {Contender} contender @returns {Promise<{ roundTrips: number, promises: number, statements: number }>} */
+async function countOne(network, { call }) {
+  await network.call('delay', 5); // long enough for concurrent requests to overlap
+  const roundTrips = [];
+  for (let i = 0; i < 7; i += 1) {
+    const before = await network.call('roundTrips');
+    await call('pay');
+    roundTrips.push((await network.call('roundTrips')) - before);
+  }
+  await network.call('delay', 0);
+  return { roundTrips: median(roundTrips), ...(await call('counts')) };
 }

@@ -46,8 +46,6 @@ export async function measure({ rounds, roundMs, warmUpMs, peers }) {
       unit: 'locks/s',
       best: 'highest',
       figures: one,
-      aims: [],
-      summary: [{ figure: one[OURS] / one[BARE], unit: '× the bare commands' }],
     },
   ];
 }

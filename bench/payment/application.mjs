@@ -9,14 +9,16 @@ import { createLockTables, guardDataSource, lockTokenColumn } from 'nestjs-distr
 import { DataSource, EntitySchema } from 'typeorm';
 
 import { requirePeer } from '../setup/peers.mjs';
-import { rateOf } from '../setup/rounds.mjs';
+import { runRound } from '../setup/rounds.mjs';
 import { paymentByHand } from './by-hand.mjs';
+import { isBatchedByHand } from './cells.mjs';
+import { countsOf } from './counts.mjs';
 
 /** @typedef {{ database: string, redis: string }} Urls */
 /** @typedef {{ pay: (id: string) => Promise<number>, close: () => unknown }} Payments */
 
 /** More than any round uses. */
-const UNPAID_INVOICES = 10_000;
+const INVOICES_PER_MS = 20;
 
 class Billing {
   /** @type {import('typeorm').Repository<{ id: string, paid: number }>} */
@@ -29,6 +31,13 @@ class Billing {
     await this.invoices.save(invoice);
     return invoice.paid;
   }
+
+  /** Saves three statements of `save()`: its second read, BEGIN and COMMIT. @param {string} id @returns {Promise<number>} */
+  async payWithUpdate(id) {
+    const { paid } = await this.invoices.findOneByOrFail({ id });
+    await this.invoices.update({ id }, { paid: paid + 1 });
+    return paid + 1;
+  }
 }
 
 /** @param {string} kind */
@@ -37,7 +46,7 @@ export function contender(kind) {
   if (usesLibrary) decorate();
   const columns = { id: { type: 'varchar', length: 20, primary: true }, paid: { type: 'int', default: 0 } };
   if (usesLibrary) columns.lockToken = lockTokenColumn('invoice:<id>');
-  if (kind.endsWith('by-hand')) columns.lockToken = { type: 'bigint', default: 0, select: false };
+  if (isBatchedByHand(kind)) columns.lockToken = { type: 'bigint', default: 0, select: false };
   const entities = [new EntitySchema({ name: 'invoice', columns })];
   let database, unguarded, payments;
   let [paid, created] = [0, 0];
@@ -46,9 +55,9 @@ export function contender(kind) {
     const result = await payments.pay(String(paid++));
     if (result !== 1) throw new Error(`A payment returned ${result} instead of 1.`);
   };
-  const createInvoices = async () => {
+  const createInvoices = async (forMs = 0) => {
     const rows = [];
-    while (created < paid + UNPAID_INVOICES) rows.push(`('${created++}')`);
+    while (created < paid + 1_000 + INVOICES_PER_MS * forMs) rows.push(`('${created++}')`);
     if (rows.length > 0) await unguarded.query(`INSERT INTO invoice (id) VALUES ${rows.join()}`);
   };
 
@@ -78,12 +87,8 @@ export function contender(kind) {
     createInvoices,
     pay,
     /** @param {number} inFlight @param {number} forMs */
-    async round(inFlight, forMs) {
-      const [first, cpuBefore] = [paid, process.cpuUsage()];
-      const rate = await rateOf(pay, inFlight, forMs);
-      const { user, system } = process.cpuUsage(cpuBefore);
-      return { rate, count: paid - first, cpuMs: (user + system) / 1_000 / (paid - first) };
-    },
+    round: (inFlight, forMs) => runRound(pay, inFlight, forMs),
+    counts: () => countsOf(pay),
     async verifyAndDisconnect() {
       if (usesLibrary) await payments.pay('0'); // a retry, which must not pay again
       const fenced = columns.lockToken ? `AND ${unguarded.driver.escape('lockToken')} > 0` : '';
@@ -107,28 +112,34 @@ function decorate() {
 /** @param {string} kind @param {DataSource} database @param {Urls} urls @returns {Promise<Payments>} */
 async function protect(kind, database, urls) {
   const invoices = database.getRepository('invoice');
-  if (kind.endsWith('by-hand')) return paymentByHand(kind, invoices, urls);
+  if (isBatchedByHand(kind)) return paymentByHand(kind, invoices, urls);
   const store = { redis: urls.redis, sql: urls.database }[kind];
   const imports = store ? [DistributedLockModule.forRoot({ store, namespace: 'billing' })] : [];
   const root = { module: class Application {}, imports, providers: [Billing] };
   const app = await NestFactory.createApplicationContext(root, { logger: ['error'] });
   if (store) guardDataSource(database, app.get(LockService));
   const billing = Object.assign(app.get(Billing), { invoices });
-  if (kind === 'hand-made') return handMade(billing, new Redis(urls.redis));
+  if (kind === 'hand-made') return handMade(kind, (id) => billing.pay(id), new Redis(urls.redis));
+  if (kind === 'hand-made-update')
+    return handMade(kind, (id) => billing.payWithUpdate(id), new Redis(urls.redis));
   return { pay: (id) => billing.pay(id), close: () => app.close() };
 }
 
-/** The usual stack: redis-semaphore and a SET NX record. It has no fence. @param {Billing} billing @param {Redis} redis @returns {Payments} */
-function handMade(billing, redis) {
+/**
+ * The usual stack: redis-semaphore and a SET NX record. It has no fence.
+ *
+ * @param {string} prefix of its keys @param {Payments['pay']} work @param {Redis} redis @returns {Payments}
+ */
+function handMade(prefix, work, redis) {
   const { Mutex } = requirePeer('redis-semaphore');
   return {
     async pay(id) {
-      if (!(await redis.set(`record:${id}`, 'running', 'PX', 60_000, 'NX')))
+      if (!(await redis.set(`${prefix}:record:${id}`, 'running', 'PX', 60_000, 'NX')))
         throw new Error(`Payment ${id} is a duplicate.`);
-      const mutex = new Mutex(redis, `invoice:${id}`);
+      const mutex = new Mutex(redis, `${prefix}:invoice:${id}`);
       await mutex.acquire();
-      const result = await billing.pay(id).finally(() => mutex.release());
-      await redis.set(`record:${id}`, JSON.stringify(result), 'PX', 86_400_000);
+      const result = await work(id).finally(() => mutex.release());
+      await redis.set(`${prefix}:record:${id}`, JSON.stringify(result), 'PX', 86_400_000);
       return result;
     },
     close: () => redis.quit(),

@@ -1,4 +1,4 @@
-// The ceiling on PostgreSQL: the writes of a fenced payment, batched and sent without the library. It handles no contention or failure.
+// A reference on PostgreSQL: the writes of a fenced payment, batched and sent without the library. It handles no contention or failure.
 import { randomUUID } from 'node:crypto';
 
 import { Redis } from 'ioredis';

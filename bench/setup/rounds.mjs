@@ -1,33 +1,79 @@
-// Contenders take turns, so that a slow moment of the machine hits all of them alike.
+// Interleaved rounds and their statistics, for every measurement. Contenders alternate, so a slow phase of the machine affects all of them.
 
-/** Enough for what has run before, or costs little. */
+/** @typedef {{ rounds: number, roundMs: number, warmUpMs: number }} Effort */
+/** @typedef {{ figure: number, low?: number, high?: number }} Figure A median with its quartiles, or a count. */
+
+/** Enough for code that has run before, or costs little. */
 const WARM_UP_MS = 700;
 
-/** Calls `measureOnce` for each contender in each round. Resolves with the median of each, by name. */
-export async function takeTurns(contenders, rounds, measureOnce, warmUpMs = WARM_UP_MS) {
+/**
+ * Calls `measureOnce` for each contender in each round. The order reverses after each round, so that a trend favours none.
+ *
+ * @template {{ name: string }} Contender @template Sample
+ * @param {Contender[]} contenders @param {number} rounds @param {(contender: Contender) => Promise<Sample>} measureOnce
+ * @returns {Promise<Record<string, Sample[]>>} the samples in the order of the rounds, by name
+ */
+export async function interleave(contenders, rounds, measureOnce, warmUpMs = WARM_UP_MS) {
   for (const contender of contenders) {
     const endsAtMs = performance.now() + warmUpMs;
     while (performance.now() < endsAtMs) await measureOnce(contender);
   }
-  const results = contenders.map(() => []);
+  const samples = Object.fromEntries(contenders.map(({ name }) => [name, []]));
   for (let round = 0; round < rounds; round += 1) {
-    for (const [i, contender] of contenders.entries()) results[i].push(await measureOnce(contender));
+    for (const contender of round % 2 === 0 ? contenders : contenders.toReversed())
+      samples[contender.name].push(await measureOnce(contender));
   }
-  return Object.fromEntries(contenders.map(({ name }, i) => [name, median(results[i])]));
+  return samples;
 }
 
-/** Keeps `inFlight` calls going for `forMs`. Resolves with the calls per second. */
-export async function rateOf(call, inFlight, forMs) {
-  const startedAtMs = performance.now();
-  let calls = 0;
+/** As {@link interleave}, but resolves with the median of each contender. @returns {Promise<Record<string, number>>} */
+export async function takeTurns(contenders, rounds, measureOnce, warmUpMs) {
+  return mediansOf(await interleave(contenders, rounds, measureOnce, warmUpMs));
+}
+
+/** @param {Record<string, number[]>} samples @returns {Record<string, number>} */
+export function mediansOf(samples) {
+  return Object.fromEntries(Object.entries(samples).map(([name, list]) => [name, median(list)]));
+}
+
+/** Divides each sample by the baseline's sample of the same round. @param {number[]} samples @param {number[]} baseline @returns {Figure} */
+export function ratioOf(samples, baseline) {
+  const ratios = samples.map((sample, round) => sample / baseline[round]);
+  return { figure: median(ratios), low: quantile(ratios, 0.25), high: quantile(ratios, 0.75) };
+}
+
+/**
+ * Keeps `inFlight` calls running for `forMs`.
+ *
+ * @param {() => Promise<unknown>} call @param {number} inFlight @param {number} forMs
+ * @returns {Promise<{ count: number, rate: number, cpuMs: number }>} the calls, the calls per second, and Node's CPU time per call
+ */
+export async function runRound(call, inFlight, forMs) {
+  const [startedAtMs, cpuBefore] = [performance.now(), process.cpuUsage()];
+  let count = 0;
   const keepCalling = async () => {
-    for (; performance.now() - startedAtMs < forMs; calls += 1) await call();
+    for (; performance.now() - startedAtMs < forMs; count += 1) await call();
   };
   await Promise.all(Array.from({ length: inFlight }, keepCalling));
-  return (calls * 1_000) / (performance.now() - startedAtMs);
+  const { user, system } = process.cpuUsage(cpuBefore);
+  const rate = (count * 1_000) / (performance.now() - startedAtMs);
+  return { count, rate, cpuMs: (user + system) / 1_000 / count };
 }
 
+/** As {@link runRound}, but resolves with the calls per second. @returns {Promise<number>} */
+export async function rateOf(call, inFlight, forMs) {
+  return (await runRound(call, inFlight, forMs)).rate;
+}
+
+/** @param {number[]} list @returns {number} */
 export function median(list) {
-  const sorted = [...list].sort((a, b) => a - b);
-  return sorted[Math.floor(sorted.length / 2)];
+  return quantile(list, 0.5);
+}
+
+/** Interpolates between the two nearest values. @param {number[]} list @param {number} share @returns {number} */
+function quantile(list, share) {
+  const sorted = list.toSorted((a, b) => a - b);
+  const position = (sorted.length - 1) * share;
+  const [below, above] = [sorted[Math.floor(position)], sorted[Math.ceil(position)]];
+  return below + (above - below) * (position % 1);
 }

@@ -1,0 +1,85 @@
+// What the library costs code that takes no lock: Node's CPU time per operation, against the same application without the library.
+import 'reflect-metadata';
+
+import { NestFactory } from '@nestjs/core';
+import { DataSource, EntitySchema } from 'typeorm';
+
+import { startPostgres } from './setup/postgres-server.mjs';
+import { startContenders, stop } from './setup/processes.mjs';
+import { startRedis } from './setup/redis-server.mjs';
+import { interleave, mediansOf, ratioOf, runRound } from './setup/rounds.mjs';
+
+const OPERATIONS = {
+  'unfenced-save': 'read and `save()` of an unfenced entity',
+  'fenced-read': 'read of a fenced entity',
+};
+const IN_FLIGHT = 32;
+const ROWS = 10_000;
+
+/** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
+export async function measure({ rounds, roundMs, warmUpMs }) {
+  const [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
+  const head = ['Operation', 'No library, CPU ms', 'Guarded, CPU ms', 'Ratio'];
+  const result = { title: 'Code that takes no lock', head, rows: [], headlines: {} };
+  let contenders = [];
+  try {
+    contenders = await startContenders(import.meta.filename, ['plain', 'guarded'], postgres.url, redis.port);
+    for (const [id, label] of Object.entries(OPERATIONS)) {
+      const measureOnce = ({ call }) => call('cpuMs', id, roundMs);
+      const samples = await interleave(contenders, rounds, measureOnce, 1.5 * warmUpMs);
+      const { plain, guarded } = mediansOf(samples);
+      result.headlines[id] = ratioOf(samples.guarded, samples.plain);
+      result.rows.push([label, plain.toFixed(3), guarded.toFixed(3), result.headlines[id]]);
+    }
+    for (const { call } of contenders) await call('verify');
+  } finally {
+    await stop(...contenders, redis, postgres);
+  }
+  return [result];
+}
+
+/** @param {'plain' | 'guarded'} kind @param {string} url @param {number} redisPort */
+export async function contender(kind, url, redisPort) {
+  // The plain application does not even load the library.
+  const library = kind === 'guarded' && {
+    ...(await import('nestjs-distributed-lock')),
+    ...(await import('nestjs-distributed-lock/typeorm')),
+  };
+  const columns = { id: { type: 'int', primary: true }, saves: { type: 'int', default: 0 } };
+  const token = library && { lockToken: library.lockTokenColumn('invoice:<id>') };
+  const entities = [
+    new EntitySchema({ name: `${kind}_note`, columns }),
+    new EntitySchema({ name: `${kind}_invoice`, columns: { ...columns, ...token } }),
+  ];
+  const database = await new DataSource({ type: 'postgres', url, entities, synchronize: true }).initialize();
+  const [notes, invoices] = entities.map((entity) => database.getRepository(entity));
+  for (const { metadata } of [notes, invoices])
+    await database.query(`INSERT INTO ${metadata.tableName} (id) SELECT generate_series(0, ${ROWS - 1})`);
+
+  const store = `redis://127.0.0.1:${redisPort}`;
+  const imports = library ? [library.DistributedLockModule.forRoot({ store, namespace: 'billing' })] : [];
+  const root = { module: class Application {}, imports };
+  const app = await NestFactory.createApplicationContext(root, { logger: ['error'] });
+  if (library) {
+    await library.createLockTables(database);
+    library.guardDataSource(database, app.get(library.LockService));
+  }
+
+  let [saves, reads] = [0, 0];
+  const operations = {
+    async 'unfenced-save'() {
+      const note = await notes.findOneByOrFail({ id: saves++ % ROWS });
+      note.saves += 1;
+      await notes.save(note);
+    },
+    'fenced-read': () => invoices.findOneByOrFail({ id: reads++ % ROWS }),
+  };
+  return {
+    /** @param {keyof typeof OPERATIONS} id @param {number} forMs */
+    cpuMs: async (id, forMs) => (await runRound(operations[id], IN_FLIGHT, forMs)).cpuMs,
+    async verify() {
+      const stored = await notes.sum('saves');
+      if (stored !== saves) throw new Error(`${stored} of ${saves} saves were stored.`);
+    },
+  };
+}
