@@ -1,4 +1,4 @@
-// Runs a program without the guard, observing and enforcing, on the same rows. The spec compares the three traces.
+// Runs a program without the guard and in each mode of the guard, on the same rows. The spec compares the traces.
 import { isDeepStrictEqual } from 'node:util';
 
 import type { DataSource, DataSourceOptions } from 'typeorm';
@@ -12,9 +12,14 @@ import { runProgram } from './run-program.js';
 import { StatementLog } from './statement-log.js';
 import { subscriberOf } from './subscribers.js';
 import { Tables } from './tables.js';
-import { type Trace, withoutIntendedDifferences } from './trace.js';
+import { hasSave, type Trace, withoutIntendedDifferences } from './trace.js';
 
-const MODES = { unguarded: { plain: true }, observing: { mode: 'observe' }, enforcing: {} } as const;
+const MODES = {
+  unguarded: { plain: true },
+  observing: { mode: 'observe' },
+  enforcing: { singleStatementSave: false },
+  'single-statement saves': {},
+} as const;
 type Mode = keyof typeof MODES;
 export type GuardMode = Exclude<Mode, 'unguarded'>;
 
@@ -60,19 +65,24 @@ export class Comparison {
   /** The first mode in which the guard changes what `program` does. */
   async difference(
     program: Program,
-    modes: readonly GuardMode[] = ['observing', 'enforcing'],
+    modes: readonly GuardMode[] = this.modesFor(program),
   ): Promise<Difference | undefined> {
     const expected = withoutIntendedDifferences(await this.trace(program, 'unguarded'), program);
     for (const mode of modes) {
       const actual = withoutIntendedDifferences(await this.trace(program, mode), program);
       const parts = (Object.keys(expected) as (keyof Trace)[]).filter(
-        (part) => !isDeepStrictEqual(expected[part], actual[part]),
+        (part) => isCompared(part, mode) && !isDeepStrictEqual(expected[part], actual[part]),
       );
       const only = (trace: Trace) => Object.fromEntries(parts.map((part) => [part, trace[part]]));
       if (parts.length > 0)
         return { mode, program: describeProgram(program), unguarded: only(expected), guarded: only(actual) };
     }
     return undefined;
+  }
+
+  private modesFor(program: Program): readonly GuardMode[] {
+    const hasSingleSaves = this.owners.database.dialect !== 'sqlite' && hasSave(program);
+    return ['observing', 'enforcing', ...(hasSingleSaves ? (['single-statement saves'] as const) : [])];
   }
 
   /** Removes steps for as long as a difference remains. */
@@ -116,11 +126,17 @@ export class Comparison {
   }
 }
 
+/** A single-statement save omits statements on purpose. */
+function isCompared(part: keyof Trace, mode: GuardMode): boolean {
+  return part !== 'statements' || mode !== 'single-statement saves';
+}
+
 async function replicasOf(owners: Owners, source: Partial<DataSourceOptions>): Promise<Record<Mode, Owner>> {
   const replicas = {
     unguarded: await owners.add(MODES.unguarded, source),
     observing: await owners.add(MODES.observing, source),
     enforcing: await owners.add(MODES.enforcing, source),
+    'single-statement saves': await owners.add(MODES['single-statement saves'], source),
   };
   // The guard's self-test runs before its first lock.
   for (const { locks } of Object.values(replicas)) await locks.withLock('invoice:a', () => undefined);

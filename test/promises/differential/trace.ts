@@ -39,6 +39,10 @@ export function withoutIntendedDifferences(trace: Trace, program: Program): Trac
   };
 }
 
+export function hasSave({ steps }: Program): boolean {
+  return callsIn(steps).some(({ call }) => call.includes('save'));
+}
+
 function callsIn(steps: readonly Step[]): CallStep[] {
   return steps.flatMap((step) => (step.kind === 'call' ? step : 'steps' in step ? callsIn(step.steps) : []));
 }

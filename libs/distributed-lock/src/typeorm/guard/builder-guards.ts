@@ -101,6 +101,8 @@ export class BuilderGuards {
     const entity = this.#entityOf(builder);
     if (!entity && !(mainAlias?.hasMetadata && this.junctions.protects(mainAlias.metadata))) return execute();
     const statement: WriteStatement = { builder, probes: [] };
+    const presumed = currentPersistCall()?.presumed;
+    const isPresumed = presumed?.restrict(builder);
     const send = (): Promise<unknown> => {
       if (!entity || method === 'update') return execute();
       return method === 'insert'
@@ -109,6 +111,7 @@ export class BuilderGuards {
     };
     const work = async (): Promise<unknown> => {
       const result = (await send()) as DeleteResult;
+      if (isPresumed) presumed?.confirm(result);
       if (method === 'insert' ? !builder.expressionMap.onIgnore : result.affected)
         statement.onGuardPassed?.();
       return result;

@@ -13,6 +13,7 @@ import {
 import type { FencedEntity } from '../fence/index.js';
 import { ContextSlot } from './context-slot.js';
 import type { WriteToken } from './guard-expression.js';
+import type { PresumedRow } from './single-save/presumed-row.js';
 
 /** The locks and handed-over tokens around a call of `unfenced()`. */
 type HeldAround = ReadonlySet<Lease | HandedOverToken>;
@@ -103,6 +104,8 @@ export interface PersistCall {
   readonly stamps: Stamp[];
   /** The rows whose writes have got a guard. */
   readonly guardedRows: Set<object>;
+  /** Set if this is the attempt to save one row with one statement. */
+  readonly presumed?: PresumedRow | undefined;
 }
 
 /**

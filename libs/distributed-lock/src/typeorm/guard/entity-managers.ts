@@ -6,6 +6,7 @@ import type { FencedEntity } from '../fence/index.js';
 import { type PersistCall, runPersistCall } from './call-context.js';
 import type { WriteToken } from './guard-expression.js';
 import type { SharedByGuards } from './shared-by-guards.js';
+import type { SaveArguments, SingleSaves } from './single-save/single-saves.js';
 import { WriteCall } from './write-call.js';
 
 type PersistMethod = 'save' | 'remove' | 'softRemove' | 'recover';
@@ -29,6 +30,7 @@ export class EntityManagers {
   constructor(
     private readonly shared: SharedByGuards,
     private readonly turns: Turns,
+    private readonly singleSaves: SingleSaves,
   ) {}
 
   follow(): void {
@@ -40,9 +42,13 @@ export class EntityManagers {
 
   #persistCall(method: PersistMethod) {
     return async (manager: EntityManager, original: AnyMethod, ...args: unknown[]): Promise<unknown> => {
-      const { target, rows, options } = argumentsOf(args);
+      const parsed = argumentsOf(args);
+      const { target, rows, options } = parsed;
       const call = newPersistCall(rows, expectedLockToken(options));
       const run = async (): Promise<unknown> => {
+        const attempt =
+          method === 'save' ? this.#saveInOneStatement(manager, original, parsed, call) : undefined;
+        if (attempt && (await attempt)) return parsed.given;
         const result = await original(...args);
         if (method === 'save' && !this.shared.policy.observing)
           await this.#checkUnchanged(manager, target, call);
@@ -58,6 +64,22 @@ export class EntityManagers {
         throw error;
       }
     };
+  }
+
+  /** As {@link SingleSaves.attempt}. It is a persist call of its own, so that it leaves nothing behind for the usual way. */
+  #saveInOneStatement(
+    manager: EntityManager,
+    save: AnyMethod,
+    parsed: Arguments,
+    { rows, expectedLockToken }: PersistCall,
+  ): Promise<boolean> | undefined {
+    return this.singleSaves.attempt(manager, parsed, (presumed) => {
+      const { target, given } = parsed;
+      const options = { ...(parsed.options as object | undefined), transaction: false };
+      return runPersistCall({ ...newPersistCall(rows, expectedLockToken), presumed }, () =>
+        target ? save(target, given, options) : save(given, options),
+      );
+    });
   }
 
   /** Marks the code that runs in a transaction. So a write that goes past the transaction by mistake can be refused. */
@@ -118,10 +140,8 @@ export function newPersistCall(rows: readonly object[], expectedLockToken: numbe
   };
 }
 
-interface Arguments {
-  readonly target: unknown;
+interface Arguments extends SaveArguments {
   readonly rows: readonly object[];
-  readonly options: unknown;
 }
 
 /** `save(rows, options?)` or `save(Invoice, rows, options?)`, as TypeORM tells them apart. */
@@ -133,6 +153,7 @@ function argumentsOf(args: readonly unknown[]): Arguments {
   const list = Array.isArray(rows) ? rows : [rows];
   return {
     target: hasTarget ? first : undefined,
+    given: rows,
     rows: list.filter((row): row is object => typeof row === 'object' && row !== null),
     options,
   };

@@ -20,6 +20,7 @@
  * - builder-guards.ts guards statements that select their rows by criteria. write-access.ts decides what entitles a write.
  * - guard-policy.ts decides whether a violation is rejected or only reported.
  * - guarded-runner.ts stands before every statement. With statement-check.ts it refuses writes that have no guard.
+ * - single-save/ sends `save()` of one row as one UPDATE, where the result is the same.
  * - transactions.ts knows which transaction a write goes into, and refuses the wrong one.
  *
  * `guardDataSource()` puts all of them around a DataSource.
@@ -71,6 +72,7 @@ import { trackHttpRequests, trackQuery } from './request-reads.js';
 import { type ReadBeforeLock, RowReadings } from './row-readings.js';
 import { FencedReads, RowStamps } from './row-stamps.js';
 import type { SharedByGuards } from './shared-by-guards.js';
+import { SingleSaves } from './single-save/single-saves.js';
 import { IdleTimeouts } from './idle-timeouts.js';
 import { IdleLimits } from './idle-transactions.js';
 import { StatementCheck } from './statement-check.js';
@@ -140,6 +142,11 @@ export interface GuardOptions {
    */
   readonly preparedStatements?: boolean;
   /**
+   * Sends `save()` of one row as one UPDATE where the result is the same, on PostgreSQL, MariaDB and MySQL. The write then has the
+   * guarantees of `update()`. `false` keeps TypeORM's SELECT, BEGIN and COMMIT. Default true.
+   */
+  readonly singleStatementSave?: boolean;
+  /**
    * Which calls resume a lock that an open transaction retains. `explicit` (recommended): only those that pass its manager, or get it from
    * `currentManager`. `guess` (default): also those that the async context, the request or their timing suggests. A wrong guess gives one
    * lock to two callers.
@@ -163,6 +170,7 @@ const RULES: OptionRules<GuardOptions> = {
   idleLimitMs: 'duration',
   tenant: 'any',
   preparedStatements: 'flag',
+  singleStatementSave: 'flag',
   resume: ['explicit', 'guess'],
   currentManager: 'function',
 };
@@ -266,6 +274,7 @@ function install(
     idleLimitMs = mode === 'observe' ? false : undefined,
     tenant,
     preparedStatements = false,
+    singleStatementSave = true,
     resume = 'guess',
     currentManager,
   }: GuardOptions,
@@ -328,13 +337,16 @@ function install(
     policy,
     refusals,
   };
+  const singleSaves = new SingleSaves(shared, singleStatementSave);
+  const foreignSubscribers = dataSource.subscribers.length;
   if (policy.observing) tolerateFailedRaises(fence);
-  const { stamps, builders, check } = putGuardsIntoWrites(shared);
-  new EntityManagers(shared, sqlite?.turns ?? noTurns).follow();
+  const { stamps, builders, check } = putGuardsIntoWrites(shared, singleSaves);
+  new EntityManagers(shared, sqlite?.turns ?? noTurns, singleSaves).follow();
   guardStatements(
     shared,
     new RunnerGuard(shared, { check, builders, idleLimits, staleSessions, prepared, sqlite }),
   );
+  singleSaves.ignoreSubscribers(dataSource.subscribers.slice(foreignSubscribers));
   bypassQueryCacheUnderLocks(dataSource);
   const reads = new FencedReads(shared, stamps);
   const tellInsertPrevented = ({ name }: EntityMetadata): void =>
@@ -358,7 +370,10 @@ function install(
 }
 
 /** Before TypeORM writes, it tells its subscribers, and builds the statement with a query builder. Guards come in by both ways. */
-function putGuardsIntoWrites(shared: SharedByGuards): {
+function putGuardsIntoWrites(
+  shared: SharedByGuards,
+  singleSaves: SingleSaves,
+): {
   stamps: RowStamps;
   builders: BuilderGuards;
   check: StatementCheck;
@@ -367,7 +382,9 @@ function putGuardsIntoWrites(shared: SharedByGuards): {
   const tokenValues = new TokenValues();
   const access = new WriteAccess(shared);
   const stamps = new RowStamps(shared, access.probes);
-  const writeGuards = entities.map((entity) => new WriteGuard(entity, shared, tokenValues, stamps, access));
+  const writeGuards = entities.map(
+    (entity) => new WriteGuard(entity, shared, tokenValues, stamps, access, singleSaves),
+  );
   const junctions = new JunctionGuard(shared, stamps, access);
   const builders = new BuilderGuards(shared, access, tokenValues, junctions);
   dataSource.subscribers.push(...writeGuards, junctions);
@@ -375,7 +392,9 @@ function putGuardsIntoWrites(shared: SharedByGuards): {
     write: (builder, method) => builders.follow(builder, method),
     read: (loaded, query) => {
       const fenced = loaded.find(entityOf);
-      return fenced && !currentPersistCall() ? trackQuery(fenced.name, query) : query();
+      if (!fenced) return query();
+      const call = currentPersistCall();
+      return call ? (call.presumed?.load(loaded) ?? query()) : trackQuery(fenced.name, query);
     },
     relation: (...change) => junctions.changeRelation(...change),
   });

@@ -17,6 +17,17 @@ import type { Transaction, Transactions } from './transactions.js';
 /** What happens when a row is saved that was read before its lock was taken. */
 export type ReadBeforeLock = 'warn' | 'refuse';
 
+/** Where the values of a write may come from. */
+interface ValueTrace {
+  /** The reads of the row in this request. */
+  readonly reads: readonly RowSnapshot[];
+  /** A read under the lock. */
+  readonly fresh: Pick<RowSnapshot, 'reading' | 'values'> | undefined;
+  /** The read before the lock that the values depend on. */
+  readonly source?: RowSnapshot;
+  readonly mayBeForeign?: boolean | undefined;
+}
+
 /** By row. All DataSources share it, because `reload()` belongs to the class of the row. */
 const readings = new WeakMap<object, Reading>();
 const BEFORE_ANY_LOCK: Reading = { at: 0, under: [], atWork: [], site: undefined };
@@ -107,13 +118,26 @@ export class RowReadings {
     write: AttemptedWrite,
   ): void {
     const leases = leasesOf(tokens);
-    const id = leases.length > 0 ? this.#idOf(write.entity, criteria) : undefined;
+    const { reads, fresh, source, mayBeForeign } = this.#traceValues(write.entity, criteria, values, leases);
+    if (source) return this.refusals.readBeforeLock(write, source.reading.site, mayBeForeign);
+    if (fresh) for (const read of reads) read.consumed = true;
+  }
+
+  /** True if saving `row` under `lease` passes {@link requireFresh} and {@link requireFreshValues}. It reports nothing. */
+  isFreshUnder(lease: Lease, entity: FencedEntity, row: object): boolean {
+    const reading = readings.get(row);
+    if (reading && !this.#isFresh(reading, [lease])) return false;
+    return !this.#traceValues(entity, entity.metadata.getEntityIdMap(row) ?? {}, row, [lease]).source;
+  }
+
+  #traceValues(entity: FencedEntity, criteria: object, values: object, leases: readonly Lease[]): ValueTrace {
+    const id = leases.length > 0 ? this.#idOf(entity, criteria) : undefined;
     const reads = id ? readsOf(id) : [];
     const early = reads.filter(({ reading }) => !this.#isFresh(reading, leases)).reverse();
     const rereads = early.flatMap((read) => leases.flatMap((lease) => read.rereads?.get(lease) ?? []));
     const fresh = [...rereads, ...reads].find(({ reading }) => this.#isFresh(reading, leases));
     if (early.length > 0) {
-      const written = new WrittenValues(write.entity, values);
+      const written = new WrittenValues(entity, values);
       // A loaded object has a reading of its own, which requireFresh() checks when it is saved.
       const own = readings.get(values);
       const isCopyOf = (read: RowSnapshot): boolean =>
@@ -121,13 +145,14 @@ export class RowReadings {
       const source =
         early.find((read) => read.reading !== own && written.shareObjectWith(read)) ?? early.find(isCopyOf);
       if (source && !written.areComparedBy(criteria))
-        return this.refusals.readBeforeLock(
-          write,
-          source.reading.site,
-          source.mayBeForeign && !written.shareObjectWith(source),
-        );
+        return {
+          reads,
+          fresh,
+          source,
+          mayBeForeign: source.mayBeForeign && !written.shareObjectWith(source),
+        };
     }
-    if (fresh) for (const read of reads) read.consumed = true;
+    return { reads, fresh };
   }
 
   #isFresh(reading: Reading, leases: readonly Lease[]): boolean {

@@ -23,6 +23,7 @@ export interface StatementBuilder {
   /** Our own property: the criteria of the last `where()`. */
   lockCriteria?: unknown;
   where(criteria: unknown, parameters?: unknown): this;
+  andWhere(condition: string, parameters: ObjectLiteral): this;
   execute(): Promise<unknown>;
   obtainQueryRunner(): QueryRunner;
   getQuery(): string;

@@ -16,6 +16,7 @@ import { currentPersistCall, isUnfenced, type Stamp } from './call-context.js';
 import { followReload } from './row-readings.js';
 import type { RowStamps } from './row-stamps.js';
 import type { SharedByGuards } from './shared-by-guards.js';
+import type { SingleSaves } from './single-save/single-saves.js';
 import { type StatementBuilder } from './typeorm-hooks.js';
 import type { TokenValue, WriteAccess } from './write-access.js';
 
@@ -31,6 +32,7 @@ export class WriteGuard implements EntitySubscriberInterface {
     private readonly tokenValues: TokenValues,
     private readonly stamps: RowStamps,
     private readonly access: WriteAccess,
+    private readonly singleSaves: SingleSaves,
   ) {
     tokenValues.attach(entity);
     followReload(entity);
@@ -41,7 +43,9 @@ export class WriteGuard implements EntitySubscriberInterface {
   }
 
   afterLoad(row: ObjectLiteral, event?: LoadEvent<ObjectLiteral>): void {
-    if (event) this.shared.readings.loaded(this.entity, row, event.queryRunner);
+    if (!event) return;
+    this.shared.readings.loaded(this.entity, row, event.queryRunner);
+    if (!currentPersistCall()) this.singleSaves.remember(this.entity, row);
   }
 
   beforeInsert({ entity: row, metadata }: InsertEvent<ObjectLiteral>): void {
@@ -93,6 +97,7 @@ export class WriteGuard implements EntitySubscriberInterface {
   #written(row: object, runner: QueryRunner): void {
     this.tokenValues.showToken(this.entity, row);
     this.shared.readings.read(row, runner);
+    this.singleSaves.remember(this.entity, row);
   }
 
   /** Without a row, as for `delete()` and orphans, or without a transaction, the statement gets a guard of its own instead. */
