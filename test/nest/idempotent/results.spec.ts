@@ -60,7 +60,7 @@ describe('what a repeated call of a method returns', () => {
     await expect(payouts.unregistered('1')).rejects.toMatchObject({
       code: 'IDEMPOTENCY_RESULT_OMITTED',
       outcome: 'committed',
-      message: expect.stringContaining('cannot be given again') as string,
+      message: expect.stringContaining('cannot be replayed') as string,
     });
     expect(payouts.runs).toBe(1);
   });

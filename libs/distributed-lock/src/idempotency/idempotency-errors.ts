@@ -194,7 +194,7 @@ export function leaseLost(
 
 export function resultOmitted(call: FailedCall, cause: unknown): IdempotencyResultOmittedError {
   return new IdempotencyResultOmittedError(
-    `"${call.identity.key}" was done earlier, and its result cannot be given again: ${(cause as Error).message}. ` +
+    `"${call.identity.key}" was done earlier, and its result cannot be replayed: ${(cause as Error).message}. ` +
       'This call did nothing. Read the result where the earlier one left it.',
     { ...subjectOf(call), cause },
   );

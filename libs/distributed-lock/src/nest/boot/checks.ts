@@ -149,7 +149,7 @@ function takesManager({ owner, name }: IdempotentMethod): boolean {
 
 /** Checks the handler, and then has Nest pass the request to it. */
 function checkHttpHandler(method: IdempotentMethod, app: AppIdempotency): void {
-  if (sendsEvents(method)) refuse('a stream of events cannot be kept and given again. Take it off.');
+  if (sendsEvents(method)) refuse('a stream of events cannot be stored and replayed. Remove @Idempotent.');
   if (answersItself(method)) {
     refuse(
       'a handler with @Res() or @Next() sends its response itself, so there is none to store. Return it, and write ' +

@@ -199,7 +199,7 @@ async function oneValueOf(value: unknown, label: string, isHttp: boolean): Promi
   const isOfBytes = 'pipe' in value || 'getReader' in value;
   if (!isObservable(value) && (!(Symbol.asyncIterator in value) || isOfBytes)) return value;
   throw new StreamRefusedError(
-    `@Idempotent on ${label}: it returned a stream, which cannot be kept and given again. The method has run, what it ` +
+    `@Idempotent on ${label}: it returned a stream, which cannot be stored and replayed. The method has run, what it ` +
       'returned was dropped, and it does not run again for this key. Return one value, e.g. await lastValueFrom(…).',
   );
 }

@@ -96,7 +96,7 @@ export function idempotentMethod(
   const isRouteOfClass = declaredIn !== undefined && isHttpHandler({ owner: declaredIn, name });
   if (resultKindOf(decorated, source) !== 'promise' && !isRouteOfClass) {
     throw new LockConfigInvalidError(
-      `@Idempotent on ${label}: it returns a stream, which cannot be kept and given again. Return a promise of one ` +
+      `@Idempotent on ${label}: it returns a stream, which cannot be stored and replayed. Return a promise of one ` +
         'value, e.g. lastValueFrom(…).',
     );
   }
