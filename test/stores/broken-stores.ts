@@ -1,6 +1,6 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import type { Claim, LockStore, RenewalAnswer } from 'nestjs-distributed-lock';
+import type { Claim, LockStore, RenewalAnswer } from 'nestjs-distributed-lock/store';
 
 import { bound } from './memory/memory-harness.js';
 import { isFree, LISTEN_MS, Owners, withKeys, withTokens } from './spoiling.js';
@@ -18,6 +18,18 @@ export const brokenStores: readonly BrokenStore[] = [
     caughtBy: 'never lets a token fall or repeat: not after release, expiry, eviction or a kept key',
     spoil: (honest) => withTokens(honest, { forgets: 'on release' }),
   },
+  ...(['time', 'log'] as const).map((tokenOrder): BrokenStore => ({
+    fault: `starts each key at token 1, and states the order "${tokenOrder}"`,
+    caughtBy: 'orders the tokens of different keys as its tokenOrder states',
+    spoil: (honest) => ({
+      ...bound(honest),
+      tokenOrder,
+      tryAcquire: async (claim) => {
+        const response = await honest.tryAcquire(claim, LISTEN_MS);
+        return response.kind === 'busy' ? response : { ...response, token: 1 };
+      },
+    }),
+  })),
   {
     fault: 'forgets its tokens when its server restarts',
     caughtBy: 'never lets a token fall over a restart, and connections from before it work again',

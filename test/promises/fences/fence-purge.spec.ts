@@ -181,6 +181,46 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
     await dataSource.destroy();
   });
 
+  it.each([
+    ['a new kind with an order', { kind: 'custom', tokenOrder: 'log' }, 'FENCED_OUT'],
+    ['a released kind without an order', { kind: 'etcd' }, 'FENCED_OUT'],
+    ['a new kind without an order', { kind: 'custom' }, 'accepted'],
+  ] as const)('have a floor if the order of tokens is known: %s', async (_, traits, outcome) => {
+    const { store } = owners;
+    const custom: LockStore = {
+      ...{ ...traits, minTtlMs: store.minTtlMs, keepsReleasedKeys: store.keepsReleasedKeys },
+      tryAcquire: (claim, timeoutMs) => store.tryAcquire(claim, timeoutMs),
+      renew: (claims) => Promise.resolve(claims.map(() => 'lost')),
+      release: (request, timeoutMs) => store.release(request, timeoutMs),
+      close: () => Promise.resolve(),
+    };
+    const now = Date.now() * 1_000;
+    const [storeId, ahead] = [`${traits.kind}:default`, now + HOUR_MS * 1_000];
+    const prefix = dialect === 'mysql' ? '\\\\=' : '\\=';
+    await owner.dataSource.query(
+      `INSERT INTO lock_fence VALUES ('${prefix}${storeId}', '${storeId}', ${ahead}, '${ahead} ${now}')`,
+    );
+    const dataSource = await owners.database.connect({ entities: [Invoice, InvoiceLine, Label] });
+    const locks = new LockService({ stores: { default: custom } });
+    guardDataSource(dataSource, locks);
+    // Both tokens are below the floor, their keys have no row, and the store confirms neither.
+    const calls = [
+      locks.withLock(`invoice:${++lastId}`, () => undefined),
+      locks.acceptToken({ key: `invoice:${++lastId}`, token: 41 }),
+    ];
+    const outcomes = await Promise.all(
+      calls.map((call) =>
+        call.then(
+          () => 'accepted',
+          (error: { code?: string }) => error.code,
+        ),
+      ),
+    );
+    await locks.close(0);
+    await dataSource.destroy();
+    expect(outcomes).toEqual([outcome, outcome]);
+  });
+
   it('stay while a hold without a limit lasts, also in services that its token is handed to', async () => {
     const hourly: (() => void)[] = [];
     const schedule = setTimeout;

@@ -148,7 +148,7 @@ export class Inspector {
     if (!found) return { released: false, holder: first && holderFrom(first) };
     const { ownerId, permits } = found;
     const storeId = `${store.kind}:${subject.store}`;
-    const fence = { ...subject, storeId, token: token + 1 };
+    const fence = { ...subject, storeId, token: token + 1, tokenOrder: store.tokenOrder };
     const isFenced = permits !== undefined || (await this.service.fences.evict(fence));
     const request = { key: qualifiedKey, ownerId, keepForMs: 0, permits };
     const response = await this.#send(

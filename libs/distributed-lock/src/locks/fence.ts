@@ -5,7 +5,7 @@ import { hasCode, isLockError, StoreUnavailableError } from './errors.js';
 import type { Lease } from './lease.js';
 import type { StoreName } from './options.js';
 import type { ResumeRules } from './retained-locks.js';
-import type { Claim } from './store.js';
+import type { Claim, LockStore } from './store.js';
 import { ConcurrencyLimit } from './concurrency-limit.js';
 import { commandTimeoutMs, withinTime } from './wait.js';
 
@@ -104,6 +104,8 @@ export interface TokenCheck {
   /** Names the store in fence rows. Tokens of different stores cannot be compared. */
   readonly storeId: string;
   readonly token: number;
+  /** @internal That of the store. */
+  readonly tokenOrder?: LockStore['tokenOrder'];
 }
 
 /**
@@ -116,7 +118,7 @@ export type TokenOrigin = StoreName | { readonly elsewhere: string };
 
 /** Stands for the store of another application where tokens are compared. */
 export function foreignStore({ elsewhere }: { readonly elsewhere: string }) {
-  return { name: elsewhere, store: { kind: 'elsewhere' } } as const;
+  return { name: elsewhere, store: { kind: 'elsewhere', tokenOrder: undefined } } as const;
 }
 
 /** How long a fence may take to check a token that came with a call. There is no lease that could end meanwhile. */

@@ -281,7 +281,7 @@ export class LockService {
   async acceptToken({ key, token }: HandedOverToken, origin: TokenOrigin = 'default'): Promise<void> {
     const { name, store } = typeof origin === 'object' ? foreignStore(origin) : this.#locksOf(origin);
     const where = { qualifiedKey: this.qualify(key), store: name, storeId: `${store.kind}:${name}` };
-    await this.fences.accept({ key, token, ...where });
+    await this.fences.accept({ key, token, tokenOrder: store.tokenOrder, ...where });
   }
 
   /**

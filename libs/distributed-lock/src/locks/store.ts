@@ -31,6 +31,17 @@ export interface LockStore {
   /** False if a key cannot stay taken after its session has ended. `minHoldMs` is then rejected. */
   readonly keepsReleasedKeys: boolean;
   /**
+   * Set it if a newer token is always higher, whatever its key. Old rows of this store in `lock_fence` are then
+   * purged; otherwise they stay.
+   *
+   * - `'time'`: tokens are microseconds since 1970, and never behind the store's clock.
+   * - `'log'`: tokens are positions in one log for all keys.
+   *
+   * All processes that share a fence table must agree on it. One that lacks it would take a purged row for a
+   * key that never had an owner. The first purge comes a day after the first process has set it.
+   */
+  readonly tokenOrder?: 'time' | 'log' | undefined;
+  /**
    * The batch size of `renew`. Default 100. Use 1 if leases are on several servers, so that one unavailable
    * server does not block the other renewals.
    */

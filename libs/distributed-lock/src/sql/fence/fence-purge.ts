@@ -13,6 +13,7 @@ import {
   type SqlSession,
 } from '../index.js';
 import { KEY_PLACEHOLDER, keyParameter, type StoredFence } from './fence-table.js';
+import { isOrderedAcrossKeys, type OrderedToken } from './token-order.js';
 
 /**
  * The rows of one lock store may have been removed up to this token. So a key without a row may have had an owner with any token up to
@@ -40,7 +41,7 @@ interface FloorRow {
   readonly next: string;
 }
 
-type StoredToken = Pick<StoredFence, 'key' | 'storeId' | 'token'>;
+type StoredToken = Pick<StoredFence, 'key'> & OrderedToken;
 
 /** The purge runs once in this time. A row goes when its token is two to three periods old. */
 const PERIOD_MICROS = 12 * 3_600_000_000;
@@ -55,15 +56,6 @@ const FLOOR = '\\=';
 /** Before a key, in the key of the row that spares it. No other key begins so. */
 const SPARED = '\\~';
 
-/** In microseconds, September 2001. Tokens that are times are higher than this. */
-const FIRST_TIME = 1e15;
-/**
- * Kinds of lock stores whose tokens are never behind the time. Not Redlock: there a key counts on from its last token. Nor stores that we
- * do not know.
- */
-const KEEPS_TIME = /^(?:memory|redis|postgres|mysql|sqlite|postgres-advisory|mysql-named-lock):/;
-/** Kinds of lock stores whose tokens are places in one log for all keys. */
-const KEEPS_ONE_LOG = /^(?:etcd|consul|zookeeper):/;
 const REPLACED = Number.MAX_SAFE_INTEGER;
 const NO_FLOOR: Floor = { token: 0, knownUntilMicros: Number.MAX_SAFE_INTEGER };
 
@@ -102,14 +94,14 @@ export class FencePurge {
   }
 
   /** Undefined when this process does not remember the floor, and has to read it. */
-  knownFloor(token: Pick<StoredToken, 'storeId' | 'token'>): Floor | undefined {
-    if (!countsForAllKeys(token)) return NO_FLOOR;
+  knownFloor(token: OrderedToken): Floor | undefined {
+    if (!isOrderedAcrossKeys(token)) return NO_FLOOR;
     const known = this.#floors.get(token.storeId);
     return known && known.knownForMs() > 0 ? known : undefined;
   }
 
-  async readFloor(runner: SqlSession, token: Pick<StoredToken, 'storeId' | 'token'>): Promise<Floor> {
-    if (!countsForAllKeys(token)) return NO_FLOOR;
+  async readFloor(runner: SqlSession, token: OrderedToken): Promise<Floor> {
+    if (!isOrderedAcrossKeys(token)) return NO_FLOOR;
     const row = await this.#read((sql) => runner.query(sql), token.storeId);
     return this.#remember(token.storeId, row);
   }
@@ -130,7 +122,7 @@ export class FencePurge {
 
   /** For a token that is still in use: its row is spared if it may not be above the floor. */
   async spareIfOld(session: SqlSession, token: StoredToken): Promise<void> {
-    const known = countsForAllKeys(token) ? this.#floors.get(token.storeId) : undefined;
+    const known = isOrderedAcrossKeys(token) ? this.#floors.get(token.storeId) : undefined;
     const floor = known && known.freshForMs() > 0 ? known : await this.readFloor(session, token);
     if (token.token <= floor.token) await this.spare(session, token);
   }
@@ -154,7 +146,7 @@ export class FencePurge {
     if (this.#longHolds.has(hold)) return;
     this.#longHolds.add(hold);
     const spare = async (session: SqlSession): Promise<void> => {
-      const floor = await this.readFloor(session, token);
+      const floor = await this.readFloor(session, { ...token, hold });
       if (token.token <= floor.token) await this.spare(session, token);
     };
     const inAnHour = (): NodeJS.Timeout =>
@@ -273,9 +265,4 @@ export class FencePurge {
     const prefix = this.#text(SPARED);
     return this.dialect === 'mysql' ? `LEFT(CONCAT(${prefix}, ${key}), 512)` : `${prefix} || ${key}`;
   }
-}
-
-/** True when a newer token is higher, whatever its key. Otherwise there is no floor, and the rows of the store stay. */
-function countsForAllKeys({ storeId, token }: Pick<StoredToken, 'storeId' | 'token'>): boolean {
-  return KEEPS_ONE_LOG.test(storeId) || (token >= FIRST_TIME && KEEPS_TIME.test(storeId));
 }

@@ -130,6 +130,7 @@ export class FenceRaises {
     const known = {
       storeId,
       token,
+      tokenOrder: hold.lockStore.tokenOrder,
       reachesFence: this.isReachedBy(store),
       nextCheckInMs: countdown(CHECK_EVERY_MS),
     };

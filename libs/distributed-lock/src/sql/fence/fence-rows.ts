@@ -9,14 +9,14 @@ import {
   keyParameter,
   fenceTable,
 } from './fence-table.js';
+import { type OrderedToken } from './token-order.js';
 
 /**
  * An owner whose token goes into the fence: a lease, or a token that was handed over.
  *
  * Nobody knows the owner of a token that was handed over. Then `ownerId` is empty, and there is no `hold`.
  */
-export type NewOwner = Pick<Lease, 'qualifiedKey' | 'storeId' | 'token' | 'ownerId'> &
-  Partial<Pick<Lease, 'hold'>>;
+export type NewOwner = Pick<Lease, 'qualifiedKey' | 'storeId' | 'token' | 'ownerId'> & OrderedToken;
 
 type Rows = readonly Readonly<Record<string, unknown>>[];
 type LockMode = 'ROW EXCLUSIVE' | 'ACCESS SHARE';
@@ -123,11 +123,15 @@ export class FenceRows {
   }
 
   /** For a token that is still in use. If it is so old that the purge would remove its row, the row is spared. */
-  spareIfOld(
-    session: SqlSession,
-    { qualifiedKey, storeId, token }: Pick<NewOwner, 'qualifiedKey' | 'storeId' | 'token'>,
-  ): Promise<void> {
-    return this.purge.spareIfOld(session, { key: storedKey(qualifiedKey), storeId, token });
+  spareIfOld(session: SqlSession, token: Pick<NewOwner, 'qualifiedKey'> & OrderedToken): Promise<void> {
+    const { qualifiedKey, storeId, tokenOrder, hold } = token;
+    return this.purge.spareIfOld(session, {
+      key: storedKey(qualifiedKey),
+      storeId,
+      token: token.token,
+      tokenOrder,
+      hold,
+    });
   }
 
   async #raise(runner: SqlSession, owner: NewOwner, limitMs?: number): Promise<boolean> {

@@ -114,6 +114,7 @@ export function consulStore(given: ConsulStoreOptions): LockStore {
 
 class ConsulStore implements LockStore {
   readonly kind = 'consul';
+  readonly tokenOrder = 'log';
   readonly keepsReleasedKeys = false;
   readonly #client: ConsulClient;
   readonly #commands: ConsulCommands;

@@ -80,6 +80,7 @@ export function etcdStore(given: EtcdStoreOptions): LockStore {
 
 class EtcdStore implements LockStore {
   readonly kind = 'etcd';
+  readonly tokenOrder = 'log';
   readonly keepsReleasedKeys = false;
   readonly #commands: EtcdCommands;
   readonly #tokens: NativeTokens;

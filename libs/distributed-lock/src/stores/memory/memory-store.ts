@@ -58,6 +58,7 @@ const NOBODY: readonly Held[] = [];
 
 class MemoryStore implements LockStore {
   readonly kind = 'memory';
+  readonly tokenOrder = 'time';
   readonly minTtlMs = 1;
   readonly keepsReleasedKeys = true;
   readonly answersAtOnce = true;

@@ -256,6 +256,7 @@ const LOOK = script(`
 
 class RedisStore implements LockStore {
   readonly kind = 'redis';
+  readonly tokenOrder = 'time';
   readonly minTtlMs = MIN_TTL_MS;
   readonly keepsReleasedKeys = true;
   readonly offersPermits = true;

@@ -106,6 +106,7 @@ export function zookeeperStore(given: ZooKeeperStoreOptions): LockStore {
 
 class ZooKeeperStore implements LockStore {
   readonly kind = 'zookeeper';
+  readonly tokenOrder = 'log';
   readonly keepsReleasedKeys = false;
   readonly #reader: NodeReader;
   readonly #tokens: NativeTokens;

@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict';
 
+import { systemClock } from '../../locks/index.js';
 import type { ConformanceCase } from './conformance-case.js';
 import {
   assertRemaining,
@@ -19,6 +20,9 @@ import {
   tryFor,
   withStores,
 } from './steps.js';
+
+/** How far the clock of a test server may be behind ours. */
+const CLOCK_SKEW_MS = 3_600_000;
 
 export const tokenCases: readonly ConformanceCase[] = [
   {
@@ -40,6 +44,25 @@ export const tokenCases: readonly ConformanceCase[] = [
         await giveBack(other, kept.claim, one.keepsReleasedKeys ? 50 : 0);
         tokens.push((await takeWithin(one, key, SLACK_MS)).token);
         assertRising(tokens);
+      }),
+  },
+  {
+    name: 'orders the tokens of different keys as its tokenOrder states',
+    run: (harness) =>
+      withStores(harness, 2, async (one, other) => {
+        if (one.tokenOrder === undefined) return;
+        const tokens: number[] = [];
+        for (const store of [one, other, one, other]) {
+          const claim = claimOn(newKey());
+          tokens.push(await take(store, claim));
+          await giveBack(store, claim);
+        }
+        if (one.tokenOrder === 'log') return assertRising(tokens);
+        const earliest = (systemClock.wallMs() - CLOCK_SKEW_MS) * 1_000;
+        assert.ok(
+          Math.min(...tokens) > earliest,
+          `The tokens ${tokens.join(', ')} are behind the time in microseconds.`,
+        );
       }),
   },
   {

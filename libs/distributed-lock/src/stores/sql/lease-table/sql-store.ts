@@ -53,6 +53,7 @@ export function leaseTableStore(
 
 export class LeaseTableStore implements LockStore {
   readonly kind: Dialect;
+  readonly tokenOrder = 'time';
   readonly minTtlMs = MIN_TTL_MS;
   readonly keepsReleasedKeys = true;
   readonly batchesAcquires = true;

@@ -48,6 +48,7 @@ const LATER_MS = 250;
  */
 export class SessionLockStore implements LockStore {
   readonly kind: string;
+  readonly tokenOrder = 'time';
   readonly minTtlMs = MIN_TTL_MS;
   readonly keepsReleasedKeys = true;
   readonly #pin: SessionPin;
