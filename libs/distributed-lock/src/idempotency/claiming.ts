@@ -1,4 +1,5 @@
 import {
+  Backoff,
   commandTimeoutMs,
   hasCode,
   isLockError,
@@ -8,6 +9,7 @@ import {
   readInstant,
   wasUnsent,
   withinTime,
+  type BackoffPolicy,
   type Instant,
 } from '../locks/index.js';
 import { claimUntilDecided } from './claim-loop.js';
@@ -117,8 +119,13 @@ export async function retryClaim<T>(
   untilMs: number,
   run: () => Promise<T>,
 ): Promise<T> {
-  for (let error = failure, pauseMs = FIRST_PAUSE_MS; ; pauseMs = longerPause(pauseMs)) {
-    if (call.local.hasClaimed || !isRetryable(error) || !(await pausedBefore(untilMs, pauseMs, call)))
+  const backoff = new Backoff(CLAIM_BACKOFF);
+  for (let error = failure; ;) {
+    if (
+      call.local.hasClaimed ||
+      !isRetryable(error) ||
+      !(await pausedBefore(untilMs, backoff.nextMs(), call))
+    )
       throw error;
     try {
       return await run();
@@ -178,11 +185,8 @@ async function endsWithin(call: RunOnceCall, waitMs: number): Promise<boolean> {
   const untilMs = call.clock.monotonicMs() + waitMs;
   crowd.waiting += 1;
   try {
-    let pauseMs = FIRST_PAUSE_MS;
-    while (await pausedBefore(untilMs, pauseMs, call)) {
-      if (!(await isRunning(call))) return true;
-      pauseMs = longerPause(pauseMs);
-    }
+    const backoff = new Backoff(CLAIM_BACKOFF);
+    while (await pausedBefore(untilMs, backoff.nextMs(), call)) if (!(await isRunning(call))) return true;
     return false;
   } finally {
     crowd.waiting -= 1;
@@ -197,11 +201,7 @@ async function isRunning(call: RunOnceCall): Promise<boolean> {
   }
 }
 
-export const FIRST_PAUSE_MS = 25;
-
-export function longerPause(pauseMs: number): number {
-  return Math.min(pauseMs * 1.5, 500);
-}
+export const CLAIM_BACKOFF: BackoffPolicy = { firstMs: 25, maxMs: 500, factor: 1.5 };
 
 /** Waits for about `pauseMs`. False when the call may not wait any longer: it is `untilMs`, or the caller has given up. */
 export async function pausedBefore(

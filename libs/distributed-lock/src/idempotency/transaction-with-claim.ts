@@ -1,4 +1,5 @@
 import {
+  Backoff,
   commandTimeoutMs,
   errorOfStartedWork,
   isLockError,
@@ -10,15 +11,7 @@ import {
 import { claimUntilDecided } from './claim-loop.js';
 import { ClaimedAttempt } from './claimed-attempt.js';
 import { abandoned, crashVerdict, doneWith, failedWith, runBody, tellFailed } from './claimed-work.js';
-import {
-  checkedAnswer,
-  claimBy,
-  FIRST_PAUSE_MS,
-  longerPause,
-  pausedBefore,
-  readRecord,
-  tellClaimed,
-} from './claiming.js';
+import { checkedAnswer, CLAIM_BACKOFF, claimBy, pausedBefore, readRecord, tellClaimed } from './claiming.js';
 import {
   claimUnanswered,
   commitUnanswered,
@@ -92,14 +85,10 @@ export class TransactionWithClaim<T> {
   async #transactUntilDecided(work: IdempotentWork<T>): Promise<T> {
     const { call } = this;
     const { waitMs } = call.options;
-    let nextPauseMs = FIRST_PAUSE_MS;
+    const backoff = new Backoff(CLAIM_BACKOFF);
     return claimUntilDecided<T>(call, await this.#transact(work), {
       claim: () => this.#transact(work),
-      waitForOwner: () => {
-        const pauseMs = nextPauseMs;
-        nextPauseMs = longerPause(pauseMs);
-        return pausedBefore(this.#startedAtMs + waitMs, pauseMs, call);
-      },
+      waitForOwner: () => pausedBefore(this.#startedAtMs + waitMs, backoff.nextMs(), call),
       waitedMs: () => Math.min(waitMs, this.#passedMs),
       outcomeOf: (decision) =>
         decision.kind === 'done' ? this.#replay(decision.result) : this.#committedValue(),
