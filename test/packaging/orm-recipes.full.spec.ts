@@ -15,7 +15,16 @@ const RECIPES = {
   drizzle: 'docs/recipes/drizzle.md',
   kysely: 'docs/recipes/kysely.md',
 };
+/** The table of docs/recipes/transactional.md. */
+const CLIENT_TOKENS: Record<string, string> = {
+  pg: 'Pool',
+  prisma: 'PrismaService',
+  drizzle: 'DRIZZLE',
+  kysely: 'KyselyService',
+};
 const PACKAGES = [
+  'nestjs-cls',
+  '@nestjs-cls/transactional',
   'pg',
   'ioredis',
   '@types/pg',
@@ -32,12 +41,15 @@ const mainOf = (name: string, isTransactional: boolean) => `
   import { AsyncResource } from 'node:async_hooks';
   import { Injectable, Module } from '@nestjs/common';
   import { NestFactory } from '@nestjs/core';
+  import { ClsPluginTransactional, Transactional, TransactionHost } from '@nestjs-cls/transactional';
+  import { ClsModule } from 'nestjs-cls';
   import { Redis } from 'ioredis';
   import { CurrentManager, Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
+  import { FencedTransactionalAdapter } from 'nestjs-distributed-lock/orm';
   import pg from 'pg';
   import { Accounts } from './accounts.js';
   import { AppModule } from './app.module.js';
-  import { Database } from './database.js';
+  import { Database, DatabaseModule, type Tx, ${CLIENT_TOKENS[name]} as Client } from './database.js';
   import { Payments } from './payments.js';
 
   const pools = new Set<pg.Pool>();
@@ -62,14 +74,19 @@ const mainOf = (name: string, isTransactional: boolean) => `
   @Injectable()
   class Once {
     runs = 0;
+    constructor(private readonly txHost: TransactionHost<FencedTransactionalAdapter<Tx>>) {}
     @Idempotent('once:<id>', { transactional: true })
     @Locked('account:<id>')
+    @Transactional()
     async run(id: number, @CurrentManager() manager?: unknown): Promise<boolean> {
       this.runs += 1;
-      return one.get(Database).transaction((tx) => tx === manager);
+      const shared: Tx = this.txHost.tx;
+      return two.get(Database).transaction((tx) => tx === manager && tx === shared);
     }
   }
-  @Module({ imports: [AppModule], providers: [${isTransactional ? 'Once, Payments' : ''}] })
+  const adapter = new FencedTransactionalAdapter({ databaseToken: Database, clientToken: Client });
+  const cls = () => ClsModule.forRoot({ plugins: [new ClsPluginTransactional({ imports: [DatabaseModule], adapter })] });
+  @Module({ imports: [AppModule, ${isTransactional ? 'cls()' : ''}], providers: [${isTransactional ? 'Once, Payments' : ''}] })
   class Root {}
 
   const start = () => NestFactory.createApplicationContext(Root, { logger: ['error'] });
@@ -85,7 +102,8 @@ const mainOf = (name: string, isTransactional: boolean) => `
   }).catch((error) => error.code);
   let once;
   if (${isTransactional}) {
-    once = { joined: [await one.get(Once).run(1), await one.get(Once).run(1)], runs: one.get(Once).runs };
+    // @Transactional() uses the application that has started last.
+    once = { joined: [await two.get(Once).run(1), await two.get(Once).run(1)], runs: two.get(Once).runs };
     if (${name === 'pg'}) for (const app of [one, two]) await app.get(Payments).chargeFee(1, 'may');
   }
   await Promise.all([one.close(), two.close()]);

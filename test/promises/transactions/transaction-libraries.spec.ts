@@ -145,7 +145,7 @@ const libraries = {
   },
 };
 
-/** The recipes of docs/transactions.md. */
+/** The recipes of docs/recipes/transactional.md. */
 const explicitGuards = {
   'typeorm-transactional': DistributedLockTypeOrmModule.forRootAsync({
     inject: [DataSource],
