@@ -122,6 +122,7 @@ export type {
   WaitQueueState,
 } from './store.js';
 export { ownStore, remakable } from './store-instances.js';
+export { keepListening, ReleaseSubscription, type SubscriberConnection } from './release-subscription.js';
 export { Waiters } from './waiters.js';
 export { isTick, findUnfinishedTicks, runOncePerTick, TickQueue, type Tick } from './ticks.js';
 export { ConcurrencyLimit, TurnQueue } from './concurrency-limit.js';
@@ -129,7 +130,6 @@ export { markUnsent, wasUnsent } from './unsent.js';
 export {
   commandTimeoutMs,
   isSilent,
-  keepListening,
   NoAnswer,
   pause,
   retryBusyAfterMs,

@@ -1,4 +1,3 @@
-import { backoffMs, jittered, type BackoffPolicy } from './backoff.js';
 import { systemClock, type Clock, type Timer } from './clock.js';
 import { nextTurn } from './platform.js';
 
@@ -244,19 +243,4 @@ const SOON_MS = 1_000;
 export function retryBusyAfterMs(remainingMs: number | null, ttlMs: number): number {
   if (remainingMs === null) return SOON_MS;
   return isSilent(remainingMs, ttlMs) ? remainingMs : Math.min(remainingMs, SOON_MS);
-}
-
-const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
-
-/**
- * Lets a store listen until `signal` aborts: whenever `listen` has ended, it is called again. Never rejects.
- *
- * @param listen resolves with whether anything was heard; while nothing is, the pauses between the calls grow
- */
-export async function keepListening(signal: AbortSignal, listen: () => Promise<boolean>): Promise<void> {
-  for (let failures = 0; !signal.aborted;) {
-    const heard = await listen().catch(() => false); // meanwhile, those who wait ask the store in short intervals
-    failures = heard ? 0 : failures + 1;
-    await pause(systemClock, { timeoutMs: jittered(backoffMs(RECONNECTS, failures)), signals: [signal] });
-  }
 }

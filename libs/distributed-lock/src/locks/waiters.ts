@@ -1,7 +1,7 @@
 import type { KeyWatch } from './store.js';
 
 /** How a store listens for keys that become free. */
-interface KeyListener {
+export interface KeyListener {
   /** Whether the store would notice now if the key `name` became free. */
   hears(name: string): boolean;
   /** Called when the first caller waits for `name`. */

@@ -1,138 +1,114 @@
-import { jittered, unlessAnswered, Waiters, type KeyWatch } from '../../../locks/index.js';
+/* Release notifications of the Redis and Redlock stores: one Pub/Sub channel per lock that has waiters. Expired leases are not notified. */
+import {
+  ReleaseSubscription,
+  unlessAnswered,
+  type BackoffPolicy,
+  type KeyWatch,
+  type SubscriberConnection,
+} from '../../../locks/index.js';
 import type { RedisConnection, RedisSubscriber } from './connection.js';
 
-const RECONNECT_MS = 200;
-/** Who waits for one lock soon waits for another: the connection is worth keeping for a while. */
-const LINGER_MS = 10_000;
-/** Where many want one lock, the next one of this process soon waits for it again. */
+const RECONNECTS: BackoffPolicy = { firstMs: 200, factor: 1 };
+/** On a contended lock, the next caller of this process soon needs the channel again. */
 const CHANNEL_LINGER_MS = 1_000;
-/** A server that is frozen or cut off leaves its subscribers in silence. */
+/** Only a ping detects a frozen or unreachable server. */
 const PING_MS = 10_000;
 const PING_TIMEOUT_MS = 2_000;
 
-/**
- * Hears which locks were released: one connection with one channel for each lock that anybody waits for here, open while
- * somebody does. Leases that end by themselves are not told.
- */
 export class ReleaseWatch {
-  readonly #waiters = new Waiters({
-    hears: (channel) => this.#heard.has(channel),
+  readonly #subscription = new ReleaseSubscription({
+    reconnects: RECONNECTS,
+    listen: (connection) => this.#listen(connection),
+    hears: (channel) => this.#confirmed.has(channel),
     begin: (channel) => this.#begin(channel),
     end: (channel) => this.#end(channel),
   });
-  /** Channels that the server has said we listen to. */
-  readonly #heard = new Set<string>();
-  /** Those of them for which nobody waits just now. */
+  /** Channels whose subscription the server has confirmed. */
+  readonly #confirmed = new Set<string>();
+  /** Those of them without waiters. */
   readonly #idle = new Set<string>();
   #subscriber: RedisSubscriber | undefined;
-  #pings: NodeJS.Timeout | undefined;
-  #later: NodeJS.Timeout | undefined;
-  #linger: NodeJS.Timeout | undefined;
-  #leaving: NodeJS.Timeout | undefined;
+  #pingTimer: NodeJS.Timeout | undefined;
+  #idleTimer: NodeJS.Timeout | undefined;
 
   constructor(private readonly link: RedisConnection) {}
 
   watch(channel: string, wake: (message?: string) => void): KeyWatch {
-    return this.#waiters.watch(channel, wake);
+    return this.#subscription.watch(channel, wake);
   }
 
   close(): void {
-    clearTimeout(this.#linger);
-    clearTimeout(this.#later);
-    this.#later = undefined;
-    this.#waiters.clear();
-    this.#drop();
+    this.#subscription.close();
+  }
+
+  async #listen({ signal, end }: SubscriberConnection): Promise<void> {
+    const { waiters } = this.#subscription;
+    const subscriber = waiters.size > 0 ? this.link.openSubscriber?.() : undefined;
+    if (!subscriber) return;
+    this.#subscriber = subscriber;
+    await new Promise<void>((resolve) => {
+      signal.addEventListener('abort', () => resolve(this.#disconnect()));
+      subscriber.on('message', (channel, message?: string) => waiters.wake(channel, message));
+      subscriber.on('error', () => undefined); // the 'end' event follows
+      subscriber.on('end', end);
+      this.#pingLater(subscriber);
+      this.#subscribe(waiters.names);
+    });
   }
 
   #begin(channel: string): void {
-    clearTimeout(this.#linger);
-    if (!this.#idle.delete(channel)) this.#listen([channel]);
+    if (!this.#idle.delete(channel)) this.#subscribe([channel]);
   }
 
-  #listen(channels: readonly string[]): void {
-    if (!this.#subscriber) return this.#open();
+  #subscribe(channels: readonly string[]): void {
+    const { waiters } = this.#subscription;
     const subscriber = this.#subscriber;
-    const begun = (): void => {
-      if (this.#subscriber !== subscriber) return;
-      for (const channel of channels) this.#hears(channel);
+    const confirm = (): void => {
+      for (const channel of channels) {
+        if (this.#subscriber !== subscriber || !waiters.has(channel)) continue;
+        this.#confirmed.add(channel);
+        waiters.wake(channel); // they may have missed a release
+      }
     };
-    // Refused, e.g. by an ACL: the core then asks in short intervals. Broken: told by the 'end' event.
-    subscriber.subscribe(...channels).then(begun, () => undefined);
+    // If an ACL rejects it, the waiters poll. A broken connection emits 'end'.
+    subscriber?.subscribe(...channels).then(confirm, () => undefined);
   }
 
-  /** Whatever was released before is not told: everybody has to look. */
-  #hears(channel: string): void {
-    if (!this.#waiters.has(channel)) return;
-    this.#heard.add(channel);
-    this.#waiters.wake(channel);
+  #end(channel: string): void {
+    if (this.#confirmed.has(channel)) this.#idle.add(channel);
+    else this.#unsubscribe([channel]);
+    this.#idleTimer ??= setTimeout(() => this.#unsubscribeIdle(), CHANNEL_LINGER_MS).unref();
   }
 
-  #open(): void {
-    clearTimeout(this.#later);
-    this.#later = undefined;
-    const subscriber = this.link.openSubscriber?.();
-    if (!subscriber) return this.#openLater();
-    this.#subscriber = subscriber;
-    subscriber.on('message', (channel, message?: string) => this.#waiters.wake(channel, message));
-    subscriber.on('error', () => undefined); // the 'end' event follows
-    subscriber.on('end', () => this.#ended(subscriber));
-    this.#pingLater(subscriber);
-    this.#listen(this.#waiters.names);
+  #unsubscribeIdle(): void {
+    this.#idleTimer = undefined;
+    for (const channel of this.#idle) this.#confirmed.delete(channel);
+    if (this.#idle.size > 0) this.#unsubscribe([...this.#idle]);
+    this.#idle.clear();
+  }
+
+  #unsubscribe(channels: readonly string[]): void {
+    this.#subscriber?.unsubscribe(...channels).catch(() => undefined); // a broken connection has no subscriptions
   }
 
   #pingLater(subscriber: RedisSubscriber): void {
     const ping = async (): Promise<void> => {
-      await hearsOrEnds(subscriber);
+      const responded = unlessAnswered(PING_TIMEOUT_MS, () => subscriber.disconnect());
+      await subscriber.ping().catch(() => undefined); // a broken connection emits 'end'
+      responded();
       if (this.#subscriber === subscriber) this.#pingLater(subscriber);
     };
-    this.#pings = setTimeout(() => void ping(), PING_MS).unref();
+    this.#pingTimer = setTimeout(() => void ping(), PING_MS).unref();
   }
 
-  #ended(subscriber: RedisSubscriber): void {
-    if (this.#subscriber !== subscriber) return;
-    this.#drop();
-    this.#openLater();
-  }
-
-  #openLater(): void {
-    if (this.#waiters.size === 0) return;
-    this.#later ??= setTimeout(() => this.#open(), jittered(RECONNECT_MS)).unref();
-  }
-
-  #end(channel: string): void {
-    if (this.#heard.has(channel)) this.#idle.add(channel);
-    else this.#leave([channel]);
-    this.#leaving ??= setTimeout(() => this.#leaveIdle(), CHANNEL_LINGER_MS).unref();
-    if (this.#waiters.size > 0) return;
-    clearTimeout(this.#linger);
-    this.#linger = setTimeout(() => this.close(), LINGER_MS).unref();
-  }
-
-  #leaveIdle(): void {
-    this.#leaving = undefined;
-    for (const channel of this.#idle) this.#heard.delete(channel);
-    if (this.#idle.size > 0) this.#leave([...this.#idle]);
-    this.#idle.clear();
-  }
-
-  #leave(channels: readonly string[]): void {
-    this.#subscriber?.unsubscribe(...channels).catch(() => undefined); // broken: nothing is heard anyway
-  }
-
-  #drop(): void {
+  #disconnect(): void {
     const subscriber = this.#subscriber;
-    clearTimeout(this.#pings);
-    clearTimeout(this.#leaving);
-    this.#leaving = undefined;
+    clearTimeout(this.#pingTimer);
+    clearTimeout(this.#idleTimer);
+    this.#idleTimer = undefined;
     this.#subscriber = undefined;
-    this.#heard.clear();
+    this.#confirmed.clear();
     this.#idle.clear();
     subscriber?.disconnect();
   }
-}
-
-async function hearsOrEnds(subscriber: RedisSubscriber): Promise<void> {
-  const answered = unlessAnswered(PING_TIMEOUT_MS, () => subscriber.disconnect());
-  await subscriber.ping().catch(() => undefined); // broken: told by the 'end' event
-  answered();
 }

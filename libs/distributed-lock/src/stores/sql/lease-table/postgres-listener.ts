@@ -1,7 +1,18 @@
+/*
+ * Release notifications of the SQL store on PostgreSQL: one LISTEN connection per lease table. Expired leases are not notified. Behind a
+ * pooler, which may run LISTEN on any session, there are no notifications.
+ */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { jittered, type KeyWatch, systemClock, Waiters, withinTime } from '../../../locks/index.js';
+import {
+  type BackoffPolicy,
+  type KeyWatch,
+  ReleaseSubscription,
+  type SubscriberConnection,
+  systemClock,
+  withinTime,
+} from '../../../locks/index.js';
 import {
   cut,
   openOwnConnection,
@@ -11,32 +22,18 @@ import {
 } from '../../../sql/index.js';
 
 const CHANNEL = 'nestjs_distributed_lock_lease';
-const RECONNECT_MS = 200;
-/** A server that has no connection left, or refuses to tell, is not asked several times a second. */
-const LONGEST_RECONNECT_MS = 5_000;
-/** A server that is frozen or cut off leaves its listeners in silence. */
+/** A server that has no free connection, or denies notifications, must not get several attempts a second. */
+const RECONNECTS: BackoffPolicy = { firstMs: 200, maxMs: 5_000 };
+/** Only a ping detects a frozen or unreachable server. */
 const PING_MS = 10_000;
 const ANSWER_MS = 2_000;
-/** Who waits for one lock soon waits for another: the connection is worth keeping for a while. */
-const LINGER_MS = 10_000;
 
-/**
- * Hears which keys of one lease table were released: one connection, open while somebody waits in this process. Leases
- * that end by themselves are not told, and behind a pooler, which may give LISTEN to any session, nothing is heard.
- */
 export class PostgresListener {
-  readonly #waiters = new Waiters({
-    hears: () => this.#hears(),
-    begin: () => void this.#run(),
-    end: () => (this.#wantedUntilMs = performance.now() + LINGER_MS),
+  readonly #subscription = new ReleaseSubscription({
+    reconnects: RECONNECTS,
+    listen: (subscriber) => this.#listen(subscriber),
   });
-  #hears: () => boolean = () => false;
-  #wantedUntilMs = 0;
-  #runs = false;
-  #hasPooler = false;
-  #reconnectMs = RECONNECT_MS;
-  #closed = false;
-  #end: () => void = () => undefined;
+  #isClosed = false;
 
   constructor(
     private readonly database: SqlDatabase,
@@ -44,39 +41,24 @@ export class PostgresListener {
   ) {}
 
   watch(key: string, wake: () => void): KeyWatch {
-    return this.#waiters.watch(noticeName(this.table, key), wake);
+    return this.#subscription.watch(noticeName(this.table, key), wake);
   }
 
   close(): void {
-    this.#closed = true;
-    this.#end();
+    this.#isClosed = true;
+    this.#subscription.close();
   }
 
-  get #wanted(): boolean {
-    if (this.#hasPooler || this.#closed) return false;
-    return this.#waiters.size > 0 || performance.now() < this.#wantedUntilMs;
-  }
-
-  async #run(): Promise<void> {
-    if (this.#runs) return;
-    this.#runs = true;
-    while (this.#wanted) {
-      await this.#listen().catch(() => undefined); // until then the core asks in short intervals
-      if (this.#wanted) await sleep(jittered(this.#reconnectMs), undefined, { ref: false });
-      this.#reconnectMs = Math.min(this.#reconnectMs * 2, LONGEST_RECONNECT_MS);
-    }
-    this.#runs = false;
-  }
-
-  async #listen(): Promise<void> {
+  async #listen(subscriber: SubscriberConnection): Promise<void> {
+    if (this.#isClosed) return this.#subscription.close();
     const own = await openOwnConnection(this.database, { poolSize: 1 });
     try {
       const session = await own.acquire();
       const { connection } = session;
       try {
-        await this.#hear(session, connection);
+        await this.#receive(session, connection, subscriber);
       } finally {
-        this.#end();
+        subscriber.end();
         cut(connection);
         session.release();
       }
@@ -85,32 +67,26 @@ export class PostgresListener {
     }
   }
 
-  async #hear(session: SqlSession, connection: ServerConnection): Promise<void> {
-    let ended = false;
-    const over = new AbortController();
-    this.#end = (): void => {
-      ended = true;
-      over.abort();
-    };
-    for (const event of ['error', 'end']) connection.on(event, this.#end);
+  async #receive(
+    session: SqlSession,
+    connection: ServerConnection,
+    { signal, subscribed, end }: SubscriberConnection,
+  ): Promise<void> {
+    for (const event of ['error', 'end']) connection.on(event, end);
     connection.on('notification', ({ channel, payload }: Notice) => {
-      if (channel === CHANNEL) this.#waiters.wake(payload);
+      if (channel === CHANNEL) this.#subscription.waiters.wake(payload);
     });
-    if (this.#closed) return;
+    if (signal.aborted) return;
     const [row] = await ask(session, 'SELECT pg_backend_pid() AS pid');
-    this.#hasPooler = row?.pid !== connection.processID;
-    if (this.#hasPooler) return;
+    if (row?.pid !== connection.processID) return this.close(); // a pooler
     await ask(session, UNLIMITED_IDLENESS);
     await ask(session, `EXPLAIN SELECT ${noticeOfRelease(this.table, "''")}`); // refused to us, it is to who releases
     await ask(session, `LISTEN ${CHANNEL}`);
     await ask(session, `SELECT pg_advisory_lock_shared(${listenersOf(this.table)})`);
-    this.#hears = () => !ended;
-    this.#waiters.wakeAll();
-    this.#reconnectMs = RECONNECT_MS;
-    while (this.#wanted && !ended) {
-      await sleep(PING_MS, undefined, { ref: false, signal: over.signal }).catch(() => undefined);
-      if (!ended && (await ask(session, STILL_PRIMARY)).length === 0) return;
-    }
+    subscribed();
+    do
+      await sleep(PING_MS, undefined, { ref: false, signal }); // rejects when the connection has to close
+    while ((await ask(session, STILL_PRIMARY)).length > 0);
   }
 }
 
