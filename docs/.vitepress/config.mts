@@ -173,6 +173,7 @@ export default defineConfig({
           page('Prisma', '/recipes/prisma'),
           page('Drizzle', '/recipes/drizzle'),
           page('Kysely', '/recipes/kysely'),
+          page('@Transactional()', '/recipes/transactional'),
           page('Transfers', '/recipes/transfers'),
           page('Multi-tenancy', '/recipes/tenants'),
           page('Webhooks', '/recipes/webhooks'),
