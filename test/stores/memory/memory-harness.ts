@@ -55,6 +55,7 @@ export function bound(store: LockStore): LockStore {
     kind: store.kind,
     minTtlMs: store.minTtlMs,
     keepsReleasedKeys: store.keepsReleasedKeys,
+    tokenOrder: store.tokenOrder,
     offersPermits: store.offersPermits,
     look: store.look?.bind(store),
     tryAcquire: (claim, timeoutMs) => store.tryAcquire(claim, timeoutMs),
