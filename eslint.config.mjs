@@ -4,6 +4,52 @@ import { defineConfig } from 'eslint/config';
 import globals from 'globals';
 import tseslint from 'typescript-eslint';
 
+const SHIPPED = ['libs/*/src/**/*.ts', 'apps/*/src/**/*.ts'];
+const SPECS = ['**/*.spec.ts'];
+
+/** What shipped code must not contain. Each entry is `[selector, message]`. */
+const FORBIDDEN = {
+  dateNow: [
+    'MemberExpression[object.name="Date"][property.name="now"]',
+    'Read the time from a Clock, so that tests can control it.',
+  ],
+  newDate: [
+    'NewExpression[callee.name="Date"][arguments.length=0]',
+    'Read the time from a Clock, so that tests can control it.',
+  ],
+  setInterval: [
+    'Identifier[name="setInterval"]',
+    'Schedule the next run when this one has ended. The runs of an interval overlap if the work is slow.',
+  ],
+  enterWith: [
+    'CallExpression > MemberExpression.callee[property.name="enterWith"]',
+    "Use run(). enterWith() changes the caller's context, where a lease would outlive its work.",
+  ],
+  enterContext: [
+    'CallExpression > MemberExpression.callee[property.name="enter"]:matches([object.name=/[cC]hain$/], [object.property.name=/[cC]hain$/])',
+    "Use run(). enter() changes the caller's context, where a lease would outlive its work.",
+  ],
+  enterTransaction: [
+    'CallExpression > MemberExpression.callee[property.name="enter"][object.property.name="around"]',
+    "Only BEGIN puts a transaction into the caller's context.",
+  ],
+  exports: ['ExportDefaultDeclaration, ExportAllDeclaration', 'Export each name explicitly.'],
+};
+
+/** Forbids all of {@link FORBIDDEN} in `files`, except the entries that are named. */
+const forbidIn = (files, ...allowed) => ({
+  files,
+  ignores: SPECS,
+  rules: {
+    'no-restricted-syntax': [
+      'error',
+      ...Object.entries(FORBIDDEN)
+        .filter(([name]) => !allowed.includes(name))
+        .map(([, [selector, message]]) => ({ selector, message })),
+    ],
+  },
+});
+
 export default defineConfig(
   { ignores: ['**/dist/**', '**/.build/**', '**/coverage/**', '**/node_modules/**', '.cache/**', 'docs/**'] },
   { linterOptions: { reportUnusedDisableDirectives: 'error' } },
@@ -59,5 +105,11 @@ export default defineConfig(
     files: ['libs/*/browser/*.{ts,tsx}'],
     languageOptions: { parserOptions: { project: './libs/distributed-lock/browser/tsconfig.json' } },
   },
+  forbidIn(SHIPPED),
+  forbidIn(['apps/*/src/**/*.ts'], 'newDate'),
+  forbidIn(['libs/*/src/**/clock.ts'], 'dateNow'),
+  forbidIn(['libs/*/src/**/transactions.ts'], 'enterTransaction'),
+  // These put a transaction, a read or a connected query runner into the caller's context. No write takes its token from those.
+  forbidIn(['libs/*/src/**/{async-context,context-slot,context-transactions,request-reads}.ts'], 'enterWith'),
   prettier,
 );

@@ -45,10 +45,11 @@ const KNOWN = {
 /** The tags of our docstrings. Any other one is a decorator that has cut an example off. */
 const TAGS = ['example', 'param', 'returns', 'throws', 'internal', 'deprecated'];
 
-/** Public names whose docstring has no example. */
+/** Public functions, classes and constants whose docstring has no example. A type needs none. */
 export function namesWithoutExample(): string[] {
   return publicNames().flatMap(({ entryPoint, names }) =>
     names
+      .filter(({ kind }) => kind === 'value')
       .filter((name) => examplesOf(name).length === 0 && !name.declarations.some(ts.getJSDocDeprecatedTag))
       .map(({ name }) => `${entryPoint} ${name}`),
   );

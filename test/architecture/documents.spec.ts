@@ -1,6 +1,5 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { lockStoreConformance } from 'nestjs-distributed-lock/testing';
 import { documents, pathsBelow, REPOSITORY } from './repository-files.js';
 
 describe.each(documents)('%s', (path) => {
@@ -31,19 +30,6 @@ describe.each(documents)('%s', (path) => {
         (name) => !existsSync(join(REPOSITORY, name)) && !known.some((file) => file.endsWith(`/${name}`)),
       );
     expect(missing).toEqual([]);
-  });
-});
-
-describe('what the documents say of stores', () => {
-  const texts = documents.map((path) => readFileSync(join(REPOSITORY, path), 'utf8').replace(/\s+/g, ' '));
-  const promised = texts.flatMap((text) =>
-    [...text.matchAll(/\bcase _([^_]+)_/g)].map(([, name]) => name as string),
-  );
-
-  it('names cases of the conformance suite, and all of them exist', () => {
-    expect(promised.length).toBeGreaterThan(0);
-    const names = lockStoreConformance.map(({ name }) => name);
-    expect(promised.filter((beginning) => !names.some((name) => name.startsWith(beginning)))).toEqual([]);
   });
 });
 

@@ -40,13 +40,6 @@ export const documents: readonly string[] = [
   ...pathsBelow('docs').filter((path) => path.endsWith('.md')),
 ].filter((path) => existsSync(join(REPOSITORY, path)));
 
-/** The names of all folders of ours. */
-export function folderNames(folder = REPOSITORY): string[] {
-  return readdirSync(folder, { withFileTypes: true })
-    .filter((entry) => entry.isDirectory() && !NOT_OURS.has(entry.name))
-    .flatMap(({ name }) => [name, ...folderNames(join(folder, name))]);
-}
-
 function filesBelow(folder: string): string[] {
   return readdirSync(folder, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile())

@@ -35,6 +35,7 @@ import {
   type GuardOptions,
 } from 'nestjs-distributed-lock/typeorm';
 
+import { METRIC_NAMES } from '../../../scripts/metrics.mjs';
 import { describeOnDatabases } from '../../support/databases.js';
 import { eventually } from '../../support/eventually.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
@@ -45,6 +46,7 @@ import {
   type RedisServer,
   type TcpProxy,
 } from '../../support/servers/index.js';
+import { redisCommand } from '../../support/servers/redis-command.js';
 
 @Injectable()
 class Billing {
@@ -76,10 +78,20 @@ async function boot(
 
 type Values = Record<string, number>;
 
+/** The metrics that any test of this file has seen above 0. */
+const emitted = new Set<string>();
+
+async function scrape(registry: Registry): Promise<string> {
+  const text = await registry.metrics();
+  for (const [, name = '', value] of text.matchAll(/^(\w+)(?:\{.*\})? (\S+)$/gm))
+    if (Number(value) > 0) emitted.add(name.replace(/_count$/, ''));
+  return text;
+}
+
 /** Counters, gauges, and how often a histogram was told of something. */
 async function valuesOf(registry: Registry): Promise<Values> {
   const values: Values = {};
-  for (const line of (await registry.metrics()).split('\n')) {
+  for (const line of (await scrape(registry)).split('\n')) {
     const [, series = '', value] = /^(\w[^#]*) (\S+)$/.exec(line) ?? [];
     if (series && !/_(bucket|sum|seconds_total)\{|oldest_/.test(series)) values[series] = Number(value);
   }
@@ -88,7 +100,7 @@ async function valuesOf(registry: Registry): Promise<Values> {
 
 /** A metric of the lock `invoice:<id>` that is a time. */
 async function secondsIn(registry: Registry, name: string): Promise<number> {
-  const [, seconds] = new RegExp(`^${name}\\{${LOCK}\\} (\\S+)$`, 'm').exec(await registry.metrics()) ?? [];
+  const [, seconds] = new RegExp(`^${name}\\{${LOCK}\\} (\\S+)$`, 'm').exec(await scrape(registry)) ?? [];
   return Number(seconds);
 }
 
@@ -425,6 +437,21 @@ describeWithServers(['redis'], 'the metrics of a process that Redis does not ans
   });
 });
 
+describeWithServers(['redis'], 'the metrics of a Redis that has lost its records', () => {
+  it('count the loss', async () => {
+    const redis = await startRedis();
+    ends.push(() => redis.stop());
+    const registry = new Registry();
+    const { app } = await boot({ registry }, [], DistributedLockModule.forRoot({ store: redis.url }));
+    const pay = () => app.get(IdempotencyService).runOnce('payment:5', {}, () => 'paid');
+    await pay();
+    await redisCommand(redis.port, 'FLUSHDB');
+    expect(await changesOf(registry, pay)).toMatchObject({
+      'idempotency_record_losses_total{store="redis"}': 1,
+    });
+  });
+});
+
 describe('LockMetricsModule', () => {
   it('uses the default registry, which several applications of a process may share', async () => {
     ends.push(async () => register.clear());
@@ -579,3 +606,12 @@ describeOnDatabases(['sqlite'], 'the metrics of guarded writes', (start) => {
     });
   });
 });
+
+// It needs all tests above, so it comes last, and is skipped if any of them are.
+describeWithServers(['redis'], 'the tests of this file', () =>
+  describeOnDatabases(['sqlite'], 'together', () => {
+    it('have seen every metric emitted', () => {
+      expect(METRIC_NAMES.filter((name) => !emitted.has(name))).toEqual([]);
+    });
+  }),
+);
