@@ -95,7 +95,10 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
     await inMigration(removeWriteTrigger);
     await inMigration(removeWriteTrigger);
     await outsider.run(`DELETE FROM invoice_line WHERE "invoiceId" = '${id}'`);
-    for (const sql of byHand()) await outsider.run(sql);
+    const [tamper = '', ...others] = byHand();
+    await outsider.run(tamper);
+    expect(await row()).toMatchObject({ status: 'TAMPERED' });
+    for (const sql of others) await outsider.run(sql);
   });
 
   it(`${seesCascades(dialect) ? 'refuses' : 'does not see'} what a foreign key deletes with its parent`, async () => {

@@ -145,6 +145,8 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
         for (let i = 0; i < 20; i += 1) await job.extend();
         await job.complete({});
         await counting.destroy();
+        const [next] = await lease(other);
+        expect(next?.token).toBe(2);
       });
     }
 

@@ -65,7 +65,8 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
       const waiting = keys.map((key) => service.acquire(key, { waitMs: 60_000 }));
       await pause(500);
       for (const key of keys) await place.store.release({ ...claim, key, keepForMs: 0 }, PATIENCE_MS);
-      for (const lease of await Promise.all(waiting)) await lease.release();
+      const leases = await Promise.all(waiting);
+      expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(keys.map(() => 'released'));
     });
   });
 

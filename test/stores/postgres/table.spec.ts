@@ -174,10 +174,14 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
     const small = await dataSource({ poolSize: 1 }).initialize();
     const service = new LockService({ stores: { default: storeOn(small) } });
     const pay = (id: number): Promise<unknown> =>
-      service.withLock(`invoice:${id}`, () => small.transaction((manager) => manager.query('SELECT 1')));
-    await Promise.all(Array.from({ length: 10 }, (_, id) => pay(id)));
+      service.withLock(`invoice:${id}`, () =>
+        small.transaction((manager) => manager.query(`SELECT ${id} AS id`)),
+      );
+    const ids = Array.from({ length: 10 }, (_, id) => id);
+    const results = await Promise.all(ids.map(pay));
     await service.close();
     await small.destroy();
+    expect(results).toEqual(ids.map((id) => [{ id }]));
   });
 
   it('opens no more connections than it was given, and closes those and no others', async () => {

@@ -87,8 +87,9 @@ describe('the lease table in SQLite', () => {
     const session = await startWriting();
     const acquired = service.acquire('k', { waitMs: PATIENCE_MS });
     await until('an attempt has timed out', () => events.includes('acquire-unanswered'));
+    expect(events).not.toContain('acquired');
     await session.rollbackTransaction();
-    await (await acquired).release();
+    expect(await (await acquired).release()).toBe('released');
     await service.close(0);
   });
 

@@ -172,11 +172,12 @@ describe('startProxy', () => {
     await once(echo.server, 'close');
     const socket = connect(proxy.port, '127.0.0.1').on('error', () => undefined);
     await closing(socket);
+    expect([socket.destroyed, socket.bytesRead]).toEqual([true, 0]);
     echo = await startEcho();
   });
 
   it('may be stopped twice', async () => {
     await proxy.stop();
-    await proxy.stop();
+    await expect(proxy.stop()).resolves.toBeUndefined();
   });
 });

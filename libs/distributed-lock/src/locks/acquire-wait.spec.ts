@@ -55,7 +55,9 @@ describe('waiting for a busy key', () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY, 1_000);
     const acquiring = locks.acquire(KEY, { waitMs: 1_000 });
+    const acquiredAt = acquiring.then(() => clock.monotonicMs());
     await clock.advance(1_000);
+    expect(await acquiredAt).toBe(1_000);
     await (await acquiring).release();
   });
 
@@ -63,7 +65,10 @@ describe('waiting for a busy key', () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY, 40);
     const acquiring = locks.acquire(KEY);
-    await clock.advance(46);
+    const acquiredAt = acquiring.then(() => clock.monotonicMs());
+    await clock.advance(1_000);
+    expect(await acquiredAt).toBeGreaterThanOrEqual(40);
+    expect(await acquiredAt).toBeLessThanOrEqual(44); // the shortest pause is 4 ms
     await (await acquiring).release();
   });
 

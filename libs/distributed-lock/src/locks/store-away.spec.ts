@@ -65,8 +65,10 @@ describe('a store that is away', () => {
     const acquiring = locks.acquire(KEY, { waitMs: 5_000 });
     await clock.advance(2_000);
     store.onAcquire = (_, forward) => forward();
+    const failed = store.acquires.length;
     await clock.advance(300);
-    await (await acquiring).release();
+    expect(store.acquires).toHaveLength(failed + 1);
+    expect(await (await acquiring).release()).toBe('released');
   });
 
   it('what was said last counts: busy before, away at the end, and the other way round', async () => {

@@ -83,6 +83,7 @@ describe('a store that says when a key may be free', () => {
     store.onAcquire = () => Promise.resolve(store.acquires.length < 3 ? BUSY : { kind: 'granted', token: 1 });
     const acquiring = locks.acquire(KEY, { waitMs: 60_000 });
     await clock.advance(4_000);
+    expect(store.acquires).toHaveLength(3);
     await (await acquiring).release();
   });
 
@@ -113,6 +114,7 @@ describe('a store that says when a key may be free', () => {
     store.onAcquire = (_, forward) => (store.acquires.length < 3 ? Promise.resolve(BUSY) : forward());
     const acquiring = locks.acquire(KEY, { waitMs: 5_000 });
     await clock.advance(1_000);
-    await (await acquiring).release();
+    expect(store.acquires).toHaveLength(3);
+    expect(await (await acquiring).release()).toBe('released');
   });
 });
