@@ -93,9 +93,9 @@ export function describePeerRanges(packed: () => PackedLibrary): void {
     it.each(['lowest', 'newest'] as const)('works with the %s version of each peer', async (end) => {
       const { folder, source, tarball } = packed();
       const { peerDependencies } = JSON.parse(readFileSync(join(source, 'package.json'), 'utf8'));
-      const peers = Object.entries<string>(peerDependencies).filter(([, range]) => range !== '*').map(
-        ([name, range]) => `${name}@${VERSIONS[end](range)}`,
-      );
+      const peers = Object.entries<string>(peerDependencies)
+        .filter(([, range]) => range !== '*')
+        .map(([name, range]) => `${name}@${VERSIONS[end](range)}`);
       const project = join(folder, end);
       mkdirSync(project);
       writeFileSync(join(project, 'package.json'), '{}');

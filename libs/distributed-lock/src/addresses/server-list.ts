@@ -9,12 +9,7 @@ export interface ServerAddress {
   readonly port: number;
 }
 
-/**
- * Name and password of a user of the store.
- *
- * @example
- * const login: StoreLogin = { username: 'billing', password: process.env.LOCK_PASSWORD ?? '' };
- */
+/** Name and password of a user of the store. */
 export interface Login {
   readonly username: string;
   readonly password: string;

@@ -13,12 +13,7 @@ import { mergeTls, takeTlsParameters } from './tls-parameters.js';
 import { invalidUrl } from './url-text.js';
 import { normalizeDatabaseUrl } from './database-url.js';
 
-/**
- * A parsed store URL. `postgres`, `mysql`, `sqlite`, `redis` and `memory` also store idempotency records.
- *
- * @example
- * const address: StoreAddress = parseStoreAddress('sqlite:locks.db'); // { kind: 'sqlite', file: 'locks.db' }
- */
+/** A parsed store URL. `postgres`, `mysql`, `sqlite`, `redis` and `memory` also store idempotency records. */
 export type StoreAddress =
   /** Of this process alone. */
   | { readonly kind: 'memory' }
@@ -48,12 +43,7 @@ export type StoreAddress =
       readonly tls?: ConnectionOptions;
     };
 
-/**
- * A single Redis server, a master monitored by Sentinel, or a cluster.
- *
- * @example
- * const place: RedisPlace = { url: 'redis://localhost:6379' };
- */
+/** A single Redis server, a master monitored by Sentinel, or a cluster. */
 export type RedisPlace =
   | { readonly url: string }
   | { readonly sentinels: readonly ServerAddress[]; readonly name: string; readonly access: RedisAccess }

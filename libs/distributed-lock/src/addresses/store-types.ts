@@ -3,14 +3,7 @@ import type { ConnectionOptions } from 'node:tls';
 import type { IdempotencyStore } from '../idempotency/index.js';
 import type { Fence, LockStore } from '../locks/index.js';
 
-/**
- * What {@link storesAt} gives you. Close both stores yourself.
- *
- * @example
- * const { locks, records }: StoresAt = await storesAt('redis://localhost:6379');
- * await records?.().close();
- * await locks.close();
- */
+/** What {@link storesAt} gives you. Close both stores yourself. */
 export interface StoresAt {
   readonly locks: LockStore;
   /** Makes the store for `@Idempotent`. Undefined where the server keeps locks only. */
@@ -46,12 +39,7 @@ export interface ServerReport {
   readonly clockAheadMs: number;
 }
 
-/**
- * Store options that can accompany a URL.
- *
- * @example
- * DistributedLockModule.forRoot({ store: { url: process.env.LOCK_STORE, tls: { ca: process.env.LOCK_CA } } });
- */
+/** Store options that can accompany a URL. */
 export interface StoreUrlOptions {
   /** Enables TLS regardless of the URL, with these `node:tls` options. `{}` trusts Node's default CAs. */
   readonly tls?: ConnectionOptions;
@@ -65,23 +53,13 @@ export interface StoreUrlOptions {
   readonly tokenOffset?: number;
 }
 
-/**
- * A store URL with options.
- *
- * @example
- * const store: StoreUrl = { url: process.env.LOCK_STORE, allowEviction: true };
- */
+/** A store URL with options. */
 export interface StoreUrl extends StoreUrlOptions {
   /** Undefined or blank means the same as no store at all. */
   readonly url: string | undefined;
 }
 
-/**
- * Options of {@link storesAt}.
- *
- * @example
- * await storesAt('postgres://billing@localhost/billing', { createTables: true });
- */
+/** Options of {@link storesAt}. */
 export interface StoresAtOptions extends StoreUrlOptions {
   /**
    * Creates missing tables. Otherwise opening the store fails, and the error names the migration call. SQLite

@@ -2,12 +2,7 @@ import type { CanActivate, ModuleMetadata, Type } from '@nestjs/common';
 
 import type { StoreName } from '../locks/index.js';
 
-/**
- * The route and access control of the dashboard.
- *
- * @example
- * const options: LockDashboardOptions = { path: 'admin/locks', guards: [AdminGuard], imports: [AuthModule], allowRelease: true };
- */
+/** The route and access control of the dashboard. */
 export interface LockDashboardOptions {
   /** The route, after the global prefix. Default `locks`. */
   readonly path?: string;

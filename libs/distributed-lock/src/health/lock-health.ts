@@ -3,12 +3,7 @@ import { HealthIndicatorService, type HealthIndicatorResult } from '@nestjs/term
 
 import { readOptions, LockService, withinTime, type LockEvent, type StoreName } from '../locks/index.js';
 
-/**
- * Which store to check, and the timeout.
- *
- * @example
- * const options: LockHealthOptions = { store: 'reports', timeoutMs: 500 };
- */
+/** Which store to check, and the timeout. */
 export interface LockHealthOptions {
   /** The name of the store to check. Default `default`. */
   readonly store?: StoreName;

@@ -11,14 +11,7 @@ import type { ConnectionOptions } from 'node:tls';
 
 import { systemClock, TurnQueue } from '../locks/index.js';
 
-/**
- * PEM texts, as `node:tls` takes them.
- *
- * @example
- * import { readFileSync } from 'node:fs';
- *
- * etcdStore({ hosts: 'https://etcd:2379', tls: { ca: readFileSync('ca.pem') } });
- */
+/** PEM texts, as `node:tls` takes them. */
 export interface TlsFiles {
   readonly ca?: string | Buffer;
   readonly cert?: string | Buffer;

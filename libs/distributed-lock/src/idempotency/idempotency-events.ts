@@ -1,19 +1,9 @@
 import { tellQuietly, type LockSubject, type LossReason } from '../locks/index.js';
 
-/**
- * Something that has happened to an idempotent call. Label metrics with `label`, never with `key`.
- *
- * @example
- * const isTrouble = ({ type }: IdempotencyEvent) => type === 'outcome-unknown' || type === 'result-omitted';
- */
+/** Something that has happened to an idempotent call. Label metrics with `label`, never with `key`. */
 export type IdempotencyEvent = { readonly key: string; readonly label: string } & IdempotencyHappening;
 
-/**
- * What has happened, without the key. All times are durations in milliseconds.
- *
- * @example
- * type Failure = Extract<IdempotencyHappening, { type: 'failed' }>;
- */
+/** What has happened, without the key. All times are durations in milliseconds. */
 export type IdempotencyHappening =
   | {
       readonly type: 'claimed';
@@ -56,12 +46,7 @@ export type IdempotencyHappening =
   | { readonly type: 'purged'; readonly records: number }
   | { readonly type: 'purge-failed'; readonly cause: unknown };
 
-/**
- * Gets each event of the idempotent calls. Errors that it throws are ignored.
- *
- * @example
- * const log: IdempotencyListener = (event) => console.log(event.type, event.key);
- */
+/** Gets each event of the idempotent calls. Errors that it throws are ignored. */
 export type IdempotencyListener = (event: IdempotencyEvent) => void;
 
 type Prefixed<H> = H extends { readonly type: infer Type extends string }
@@ -73,9 +58,6 @@ type Prefixed<H> = H extends { readonly type: infer Type extends string }
  * `{ type: 'idempotency-claimed', template: 'payout:<id>', store: 'redis', … }`.
  *
  * Label metrics with `template` and `store`, as for locks.
- *
- * @example
- * const isReplay = (event: IdempotentCallEvent) => event.type === 'idempotency-replayed';
  */
 export type IdempotentCallEvent = LockSubject & Prefixed<IdempotencyHappening>;
 

@@ -9,21 +9,10 @@ import type { PairedLock } from './paired-lock.js';
 import { asFingerprint, NO_FINGERPRINT } from './record-identity.js';
 import type { ResultClasses } from './typed-json.js';
 
-/**
- * What `runOnce()` runs once for each key.
- *
- * @example
- * const pay: IdempotentWork<string> = ({ idempotencyKey }) => bank.pay({ id: '42', idempotencyKey });
- * await idempotency.runOnce('payout:42', {}, pay);
- */
+/** What `runOnce()` runs once for each key. */
 export type IdempotentWork<T> = (attempt: Attempt) => Promise<T> | T;
 
-/**
- * One run of the work, as the work sees it. Another attempt follows only when this one fails or crashes.
- *
- * @example
- * const pay = ({ idempotencyKey }: Attempt) => bank.pay({ id: '42', idempotencyKey });
- */
+/** One run of the work, as the work sees it. Another attempt follows only when this one fails or crashes. */
 export interface Attempt {
   /** As it was given to `runOnce()`. */
   readonly key: string;
@@ -50,12 +39,7 @@ export interface Attempt {
   assertOwned(): void;
 }
 
-/**
- * Options of one call of `runOnce()`.
- *
- * @example
- * await idempotency.runOnce('payout:42', { onCrash: 'reject', waitMs: 0 }, () => bank.pay({ id: '42' }));
- */
+/** Options of one call of `runOnce()`. */
 export interface RunOnceOptions<T> extends IdempotencyDefaults {
   /** @internal The lock that `around` acquires. */
   readonly pairedLock?: PairedLock | undefined;
@@ -112,12 +96,7 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly signal?: AbortSignal;
 }
 
-/**
- * Options that can be set once for all idempotent calls. Durations are milliseconds.
- *
- * @example
- * DistributedLockModule.forRoot({ idempotency: { defaults: { retentionMs: 7 * 24 * 60 * 60 * 1_000 } } }); // a week
- */
+/** Options that can be set once for all idempotent calls. Durations are milliseconds. */
 export interface IdempotencyDefaults {
   /**
    * How long retries are blocked if this process crashes. The lease is renewed every third of this time.
@@ -140,12 +119,7 @@ export interface IdempotencyDefaults {
   readonly maxResultBytes?: number;
 }
 
-/**
- * How the work and its record share one transaction.
- *
- * @example
- * await idempotency.runOnce('payout:42', { transactional: { claim: 'inside' } }, (attempt) => managerOf(attempt).save(invoice));
- */
+/** How the work and its record share one transaction. */
 export interface TransactionalOptions {
   /**
    * When the record is claimed.
@@ -172,12 +146,7 @@ export interface TransactionalOptions {
  */
 export type CrashHook<T> = (attempt: Attempt) => CrashVerdict<T> | Promise<CrashVerdict<T>>;
 
-/**
- * `'rerun'`: run the work again. `'reject'`: leave it to an operator. `completed`: it was done, and this is its result.
- *
- * @example
- * const verdict: CrashVerdict<string> = { completed: 'receipt-7' };
- */
+/** `'rerun'`: run the work again. `'reject'`: leave it to an operator. `completed`: it was done, and this is its result. */
 export type CrashVerdict<T> = 'rerun' | 'reject' | { readonly completed: T };
 
 /**

@@ -48,12 +48,7 @@ import { keepResult, replay } from './results.js';
  * - ending: what the owner tells the store when the work has ended.
  */
 
-/**
- * Options for creating an {@link IdempotencyService} outside Nest.
- *
- * @example
- * const idempotency = new IdempotencyService({ store: redisIdempotencyStore({ url: 'redis://localhost:6379' }) });
- */
+/** Options for creating an {@link IdempotencyService} outside Nest. */
 export interface IdempotencyServiceOptions extends KeySpaceOptions {
   readonly store: IdempotencyStore;
   readonly defaults?: IdempotencyDefaults;
@@ -67,13 +62,7 @@ export interface IdempotencyServiceOptions extends KeySpaceOptions {
   readonly onEvent?: IdempotencyListener;
 }
 
-/**
- * A record as an operator sees it, without the result of the work.
- *
- * @example
- * const record: RecordView | null = await idempotency.inspect('payout:42');
- * if (record?.state === 'abandoned') console.error('Look what attempt', record.attempt, 'has done.');
- */
+/** A record as an operator sees it, without the result of the work. */
 export interface RecordView extends Omit<StoredRecord, 'result' | 'fingerprint'> {
   /** Null unless done. */
   readonly outcome: StoredResult['outcome'] | null;

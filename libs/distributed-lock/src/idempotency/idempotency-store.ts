@@ -16,9 +16,6 @@
  * 6. Fences only increase, also across expiry, purge and `forget`.
  * 7. An expired record is absent to every call, even if it is still stored.
  * 8. If a call rejects, its outcome is unknown. A response after `timeoutMs` is ignored.
- *
- * @example
- * const store: IdempotencyStore = process.env.CI ? memoryIdempotencyStore() : redisIdempotencyStore({ url: 'redis://localhost:6379' });
  */
 export interface IdempotencyStore {
   /** The kind of store, e.g. `redis`. Errors name it. */
@@ -69,12 +66,7 @@ export interface IdempotencyStore {
   close(): Promise<void>;
 }
 
-/**
- * What a call sends to become the owner of a record.
- *
- * @example
- * const idOf = (claim: RecordClaim) => `idempotency:${claim.id}`;
- */
+/** What a call sends to become the owner of a record. */
 export interface RecordClaim {
   /** 43 characters of base64url: a digest of namespace, tenant, operation, caller and key. */
   readonly id: string;
@@ -93,12 +85,7 @@ export interface RecordClaim {
   readonly label: string;
 }
 
-/**
- * A store's response to a claim. Only with `claimed` may the caller do the work.
- *
- * @example
- * const response: ClaimAnswer = { kind: 'running', retryAfterMs: 250 };
- */
+/** A store's response to a claim. Only with `claimed` may the caller do the work. */
 export type ClaimAnswer =
   | Claimed
   /** Somebody else is at work. `retryAfterMs` is when that lease ends if it is not renewed; null when the store cannot tell. */
@@ -108,12 +95,7 @@ export type ClaimAnswer =
   /** The record is running or done, with another fingerprint. */
   | { readonly kind: 'mismatch' };
 
-/**
- * The store's yes: the caller owns the record.
- *
- * @example
- * const claimed: Claimed = { kind: 'claimed', fence: 41, attempt: 1, takenOver: false };
- */
+/** The store's yes: the caller owns the record. */
 export interface Claimed {
   readonly kind: 'claimed';
   /** A safe integer, larger than that of every earlier owner of the record. */
@@ -129,12 +111,7 @@ export interface Claimed {
   readonly changedRequest?: true;
 }
 
-/**
- * Which record is to be renewed, and for how long.
- *
- * @example
- * const endsAtMs = ({ leaseMs }: RecordRenewal) => Date.now() + leaseMs;
- */
+/** Which record is to be renewed, and for how long. */
 export interface RecordRenewal {
   readonly id: string;
   readonly ownerId: string;
@@ -142,12 +119,7 @@ export interface RecordRenewal {
   readonly keepMs: number;
 }
 
-/**
- * The outcome that the owner reports to the store.
- *
- * @example
- * const ending: RecordEnding = { kind: 'freed', countsAttempt: true, keepMs: 60_000 };
- */
+/** The outcome that the owner reports to the store. */
 export type RecordEnding =
   | { readonly kind: 'done'; readonly result: StoredResult; readonly keepMs: number }
   /**
@@ -161,23 +133,13 @@ export type RecordEnding =
   /** Nobody knows, and an operator has to decide. */
   | { readonly kind: 'abandoned'; readonly keepMs: number };
 
-/**
- * Replaces the result of a record that its owner has completed. The record is kept for as long as before.
- *
- * @example
- * const isDone = (ending: RecordEnding | FinalAnswer) => ending.kind === 'done' || ending.kind === 'answered';
- */
+/** Replaces the result of a record that its owner has completed. The record is kept for as long as before. */
 export interface FinalAnswer {
   readonly kind: 'answered';
   readonly result: StoredResult;
 }
 
-/**
- * The result of the work, as it is kept for later callers.
- *
- * @example
- * const row = ({ outcome, codec, body }: StoredResult) => [outcome, codec, body];
- */
+/** The result of the work, as it is kept for later callers. */
 export interface StoredResult {
   /** `omitted`: the work was done, but what it returned could not be kept. */
   readonly outcome: 'value' | 'error' | 'omitted';
@@ -187,12 +149,7 @@ export interface StoredResult {
   readonly body: string;
 }
 
-/**
- * A record as it is at this moment.
- *
- * @example
- * const isFree = ({ state }: StoredRecord) => state === 'absent' || state === 'lapsed';
- */
+/** A record as it is at this moment. */
 export interface StoredRecord {
   /**
    * - `absent`: the next call does the work. Earlier attempts may have failed, and are counted.
@@ -215,12 +172,7 @@ export interface StoredRecord {
   readonly result: StoredResult | null;
 }
 
-/**
- * For a store that has its records in the database that the work writes to. Both are committed together, or not at all.
- *
- * @example
- * typeormIdempotencyStore({ dataSource }).transactions?.requireReady();
- */
+/** For a store that has its records in the database that the work writes to. Both are committed together, or not at all. */
 export interface RecordTransactions {
   /**
    * Called before anything is claimed.
@@ -250,12 +202,7 @@ export interface RecordTransactions {
   ): Promise<ClaimAnswer>;
 }
 
-/**
- * The isolation level of a transaction, as SQL names it.
- *
- * @example
- * await idempotency.runOnce('payout:42', { transactional: { isolation: 'SERIALIZABLE' } }, (attempt) => managerOf(attempt).save(invoice));
- */
+/** The isolation level of a transaction, as SQL names it. */
 export type IsolationLevel = 'READ UNCOMMITTED' | 'READ COMMITTED' | 'REPEATABLE READ' | 'SERIALIZABLE';
 
 /** Who has both may settle the record. */
@@ -264,12 +211,7 @@ export interface RecordOwner {
   readonly ownerId: string;
 }
 
-/**
- * A record as its owner hands it over to the transaction that completes it.
- *
- * @example
- * const isShort = ({ remainingMs }: OwnedClaim) => remainingMs < 1_000;
- */
+/** A record as its owner hands it over to the transaction that completes it. */
 export interface OwnedClaim extends RecordOwner {
   /** For this long no other owner can take the record, even if it is not renewed. */
   readonly remainingMs: number;

@@ -13,12 +13,7 @@ import {
 import type { IdempotencyListeners } from './idempotency-events.js';
 import type { IdempotencyStore } from './idempotency-store.js';
 
-/**
- * How fast expired records are deleted.
- *
- * @example
- * await idempotency.purge(locks, { batchSize: 500, pauseMs: 200 });
- */
+/** How fast expired records are deleted. */
 export interface PurgeOptions {
   /** How many records one statement deletes. Default 1 000. */
   readonly batchSize?: number;

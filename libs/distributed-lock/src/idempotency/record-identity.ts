@@ -13,12 +13,7 @@ import { isUndefined, markedJson, UnstorableError, type ResultClasses } from './
 
 /* Which record a call belongs to, and whether it asks for the same as the call that made the record. */
 
-/**
- * The identity of an idempotent call. A second call with the same identity gets the result of the first.
- *
- * @example
- * await idempotency.runOnce({ key: 'payout:42', caller: 'user-7' }, {}, () => bank.pay({ id: '42' }));
- */
+/** The identity of an idempotent call. A second call with the same identity gets the result of the first. */
 export interface IdempotentCall {
   /** E.g. `'payout:42'`, `PayoutKey({ id: 42 })`, or what a client sent in a header. */
   readonly key: KeyInput;

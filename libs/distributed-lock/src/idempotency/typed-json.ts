@@ -17,12 +17,7 @@ import { adviceFor, classNameOf, consistsOfProperties, type KnownClasses } from 
  */
 export type ResultClasses = Readonly<Record<string, ResultClass>>;
 
-/**
- * How instances of one class are kept and made again.
- *
- * @example
- * const url: ResultClass<URL> = { type: URL, store: ({ href }) => href, revive: (href: string) => new URL(href) };
- */
+/** How instances of one class are kept and made again. */
 export interface ResultClass<T = unknown> {
   readonly type: abstract new (...args: never[]) => T;
   /** What to keep of an instance. It may contain everything that a result may contain. Default: its own enumerable properties. */

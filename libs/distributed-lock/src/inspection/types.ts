@@ -2,12 +2,7 @@ import type { LockHolder } from '../locks/errors.js';
 import type { LockOptions, StoreName } from '../locks/options.js';
 import type { RecentActivity } from './recent-activity.js';
 
-/**
- * A held lock.
- *
- * @example
- * const isSilent = ({ remainingMs, ttlMs }: HeldLock) => remainingMs < ttlMs / 2; // its holder may be dead
- */
+/** A held lock. */
 export interface HeldLock {
   readonly key: string;
   readonly template: string;
@@ -28,12 +23,7 @@ export interface HeldLock {
   readonly usualMs?: number;
 }
 
-/**
- * Calls that wait for one lock in one process.
- *
- * @example
- * const isLong = ({ waitedMs }: WaitingCalls) => waitedMs > 10_000;
- */
+/** Calls that wait for one lock in one process. */
 export interface WaitingCalls {
   readonly key: string;
   readonly template: string;
@@ -46,13 +36,7 @@ export interface WaitingCalls {
   readonly waitedMs: number;
 }
 
-/**
- * What one process, or all of them, hold and wait for.
- *
- * @example
- * const { held, waiting }: LockOverview = await locks.list();
- * console.table(held);
- */
+/** What one process, or all of them, hold and wait for. */
 export interface LockOverview {
   /** The longest held first. */
   readonly held: readonly HeldLock[];
@@ -67,20 +51,10 @@ export interface ClusterSnapshot extends LockOverview {
   readonly past: RecentActivity;
 }
 
-/**
- * The store and tenant of a lock.
- *
- * @example
- * await locks.show('invoice:42', { tenant: 'tenant-7' });
- */
+/** The store and tenant of a lock. */
 export type LockLocation = Pick<LockOptions, 'store' | 'tenant'>;
 
-/**
- * What is known of one lock, over all processes.
- *
- * @example
- * const { holder, waiting }: LockStatus = await locks.show('invoice:42');
- */
+/** What is known of one lock, over all processes. */
 export interface LockStatus {
   readonly key: string;
   readonly store: string;
@@ -97,12 +71,7 @@ export interface LockStatus {
   readonly waiting: readonly WaitingCalls[];
 }
 
-/**
- * Which locks `list()` shows.
- *
- * @example
- * const { held } = await locks.list({ prefix: 'invoice:', limit: 20 });
- */
+/** Which locks `list()` shows. */
 export interface ListOptions {
   /** The key prefix, without namespace and tenant. Default: all keys. */
   readonly prefix?: string;
@@ -111,12 +80,7 @@ export interface ListOptions {
   readonly store?: StoreName;
 }
 
-/**
- * Which lock to force-release, and why.
- *
- * @example
- * await locks.forceRelease('invoice:42', { token: 41, reason: 'hangs since the deploy' });
- */
+/** Which lock to force-release, and why. */
 export interface ForcedRelease extends LockLocation {
   /** The token of the holder, as `show()` has shown it. */
   readonly token: number;
@@ -124,12 +88,7 @@ export interface ForcedRelease extends LockLocation {
   readonly reason: string;
 }
 
-/**
- * What `forceRelease()` has done.
- *
- * @example
- * const { released }: ForcedReleaseAnswer = await locks.forceRelease('invoice:42', { token: 41, reason: 'hangs' });
- */
+/** What `forceRelease()` has done. */
 export interface ForcedReleaseAnswer {
   /** False if the lock had another holder by then, or none. Then nothing was done. */
   readonly released: boolean;

@@ -4,9 +4,6 @@ import { globalSlot } from './global-slots.js';
  * The clocks and timers of this process. Tests replace them to control time.
  *
  * No store decides anything by these times: stores have clocks of their own.
- *
- * @example
- * LockTesting.install({ clock: new ManualClock() });
  */
 export interface Clock {
   /** Milliseconds since an arbitrary start. It never jumps, but it may stop while the machine is suspended. */
@@ -17,13 +14,7 @@ export interface Clock {
   schedule(delayMs: number, run: () => void): Timer;
 }
 
-/**
- * A timer that {@link Clock.schedule} has set.
- *
- * @example
- * const timer = systemClock.schedule(60_000, () => console.warn('still not done'));
- * timer.cancel();
- */
+/** A timer that {@link Clock.schedule} has set. */
 export interface Timer {
   /** Does no harm when it is called twice, or after the timer has fired. */
   cancel(): void;
@@ -31,12 +22,7 @@ export interface Timer {
   unref?(): void;
 }
 
-/**
- * One moment, read off both clocks.
- *
- * @example
- * const now: Instant = { monotonicMs: performance.now(), wallMs: Date.now() };
- */
+/** One moment, read off both clocks. */
 export interface Instant {
   readonly monotonicMs: number;
   readonly wallMs: number;

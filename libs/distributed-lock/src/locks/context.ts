@@ -99,9 +99,6 @@ function currentLeases(): readonly Lease[] {
 /**
  * A fencing token received with a call. The caller holds the lock, so only a fence can check whether the
  * token is current.
- *
- * @example
- * const message: HandedOverToken = { key: 'invoice:42', token: lease.token };
  */
 export interface HandedOverToken {
   /** The key as it was locked, without namespace and tenant. */

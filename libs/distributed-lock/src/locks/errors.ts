@@ -5,9 +5,6 @@ import { printable } from './printable.js';
 /**
  * Identifies the error. A code is never renamed and never reused, so you can branch on it, log it and alert
  * on it.
- *
- * @example
- * const ALERT_ON: readonly LockErrorCode[] = ['STORE_UNAVAILABLE', 'LOCK_CONFIG_INVALID'];
  */
 export type LockErrorCode =
   | 'LOCK_TIMEOUT'
@@ -43,9 +40,6 @@ export type LockErrorCode =
  *
  * The outcome describes the call that the error leaves. A nested call's `not-started` becomes `unknown` when
  * it leaves a body that has started. The exception is an idempotent body that did nothing but make that call.
- *
- * @example
- * if (isLockError(error) && error.outcome === 'unknown') console.error('Look what was done before you do it again.');
  */
 export type Outcome = 'not-started' | 'committed' | 'unknown';
 
@@ -55,18 +49,10 @@ export type Outcome = 'not-started' | 'committed' | 'unknown';
  * - `unanswered`: a renewal got no response. This is harmless while most of the lease is left.
  * - `clocks`: the wall clock shows the lease as expired, and the monotonic clock does not. The machine may
  *   have slept, or the clock was adjusted. No guarded write passes until the store has confirmed the lease.
- *
- * @example
- * if (lease.state.kind === 'uncertain') console.warn(lease.state.doubt);
  */
 export type UncertaintyReason = 'unanswered' | 'clocks';
 
-/**
- * The holder of a lock, as reported by its store.
- *
- * @example
- * const describe = ({ name, heldMs }: LockHolder) => `${name} has had it for ${heldMs} ms`;
- */
+/** The holder of a lock, as reported by its store. */
 export interface LockHolder {
   /** The `name` of the process in `forRoot()`. Empty if it has none, as with version 0.1. */
   readonly name: string;
@@ -85,19 +71,11 @@ export interface LockHolder {
  * - `session-ended`: this process shut down, or the store's session ended.
  * - `clock-jump`: the clocks of this machine disagreed, and the store did not confirm the lease in time.
  * - `max-hold`: `maxHoldMs` passed.
- *
- * @example
- * if (error instanceof LeaseLostError && error.reason === 'max-hold') console.error('The work hangs, or maxHoldMs is too short.');
  */
 export type LossReason =
   'expired' | 'taken-over' | 'released-by-hand' | 'session-ended' | 'clock-jump' | 'max-hold';
 
-/**
- * What an error knows about its lock. You need it only to make an error yourself, as in a test.
- *
- * @example
- * const busy = new LockTimeoutError('busy', { key: 'invoice:42', retryAfterMs: 500 });
- */
+/** What an error knows about its lock. You need it only to make an error yourself, as in a test. */
 export interface LockErrorDetails {
   /** The user's key, without namespace and tenant. */
   readonly key?: string;

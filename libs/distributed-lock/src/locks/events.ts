@@ -1,11 +1,6 @@
 import type { UncertaintyReason, LockErrorCode, LockHolder, LossReason } from './errors.js';
 
-/**
- * Which lock an event is about. Label metrics with `template` and `store`, never with `key`.
- *
- * @example
- * const labelsOf = ({ template, store }: LockSubject) => ({ template, store });
- */
+/** Which lock an event is about. Label metrics with `template` and `store`, never with `key`. */
 export interface LockSubject {
   readonly key: string;
   /** The template that the key was made from. For a key that is plain text: the part before its first colon, then `:…`. */
@@ -15,20 +10,10 @@ export interface LockSubject {
   readonly tenant?: string | null | undefined;
 }
 
-/**
- * Everything that happens to locks, leases and guarded writes. Times are durations in milliseconds.
- *
- * @example
- * const isTrouble = ({ type }: LockEvent) => type === 'lease-lost' || type === 'stale-write-refused';
- */
+/** Everything that happens to locks, leases and guarded writes. Times are durations in milliseconds. */
 export type LockEvent = LockSubject & LockEventDetails;
 
-/**
- * What happened, without the lock that it happened to.
- *
- * @example
- * type Loss = Extract<LockEventDetails, { type: 'lease-lost' }>;
- */
+/** What happened, without the lock that it happened to. */
 export type LockEventDetails =
   | {
       readonly type: 'acquired';
@@ -148,12 +133,7 @@ export type LockEventDetails =
       readonly refused: boolean;
     };
 
-/**
- * Gets each event of a {@link LockEventHub}.
- *
- * @example
- * const log: LockEventListener = (event) => console.log(event.type, event.key);
- */
+/** Gets each event of a {@link LockEventHub}. */
 export type LockEventListener = (event: LockEvent) => void;
 
 /**

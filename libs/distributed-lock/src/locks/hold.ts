@@ -25,12 +25,7 @@ import { resultUnderLock, type WorkResult } from './outcomes.js';
 import { callingRequest } from './request-scope.js';
 import type { Claim, LockStore, ReleaseAnswer } from './store.js';
 
-/**
- * What {@link Lease.release} found. `already-gone`: the lease had ended before, which is no error.
- *
- * @example
- * const result: ReleaseResult = await lease.release();
- */
+/** What {@link Lease.release} found. `already-gone`: the lease had ended before, which is no error. */
 export type ReleaseResult = 'released' | 'already-gone';
 
 /** What a hold needs of its leases. */

@@ -13,30 +13,17 @@ import {
 /**
  * A value for `<name>` in a key. Strings must not be empty, numbers must be finite. 1 and '1' give the same
  * key.
- *
- * @example
- * const keyOf = (id: KeyPart) => lockKey('invoice:<id>')({ id });
  */
 export type KeyPart = string | number | bigint | boolean;
 
-/**
- * `<id>`, `<invoice.id>` or `<0>`: where a value comes from.
- *
- * @example
- * lockKey('invoice:<id>').template.placeholders; // [{ source: 'id', path: ['id'] }]
- */
+/** `<id>`, `<invoice.id>` or `<0>`: where a value comes from. */
 export interface Placeholder {
   readonly source: string;
   /** The parameter's name or position, then the properties that lead to the value. */
   readonly path: readonly string[];
 }
 
-/**
- * A template in its parts. `a:<b>:<c>` has the literals 'a:', ':' and '': always one more than there are placeholders.
- *
- * @example
- * lockKey('invoice:<id>').template.text; // 'invoice:<id>'
- */
+/** A template in its parts. `a:<b>:<c>` has the literals 'a:', ':' and '': always one more than there are placeholders. */
 export interface KeyTemplate {
   readonly text: string;
   readonly literals: readonly string[];

@@ -11,43 +11,22 @@ type Values<Text extends string> = Text extends `${string}<${infer Path}>${infer
   ? Nest<Path> & Values<Rest>
   : unknown;
 
-/**
- * A template that makes keys. Everything that takes a key takes the template as well, so you write it only once.
- *
- * @example
- * const InvoiceKey: LockKey<'invoice:<id>'> = lockKey('invoice:<id>');
- * const key = InvoiceKey({ id: 42 }); // 'invoice:42'
- */
+/** A template that makes keys. Everything that takes a key takes the template as well, so you write it only once. */
 export interface LockKey<Text extends string = string> {
   (values: Values<Text>): string;
   readonly template: KeyTemplate;
 }
 
-/**
- * A key with the template that it came from. The template labels its events and metrics.
- *
- * @example
- * await locks.acquire({ key: 'invoice:42', template: 'invoice:<id>' });
- */
+/** A key with the template that it came from. The template labels its events and metrics. */
 export interface LabelledKey {
   readonly key: string;
   readonly template: string;
 }
 
-/**
- * What you can pass as a key: its text, a template without placeholders, or a key with its template.
- *
- * @example
- * const save = (key: KeyInput) => locks.withLock(key, () => invoices.save(invoice));
- */
+/** What you can pass as a key: its text, a template without placeholders, or a key with its template. */
 export type KeyInput = string | LockKey | LabelledKey;
 
-/**
- * One key, or several that are locked together.
- *
- * @example
- * const accounts: KeysInput = ['account:1', 'account:2'];
- */
+/** One key, or several that are locked together. */
 export type KeysInput = KeyInput | readonly KeyInput[];
 
 export function isList<One>(one: One | readonly One[]): one is readonly One[] {

@@ -24,12 +24,7 @@ import { pause, Wait } from './wait.js';
  */
 export type LeaderWork = (lease: Lease) => Promise<unknown>;
 
-/**
- * Options of a leader election. Durations are milliseconds.
- *
- * @example
- * elections.lead('price-feed', ({ signal }) => feed.read({ signal }), { ttlMs: 5_000 });
- */
+/** Options of a leader election. Durations are milliseconds. */
 export interface LeaderOptions extends Pick<LockOptions, 'ttlMs' | 'store' | 'tenant'> {
   /**
    * How long the work may take to stop after `lease.signal` aborts. Then another process may lead, even if it
@@ -46,9 +41,6 @@ export interface LeaderOptions extends Pick<LockOptions, 'ttlMs' | 'store' | 'te
  * - `ending`: it was signalled to stop, or has lost the role, and its work has not ended yet.
  * - `overdue`: the grace period has expired, and the work still runs. The process does not campaign before
  *   that has ended.
- *
- * @example
- * const { state, term }: LeaderStatus = elections.status('price-feed')!;
  */
 export interface LeaderStatus {
   readonly role: string;

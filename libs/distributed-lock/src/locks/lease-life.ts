@@ -9,11 +9,6 @@ import type { Claim, RenewalAnswer } from './store.js';
 /**
  * What is known about a lease at a moment. `deadline`: from then on, the store may have granted the key to
  * another owner.
- *
- * @example
- * lease.onStateChange((state: LeaseState) => {
- *   if (state.kind === 'lease-lost') console.error(state.reason);
- * });
  */
 export type LeaseState =
   | { readonly kind: 'acquired'; readonly deadline: Instant }

@@ -3,12 +3,7 @@ import { requirePermits } from './permits.js';
 import type { OptionRules } from './read-options.js';
 import type { LockStore } from './store.js';
 
-/**
- * Options that can be set once for all locks. Durations are milliseconds.
- *
- * @example
- * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, defaults: { ttlMs: 30_000, waitMs: 1_000 } });
- */
+/** Options that can be set once for all locks. Durations are milliseconds. */
 export interface LockDefaults {
   /**
    * How long the lock outlives a crashed or paused process. It is renewed every third of this time, so work
@@ -24,12 +19,7 @@ export interface LockDefaults {
   readonly maxHoldMs?: number;
 }
 
-/**
- * Options of one lock. Omitted options come from the module's `defaults`.
- *
- * @example
- * const lease = await locks.acquire('invoice:42', { waitMs: 0 });
- */
+/** Options of one lock. Omitted options come from the module's `defaults`. */
 export interface LockOptions extends LockDefaults {
   /**
    * Makes the key a semaphore with this many concurrent holders. All callers must use the same number.
@@ -77,12 +67,7 @@ export const LOCK_RULES: OptionRules<LockOptions> = {
 // eslint-disable-next-line @typescript-eslint/no-empty-object-type -- filled by users
 export interface LockStores {}
 
-/**
- * Any text, unless the application has filled in {@link LockStores}.
- *
- * @example
- * const store: StoreName = 'invoices';
- */
+/** Any text, unless the application has filled in {@link LockStores}. */
 export type StoreName = [keyof LockStores] extends [never] ? string : keyof (LockStores & { default: true });
 
 /** The durations of one lock, complete and checked. */

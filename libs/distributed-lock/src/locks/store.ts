@@ -14,9 +14,6 @@
  *    core relies on its own deadline. After an unknown acquire, it releases the owner id.
  * 6. `timeoutMs` is how long the core waits. A later response is ignored, so stop the command by then if the
  *    driver can do that.
- *
- * @example
- * const store: LockStore = process.env.CI ? memoryStore() : redisStore({ url: 'redis://localhost:6379' });
  */
 export interface LockStore {
   /** The kind of store, e.g. `redis`. It is named in errors, events and fence rows. */
@@ -80,12 +77,7 @@ export interface LockStore {
   close(): Promise<void>;
 }
 
-/**
- * A request to acquire a lock.
- *
- * @example
- * const claim: Claim = { key: 'invoice:42', ownerId, ttlMs: 15_000 };
- */
+/** A request to acquire a lock. */
 export interface Claim {
   /** The qualified key: namespace and tenant are part of it. */
   readonly key: string;
@@ -99,12 +91,7 @@ export interface Claim {
   readonly permits?: number | undefined;
 }
 
-/**
- * The store's yes.
- *
- * @example
- * const grant: Grant = { kind: 'granted', token: 41 };
- */
+/** The store's yes. */
 export interface Grant {
   readonly kind: 'granted';
   /** Fencing token: a safe integer, larger than that of every earlier owner of the key in this store. */
@@ -130,12 +117,7 @@ export interface WaitQueueState {
   readonly remainingMs: number | null;
 }
 
-/**
- * The store's response when another owner holds the key.
- *
- * @example
- * const busy: Busy = { kind: 'busy', retryAfterMs: 250 };
- */
+/** The store's response when another owner holds the key. */
 export interface Busy {
   readonly kind: 'busy';
   /** When the key will be free if its holder does not renew, by the store's clock. Null if unknown. */
@@ -147,12 +129,7 @@ export interface Busy {
   readonly permits?: number | null | undefined;
 }
 
-/**
- * What a store knows of a key that is taken.
- *
- * @example
- * const holder: Holder = { ownerId, token: 41, heldMs: 1_200, remainingMs: 13_800 };
- */
+/** What a store knows of a key that is taken. */
 export interface Holder {
   /** Empty while the key stays taken after its release, because of `minHoldMs`. */
   readonly ownerId: string;
@@ -168,24 +145,14 @@ export interface Holder {
   readonly others?: readonly Holder[];
 }
 
-/**
- * A registry with one report per process, which all processes can read.
- *
- * @example
- * const reports = await store.board?.read(1_000);
- */
+/** A registry with one report per process, which all processes can read. */
 export interface ProcessRegistry {
   /** Replaces what the process has posted before. It is gone after `keepForMs`. */
   post(report: ProcessReport, timeoutMs: number): Promise<void>;
   read(timeoutMs: number): Promise<readonly PostedReport[]>;
 }
 
-/**
- * The text that a process posts on a {@link ProcessRegistry}.
- *
- * @example
- * const report: ProcessReport = { id: ownerId, text: '{"held":[],"waiting":[]}', keepForMs: 5_000 };
- */
+/** The text that a process posts on a {@link ProcessRegistry}. */
 export interface ProcessReport {
   /** Of the process: 32 hexadecimal digits. */
   readonly id: string;
@@ -193,32 +160,17 @@ export interface ProcessReport {
   readonly keepForMs: number;
 }
 
-/**
- * A text on a {@link ProcessRegistry}.
- *
- * @example
- * const isOld = ({ ageMs }: PostedReport) => ageMs > 5_000;
- */
+/** A text on a {@link ProcessRegistry}. */
 export interface PostedReport {
   readonly text: string;
   /** How long ago it was posted, by the store's clock. */
   readonly ageMs: number;
 }
 
-/**
- * The result of one renewal. `lost`: the lease has ended, or has another owner.
- *
- * @example
- * const responses: RenewalAnswer[] = ['renewed', 'lost'];
- */
+/** The result of one renewal. `lost`: the lease has ended, or has another owner. */
 export type RenewalAnswer = 'renewed' | 'lost';
 
-/**
- * Which key a store has to free, and when.
- *
- * @example
- * const request: ReleaseRequest = { key: 'invoice:42', ownerId, keepForMs: 0 };
- */
+/** Which key a store has to free, and when. */
 export interface ReleaseRequest {
   readonly key: string;
   readonly ownerId: string;
@@ -231,21 +183,10 @@ export interface ReleaseRequest {
   readonly permits?: number | undefined;
 }
 
-/**
- * The result of a release. `not-owner`: the lease had ended before.
- *
- * @example
- * const response: ReleaseAnswer = await store.release({ key: 'invoice:42', ownerId, keepForMs: 0 }, 1_000);
- */
+/** The result of a release. `not-owner`: the lease had ended before. */
 export type ReleaseAnswer = 'released' | 'not-owner';
 
-/**
- * A subscription to the release notifications of a key.
- *
- * @example
- * const watch: KeyWatch | undefined = store.watch?.('invoice:42', () => console.log('may be free'));
- * watch?.stop();
- */
+/** A subscription to the release notifications of a key. */
 export interface KeyWatch {
   /**
    * False while notifications cannot arrive, as when the connection is down. The core then polls at short

@@ -8,12 +8,7 @@ import { SignalRecorder, type MetricsBackend } from './recorder.js';
 import type { LockState } from './signals.js';
 import { globalTracer, traceWith, type OpenTelemetryTracer } from './traces.js';
 
-/**
- * Where the metrics go. Without options: to the default registry of `prom-client`.
- *
- * @example
- * const options: LockMetricsOptions = { meter: 'global' };
- */
+/** Where the metrics go. Without options: to the default registry of `prom-client`. */
 export interface LockMetricsOptions {
   /** The Prometheus registry. Default: the global one of `prom-client`. */
   readonly registry?: PrometheusRegistry;

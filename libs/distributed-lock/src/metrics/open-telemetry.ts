@@ -9,13 +9,7 @@ interface InstrumentOptions {
 
 type Observe = (result: { observe(value: number, attributes?: Labels): void }) => void;
 
-/**
- * A `Meter` of `@opentelemetry/api`.
- *
- * @example
- * const meter: OpenTelemetryMeter = metrics.getMeter('billing');
- * LockMetricsModule.forRoot({ meter });
- */
+/** A `Meter` of `@opentelemetry/api`. */
 export interface OpenTelemetryMeter {
   createCounter(name: string, options?: InstrumentOptions): { add(value: number, attributes?: Labels): void };
   createHistogram(

@@ -1,13 +1,7 @@
 import { joined, type Add, type MetricsBackend } from './recorder.js';
 import { prometheusName, type Labels, type Reading, type Signal, type StateSignal } from './signals.js';
 
-/**
- * A `Registry` of `prom-client`.
- *
- * @example
- * const registry: PrometheusRegistry = new Registry();
- * LockMetricsModule.forRoot({ registry });
- */
+/** A `Registry` of `prom-client`. */
 export interface PrometheusRegistry {
   getSingleMetric(name: string): unknown;
   registerMetric(metric: never): void;

@@ -13,13 +13,7 @@ interface SpanOptions {
   attributes?: Attributes;
 }
 
-/**
- * A `Tracer` of `@opentelemetry/api`.
- *
- * @example
- * const tracer: OpenTelemetryTracer = trace.getTracer('billing');
- * LockMetricsModule.forRoot({ tracer });
- */
+/** A `Tracer` of `@opentelemetry/api`. */
 export interface OpenTelemetryTracer {
   startSpan(name: string, options?: SpanOptions): Span;
 }

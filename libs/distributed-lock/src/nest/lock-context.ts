@@ -132,14 +132,7 @@ export function fencingHeaders(key?: HeldKey): Record<typeof FENCING_TOKEN_HEADE
   return { [FENCING_TOKEN_HEADER]: String(requireToken(heldKeyText(key)).token) };
 }
 
-/**
- * Names one of several locks by its key, or by the template that its key was made from.
- *
- * @example
- * const InvoiceKey = lockKey('invoice:<id>');
- * fencingHeaders(InvoiceKey({ id: 42 })); // the lock of this invoice
- * fencingHeaders(InvoiceKey); // the one invoice that is locked here
- */
+/** Names one of several locks by its key, or by the template that its key was made from. */
 export type HeldKey = KeyInput | { readonly template: KeyTemplate };
 
 /** For a `lockKey()` without values, the key of the innermost lock that was made from it. */

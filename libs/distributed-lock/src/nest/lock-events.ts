@@ -57,9 +57,6 @@ function fail(cause: unknown): never {
 /**
  * An event of `LockEvents`, identified by its `type`. For idempotent calls it begins with `idempotency-`.
  * Label metrics with `template` and `store`.
- *
- * @example
- * events.subscribe((event: ApplicationEvent) => console.log(event.type, event.template));
  */
 export type ApplicationEvent = LockEvent | IdempotentCallEvent;
 

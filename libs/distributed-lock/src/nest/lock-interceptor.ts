@@ -17,12 +17,7 @@ import {
   LockService,
 } from '../locks/index.js';
 
-/**
- * Finds the lock keys of a request. With an empty list, the request takes no lock. Guards have run by then; pipes have not.
- *
- * @example
- * const keys: RequestKeys = (context) => `invoice:${Number(context.switchToHttp().getRequest().params.id)}`;
- */
+/** Finds the lock keys of a request. With an empty list, the request takes no lock. Guards have run by then; pipes have not. */
 export type RequestKeys = (context: ExecutionContext) => KeysInput | Promise<KeysInput>;
 
 /**

@@ -10,13 +10,7 @@ import {
   type Outcome,
 } from '../locks/index.js';
 
-/**
- * The body of an HTTP error response: RFC 9457 problem details.
- *
- * @example
- * const response = await fetch('https://billing.example/invoices/42/settlement', { method: 'POST' });
- * if (!response.ok) console.error(((await response.json()) as LockProblem).code);
- */
+/** The body of an HTTP error response: RFC 9457 problem details. */
 export interface LockProblem {
   readonly type: 'about:blank';
   /** The name of the status, e.g. `Locked`. */
@@ -28,15 +22,7 @@ export interface LockProblem {
   readonly outcome: Outcome;
 }
 
-/**
- * What the caller of a message handler gets, or the client of a socket. `didNotRun()` understands it.
- *
- * @example
- * import { ClientProxy } from '@nestjs/microservices';
- *
- * const book = (ledger: ClientProxy) =>
- *   ledger.send('book', { id: '42' }).subscribe({ error: (problem: LockMessageProblem) => console.error(problem.code) });
- */
+/** What the caller of a message handler gets, or the client of a socket. `didNotRun()` understands it. */
 export interface LockMessageProblem {
   readonly status: 'error';
   /** A sentence for people. It names no key and no store. */

@@ -15,12 +15,7 @@ import type { StoreUrl } from '../addresses/index.js';
 import type { IdempotencyModuleOptions } from './decorators/index.js';
 import { IDEMPOTENCY_DEFAULT_RULES } from '../idempotency/index.js';
 
-/**
- * Options of `forRoot()`.
- *
- * @example
- * const options: DistributedLockOptions = { store: process.env.LOCK_STORE, namespace: 'billing' };
- */
+/** Options of `forRoot()`. */
 export interface DistributedLockOptions {
   /**
    * The lock store: a URL such as `redis://localhost:6379`, a URL with options, or a store object. Redis and
@@ -63,19 +58,10 @@ export interface DistributedLockOptions {
  * - a URL with options: `{ url, tls: { ca } }`
  * - a store: `redisStore({ client })`
  * - a function that makes one
- *
- * @example
- * const stores: Record<string, StoreSource> = { reports: 'redis://reports:6379' };
- * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, stores });
  */
 export type StoreSource = string | StoreUrl | LockStore | (() => LockStore);
 
-/**
- * The options that cannot come from a factory.
- *
- * @example
- * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, filter: false });
- */
+/** The options that cannot come from a factory. */
 export interface StaticLockOptions {
   /** `false` leaves this library's errors to your own exception filter. See `toHttpException()`. Default true. */
   readonly filter?: boolean;

@@ -5,12 +5,7 @@ import { FencedDatabase, type TransactionControl } from './fenced-database.js';
 
 type ProviderToken<Value> = string | symbol | (abstract new (...args: never[]) => Value);
 
-/**
- * Options of {@link FencedTransactionalAdapter}.
- *
- * @example
- * const options: FencedTransactionalAdapterOptions<unknown> = { databaseToken: 'database', clientToken: 'pool' };
- */
+/** Options of {@link FencedTransactionalAdapter}. */
 export interface FencedTransactionalAdapterOptions<Tx> {
   /** The provider of the `FencedDatabase`. */
   readonly databaseToken: ProviderToken<FencedDatabase<Tx>>;
@@ -20,12 +15,7 @@ export interface FencedTransactionalAdapterOptions<Tx> {
   readonly defaultTxOptions?: FencedTransactionalOptions;
 }
 
-/**
- * Options of `@Transactional()` with {@link FencedTransactionalAdapter}.
- *
- * @example
- * const options: FencedTransactionalOptions = { isolationLevel: 'SERIALIZABLE' };
- */
+/** Options of `@Transactional()` with {@link FencedTransactionalAdapter}. */
 export interface FencedTransactionalOptions {
   /** Also as Prisma, Drizzle and Kysely spell it. Default: that of the library or database. */
   readonly isolationLevel?: IsolationLevel | Lowercase<IsolationLevel> | PrismaIsolationLevel | undefined;

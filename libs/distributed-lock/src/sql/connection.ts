@@ -1,12 +1,7 @@
 import type { TablePlace } from './dialect.js';
 import type { ServerConnection } from './server-connection.js';
 
-/**
- * One connection or transaction that runs SQL. Placeholders are `$1` on PostgreSQL, and `?` elsewhere.
- *
- * @example
- * const session: SqlSession = { query: async (sql, values) => (await client.query(sql, values)).rows };
- */
+/** One connection or transaction that runs SQL. Placeholders are `$1` on PostgreSQL, and `?` elsewhere. */
 export interface SqlSession {
   /** Resolves with the rows. A MySQL write resolves with `{ affectedRows, insertId }`. Errors carry the driver's `code`. */
   query(sql: string, parameters?: unknown[]): Promise<unknown>;
@@ -31,12 +26,7 @@ export interface SqlPool {
   close(): Promise<void>;
 }
 
-/**
- * Where a database is and how to connect to it. It holds no connection, so there is nothing to close.
- *
- * @example
- * const database: SqlDatabase = sqlDatabase('postgres://billing@db/billing');
- */
+/** Where a database is and how to connect to it. It holds no connection, so there is nothing to close. */
 export interface SqlDatabase extends TablePlace {
   /** The name of the database or its file, if the settings have one. */
   readonly name: string | undefined;

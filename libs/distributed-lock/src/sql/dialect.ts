@@ -1,11 +1,6 @@
 import { createHash } from 'node:crypto';
 
-/**
- * The supported SQL dialects. `mysql` includes MariaDB.
- *
- * @example
- * const dialect: Dialect = 'postgres';
- */
+/** The supported SQL dialects. `mysql` includes MariaDB. */
 export type Dialect = 'postgres' | 'sqlite' | 'mysql';
 
 /** Where the tables of this package are. */

@@ -10,23 +10,13 @@ import {
 import type { IdempotencyService } from '../idempotency/index.js';
 import { TestRecordStore, TestStore } from './test-stores.js';
 
-/**
- * Options of {@link LockTesting}: those of a lock service, and the names of further stores.
- *
- * @example
- * LockTesting.install({ stores: ['reports'], defaults: { waitMs: 0 } });
- */
+/** Options of {@link LockTesting}: those of a lock service, and the names of further stores. */
 export interface LockTestingOptions extends Omit<LockServiceOptions, 'stores' | 'events'> {
   /** Names of further stores, each in memory. */
   readonly stores?: readonly string[];
 }
 
-/**
- * Selects the lock, if your code names a store or a tenant.
- *
- * @example
- * await LockTesting.holdElsewhere('invoice:42', { tenant: 'tenant-7' });
- */
+/** Selects the lock, if your code names a store or a tenant. */
 export interface TestKeyOptions {
   readonly store?: string;
   readonly tenant?: string | null;

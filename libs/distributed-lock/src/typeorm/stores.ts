@@ -8,12 +8,7 @@ import { advisoryLockStore, namedLockStore } from '../stores/sql/session-locks/i
 import { databaseOf, dialectOf } from './database/index.js';
 import { GuardedTransactions } from './guarded-transactions.js';
 
-/**
- * Options of {@link typeormStore}.
- *
- * @example
- * const options: TypeOrmStoreOptions = { dataSource, table: 'billing_lease' };
- */
+/** Options of {@link typeormStore}. */
 export interface TypeOrmStoreOptions {
   /**
    * Supplies the settings for the store's own connections. It is neither used nor closed, and need not be
@@ -54,12 +49,7 @@ export function typeormStore(given: TypeOrmStoreOptions): LockStore {
   return leaseTableStore(databaseOf(options.dataSource), options.table, options.poolSize);
 }
 
-/**
- * Options of {@link typeormIdempotencyStore}.
- *
- * @example
- * const options: TypeOrmIdempotencyStoreOptions = { dataSource, table: 'billing_records' };
- */
+/** Options of {@link typeormIdempotencyStore}. */
 export interface TypeOrmIdempotencyStoreOptions {
   /**
    * Supplies the settings for the store's own connections, and is never closed. `transactional` calls run on
@@ -108,12 +98,7 @@ export function typeormIdempotencyStore(given: TypeOrmIdempotencyStoreOptions): 
   });
 }
 
-/**
- * Options of {@link postgresAdvisoryStore}.
- *
- * @example
- * const options: PostgresAdvisoryStoreOptions = { dataSource, table: 'billing_lease' };
- */
+/** Options of {@link postgresAdvisoryStore}. */
 export interface PostgresAdvisoryStoreOptions {
   /**
    * Supplies the settings for the store's own connections. It is neither used nor closed, and need not be
@@ -157,12 +142,7 @@ export function postgresAdvisoryStore(given: PostgresAdvisoryStoreOptions): Lock
   return advisoryLockStore(databaseOf(dataSource), table);
 }
 
-/**
- * Options of {@link mysqlNamedLockStore}.
- *
- * @example
- * const options: MysqlNamedLockStoreOptions = { dataSource, table: 'billing_lease' };
- */
+/** Options of {@link mysqlNamedLockStore}. */
 export interface MysqlNamedLockStoreOptions {
   /**
    * Supplies the settings for the store's own connections. It is neither used nor closed, and need not be

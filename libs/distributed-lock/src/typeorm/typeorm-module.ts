@@ -21,12 +21,7 @@ interface DataSourceChoice {
   readonly dataSource?: string;
 }
 
-/**
- * Options of `DistributedLockTypeOrmModule.forRoot()`.
- *
- * @example
- * DistributedLockTypeOrmModule.forRoot({ dataSource: 'reports', unfencedWrites: 'warn' });
- */
+/** Options of `DistributedLockTypeOrmModule.forRoot()`. */
 export interface TypeOrmGuardOptions extends GuardOptions, DataSourceChoice {}
 
 /**

@@ -22,12 +22,7 @@ import { Job, type CronJob } from './job.js';
 import { DecoratedProviders } from './providers.js';
 import { warnOfDynamicJob } from './schedules.js';
 
-/**
- * Options of {@link ScheduledJobs.oncePerTick}.
- *
- * @example
- * const options: ScheduledJobOptions = { onBusy: 'skip', tenant: null };
- */
+/** Options of {@link ScheduledJobs.oncePerTick}. */
 export interface ScheduledJobOptions extends Pick<LockOptions, 'store' | 'tenant' | 'ttlMs' | 'maxHoldMs'> {
   /** `'skip'` drops a run while an earlier one is still running. Default: the run waits. */
   readonly onBusy?: 'skip';

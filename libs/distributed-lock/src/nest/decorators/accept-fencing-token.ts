@@ -28,16 +28,7 @@ import type { Fits } from './method-types.js';
 import type { MethodCall } from './method-plan.js';
 import { wrapMethod } from './wrap-method.js';
 
-/**
- * Where a call carries its fencing token, and which store issued it.
- *
- * @example
- * class Ledger {
- *   @ Post('invoices/:id/booking')
- *   @ AcceptFencingToken('invoice:<id>', { store: { elsewhere: 'billing' } })
- *   async book(@Param('id') id: string): Promise<void> {}
- * }
- */
+/** Where a call carries its fencing token, and which store issued it. */
 export interface AcceptFencingTokenOptions<From extends TokenSource = TokenSource> {
   /**
    * The store that issued the token: its name, or `{ elsewhere: 'billing' }` if only the callers use it.
@@ -53,20 +44,10 @@ export interface AcceptFencingTokenOptions<From extends TokenSource = TokenSourc
   readonly from?: From;
 }
 
-/**
- * Finds the token among the arguments of the handler. Undefined or null: there is none.
- *
- * @example
- * const from: TokenSource = (job: { fencingToken: number }) => job.fencingToken;
- */
+/** Finds the token among the arguments of the handler. Undefined or null: there is none. */
 export type TokenSource = (...args: never[]) => number | string | null | undefined;
 
-/**
- * What `@AcceptFencingToken(…)` returns. It checks the handler against the key and `from`.
- *
- * @example
- * const TokenOfInvoice: AcceptingDecorator<string, TokenSource> = AcceptFencingToken('invoice:<id>');
- */
+/** What `@AcceptFencingToken(…)` returns. It checks the handler against the key and `from`. */
 export type AcceptingDecorator<K, From extends TokenSource> = <M extends Method>(
   target: object,
   name: string | symbol,

@@ -164,15 +164,7 @@ function madeOutsideNest({ decorator, label, owner }: DecoratedMethod): LockConf
   );
 }
 
-/**
- * Options of `forRoot({ idempotency })`.
- *
- * @example
- * DistributedLockModule.forRoot({
- *   store: process.env.LOCK_STORE,
- *   idempotency: { caller: (request: { user: { id: string } }) => request.user.id },
- * });
- */
+/** Options of `forRoot({ idempotency })`. */
 export interface IdempotencyModuleOptions {
   /** A URL, a URL with options, or a store such as `redisIdempotencyStore({ client })`. Default: the URL of the lock store. */
   readonly store?: string | StoreUrl | IdempotencyStore | (() => IdempotencyStore) | undefined;
@@ -194,12 +186,7 @@ export interface IdempotencyModuleOptions {
   readonly purgeEveryMs?: number;
 }
 
-/**
- * Identifies the sender of a request.
- *
- * @example
- * const caller: CallerOfRequest = (request: { user: { id: string } }) => request.user.id;
- */
+/** Identifies the sender of a request. */
 export type CallerOfRequest = (request: never) => string | undefined;
 
 /** The part of the module's options that matters for `@Idempotent`. */

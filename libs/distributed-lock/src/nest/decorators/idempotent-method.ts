@@ -8,14 +8,6 @@ import { declaredSourceOf, readMethodSource, resultKindOf, type DecoratedMethod 
 /**
  * Options of `@Idempotent`. Durations are milliseconds. Omitted options come from the module's
  * `idempotency.defaults`.
- *
- * @example
- * class Payouts {
- *   @ Idempotent('payout:<id>', { onCrash: 'reject', retentionMs: 7 * 24 * 60 * 60 * 1_000 })
- *   async pay(id: string): Promise<string> {
- *     return bank.pay({ id });
- *   }
- * }
  */
 export interface IdempotentOptions extends Omit<
   RunOnceOptions<unknown>,

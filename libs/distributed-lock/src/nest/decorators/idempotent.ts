@@ -8,12 +8,7 @@ import { wrapMethod } from './wrap-method.js';
 import { IDEMPOTENCY_DEFAULT_RULES } from '../../idempotency/index.js';
 import { LockConfigInvalidError, readOptions, type OptionRules } from '../../locks/index.js';
 
-/**
- * What `@Idempotent(…)` returns. It checks the method against the key.
- *
- * @example
- * const OncePerEvent: IdempotentDecorator<string> = Idempotent('event:<event.id>');
- */
+/** What `@Idempotent(…)` returns. It checks the method against the key. */
 export type IdempotentDecorator<K> = <M extends Method>(
   target: object,
   name: string | symbol,

@@ -4,12 +4,7 @@ import { readOptions, LockConfigInvalidError, type LeaderOptions, type Lease } f
 import { injectLocks } from './app-services.js';
 import { isStaticOwner } from './method-source.js';
 
-/**
- * What `@Leading(…)` returns. The method gets the lease of its term, and returns a promise that lasts as long as the term should.
- *
- * @example
- * const LeadsPrices: LeadingDecorator = Leading('price-feed');
- */
+/** What `@Leading(…)` returns. The method gets the lease of its term, and returns a promise that lasts as long as the term should. */
 export type LeadingDecorator = <M extends (lease: Lease) => Promise<unknown>>(
   target: object,
   name: string | symbol,

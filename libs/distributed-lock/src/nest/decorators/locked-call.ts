@@ -21,15 +21,7 @@ import { keysOfMethod, type KeyOf, type KeysSource } from './method-key.js';
 import type { MethodCall } from './method-plan.js';
 import { readMethodSource, resultKindOf, type DecoratedMethod, type ResultKind } from './method-source.js';
 
-/**
- * Options of `@Locked`. Durations are milliseconds. Omitted options come from the module's `defaults`.
- *
- * @example
- * class Reports {
- *   @ Locked('report', { waitMs: 60_000 })
- *   async write(): Promise<void> {}
- * }
- */
+/** Options of `@Locked`. Durations are milliseconds. Omitted options come from the module's `defaults`. */
 export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOptions, 'signal'> {
   /**
    * What to do when the lock stays busy. Default `'throw'`. With `'skip'` the call does not wait, unless you
@@ -54,35 +46,14 @@ export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOp
  * - `'throw'`: the call rejects with `LOCK_TIMEOUT`.
  * - `'skip'`: the call resolves with undefined, or the stream ends empty. `LockEvents` emits `skipped`.
  * - A function: the call gets what it returns or throws.
- *
- * @example
- * class Reports {
- *   @ Locked('report', { onBusy: 'skip' })
- *   async write(): Promise<void> {}
- * }
  */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the arguments of whatever method is decorated; LockedDecorator checks them
 export type OnBusy = 'throw' | 'skip' | ((busy: BusyLock, ...args: any[]) => unknown);
 
-/**
- * Identifies the busy lock. It is an error, so `onBusy` may throw it.
- *
- * @example
- * class Reports {
- *   @ Locked('report', { onBusy: (busy: BusyLock) => `Another process is writing it. Ask again in ${busy.retryAfterMs} ms.` })
- *   async write(): Promise<string> {
- *     return 'written';
- *   }
- * }
- */
+/** Identifies the busy lock. It is an error, so `onBusy` may throw it. */
 export type BusyLock = LockTimeoutError & { readonly key: string; readonly store: string };
 
-/**
- * Finds a lease among the arguments of the method. If there is none, the call takes the lock.
- *
- * @example
- * const lease: LeaseSource = (command: { lease?: Lease }) => command.lease;
- */
+/** Finds a lease among the arguments of the method. If there is none, the call takes the lock. */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the arguments of whatever method is decorated
 export type LeaseSource = (...args: any[]) => Lease | undefined;
 

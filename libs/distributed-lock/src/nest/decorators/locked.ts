@@ -14,12 +14,7 @@ import type { DecoratedMethod, Method } from './method-source.js';
 import type { Fits } from './method-types.js';
 import { decoratedMethodsOf, wrapMethod } from './wrap-method.js';
 
-/**
- * What `@Locked(…)` returns. It checks the method against the key and the options.
- *
- * @example
- * const LockedInvoice: LockedDecorator<string, OnBusy> = Locked('invoice:<id>');
- */
+/** What `@Locked(…)` returns. It checks the method against the key and the options. */
 export type LockedDecorator<K, Busy extends OnBusy> = <M extends Method>(
   target: object,
   name: string | symbol,

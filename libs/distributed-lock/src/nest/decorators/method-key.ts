@@ -18,29 +18,16 @@ import type { DecoratedMethod, Parameter } from './method-source.js';
 /**
  * The key of a decorator: a template such as `'invoice:<id>'`, a `lockKey()`, or a function of the method's
  * arguments.
- *
- * @example
- * const LockedForAMinute = (key: KeySource) => Locked(key, { maxHoldMs: 60_000 });
  */
 export type KeySource = string | { readonly template: KeyTemplate } | KeyFunction;
 
-/**
- * The key of `@Locked`, or a list of keys that are locked together.
- *
- * @example
- * const accounts: KeysSource = ['account:<from>', 'account:<to>'];
- */
+/** The key of `@Locked`, or a list of keys that are locked together. */
 export type KeysSource =
   | KeySource
   | readonly (string | { readonly template: KeyTemplate })[]
   | ((...args: never[]) => readonly (string | LabelledKey)[]);
 
-/**
- * Makes the key of a call from the arguments of the method.
- *
- * @example
- * const key: KeyFunction = (order: { invoiceId: string }) => `invoice:${order.invoiceId}`;
- */
+/** Makes the key of a call from the arguments of the method. */
 export type KeyFunction = (...args: never[]) => string | LabelledKey;
 
 /** Makes the key of a call. `'verbatim'` does not normalize the values of a template. */

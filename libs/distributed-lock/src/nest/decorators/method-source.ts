@@ -58,16 +58,6 @@ export type Method = (...args: any[]) => unknown;
  * - `promise`: until it settles
  * - `observable`: from subscribe to complete, error or unsubscribe
  * - `async-iterable`: from the first `next()` to the end, `return()` or `throw()`
- *
- * @example
- * import { from, type Observable } from 'rxjs';
- *
- * class Exports {
- *   @ Locked('export', { returns: 'observable' })
- *   rows(): Observable<Invoice> {
- *     return from([invoice]);
- *   }
- * }
  */
 export type ResultKind = 'promise' | 'observable' | 'async-iterable';
 

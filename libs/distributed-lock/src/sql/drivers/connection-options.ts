@@ -3,12 +3,7 @@ import type { ConnectionOptions } from 'node:tls';
 import { mergeTls, parseStoreAddress, takeTlsParameters } from '../../addresses/index.js';
 import { LockConfigInvalidError } from '../../locks/index.js';
 
-/**
- * The part of TypeORM's `DataSourceOptions` that says where a database is and how to connect.
- *
- * @example
- * const options: DatabaseConnectionOptions = connectionOptions('postgres://billing@db/billing');
- */
+/** The part of TypeORM's `DataSourceOptions` that says where a database is and how to connect. */
 export interface DatabaseConnectionOptions {
   readonly type: 'postgres' | 'mysql';
   readonly url: string;

@@ -11,12 +11,7 @@ import { openPostgres, type PgPool, type PgPoolClass } from './postgres.js';
 import type { SqliteHandle } from './sqlite-handle.js';
 import { openSqlite, requireSqliteFile, type SqliteDriver } from './sqlite.js';
 
-/**
- * A database URL, a pool of `pg` or `mysql2`, a `better-sqlite3` database, or the result of {@link sqlDatabase}.
- *
- * @example
- * const source: SqlSource = 'postgres://billing@db/billing';
- */
+/** A database URL, a pool of `pg` or `mysql2`, a `better-sqlite3` database, or the result of {@link sqlDatabase}. */
 export type SqlSource =
   | string
   | SqlDatabase
@@ -24,12 +19,7 @@ export type SqlSource =
   | { readonly getConnection: unknown }
   | { readonly pragma: unknown };
 
-/**
- * Options of {@link sqlDatabase}.
- *
- * @example
- * const options: SqlDatabaseOptions = { schema: 'billing' };
- */
+/** Options of {@link sqlDatabase}. */
 export interface SqlDatabaseOptions {
   /** PostgreSQL only: the schema of the tables. Default: `?schema=` in the URL, or else the `search_path`. */
   readonly schema?: string;

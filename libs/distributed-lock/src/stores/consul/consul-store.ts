@@ -38,12 +38,7 @@ import {
 import { Attempts, HoldSessions } from './hold-sessions.js';
 import { ReleaseWatch } from './release-watch.js';
 
-/**
- * Options of {@link consulStore}.
- *
- * @example
- * const options: ConsulStoreOptions = { url: 'http://127.0.0.1:8500', token: process.env.CONSUL_TOKEN };
- */
+/** Options of {@link consulStore}. */
 export interface ConsulStoreOptions {
   /** The URL of an agent, such as `http://127.0.0.1:8500`. */
   readonly url: string;

@@ -24,12 +24,7 @@ import { EtcdCommands, leaseOf, type KeyRecord } from './etcd-commands.js';
 import { EtcdError, Gateway, isForbidden, isLoginWrong, type EtcdCredentials } from './gateway.js';
 import { ReleaseWatch } from './release-watch.js';
 
-/**
- * Options of {@link etcdStore}.
- *
- * @example
- * const options: EtcdStoreOptions = { hosts: ['http://a:2379', 'http://b:2379', 'http://c:2379'], keyPrefix: 'billing/' };
- */
+/** Options of {@link etcdStore}. */
 export interface EtcdStoreOptions {
   /** The cluster members, such as `http://127.0.0.1:2379`, tried in order. */
   readonly hosts: string | readonly string[];

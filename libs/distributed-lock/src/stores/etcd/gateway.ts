@@ -9,12 +9,7 @@ export interface GatewaySettings {
   readonly tls?: TlsOptions | undefined;
 }
 
-/**
- * A user of etcd, for its option `auth`.
- *
- * @example
- * const auth: EtcdCredentials = { username: 'billing', password: process.env.ETCD_PASSWORD ?? '' };
- */
+/** A user of etcd, for its option `auth`. */
 export interface EtcdCredentials {
   readonly username: string;
   readonly password: string;

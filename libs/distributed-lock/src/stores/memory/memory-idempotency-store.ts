@@ -15,12 +15,7 @@ import {
   type StoredResult,
 } from '../../idempotency/index.js';
 
-/**
- * Options of {@link memoryIdempotencyStore}.
- *
- * @example
- * memoryIdempotencyStore({ maxRecords: 100_000 });
- */
+/** Options of {@link memoryIdempotencyStore}. */
 export interface MemoryIdempotencyStoreOptions {
   /** The record limit. Beyond it, new calls are rejected, since eviction could run work twice. Default 10 000. */
   readonly maxRecords?: number;

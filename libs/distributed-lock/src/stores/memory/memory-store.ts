@@ -25,13 +25,7 @@ interface Held {
   endsAtMs: number;
 }
 
-/**
- * Options of {@link memoryStore}.
- *
- * @example
- * const clock = new ManualClock();
- * memoryStore({ clock }); // in a test: leases end when you move the clock
- */
+/** Options of {@link memoryStore}. */
 export interface MemoryStoreOptions {
   /** Replaces clocks and timers, for tests. */
   readonly clock?: Clock;

@@ -39,12 +39,7 @@ interface KeyPrefixOfAnswers {
 
 type WhereRedisIs<Options> = Options extends unknown ? Omit<Options, 'minReplicas' | 'keyPrefix'> : never;
 
-/**
- * Options as for `redisStore()`, without `minReplicas`.
- *
- * @example
- * const options: RedisIdempotencyStoreOptions = { url: 'redis://localhost:6379', keyPrefix: 'billing-results:' };
- */
+/** Options as for `redisStore()`, without `minReplicas`. */
 export type RedisIdempotencyStoreOptions = KeyPrefixOfAnswers & WhereRedisIs<RedisStoreOptions>;
 
 /** Shorter leases would be over before a busy network has answered. */

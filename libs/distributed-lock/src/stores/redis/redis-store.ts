@@ -61,13 +61,7 @@ interface RedisStoreSettings {
   readonly minReplicas?: number;
 }
 
-/**
- * Options of `redisStore()`. Set one of `url`, `client`, `sentinels` and `cluster`.
- *
- * @example
- * const sentinels = [{ host: '10.0.0.1', port: 26379 }];
- * const options: RedisStoreOptions = { sentinels, name: 'mymaster', minReplicas: 1 };
- */
+/** Options of `redisStore()`. Set one of `url`, `client`, `sentinels` and `cluster`. */
 export type RedisStoreOptions = RedisStoreSettings & RedisTarget;
 
 /** In the value of an owner key, the owner id comes after that. */

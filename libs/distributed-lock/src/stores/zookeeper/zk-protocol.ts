@@ -44,12 +44,7 @@ export class ZkError extends Error {
 export const hasZkCode = (error: unknown, code: number): boolean =>
   error instanceof ZkError && error.code === code;
 
-/**
- * A user of ZooKeeper. What this user creates belongs to this user alone.
- *
- * @example
- * const auth: ZkAuth = { scheme: 'digest', credentials: 'billing:secret' };
- */
+/** A user of ZooKeeper. What this user creates belongs to this user alone. */
 export interface ZkAuth {
   readonly scheme: string;
   readonly credentials: string;

@@ -36,12 +36,7 @@ import {
   type ZkNode,
 } from './zk-protocol.js';
 
-/**
- * Options of {@link zookeeperStore}.
- *
- * @example
- * const options: ZooKeeperStoreOptions = { hosts: ['a:2181', 'b:2181', 'c:2181'], root: '/billing/locks' };
- */
+/** Options of {@link zookeeperStore}. */
 export interface ZooKeeperStoreOptions {
   /** The ensemble members, such as `127.0.0.1:2181`, tried in order. */
   readonly hosts: string | readonly string[];

@@ -29,12 +29,7 @@ export interface LockStoreHarness {
   peek?(key: string): Promise<'taken' | 'free'>;
 }
 
-/**
- * One promise that a store of locks has to keep. Any test runner can run it.
- *
- * @example
- * const names = lockStoreConformance.map((promise: ConformanceCase) => promise.name);
- */
+/** One promise that a store of locks has to keep. Any test runner can run it. */
 export interface ConformanceCase {
   readonly name: string;
   /** @deprecated Never set. Use `name`. */

@@ -1,11 +1,6 @@
 import type { IdempotencyStore } from '../../idempotency/index.js';
 
-/**
- * What a conformance case needs of the store under test. One harness serves all cases, one after the other.
- *
- * @example
- * const harness: IdempotencyStoreHarness = { connect: async () => myRecords(server.url), purgesItself: false };
- */
+/** What a conformance case needs of the store under test. One harness serves all cases, one after the other. */
 export interface IdempotencyStoreHarness {
   /** A store on a connection of its own, as another process would have. Cases close what they connect. */
   connect(): Promise<IdempotencyStore>;
@@ -13,12 +8,7 @@ export interface IdempotencyStoreHarness {
   readonly purgesItself: boolean;
 }
 
-/**
- * One promise that a store of idempotency records has to keep. Any test runner can run it.
- *
- * @example
- * const names = idempotencyStoreConformance.map((promise: IdempotencyConformanceCase) => promise.name);
- */
+/** One promise that a store of idempotency records has to keep. Any test runner can run it. */
 export interface IdempotencyConformanceCase {
   readonly name: string;
   /** @deprecated Never set. Use `name`. */

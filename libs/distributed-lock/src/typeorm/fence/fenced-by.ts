@@ -14,24 +14,10 @@ import {
  * - `refuse`: it throws `UNFENCED_WRITE`.
  * - `warn`: it passes, with a warning once per call site.
  * - `allow`: it passes.
- *
- * @example
- * DistributedLockTypeOrmModule.forRoot({ unfencedWrites: 'warn' }); // until all writes have their locks
  */
 export type UnfencedWrites = 'refuse' | 'warn' | 'allow';
 
-/**
- * Options of `@FencedBy`.
- *
- * @example
- * // report.entity.ts
- *   @ Entity()
- *   @ FencedBy('report:<id>', { unfencedWrites: 'allow' })
- *   class Report {
- *     @ PrimaryColumn() id: string;
- *     @ LockTokenColumn() lockToken: number;
- *   }
- */
+/** Options of `@FencedBy`. */
 export interface FencedByOptions {
   /** Overrides the guard's `unfencedWrites` for this entity. */
   readonly unfencedWrites?: UnfencedWrites;

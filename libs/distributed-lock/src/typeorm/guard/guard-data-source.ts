@@ -83,12 +83,7 @@ import { TokenValues, WriteGuard } from './write-guard.js';
 import { tolerateFailedRaises } from './write-probes.js';
 import { WriteTokens } from './write-tokens.js';
 
-/**
- * How writes are guarded.
- *
- * @example
- * guardDataSource(dataSource, locks, { unfencedWrites: 'warn', replicaReads: 'allow' });
- */
+/** How writes are guarded. */
 export interface GuardOptions {
   /**
    * `observe` rejects no write. It reports what `enforce` would reject in the log, on the dashboard and as

@@ -6,12 +6,7 @@ import { LockConfigInvalidError } from '../../locks/index.js';
 import { type Dialect } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 
-/**
- * The name of the token column.
- *
- * @example
- * await addLockTokenColumn(runner, 'invoice', { column: 'lock_token' });
- */
+/** The name of the token column. */
 export interface TokenColumnOptions {
   /** The name of the column in the database. Default: what the naming strategy of the DataSource makes of `lockToken`. The functions that only return SQL use `lockToken`. */
   readonly column?: string;

@@ -5,12 +5,7 @@ import { type Dialect } from '../../sql/index.js';
 import { dialectOf, MethodLayer, dataSourceOf } from '../database/index.js';
 import { derivedName, quoteName, runStatements, tableName, type TableName, tableOf } from './token-column.js';
 
-/**
- * What the trigger has to know about the table.
- *
- * @example
- * installWriteTriggerSql('sqlite', 'invoice', { primaryKey: ['id'] });
- */
+/** What the trigger has to know about the table. */
 export interface WriteTriggerOptions {
   /** The primary key columns. Only SQLite needs them, to detect an `INSERT OR REPLACE` of an existing row. */
   readonly primaryKey?: readonly string[];

@@ -32,12 +32,7 @@ import {
 } from './bounded.js';
 import { type DataSourceChoice, onlyDataSource } from './rows.js';
 
-/**
- * Options of {@link withAdvisoryLock}.
- *
- * @example
- * await withAdvisoryLock('import', (manager) => manager.save(invoice), { onBusy: 'skip' });
- */
+/** Options of {@link withAdvisoryLock}. */
 export interface AdvisoryLockOptions extends TimeoutOption, DataSourceChoice {
   /**
    * If another transaction holds the lock: `'throw'` (default) throws `LOCK_TIMEOUT`, and `'skip'` returns
@@ -46,12 +41,7 @@ export interface AdvisoryLockOptions extends TimeoutOption, DataSourceChoice {
   readonly onBusy?: 'throw' | 'skip';
 }
 
-/**
- * The work of {@link withAdvisoryLock}. Its transaction begins after the lock was taken.
- *
- * @example
- * const addInvoice: LockedTransaction<Invoice> = (manager) => manager.save(invoice);
- */
+/** The work of {@link withAdvisoryLock}. Its transaction begins after the lock was taken. */
 export type LockedTransaction<T> = (manager: EntityManager) => Promise<T> | T;
 
 interface AdvisoryLimits {

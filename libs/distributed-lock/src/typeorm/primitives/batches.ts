@@ -21,12 +21,7 @@ import {
   withLockLimit,
 } from './bounded.js';
 
-/**
- * Which rows a batch takes.
- *
- * @example
- * const ready: BatchChoice<Invoice> = { where: { status: 'READY' }, order: { id: 'ASC' }, limit: 20 };
- */
+/** Which rows a batch takes. */
 export interface BatchChoice<E extends ObjectLiteral> extends TimeoutOption, DataSourceChoice {
   /** Selects rows by the table's own columns, without relations. */
   readonly where: FindOptionsWhere<E>;
@@ -104,12 +99,7 @@ export function requireLimit(limit: unknown): void {
   );
 }
 
-/**
- * Which rows {@link leaseBatch} takes, and for how long.
- *
- * @example
- * const options: LeaseBatchOptions<Invoice> = { where: { status: 'READY' }, limit: 5, ttlMs: 60_000 };
- */
+/** Which rows {@link leaseBatch} takes, and for how long. */
 export interface LeaseBatchOptions<E extends ObjectLiteral> extends BatchChoice<E>, DataSourceChoice {
   /** How long the rows are leased, unless you call `extend()`. */
   readonly ttlMs: number;

@@ -11,12 +11,7 @@ import { countdown, driverCode, retryTransient, withMysqlLockLimit } from '../..
 import { dialectOf, dataSourceOf } from '../database/index.js';
 import { guardOf } from '../guard/index.js';
 
-/**
- * The lock wait timeout of a primitive, in milliseconds.
- *
- * @example
- * await transition(invoices, '42', 'READY', 'SETTLING', {}, { timeoutMs: 1_000 });
- */
+/** The lock wait timeout of a primitive, in milliseconds. */
 export interface TimeoutOption {
   /**
    * The lock wait timeout. 0 tries once. MariaDB and MySQL round up to whole seconds, and MySQL waits at

@@ -18,12 +18,7 @@ import {
 
 const PASS_LEASES = 'To use another lock than the innermost one, pass its lease: { leases: [lease] }';
 
-/**
- * Options of {@link fencedTransaction}.
- *
- * @example
- * await fencedTransaction((manager) => manager.save(invoice), { leases: [lease], isolation: 'SERIALIZABLE' });
- */
+/** Options of {@link fencedTransaction}. */
 export interface FencedTransactionOptions {
   /** Default: that of `manager`, or the only guarded DataSource whose rows the lock protects. */
   readonly dataSource?: DataSource;

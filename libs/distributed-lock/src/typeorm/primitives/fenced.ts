@@ -3,12 +3,7 @@ import type { DataSource, ObjectLiteral, Repository } from 'typeorm';
 import { LockConfigInvalidError } from '../../locks/index.js';
 import { guardOf } from '../guard/index.js';
 
-/**
- * What {@link fenced} returns: four methods of a repository.
- *
- * @example
- * const removeOf = (rows: FencedRepository<Invoice>, id: string) => rows.delete({ id });
- */
+/** What {@link fenced} returns: four methods of a repository. */
 export type FencedRepository<Entity extends ObjectLiteral> = Pick<
   Repository<Entity>,
   'delete' | 'softDelete' | 'restore' | 'upsert'

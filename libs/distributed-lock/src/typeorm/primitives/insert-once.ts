@@ -7,23 +7,13 @@ import { guardOf } from '../guard/index.js';
 import { boundedWrite, isInTransaction, timeoutOf, type TimeoutOption } from './bounded.js';
 import { type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
 
-/**
- * Options of {@link insertOnce}.
- *
- * @example
- * await insertOnce(invoices, { id: '42', status: 'NEW' }, { key: ['id'], timeoutMs: 1_000 });
- */
+/** Options of {@link insertOnce}. */
 export interface InsertOnceOptions<E> extends TimeoutOption, DataSourceChoice {
   /** The properties of the unique key. Default: the primary key. */
   readonly key?: readonly (keyof E & string)[];
 }
 
-/**
- * What {@link insertOnce} has found or made.
- *
- * @example
- * const { inserted, row }: InsertedOnce<Invoice> = await insertOnce(invoices, { id: '42', status: 'NEW' });
- */
+/** What {@link insertOnce} has found or made. */
 export interface InsertedOnce<E> {
   /** True when this call inserted the row. */
   readonly inserted: boolean;

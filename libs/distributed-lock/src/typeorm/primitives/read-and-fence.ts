@@ -11,12 +11,7 @@ import {
 } from '../../locks/index.js';
 import { type DataSourceGuard, guardOf, guardsOfLease } from '../guard/index.js';
 
-/**
- * Options of {@link readAndFence}.
- *
- * @example
- * await dataSource.transaction((manager) => readAndFence(Invoice, '42', { manager }));
- */
+/** Options of {@link readAndFence}. */
 export interface ReadAndFenceOptions {
   /** Default: that of `manager`, or the guarded DataSource in which the lock protects the entity. */
   readonly dataSource?: DataSource;

@@ -19,12 +19,7 @@ import {
 import { dialectOf, dataSourceOf } from '../database/index.js';
 import { type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
 
-/**
- * Options of {@link withRowLock}.
- *
- * @example
- * await withRowLock(invoices, '42', (invoice, manager) => manager.remove(invoice), { mode: 'update', onBusy: 'skip' });
- */
+/** Options of {@link withRowLock}. */
 export interface RowLockOptions extends TimeoutOption, DataSourceChoice {
   /**
    * If another transaction holds the lock: `'throw'` (default) throws `LOCK_TIMEOUT`, and `'skip'` returns

@@ -8,18 +8,10 @@ import { guardedDataSources } from '../guard/index.js';
  *
  * A repository selects the database. With `manager.getRepository(Invoice)` the work is a part of that
  * transaction. An entity alone means the guarded DataSource that has it, and no transaction.
- *
- * @example
- * const start = (rows: RowsOf<Invoice>, id: string) => transition(rows, id, 'READY', 'SETTLING');
  */
 export type RowsOf<E extends ObjectLiteral> = EntityTarget<E> | Repository<E>;
 
-/**
- * Selects the database, if several have the entity.
- *
- * @example
- * await transition(Invoice, '42', 'READY', 'SETTLING', {}, { dataSource });
- */
+/** Selects the database, if several have the entity. */
 export interface DataSourceChoice {
   /** For an entity without a repository. Default: the guarded DataSource that has the entity. */
   readonly dataSource?: DataSource;

@@ -5,12 +5,7 @@ import { affectedRows, type DataSourceChoice, repositoryOf, type RowsOf } from '
 import { boundedWrite, timeoutOf, type TimeoutOption } from './bounded.js';
 import { idOf } from './row-lock.js';
 
-/**
- * Options of {@link transition}.
- *
- * @example
- * await transition(invoices, '42', 'READY', 'PAID', {}, { property: 'status' });
- */
+/** Options of {@link transition}. */
 export interface TransitionOptions<P extends string = string> extends TimeoutOption, DataSourceChoice {
   /** The property that changes. Default `status`. */
   readonly property?: P;

@@ -20,12 +20,7 @@ interface RedlockSettings {
   readonly tls?: ConnectionOptions;
 }
 
-/**
- * An odd number of servers, at least three. Pass their URLs or your own clients.
- *
- * @example
- * const options: RedlockStoreOptions = { urls: ['redis://a:6379', 'redis://b:6379', 'redis://c:6379'] };
- */
+/** An odd number of servers, at least three. Pass their URLs or your own clients. */
 export type RedlockStoreOptions = RedlockSettings &
   (
     | {

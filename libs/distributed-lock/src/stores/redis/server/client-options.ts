@@ -6,13 +6,7 @@ import type { RedisOptions } from 'ioredis';
 import { mergeTls, normalizeRedisUrl, takeTlsParameters } from '../../../addresses/index.js';
 import type { OptionRules } from '../../../locks/index.js';
 
-/**
- * Login and TLS for Sentinel and Cluster. For a single server, put the login in the URL.
- *
- * @example
- * const access: RedisAccess = { password: process.env.REDIS_PASSWORD, tls: {} };
- * redisStore({ cluster: [{ host: '10.0.0.1', port: 6379 }], access });
- */
+/** Login and TLS for Sentinel and Cluster. For a single server, put the login in the URL. */
 export interface RedisAccess {
   readonly username?: string;
   readonly password?: string;

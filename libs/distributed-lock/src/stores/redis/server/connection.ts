@@ -18,12 +18,7 @@ export type { RedisAccess };
 /** Early 5.x releases have no named export `Redis`. */
 const IoRedis: typeof Redis = ioredis.default;
 
-/**
- * Where a Sentinel, or a node of a cluster, listens.
- *
- * @example
- * const sentinels: RedisAddress[] = [{ host: '10.0.0.1', port: 26379 }];
- */
+/** Where a Sentinel, or a node of a cluster, listens. */
 export interface RedisAddress {
   readonly host: string;
   readonly port: number;
@@ -70,25 +65,12 @@ type RedisTopology =
       readonly sentinels?: undefined;
     };
 
-/**
- * What {@link RedisClient.pipeline} returns. It sends its commands one after the other on one connection.
- *
- * @example
- * const pipeline: RedisPipeline = new Redis().pipeline([['ping'], ['ping']]);
- */
+/** What {@link RedisClient.pipeline} returns. It sends its commands one after the other on one connection. */
 export interface RedisPipeline {
   exec(): Promise<[error: Error | null, reply: unknown][] | null>;
 }
 
-/**
- * What a store uses of an ioredis client (5 or 6). Any other client with the first three methods will do.
- *
- * @example
- * import { Redis } from 'ioredis';
- *
- * const client: RedisClient = new Redis('redis://localhost:6379');
- * redisStore({ client });
- */
+/** What a store uses of an ioredis client (5 or 6). Any other client with the first three methods will do. */
 export interface RedisClient {
   evalsha(sha1: string, numberOfKeys: number, ...keysAndArguments: string[]): Promise<unknown>;
   eval(script: string, numberOfKeys: number, ...keysAndArguments: string[]): Promise<unknown>;

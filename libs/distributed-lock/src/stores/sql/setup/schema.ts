@@ -4,12 +4,7 @@ import { DEFAULT_IDEMPOTENCY_TABLE, idempotencyTableSql } from '../idempotency-t
 import { DEFAULT_LEASE_TABLE, leaseTableSql, PROCESS_TABLE } from '../lease-table/index.js';
 import { includesRecordTable, type LockTablesOptions } from './deprecated.js';
 
-/**
- * Where to create the tables.
- *
- * @example
- * createLockTablesSql('postgres', { schema: 'billing' });
- */
+/** Where to create the tables. */
 export interface LockTablesSqlOptions extends LockTablesOptions {
   /** Only for PostgreSQL. Default: the first schema in the `search_path` of the session. */
   readonly schema?: string;

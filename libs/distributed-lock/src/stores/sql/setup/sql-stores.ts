@@ -5,12 +5,7 @@ import { recordTableStore } from '../idempotency-table/index.js';
 import { leaseTableStore } from '../lease-table/index.js';
 import { advisoryLockStore, namedLockStore } from '../session-locks/index.js';
 
-/**
- * Options of {@link sqlStore}.
- *
- * @example
- * const options: SqlStoreOptions = { database: 'postgres://billing@db/billing', poolSize: 8 };
- */
+/** Options of {@link sqlStore}. */
 export interface SqlStoreOptions {
   /** A URL, your pool, or `sqlDatabase()`. A pool only supplies settings, and is neither used nor closed. */
   readonly database: SqlSource;
@@ -54,12 +49,7 @@ export function lockStoreIn(
   throw new LockConfigInvalidError('SQLite has no session locks. Omit the option sessionLocks.');
 }
 
-/**
- * Options of {@link sqlIdempotencyStore}.
- *
- * @example
- * const options: SqlIdempotencyStoreOptions = { database: 'postgres://billing@db/billing', poolSize: 8 };
- */
+/** Options of {@link sqlIdempotencyStore}. */
 export interface SqlIdempotencyStoreOptions {
   /** As in `sqlStore()`. */
   readonly database: SqlSource;
