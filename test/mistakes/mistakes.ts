@@ -33,7 +33,7 @@ function awaitedConnectionMark(verb: string): SourceChange {
 export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'an ORM transaction ignores a newer owner',
-    file: 'orm/adapter-transactions.ts',
+    file: 'orm/adapter-fence.ts',
     instead: 'throw rejection;',
     write: 'return;',
     spec: 'test/orm/fenced-database.spec.ts',
@@ -61,7 +61,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'an ORM transaction hides a swallowed error',
     file: 'orm/adapter-transactions.ts',
-    instead: 'await this.protocol.requireIntact(session);',
+    instead: 'await this.protocol.requireIntact(ownSession);',
     write: 'void 0;',
     spec: 'test/orm/fenced-database.spec.ts',
     test: 'after a swallowed error',

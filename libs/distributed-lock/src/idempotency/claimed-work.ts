@@ -209,6 +209,9 @@ export class ClaimedWork<T> {
   }
 }
 
+/** Attempts with an unconfirmed COMMIT. */
+const withUnknownEffect = new WeakSet<TakenOver>();
+
 /** Runs the user's function under the shared rules for outcomes, termination and shutdown. */
 export async function runBody<T>(
   call: RunOnceCall<T>,
@@ -220,7 +223,12 @@ export async function runBody<T>(
   body.onlyDelegates = call.options.onlyDelegates;
   body.startsWithOneCall = () => startsWithOneCall(Function.prototype.toString.call(work));
   body.attempt = attempt;
-  const value = await body.run(() => work(attempt));
+  let value: T;
+  try {
+    value = await body.run(() => work(attempt));
+  } finally {
+    if (body.hasUnknownEffect) withUnknownEffect.add(attempt);
+  }
   if (body.wasInterrupted) throw leaseLost(call, attempt.attempt, { reason: 'session-ended', value });
   return value;
 }
@@ -251,7 +259,7 @@ export async function failedWith<T>(
   error: unknown,
   attempt: TakenOver,
 ): Promise<RecordEnding> {
-  if (hasCode(error, ...UNKNOWN_OUTCOME)) return CRASHED;
+  if (hasCode(error, ...UNKNOWN_OUTCOME) || withUnknownEffect.has(attempt)) return CRASHED;
   const description = call.options.finalErrors?.describe(error);
   // The caller is told that the outcome is unknown, so `onCrash` decides on the retry. Contention must not use up `maxAttempts`.
   if (description === undefined && (error as Partial<LockError> | undefined)?.outcome === 'unknown')

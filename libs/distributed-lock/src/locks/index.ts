@@ -162,7 +162,7 @@ export { currentRequest, runInRequest, type RequestScope } from './request-scope
 export { currentExecution, Execution } from './execution.js';
 export { Lifecycle, shuttingDown } from './lifecycle.js';
 export { startsWithOneCall } from './delegation.js';
-export { Body, errorOfStartedWork, isCoveredByRecord } from './outcomes.js';
+export { Body, errorOfStartedWork, isCoveredByRecord, markOutcomeUnknown } from './outcomes.js';
 export { namedTenant } from './scope.js';
 export { probeLock, tryEachMember } from './probe.js';
 export { openStore } from './open-store.js';

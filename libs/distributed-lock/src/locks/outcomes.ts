@@ -1,3 +1,4 @@
+import { contextChain } from './async-context.js';
 import { nextMoment } from './clock.js';
 import { didNotRun, hasCode, isLockError, type LeaseLostError } from './errors.js';
 import { Execution } from './execution.js';
@@ -14,6 +15,16 @@ export function errorOfStartedWork(error: unknown): unknown {
     ...(!isLockError(error) && { retryAfterMs: null }),
   };
   return Object.assign(Object.isFrozen(error) ? { ...(error as object) } : (error as object), correction);
+}
+
+/**
+ * For an error after which a write may have been committed, or work may still run. The idempotent calls around the caller count as
+ * crashed if they fail, even with another error. Returns `error`, with `outcome: 'unknown'`.
+ */
+export function markOutcomeUnknown<E>(error: E): E {
+  for (const part of contextChain.parts) if (part instanceof Body) part.hasUnknownEffect = true;
+  if (typeof error === 'object' && error !== null) Reflect.set(error, 'outcome', 'unknown');
+  return error;
 }
 
 const leftOnlyIdempotentBodies = new WeakSet<object>();
@@ -44,6 +55,8 @@ export class Body extends Execution {
   startsWithOneCall: () => boolean = () => false;
   /** True if a nested call failed after the grace period. The result is then incomplete, even if the body caught the error. */
   wasInterrupted = false;
+  /** See {@link markOutcomeUnknown}. */
+  hasUnknownEffect = false;
   /** The moment of the body's first `await`. */
   #yieldedAt = Infinity;
   #nestedCalls = 0;

@@ -7,6 +7,8 @@ import {
   labelledKey,
   matchKey,
   nameIn,
+  type OuterTransaction,
+  type ResumeRules,
 } from '../locks/index.js';
 import {
   DatabaseFence,
@@ -17,7 +19,9 @@ import {
   StaleSessions,
   TenantKeys,
 } from '../sql/fence/index.js';
-import { requireUsableTable, type SqlDatabase } from '../sql/index.js';
+import { requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
+import { SessionWatch } from '../sql/transaction/index.js';
+import type { Nesting } from './nesting.js';
 import { identify, type TableIdentity } from './same-database.js';
 
 export const BOOT_STEP_MS = 15_000;
@@ -33,7 +37,7 @@ interface AdapterFenceOptions {
   readonly idleLimitMs: number | false | undefined;
   readonly isOpen: () => boolean;
   readonly verify: () => Promise<void>;
-  readonly runIdempotent: <T>(key: string, work: () => T) => T;
+  readonly nesting: Nesting<unknown>;
 }
 
 export interface Owners {
@@ -50,6 +54,7 @@ function lockedWith(lease: Lease | undefined): readonly Lease['hold'][] {
 /** The fence of a `FencedDatabase`. It knows key templates instead of entities. */
 export class AdapterFence extends DatabaseFence {
   readonly staleSessions: StaleSessions;
+  readonly sessions: SessionWatch;
   readonly #tenantKeys: TenantKeys;
   readonly #limits: { behindPooler: boolean };
 
@@ -61,12 +66,21 @@ export class AdapterFence extends DatabaseFence {
     const entities = templates.map((template) => ({ name: NAME, template }));
     super({ ...options, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
     this.staleSessions = staleSessions;
+    this.sessions = new SessionWatch(locks.events);
     this.#tenantKeys = tenantKeys;
     this.#limits = limits;
   }
 
   barOpenTransactions<T>(key: string, work: () => Promise<T>): Promise<T> {
-    return this.options.runIdempotent(key, work);
+    return this.options.nesting.runIdempotent(key, work);
+  }
+
+  outerTransactions(): readonly OuterTransaction[] {
+    return this.options.nesting.outerOfCall();
+  }
+
+  get resumeRules(): ResumeRules {
+    return this.options.nesting;
   }
 
   /** The locks and received tokens of the current call. The innermost lock counts even if it was released, so that late work fails. */
@@ -76,11 +90,18 @@ export class AdapterFence extends DatabaseFence {
     const leases = all.filter(
       (lease) => (innermost.includes(lease.hold) || lease.state.kind !== 'released') && this.concerns(lease),
     );
-    const received = handedOverTokens()
+    const own = lockedWith(leases[0]);
+    return {
+      owners: [...leases, ...this.receivedTokens()],
+      outer: leases.filter(({ hold }) => !own.includes(hold)),
+    };
+  }
+
+  /** The tokens that were handed over to the current call, and match a key. */
+  receivedTokens(): readonly PinOwner[] {
+    return handedOverTokens()
       .filter(({ key }) => this.#templateOf(key))
       .map(({ key, token }) => ({ key, token, qualifiedKey: this.#tenantKeys.qualify(key) }));
-    const own = lockedWith(leases[0]);
-    return { owners: [...leases, ...received], outer: leases.filter(({ hold }) => !own.includes(hold)) };
   }
 
   /** Checks the table on our own connections. */
@@ -102,6 +123,14 @@ export class AdapterFence extends DatabaseFence {
       }
       return identify(session, database, FENCE_TABLE);
     });
+  }
+
+  /** @throws {FencedOutError} there is a newer owner, and the transaction still needs this one */
+  async pin(session: SqlSession, owner: PinOwner, isNeeded = (): boolean => true): Promise<void> {
+    const rejection = await this.tryPin(session, owner);
+    if (!rejection || !isNeeded()) return;
+    await this.emitStale(owner);
+    throw rejection;
   }
 
   async emitStale(owner: PinOwner): Promise<void> {

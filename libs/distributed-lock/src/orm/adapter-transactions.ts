@@ -1,16 +1,23 @@
+/* Leads the transactions of a `FencedDatabase` through its adapter: begin, pin, work, check, commit. */
 import type { IsolationLevel } from '../idempotency/index.js';
-import { currentExecution, isLive, Lease } from '../locks/index.js';
 import {
-  longestSilenceMs,
-  type PinOwner,
-  runPinned,
-  STALE_GRACE_MS,
-  USUAL_IDLE_LIMIT_MS,
-} from '../sql/fence/index.js';
+  commandTimeoutMs,
+  contextLeases,
+  currentExecution,
+  isLive,
+  Lease,
+  nextMoment,
+  WarnOnce,
+  withinTime,
+} from '../locks/index.js';
+import { longestSilenceMs, type PinOwner, runPinned, USUAL_IDLE_LIMIT_MS } from '../sql/fence/index.js';
 import type { SqlSession } from '../sql/index.js';
-import type { TransactionAdapter } from './adapter.js';
+import { isSessionError, type WatchedConnection } from '../sql/transaction/index.js';
+import type { AdapterQuery, TransactionAdapter } from './adapter.js';
 import type { AdapterFence, Owners } from './adapter-fence.js';
-import { Nesting } from './nesting.js';
+import { InnerCalls, retainedElsewhere } from './inner-calls.js';
+import type { Nesting } from './nesting.js';
+import { probeSession } from './session-probe.js';
 import type { SessionProtocol } from './session-protocols.js';
 import { TransactionScope } from './transaction-scope.js';
 
@@ -18,28 +25,41 @@ interface TransactionRequest extends Owners {
   readonly isolation?: IsolationLevel | undefined;
   /** A limit besides those that follow from `owners`. */
   readonly idleLimitMs?: number;
+  /** True if locked and idempotent calls may join it. It then needs no lock of its own. */
+  readonly isOuter?: boolean;
+  /** True if it completes the record of a transactional call. */
+  readonly hasRecord?: boolean;
 }
 
+/** A transaction that the adapter has begun. */
 interface OpenTransaction<Tx> {
   readonly tx: Tx;
-  readonly session: SqlSession;
   readonly scope: TransactionScope;
-  oneSnapshot?: boolean | undefined;
+  /** For our statements during the work. It rejects once the transaction is ending. */
+  readonly session: SqlSession;
+  /** As `session`, also for the statements that end the transaction. */
+  readonly ownSession: SqlSession;
+  /** True if the adapter hides its connection, and no probe runs yet. */
+  needsProbe: boolean;
 }
 
+/** Key templates bound the number of warnings, unless the application builds its keys by hand. */
+const MOST_WARNINGS = 100;
+
+/** Runs around the work of each transaction. */
 export type WorkWrapper<Tx> = <T>(tx: Tx, work: () => Promise<T>) => Promise<T>;
 
-/** Leads fenced transactions through an adapter: begin, pin, work, check, commit. */
 export class AdapterTransactions<Tx> {
-  readonly nesting = new Nesting<Tx>();
   readonly wrappers: WorkWrapper<Tx>[] = [];
   readonly #sessions = new WeakMap<object, SqlSession>();
+  readonly #warned = new WarnOnce(MOST_WARNINGS);
   #savepoints = 0;
 
   constructor(
     private readonly adapter: TransactionAdapter<Tx>,
     private readonly protocol: SessionProtocol,
     private readonly fence: AdapterFence,
+    readonly nesting: Nesting<Tx>,
     private readonly idleLimitMs: number | false | undefined,
   ) {}
 
@@ -47,25 +67,20 @@ export class AdapterTransactions<Tx> {
     request: TransactionRequest,
     work: (open: OpenTransaction<Tx>) => PromiseLike<T> | T,
   ): Promise<T> {
-    const { owners, isolation } = request;
-    const leases = neededLeases(request);
+    const { owners, isolation, isOuter } = request;
+    for (const lease of contextLeases()) if (lease.hold.resumption) await this.#awaitRetainers(lease);
     assertHeld(request);
-    await this.fence.upFor(leases);
-    const settings = { leases, idleLimitMs: this.#limitOf(request) };
+    await this.fence.upFor(neededLeases(request));
     return runPinned<OpenTransaction<Tx>, T>({
       transaction: (body) => this.#transaction(request, body),
-      pin: async (open) => {
-        open.oneSnapshot = await this.protocol.begin(open.session, settings);
-        for (const owner of owners) await this.#pin(open.session, owner, request);
-        assertHeld(request);
-      },
+      pin: (open) => this.#prepare(open, request),
       work: (open) => {
         this.#sessions.set(Object(open.tx) as object, open.session);
         const wrapped = this.wrappers.reduce<() => Promise<T>>(
           (inner, wrapper) => () => wrapper(open.tx, inner),
           async () => await work(open),
         );
-        return this.nesting.run({ ...open, owners, isolation }, wrapped);
+        return this.nesting.run({ ...open, owners, isolation, isOuter }, wrapped);
       },
     });
   }
@@ -85,19 +100,62 @@ export class AdapterTransactions<Tx> {
     }
   }
 
-  async #pin(session: SqlSession, owner: PinOwner, request: Owners): Promise<void> {
-    const rejection = await this.fence.tryPin(session, owner);
-    if (!rejection || !isNeeded(owner, request)) return;
-    await this.fence.emitStale(owner);
-    throw rejection;
+  /** A call that resumed its lock may be a listener, whose emitter commits soon. If the transaction waits for this call, it never does. */
+  async #awaitRetainers(lease: Lease): Promise<void> {
+    const { hold, over } = lease;
+    for (const { end } of over ? [] : this.nesting.retainersOf(lease)) {
+      const ended = (): Promise<void> => new Promise((resolve) => end.cleanups.push(resolve));
+      if (end.at !== Infinity) continue;
+      await withinTime(hold.clock, commandTimeoutMs(hold.ttlMs), ended).catch(() => {
+        throw retainedElsewhere(lease);
+      });
+    }
   }
 
-  #limitOf({ owners, idleLimitMs = Infinity }: TransactionRequest): number | undefined {
+  /** Limits and marks the session, and pins the fences. */
+  async #prepare(open: OpenTransaction<Tx>, request: TransactionRequest): Promise<void> {
+    const { scope, session } = open;
+    const { owners, isolation, isOuter } = request;
+    const isPinned = owners.length > 0 || !isOuter;
+    const idleLimitMs = this.#limitOf(owners, request.idleLimitMs);
+    this.#noteLimit(open, idleLimitMs);
+    if (isPinned) scope.noteRead();
+    const oneSnapshot = await this.protocol.begin(session, {
+      leases: [...scope.owners],
+      idleLimitMs,
+      isPinned,
+    });
+    scope.oneSnapshot = oneSnapshot ?? (isolation && !isolation.startsWith('READ'));
+    for (const owner of owners) await this.fence.pin(session, owner, () => isNeeded(owner, request));
+    assertHeld(request);
+  }
+
+  /** For locks that were acquired inside the transaction. Only `release()` can end them early, and that does not fail it. */
+  async #adopt(open: OpenTransaction<Tx>, leases: readonly Lease[]): Promise<void> {
+    const { scope, ownSession } = open;
+    this.#watchLocks(scope, { owners: leases, outer: leases });
+    const idleLimitMs = this.#limitOf(leases, scope.activity?.limitMs);
+    this.#noteLimit(open, idleLimitMs);
+    const settings = { leases: [...scope.owners], idleLimitMs, isPinned: true };
+    scope.oneSnapshot = (await this.protocol.limit(ownSession, settings)) ?? scope.oneSnapshot;
+  }
+
+  /** Undefined: no limit, because it is turned off, or because no lock or record depends on the transaction. */
+  #limitOf(owners: readonly PinOwner[], otherMs = Infinity): number | undefined {
     if (this.idleLimitMs === false) return undefined;
     const limits = owners.map((owner) =>
       owner instanceof Lease ? longestSilenceMs(owner) : USUAL_IDLE_LIMIT_MS,
     );
-    return this.idleLimitMs ?? Math.min(idleLimitMs, ...limits);
+    const limitMs = this.idleLimitMs ?? Math.min(otherMs, ...limits);
+    if (limitMs !== Infinity) return limitMs;
+    return this.adapter.liftsTimeout ? USUAL_IDLE_LIMIT_MS : undefined;
+  }
+
+  #noteLimit(open: OpenTransaction<Tx>, idleLimitMs: number | undefined): void {
+    if (idleLimitMs === undefined) return;
+    open.scope.noteActivity(idleLimitMs);
+    if (open.needsProbe) probeSession(open.scope, open.ownSession, this.fence.sessions);
+    open.needsProbe = false;
   }
 
   async #transaction<T>(
@@ -105,66 +163,108 @@ export class AdapterTransactions<Tx> {
     body: (open: OpenTransaction<Tx>) => Promise<T>,
   ): Promise<T> {
     const scope = new TransactionScope(this.protocol.dialect);
-    const { guard } = scope;
-    const unwatch = this.#watch(request, scope);
+    if (request.hasRecord) scope.recordSince = nextMoment();
+    const stop = currentExecution()?.onTerminate((error) => scope.isActive && scope.fail(error));
+    if (stop) scope.end.cleanups.push(stop);
+    this.#watchLocks(scope, request);
+    let isWatched = false;
+    const watch = (connection: object): void => {
+      isWatched = true;
+      this.fence.sessions.watch(scope, connection as WatchedConnection);
+    };
     let result!: Promise<T>;
-    let isCommitted = false;
     try {
-      await this.adapter.transaction({ isolation: request.isolation, guard }, async (tx, query) => {
-        const own = this.protocol.session(query);
-        const session: SqlSession = { query: async (...args) => await guard(() => own.query(...args)) };
-        result = scope.run(() => body({ tx, session, scope }));
+      const { guard } = scope;
+      await this.adapter.transaction({ isolation: request.isolation, guard, watch }, (tx, query) => {
+        const open = this.#open(tx, scope, query, !isWatched);
+        const inner = this.#innerCalls(open, request);
+        result = scope.run(() => body(open));
         result.catch(() => undefined); // the scope has the error
-        await this.#end(own, scope, request, unwatch);
-        isCommitted = this.protocol.end !== undefined;
+        return this.#end(open, inner, request);
       });
+      if (!scope.failure) scope.finish('committed');
     } catch (error) {
-      // A library whose ROLLBACK fails reports that instead of the reason, so the first error counts.
-      if (!isCommitted) scope.fail(error);
-    } finally {
-      unwatch();
+      // On MySQL our own COMMIT has decided. A library whose ROLLBACK fails reports that instead of the reason, so the first error counts.
+      if (!scope.over && !scope.failure) {
+        scope.commitFailed(error, this.adapter.serverCode?.(error));
+        scope.fail(error);
+      }
     }
+    scope.finish();
+    await scope.end.settling;
     // The rollback does not wait for the work, but the caller does: it must not release anything that the work still uses.
-    await Promise.allSettled([result]);
-    if (scope.failure) throw scope.failure.error;
-    return result;
+    await scope.unlessSessionEnds(Promise.allSettled([result]));
+    if (!scope.failure) return result;
+    const { error } = scope.failure;
+    throw scope.sessionError && isSessionError(error) ? scope.sessionError : error;
   }
 
-  async #end(
-    session: SqlSession,
-    scope: TransactionScope,
-    request: Owners,
-    unwatch: () => void,
-  ): Promise<void> {
+  #open(tx: Tx, scope: TransactionScope, query: AdapterQuery, needsProbe: boolean): OpenTransaction<Tx> {
+    scope.confirmBegin();
+    const ownSession = this.protocol.session(query);
+    const session: SqlSession = {
+      query: async (sql, parameters) => await scope.sendOwn(() => ownSession.query(sql, parameters), sql),
+    };
+    return { tx, scope, session, ownSession, needsProbe };
+  }
+
+  #innerCalls(open: OpenTransaction<Tx>, { owners }: Owners): InnerCalls {
+    const { fence, nesting } = this;
+    const adopt = (leases: readonly Lease[]): Promise<void> => this.#adopt(open, leases);
+    const inner = new InnerCalls(open.scope, open.ownSession, {
+      fence,
+      nesting,
+      owners,
+      adopt,
+      warned: this.#warned,
+    });
+    open.scope.beforeStatement = (sql, effect) => inner.beforeStatement(sql, effect);
+    return inner;
+  }
+
+  /** Resolves if the adapter may commit. */
+  async #end({ scope, ownSession }: OpenTransaction<Tx>, inner: InnerCalls, request: Owners): Promise<void> {
     try {
       await scope.drained();
       // Also after a failure. This waits behind the statements in the library's queue, which its own ROLLBACK may overtake.
-      await this.protocol.requireIntact(session);
+      await this.protocol.requireIntact(ownSession);
+      if (!scope.failure) await inner.beforeCommit();
       if (scope.failure) throw scope.failure.error;
       assertHeld(request);
-      unwatch(); // from here on only the database decides
-      await this.protocol.end?.(session, 'COMMIT');
+      scope.end.beforeCommit();
+      scope.requestEnd('commit'); // from here on only the database decides
+      if (!this.protocol.end) return;
+      await this.protocol.end(ownSession, 'COMMIT');
+      scope.finish('committed');
     } catch (error) {
+      scope.commitFailed(error);
+      this.#noteEndedSession(scope, error);
       scope.fail(error);
-      await this.protocol.end?.(session, 'ROLLBACK');
+      scope.requestEnd('rollback');
+      await this.protocol.end?.(ownSession, 'ROLLBACK');
       throw error;
     }
   }
 
-  /** Rolls back as soon as a lock ends or the call is terminated, because the work may never return. Returns the function that stops this. */
-  #watch(request: Owners, scope: TransactionScope): () => void {
-    const stops = [currentExecution()?.onTerminate((error) => scope.fail(error))];
-    for (const lease of neededLeases(request)) {
-      const evict = (): void => void this.fence.staleSessions.evict(lease).catch(() => undefined);
+  /** Only a statement of our own proves it: the work may have failed on another connection. But its error tells more of the cause. */
+  #noteEndedSession(scope: TransactionScope, error: unknown): void {
+    const first = scope.failure?.error;
+    if (scope.isActive && error !== first && isSessionError(error))
+      this.fence.sessions.ended(scope, isSessionError(first) ? first : error);
+  }
+
+  /** Rolls back as soon as a lock ends, because the work may never return. */
+  #watchLocks(scope: TransactionScope, held: Owners): void {
+    for (const lease of neededLeases(held)) {
+      if (scope.owners.has(lease)) continue;
+      scope.owners.add(lease);
       const stop = lease.onStateChange((state) => {
-        if (isLive(state) || !isNeeded(lease, request)) return;
+        if (isLive(state) || !isNeeded(lease, held) || scope.state === 'committing') return;
         scope.fail(lease.lossError() ?? lease.signal.reason);
-        const timer = setTimeout(evict, STALE_GRACE_MS); // the rollback may be waiting behind a long statement
-        stops.push(() => clearTimeout(timer));
+        scope.end.cleanups.push(this.fence.staleSessions.evictAfterGrace(lease));
       });
-      stops.push(stop);
+      scope.end.cleanups.push(stop);
     }
-    return () => stops.splice(0).forEach((stop) => stop?.());
   }
 }
 

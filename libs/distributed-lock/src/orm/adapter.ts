@@ -1,5 +1,6 @@
 import type { IsolationLevel } from '../idempotency/index.js';
 import { LockConfigInvalidError } from '../locks/index.js';
+import type { Effect } from '../sql/transaction/index.js';
 
 /**
  * Connects a database library to `FencedDatabase`. `Tx` is the library's transaction object.
@@ -17,6 +18,10 @@ export interface TransactionAdapter<Tx> {
    * `query` sends SQL in that transaction, with the placeholders of the database (`$1` or `?`).
    */
   transaction(options: AdapterOptions, work: (tx: Tx, query: AdapterQuery) => Promise<void>): Promise<void>;
+  /** @internal The server's error code, if the library replaces it. */
+  serverCode?(error: unknown): string | undefined;
+  /** @internal True if the library's own timeout is lifted, so that even a transaction without a lock needs the idle limit. */
+  readonly liftsTimeout?: boolean;
 }
 
 export interface AdapterOptions {
@@ -25,9 +30,15 @@ export interface AdapterOptions {
   /**
    * Each operation on `tx` must go through this, and `query` must not. It throws once the transaction is
    * ending. If `send` returns a promise, the transaction ends only after that has settled. Pass raw
-   * SQL as `sql`, so that a statement such as COMMIT is rejected.
+   * SQL as `sql`, so that a statement such as COMMIT is rejected. Without `sql`, `effect` says whether it
+   * writes; the default is `unknown`.
    */
-  readonly guard: <T>(send: () => T, sql?: string) => T;
+  readonly guard: <T>(send: () => T, sql?: string, effect?: Effect) => T;
+  /**
+   * Call it before `work` with the connection of `pg` or `mysql2`, so that the end of its session is noticed
+   * at once. Otherwise an idle transaction sends a probe every second.
+   */
+  readonly watch?: (connection: object) => void;
 }
 
 /** Rejects with the driver's error, or one with the same `code`. */

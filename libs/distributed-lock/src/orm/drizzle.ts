@@ -47,7 +47,7 @@ export function drizzleAdapter<Tx>(db: DrizzleDatabase<Tx>): TransactionAdapter<
   if (!pool || !(isPgPool(pool) || isMysqlPool(pool))) throw wrongClient('drizzleAdapter', NEEDS);
   tolerateEndedSessions(pool);
   return {
-    async transaction({ isolation, guard }, work): Promise<void> {
+    async transaction({ isolation, guard, watch }, work): Promise<void> {
       const checkout = new DrizzleCheckout(pool);
       const borrowing = derived(
         primary,
@@ -59,6 +59,7 @@ export function drizzleAdapter<Tx>(db: DrizzleDatabase<Tx>): TransactionAdapter<
           const { session } = tx as Internals;
           const connection = session?.client;
           if (!connection || connection === checkout.pool) throw wrongClient('drizzleAdapter', NEEDS);
+          watch?.(connection);
           let isOver = false;
           // Drizzle ends the transaction through `tx` too.
           session.client = guarded(

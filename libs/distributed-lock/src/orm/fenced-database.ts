@@ -17,13 +17,14 @@ import {
   runOutside,
   sanitizedError,
 } from '../locks/index.js';
-import { FENCE_TABLE, USUAL_IDLE_LIMIT_MS } from '../sql/fence/index.js';
+import { FENCE_TABLE } from '../sql/fence/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSession, type SqlSource } from '../sql/index.js';
 import type { RecordTableStore } from '../stores/sql/idempotency-table/index.js';
 import { hasMethod, type TransactionAdapter } from './adapter.js';
 import { AdapterFence, BOOT_STEP_MS, type Owners } from './adapter-fence.js';
 import { attachRecords } from './adapter-records.js';
 import { AdapterTransactions, type WorkWrapper } from './adapter-transactions.js';
+import { Nesting } from './nesting.js';
 import { identify, requireSameTable, type TableIdentity } from './same-database.js';
 import { MYSQL, POSTGRES } from './session-protocols.js';
 
@@ -66,6 +67,11 @@ export interface DatabaseTransactionOptions {
   readonly leases?: readonly Lease[];
   /** Inside another fenced transaction, begins a separate one on a second connection. Default false. */
   readonly independent?: boolean;
+  /**
+   * With `false`, the transaction may begin without a lock, and locked and idempotent calls inside may join
+   * it. Their locks and records last until it ends. Default true.
+   */
+  readonly requireLock?: boolean;
 }
 
 /** What a transaction library needs of a database, beyond its public methods. */
@@ -94,6 +100,7 @@ const CALL_RULES: OptionRules<DatabaseTransactionOptions> = {
   isolation: 'any',
   leases: 'any',
   independent: 'flag',
+  requireLock: 'flag',
 };
 
 /**
@@ -137,6 +144,7 @@ export class FencedDatabase<Tx> {
     if (database.dialect === 'sqlite')
       throw invalid('supports PostgreSQL, MySQL and MariaDB, but not SQLite');
     const locks = (this.#locks = options.locks.self);
+    const nesting = new Nesting<Tx>();
     this.#fence = new AdapterFence({
       database,
       locks,
@@ -145,10 +153,10 @@ export class FencedDatabase<Tx> {
       templates: templatesOf(options.keys),
       isOpen: () => !this.#isClosed,
       verify: () => this.open(),
-      runIdempotent: (key, work) => this.#transactions.nesting.runIdempotent(key, work),
+      nesting,
     });
     const protocol = database.dialect === 'postgres' ? POSTGRES : MYSQL;
-    this.#transactions = new AdapterTransactions(adapter, protocol, this.#fence, idleLimitMs);
+    this.#transactions = new AdapterTransactions(adapter, protocol, this.#fence, nesting, idleLimitMs);
     this.#records = idempotency === undefined ? undefined : this.#attach(idempotency);
     this.#removeFence = locks.fences.add(this.#fence);
   }
@@ -160,23 +168,29 @@ export class FencedDatabase<Tx> {
    * @throws {FencedOutError} there is a newer owner; `work` did not run
    * @throws {LeaseLostError | LeaseUncertainError} a lock was lost or is in doubt; nothing was written
    * @throws {LockNotHeldError | LockConfigInvalidError} no lock that matches `keys` is held; `work` did not run
-   * @throws {LockInsideTransactionError} a lock was acquired inside an enclosing fenced transaction
+   * @throws {LockInsideTransactionError} a lock inside it is newer than its snapshot, or a nested call may not join
    * @throws {OutsideTransactionError} `work` tried to end the transaction; nothing was written
+   * @throws {SessionEndedError} the session ended, for example at the idle limit; nothing was written
    * @throws {RolledBackAtCommitError} `work` swallowed an error that had ended the transaction
    */
   async transaction<T>(
     work: (tx: Tx) => PromiseLike<T> | T,
     options: DatabaseTransactionOptions = {},
   ): Promise<T> {
-    const { isolation, leases, independent } = readOptions('transaction()', options, CALL_RULES);
+    const {
+      isolation,
+      leases,
+      independent,
+      requireLock = true,
+    } = readOptions('transaction()', options, CALL_RULES);
     if (typeof work !== 'function') throw invalid('needs a function: transaction((tx) => …)');
     if (isolation !== undefined && !ISOLATION_LEVELS.includes(isolation))
       throw invalid(`has no isolation level ${isolation}. Write one of ${ISOLATION_LEVELS.join(', ')}`);
-    const held = this.#ownersOf(leases);
+    const held = this.#ownersOf(leases, requireLock);
     const outer = independent ? undefined : this.#transactions.nesting.toJoin(held.owners, isolation);
     if (outer) return outer.scope.run(() => work(outer.tx));
     await this.open();
-    return this.#transactions.run({ ...held, isolation }, ({ tx }) => work(tx));
+    return this.#transactions.run({ ...held, isolation, isOuter: !requireLock }, ({ tx }) => work(tx));
   }
 
   /**
@@ -206,12 +220,7 @@ export class FencedDatabase<Tx> {
     return {
       ambient: db.#locks.fences.ambient,
       hasRecords: db.#records !== undefined,
-      async begin(isolation, work) {
-        const held = db.#fence.ownersInContext();
-        await db.open();
-        const idleLimitMs = held.owners.length > 0 ? Infinity : USUAL_IDLE_LIMIT_MS;
-        return db.#transactions.run({ ...held, isolation, idleLimitMs }, ({ tx }) => work(tx));
-      },
+      begin: (isolation, work) => db.transaction(work, { isolation, independent: true, requireLock: false }),
       savepoint: (tx, work) => db.#transactions.savepoint(tx, work),
       aroundWork: (wrapper) => db.#transactions.wrappers.push(wrapper),
     };
@@ -232,12 +241,12 @@ export class FencedDatabase<Tx> {
     return this.close();
   }
 
-  #ownersOf(leases: readonly Lease[] | undefined): Owners {
+  #ownersOf(leases: readonly Lease[] | undefined, requireLock: boolean): Owners {
     const given = leases?.flatMap(({ each }) => each).map(({ hold }) => hold.lease);
     const held = given
       ? { owners: given.filter((lease) => this.#fence.concerns(lease)) }
       : this.#fence.ownersInContext();
-    if (held.owners.length > 0) return held;
+    if (held.owners.length > 0 || !requireLock) return held;
     const keys = (given ?? [requireToken()]).map(({ key }) => `"${key}"`).join(', ');
     throw invalid(
       `has no fence for ${keys || 'an empty list of leases'}. The work did not run. Check its options keys and tenant`,
@@ -250,8 +259,8 @@ export class FencedDatabase<Tx> {
       const { owners } = this.#fence.ownersInContext();
       await this.open();
       return this.#transactions.run(
-        { owners, outer: owners, isolation, idleLimitMs },
-        ({ tx, session, oneSnapshot }) => work({ manager: tx, session, oneSnapshot }),
+        { owners, outer: owners, isolation, idleLimitMs, hasRecord: true },
+        ({ tx, session, scope }) => work({ manager: tx, session, oneSnapshot: scope.oneSnapshot }),
       );
     });
   }

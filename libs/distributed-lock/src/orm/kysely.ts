@@ -1,5 +1,6 @@
 import { randomUUID } from 'node:crypto';
 
+import type { Effect } from '../sql/transaction/index.js';
 import {
   type AdapterOptions,
   type AdapterQuery,
@@ -19,6 +20,13 @@ interface KyselyTransaction {
   withPlugin(plugin: object): KyselyTransaction;
   withoutPlugins(): KyselyTransaction;
   executeQuery(...args: unknown[]): Promise<{ readonly rows: unknown[]; readonly numAffectedRows?: bigint }>;
+}
+
+interface KyselyNode {
+  readonly kind: string;
+  /** Of raw SQL: the text between its parameters. */
+  readonly sqlFragments?: readonly string[];
+  readonly with?: { readonly expressions: readonly { readonly expression: KyselyNode }[] };
 }
 
 /**
@@ -56,13 +64,22 @@ export function kyselyAdapter<Tx>(
 
 function withGuard(tx: KyselyTransaction, guard: AdapterOptions['guard']): KyselyTransaction {
   const view = tx.withPlugin({
-    transformQuery: ({ node }: { readonly node: { readonly sqlFragments?: readonly string[] } }) =>
-      guard(() => node, node.sqlFragments?.[0]),
+    transformQuery: ({ node }: { readonly node: KyselyNode }) =>
+      guard(() => node, node.sqlFragments?.join('?'), effectOf(node)),
     transformResult: ({ result }: { readonly result: unknown }) => Promise.resolve(result),
   });
   // Plugins do not see a query that was compiled earlier.
   view.executeQuery = async (...args) => await guard(() => tx.executeQuery(...args), sqlOf(args[0]));
   return view;
+}
+
+/** Undefined for raw SQL, whose text decides. */
+function effectOf(node: KyselyNode): Effect | undefined {
+  if (node.kind === 'RawNode') return undefined;
+  if (node.kind !== 'SelectQueryNode') return 'write';
+  const effects = node.with?.expressions.map(({ expression }) => effectOf(expression)) ?? [];
+  if (effects.includes('write')) return 'write';
+  return effects.every((effect) => effect === 'read') ? 'read' : 'unknown';
 }
 
 function rawQuery(tx: KyselyTransaction): AdapterQuery {

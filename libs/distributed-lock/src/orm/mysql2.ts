@@ -20,9 +20,10 @@ export function mysql2Adapter<Connection extends MysqlTransactionConnection>(poo
   if (!isMysqlPool(pool) || hasMethod(pool, 'promise'))
     throw wrongClient('mysql2Adapter', 'a pool of mysql2/promise, such as pool.promise()');
   return {
-    async transaction({ isolation, guard }, work): Promise<void> {
+    async transaction({ isolation, guard, watch }, work): Promise<void> {
       const connection = await pool.getConnection();
       try {
+        watch?.(connection);
         if (isolation) await connection.query(`SET TRANSACTION ISOLATION LEVEL ${isolation}`);
         await connection.query('BEGIN');
         await work(guarded(connection, guard), queryOn(connection));

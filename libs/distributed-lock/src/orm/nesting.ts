@@ -1,6 +1,18 @@
 import type { IsolationLevel } from '../idempotency/index.js';
-import { contextChain, LockInsideTransactionError, OutsideTransactionError } from '../locks/index.js';
+import {
+  type Candidate,
+  contextChain,
+  contextLeases,
+  type Lease,
+  LockInsideTransactionError,
+  type LockRequest,
+  type OuterTransaction,
+  OutsideTransactionError,
+  type PendingCall,
+  type ResumeRules,
+} from '../locks/index.js';
 import { type PinOwner, requireLevel } from '../sql/fence/index.js';
+import { IdempotentCall } from '../sql/transaction/index.js';
 import type { TransactionScope } from './transaction-scope.js';
 
 interface Enclosing<Tx> {
@@ -8,15 +20,24 @@ interface Enclosing<Tx> {
   readonly scope: TransactionScope;
   readonly owners: readonly PinOwner[];
   readonly isolation: IsolationLevel | undefined;
-  /** The key of an idempotent call that began inside the transaction. */
-  readonly idempotentKey?: string;
+  /** True if it was begun for locked and idempotent calls to run in, so that they may join it. */
+  readonly isOuter: boolean | undefined;
 }
 
-const OR_INDEPENDENT = 'For a transaction that commits by itself, pass { independent: true }.';
+const OR_JOIN =
+  'To join the outer transaction, write through its tx, or begin it with { requireLock: false }. For a transaction that commits by ' +
+  'itself, pass { independent: true }.';
+const RETAINED =
+  'An open transaction of this process retains the lock until it ends. If this call belongs to it, pass its tx: as an argument of the ' +
+  'locked method, or as withLock(key, { transaction: tx }, …).';
 
-/** Tracks the fenced transactions of one database in the async context, and decides whether a nested call joins one. */
-export class Nesting<Tx> {
+/** Tracks the fenced transactions of one database in the async context, and decides whether a nested call joins one or resumes its lock. */
+export class Nesting<Tx> implements ResumeRules {
+  /** By their part of the async context. */
   readonly #transactions = new WeakMap<object, Enclosing<Tx>>();
+  /** By their `tx`, and by their retained locks. */
+  readonly #scopes = new WeakMap<object, TransactionScope>();
+  readonly #calls = new WeakSet<object>();
 
   run<T>(transaction: Enclosing<Tx>, work: () => T): T {
     const { scope } = transaction;
@@ -27,41 +48,90 @@ export class Nesting<Tx> {
       },
     };
     this.#transactions.set(part, transaction);
+    this.#scopes.set(Object(transaction.tx) as object, scope).set(scope.end.locks, scope);
     return contextChain.run(part, work);
   }
 
-  runIdempotent<T>(idempotentKey: string, work: () => T): T {
-    const outer = this.#innermost();
-    return outer ? this.run({ ...outer, idempotentKey }, work) : work();
+  runIdempotent<T>(key: string, work: () => Promise<T>): Promise<T> {
+    return new IdempotentCall(key).run((call) => {
+      this.#calls.add(call);
+      return contextChain.run(call, work);
+    });
+  }
+
+  /** The idempotent calls that this code runs in, and that began after `scope`. Innermost first. */
+  callsInside({ begunAt }: TransactionScope): readonly IdempotentCall[] {
+    return this.#openCalls().filter((call) => call.begunAt > begunAt);
+  }
+
+  /** The older transactions in which the innermost idempotent call has written. */
+  outerOfCall(): readonly OuterTransaction[] {
+    return this.#openCalls()[0]?.outerTransactions ?? [];
+  }
+
+  /** The transactions that this code runs in. */
+  enclosing(): readonly TransactionScope[] {
+    return contextChain.parts.flatMap((part) => (!part.over && this.#transactions.get(part)?.scope) || []);
+  }
+
+  /** Without `tx`, the async context decides. Such a call can write only in that transaction, or after its end: see {@link retainersOf}. */
+  candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[] {
+    for (const given of [hint].flat()) {
+      const passed = this.#scopes.get(given as object);
+      if (passed && !passed.isClosed) return [{ locks: passed.end.locks, evidence: 'passed' }];
+    }
+    const scope = releasedBy === 'library' ? this.#innermost()?.scope : undefined;
+    return scope && !scope.isClosed ? [{ locks: scope.end.locks, evidence: 'provisional' }] : [];
+  }
+
+  timeoutAdvice({ candidates, local }: PendingCall): string | undefined {
+    const isForeign = (locks: object): boolean =>
+      this.#scopes.has(locks) && !candidates.some((one) => one.locks === locks);
+    return [...(local?.hold?.retainedBy ?? [])].some(isForeign) ? RETAINED : undefined;
+  }
+
+  /** The open transactions that the lock was resumed from. Another transaction would not see their writes. */
+  retainersOf({ hold }: Lease): readonly TransactionScope[] {
+    const scopes = hold.resumption?.from.flatMap((locks) => this.#scopes.get(locks) ?? []) ?? [];
+    return scopes.filter(({ end }) => end.at === Infinity);
   }
 
   /** Undefined if the call needs a new transaction. */
   toJoin(owners: readonly PinOwner[], isolation: IsolationLevel | undefined): Enclosing<Tx> | undefined {
     const outer = this.#innermost();
     if (!outer) return undefined;
-    const unpinned = owners.find(
-      ({ qualifiedKey, token }) =>
-        !outer.owners.some((one) => one.qualifiedKey === qualifiedKey && one.token === token),
-    );
-    if (unpinned && outer.scope.isClosed) return undefined;
+    const { scope, isOuter } = outer;
+    // The first statement under these locks retains and pins them.
+    const later = isOuter && !scope.isClosed ? contextLeases().filter((lease) => scope.isOuterOf(lease)) : [];
+    const unpinned = owners.find((owner) => !includesOwner([...outer.owners, ...later], owner));
+    if (unpinned && scope.isClosed) return undefined;
     if (unpinned)
       throw new LockInsideTransactionError(
-        `"${unpinned.key}" was locked inside a fenced transaction, so it would be released before the commit. The work did not run. ` +
-          `Lock all keys first: @Locked([first, second]). ${OR_INDEPENDENT}`,
+        `"${unpinned.key}" was locked inside a fenced transaction, which may belong to another caller. The work did not run. Lock all ` +
+          `keys first: @Locked([first, second]). ${OR_JOIN}`,
         { key: unpinned.key, store: unpinned.store },
       );
-    if (outer.idempotentKey !== undefined)
+    const [call] = isOuter ? [] : this.callsInside(scope);
+    if (call)
       throw new OutsideTransactionError(
-        `The idempotent call "${outer.idempotentKey}" began inside a fenced transaction, so its record would survive a rollback. The ` +
-          `work did not run. Make the outer call idempotent instead. ${OR_INDEPENDENT}`,
-        { key: outer.idempotentKey },
+        `The idempotent call "${call.key}" began inside a fenced transaction, which may belong to another caller. The ` +
+          `work did not run. Make the outer call idempotent instead. ${OR_JOIN}`,
+        { key: call.key },
       );
     requireLevel('transaction()', isolation, outer.isolation);
     return outer;
+  }
+
+  #openCalls(): readonly IdempotentCall[] {
+    return contextChain.parts.filter((part): part is IdempotentCall => this.#calls.has(part) && !part.over);
   }
 
   #innermost(): Enclosing<Tx> | undefined {
     const part = contextChain.parts.find((one) => this.#transactions.has(one) && !one.over);
     return part && this.#transactions.get(part);
   }
+}
+
+export function includesOwner(owners: readonly PinOwner[], { qualifiedKey, token }: PinOwner): boolean {
+  return owners.some((one) => one.qualifiedKey === qualifiedKey && one.token === token);
 }

@@ -28,10 +28,11 @@ export function pgAdapter<Client extends PgTransactionClient>(
   if (!isPgPool(pool)) throw wrongClient('pgAdapter', 'a Pool of pg');
   tolerateEndedSessions(pool);
   return {
-    async transaction({ isolation, guard }, work): Promise<void> {
+    async transaction({ isolation, guard, watch }, work): Promise<void> {
       const client = await pool.connect();
       let isBroken = false;
       try {
+        watch?.(client);
         await client.query(isolation ? `BEGIN ISOLATION LEVEL ${isolation}` : 'BEGIN');
         await work(guarded(client, guard), queryOn(client));
         await client.query('COMMIT');

@@ -7,7 +7,7 @@ import { type AdapterOptions, hasMethod, sqlOf, wrongClient } from './adapter.js
  * Sends the operations of a fenced Prisma transaction through its guard, for prisma.ts.
  *
  * A query extension would be the public way, but it changes what Prisma does: the arguments are cloned without their `toJSON()`, and
- * `$parent` moves. So this wraps two internal methods of the client, before and after the application's extensions. Operations outside a
+ * `$parent` moves. So this wraps internal methods of the client, before and after the application's extensions. Operations outside a
  * fenced transaction pass unchanged.
  */
 
@@ -41,6 +41,8 @@ interface ClientInternals {
   /** Runs the query extensions, the last of which calls `_executeRequest`. */
   _request: (this: ClientInternals, request: Request) => Promise<unknown>;
   _executeRequest: (this: ClientInternals, request: Request) => Promise<unknown>;
+  /** Begins an interactive transaction, or a savepoint inside one. */
+  _transactionWithCallback: (this: ClientInternals, given: unknown) => Promise<unknown>;
   _createPrismaPromise(send: (transaction?: InteractiveTransaction) => Promise<void>): PromiseLike<void>;
   $queryRawUnsafe(sql: string, ...parameters: unknown[]): LazyOperation<unknown[]>;
   $executeRawUnsafe(sql: string, ...parameters: unknown[]): LazyOperation<number>;
@@ -54,7 +56,8 @@ export interface RawStatements {
 
 type Guard = AdapterOptions['guard'];
 
-const METHODS = ['_request', '_executeRequest', '_createPrismaPromise'];
+const METHODS = ['_request', '_executeRequest', '_transactionWithCallback', '_createPrismaPromise'];
+const READS = /^(?:find|count|aggregate|groupBy)/;
 const NEEDS = 'a PrismaClient of Prisma 7';
 
 const byClient = new WeakMap<object, PrismaRequests>();
@@ -66,6 +69,8 @@ export class PrismaRequests {
   /** Outlasts the transaction, so that the guard also rejects late operations. */
   readonly #guards = new WeakMap<object, Guard>();
 
+  #savepoints = 0;
+
   /** @throws {LockConfigInvalidError} this is no Prisma client, or its internals are unknown */
   static of(prisma: unknown): PrismaRequests {
     const client = (prisma as Partial<ClientInternals> | undefined)?._originalClient;
@@ -76,7 +81,7 @@ export class PrismaRequests {
   }
 
   private constructor(private readonly client: ClientInternals) {
-    const { _request: request, _executeRequest: execute } = client;
+    const { _request: request, _executeRequest: execute, _transactionWithCallback: transact } = client;
     const before = this.#beforeExtensions.bind(this);
     const after = this.#afterExtensions.bind(this);
     client._request = function (given): Promise<unknown> {
@@ -84,6 +89,10 @@ export class PrismaRequests {
     };
     client._executeRequest = function (given): Promise<unknown> {
       return after(given, () => execute.call(this, given));
+    };
+    const nested = this.#nested.bind(this);
+    client._transactionWithCallback = function (given): Promise<unknown> {
+      return nested(this, () => transact.call(this, given));
     };
   }
 
@@ -112,6 +121,20 @@ export class PrismaRequests {
     }
   }
 
+  /** Prisma sends the statements of a savepoint itself. The guard has to know of them, to free the records that a rollback undoes. */
+  #nested(client: ClientInternals, run: () => Promise<unknown>): Promise<unknown> {
+    const guard = this.#open.size > 0 ? this.#guardOf(transactionOf(client)) : undefined;
+    if (!guard) return run();
+    const savepoint = `SAVEPOINT prisma_${(this.#savepoints += 1)}`;
+    const report = async (sql: string): Promise<void> => await guard(() => Promise.resolve(), sql);
+    return report(savepoint).then(() =>
+      run().catch(async (error: unknown) => {
+        await report(`ROLLBACK TO ${savepoint}`).catch(() => undefined); // the whole transaction is ending
+        throw error;
+      }),
+    );
+  }
+
   #guardOf(transaction: Request['transaction']): Guard | undefined {
     if (transaction?.kind !== 'itx') return undefined;
     const guard = this.#guards.get(transaction) ?? this.#open.get(transaction.id);
@@ -137,6 +160,7 @@ export class PrismaRequests {
     send: () => Promise<unknown>,
   ): Promise<unknown> {
     const guard = this.#guardOf(transaction);
+    if (guard && model) return guard(send, undefined, READS.test(action) ? 'read' : 'write');
     if (guard) return guard(send, sqlOf(Array.isArray(args) ? args[0] : args));
     const fenced = extended.getStore();
     if (transaction && fenced && fenced.model === model && fenced.action === action) throw movedOut(fenced);

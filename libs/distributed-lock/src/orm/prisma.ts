@@ -5,8 +5,13 @@ interface PrismaTransactions<Tx> {
   $transaction(work: (tx: Tx) => Promise<void>, options?: object): Promise<unknown>;
 }
 
-interface RawError {
-  readonly meta?: { readonly driverAdapterError?: { readonly cause?: { readonly originalCode?: string } } };
+interface DriverAdapterError {
+  readonly cause?: { readonly originalCode?: string };
+}
+
+/** Prisma wraps the error of a statement, but not that of COMMIT. */
+interface PrismaError extends DriverAdapterError {
+  readonly meta?: { readonly driverAdapterError?: DriverAdapterError };
 }
 
 const LEVELS = {
@@ -40,6 +45,8 @@ const NO_TIMEOUT_MS = 2 ** 31 - 1;
 export function prismaAdapter<Tx>(prisma: PrismaTransactions<Tx>): TransactionAdapter<Tx> {
   const requests = PrismaRequests.of(prisma);
   return {
+    serverCode,
+    liftsTimeout: true,
     async transaction({ isolation, guard }, work): Promise<void> {
       await prisma.$transaction(
         (tx) =>
@@ -50,12 +57,23 @@ export function prismaAdapter<Tx>(prisma: PrismaTransactions<Tx>): TransactionAd
   };
 }
 
+function originalCode(error: unknown): string | undefined {
+  const given = error as PrismaError | undefined;
+  return (given?.meta?.driverAdapterError ?? given)?.cause?.originalCode;
+}
+
+/** Prisma's own codes, such as `P2028`, say nothing about the server. */
+function serverCode(error: unknown): string {
+  const code = originalCode(error) ?? '';
+  return MYSQL_CODES[code] ?? code;
+}
+
 async function sendRaw(raw: RawStatements, sql: string, parameters: unknown[]): Promise<AdapterResult> {
   try {
-    if (/^\s*(?:SELECT|WITH)\b/.test(sql)) return { rows: await raw.query(sql, parameters) };
+    if (/^\s*(?:SELECT|WITH|SHOW)\b/.test(sql)) return { rows: await raw.query(sql, parameters) };
     return { rows: [], affectedRows: await raw.execute(sql, parameters) };
   } catch (cause) {
-    const code = (cause as RawError).meta?.driverAdapterError?.cause?.originalCode;
+    const code = originalCode(cause);
     if (code === undefined) throw cause;
     if (code === CANNOT_PREPARE)
       throw wrongClient('prismaAdapter', 'new PrismaMariaDb(url, { useTextProtocol: true }) on MySQL');

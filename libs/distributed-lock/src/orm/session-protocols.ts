@@ -19,6 +19,8 @@ export interface SessionSettings {
   /** Undefined: the session is neither limited nor marked. */
   readonly idleLimitMs: number | undefined;
   readonly leases: readonly Lease[];
+  /** False for a transaction that begins without a lock or a record. */
+  readonly isPinned: boolean;
 }
 
 /** What a fenced transaction sends around the application's work. It does not see the application's statements, or their errors. */
@@ -27,6 +29,8 @@ export interface SessionProtocol {
   session(query: AdapterQuery): SqlSession;
   /** Resolves with whether all reads see one snapshot, if that is known. */
   begin(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
+  /** As `begin`, for the locks that the transaction has used since. */
+  limit(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
   /** @throws {RolledBackAtCommitError} this is no longer the transaction that pinned the fence */
   requireIntact(session: SqlSession): Promise<void>;
   /** Present if the transaction must end before the adapter ends it. */
@@ -49,7 +53,17 @@ export const POSTGRES: SessionProtocol = {
     },
   }),
 
-  async begin(session, { idleLimitMs, leases }): Promise<boolean> {
+  async begin(session, settings): Promise<boolean | undefined> {
+    if (settings.isPinned) return this.limit(session, settings);
+    // A SELECT would take the snapshot before the first lock.
+    const { idleLimitMs } = settings;
+    await session.query(`SET LOCAL ${MARKER} = 'on'`);
+    if (idleLimitMs !== undefined)
+      await session.query(`SET LOCAL idle_in_transaction_session_timeout = ${Math.ceil(idleLimitMs)}`);
+    return undefined;
+  },
+
+  async limit(session, { idleLimitMs, leases }): Promise<boolean> {
     const owners = idleLimitMs === undefined ? [] : leases.slice(0, MOST_MARKED_KEYS);
     let columns = `, current_setting('transaction_isolation') AS level, set_config('${MARKER}', 'on', true) AS marker`;
     if (owners.length > 0)
@@ -79,7 +93,7 @@ export const MYSQL: SessionProtocol = {
   session: (query) => ({
     async query(sql, parameters = []): Promise<unknown> {
       const { rows, affectedRows } = await query(sql, parameters);
-      if (sql.startsWith('SELECT')) return rows.map(withBuffers);
+      if (/^(?:SELECT|SHOW)/.test(sql)) return rows.map(withBuffers);
       if (!sql.includes('LAST_INSERT_ID(')) return { affectedRows };
       // Not every library reports it.
       const [last] = (await query('SELECT CAST(LAST_INSERT_ID() AS CHAR) AS id', [])).rows as {
@@ -93,6 +107,10 @@ export const MYSQL: SessionProtocol = {
     const limit = mysqlIdleLimit(idleLimitMs === undefined ? undefined : mysqlIdleSeconds(idleLimitMs));
     await session.query(`${limit}, @lock_autocommit = @@SESSION.autocommit, SESSION autocommit = 0`);
     await session.query('SAVEPOINT lock_fenced');
+  },
+
+  async limit(session, { idleLimitMs }): Promise<undefined> {
+    if (idleLimitMs !== undefined) await session.query(mysqlIdleLimit(mysqlIdleSeconds(idleLimitMs)));
   },
 
   async requireIntact(session): Promise<void> {

@@ -2,22 +2,33 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { OutsideTransactionError } from '../locks/index.js';
 import { type Dialect, endsTransaction } from '../sql/index.js';
+import { type Effect, Transaction } from '../sql/transaction/index.js';
+
+/** Undefined if there is nothing to wait for. Otherwise the result of the statement waits for it. */
+type StatementCheck = (sql: string | undefined, effect: Effect | undefined) => Promise<void> | undefined;
 
 /**
- * Decides which of the application's statements belong to a transaction. A statement that followed COMMIT or ROLLBACK on the same
+ * A transaction of an adapter. It decides which of the application's statements belong to a transaction. A statement that followed COMMIT or ROLLBACK on the same
  * connection would commit without the fence.
  */
-export class TransactionScope {
-  /** The first reason why it must not commit. */
-  failure: { readonly error: unknown } | undefined;
+export class TransactionScope extends Transaction {
   isClosed = false;
+  beforeStatement: StatementCheck | undefined;
+  /** When a statement of the application was last sent or has ended, by `performance.now()`. */
+  usedAtMs = performance.now();
   readonly #statements = new Set<Promise<unknown>>();
   readonly #bodies = new Set<Promise<unknown>>();
   #wake: (() => void) | undefined;
 
-  constructor(private readonly dialect: Dialect) {}
+  constructor(readonly dialect: Dialect) {
+    super();
+  }
 
-  readonly guard = <T>(send: () => T, sql?: string): T => {
+  get hasRunningStatement(): boolean {
+    return this.#statements.size > 0;
+  }
+
+  readonly guard = <T>(send: () => T, sql?: string, effect?: Effect): T => {
     if (this.isClosed) throw this.#lateError();
     if (sql !== undefined && endsTransaction(this.dialect, sql)) {
       const error = new OutsideTransactionError(
@@ -27,9 +38,33 @@ export class TransactionScope {
       this.fail(error);
       throw error;
     }
-    const result = send();
-    return (isPromise(result) ? track(this.#statements, result) : result) as T;
+    const checked = this.beforeStatement?.(sql, effect);
+    if (checked) this.track(checked).catch((error: unknown) => this.fail(error));
+    const result = this.sendOwn(send, sql);
+    if (!checked || !isPromise(result)) return result;
+    return Promise.allSettled([result]).then(() => checked.then(() => result)) as T;
   };
+
+  /** As `guard`, for our own statements, which no lock or record depends on. */
+  sendOwn<T>(send: () => T, sql?: string): T {
+    if (this.isClosed) throw this.#lateError();
+    this.#noteUse();
+    const result = send();
+    if (!isPromise(result)) {
+      if (sql !== undefined) this.end.afterStatement(sql);
+      return result;
+    }
+    const confirmed = result.then(async (value) => {
+      if (sql !== undefined && this.end.afterStatement(sql)) await this.end.settling;
+      return value;
+    });
+    return this.track(confirmed.finally(() => this.#noteUse())) as T;
+  }
+
+  /** COMMIT and ROLLBACK wait for `statements`. */
+  track<T>(statements: Promise<T>): Promise<T> {
+    return track(this.#statements, statements);
+  }
 
   /** Runs the work, or a nested call that has joined it. If either fails, the whole transaction does. */
   async run<T>(work: () => PromiseLike<T> | T): Promise<T> {
@@ -44,8 +79,8 @@ export class TransactionScope {
     }
   }
 
-  fail(error: unknown): void {
-    this.failure ??= { error };
+  override fail(error: unknown): void {
+    super.fail(error);
     this.#close();
   }
 
@@ -56,12 +91,18 @@ export class TransactionScope {
     await nextTurn(); // an untracked statement that has passed the guard reaches the connection's queue
   }
 
+  #noteUse(): void {
+    this.usedAtMs = performance.now();
+    if (this.activity) this.noteActivity(Infinity);
+  }
+
   #close(): void {
     this.isClosed = true;
     this.#wake?.();
   }
 
-  #lateError(): OutsideTransactionError {
+  #lateError(): Error {
+    if (this.sessionError) return this.sessionError;
     return new OutsideTransactionError(
       `A statement was not sent, because its fenced transaction has ${this.failure ? 'failed' : 'ended'}. Await all work inside ` +
         'transaction(), and do not keep its argument.',

@@ -1,3 +1,4 @@
+export { SessionEndedError } from '../sql/transaction/index.js';
 export {
   mysqlNamedLockStore,
   type MysqlNamedLockStoreOptions,

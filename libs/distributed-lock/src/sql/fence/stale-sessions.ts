@@ -113,6 +113,13 @@ export class StaleSessions {
     await this.#terminate([next], `${sessions()} AND application_name LIKE '%lock:%'`, [], token);
   }
 
+  /** The rollback of a stale owner may wait behind a long statement. Unless it is cancelled in time, this ends that session. */
+  evictAfterGrace(owner: Owner): () => void {
+    // If termination fails, the rollback still follows that statement.
+    const timer = setTimeout(() => void this.evict(owner).catch(() => undefined), STALE_GRACE_MS);
+    return () => clearTimeout(timer);
+  }
+
   close(): Promise<void> {
     return this.#own.close();
   }

@@ -17,10 +17,11 @@ import {
   type StaleSessions,
   type TenantKeys,
 } from '../../sql/fence/index.js';
+import { LOCK_FIRST } from '../../sql/transaction/index.js';
 import { type FencedEntity } from '../fence/index.js';
 import { unguarded } from './driver-query.js';
 import type { WriteToken } from './guard-expression.js';
-import { LOCK_FIRST, OuterTransactions } from './outer-transactions.js';
+import { OuterTransactions } from './outer-transactions.js';
 import type { Refusals } from './refusals.js';
 import { DataSourceResumeRules, type ResumeOptions } from './resume-rules.js';
 import { SelfTest } from './self-test.js';

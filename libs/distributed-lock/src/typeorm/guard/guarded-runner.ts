@@ -99,15 +99,17 @@ export class RunnerGuard {
       statement.passTurn();
       const result = await response;
       transactions.afterStatement(statement);
-      const renaming =
-        control === 'begin' && statement.transaction && this.#owners.restoreName(statement.transaction);
+      const { transaction } = statement;
+      if (transaction?.isActive && (transaction.owners.size > 0 || transaction.end.hasParticipants))
+        this.options.idleLimits.watch(transaction);
+      const renaming = control === 'begin' && transaction && this.#owners.restoreName(transaction);
       if (renaming) await renaming;
       return result;
     } catch (error) {
       // A ROLLBACK fails on a broken connection, and then the server has rolled back.
       if ((control === 'begin' && !open) || (control === 'rollback' && !this.options.sqlite))
         transactions.ended(runner);
-      transactions.failed(runner, error);
+      transactions.failed(statement, error);
       const explained = this.#explained(statement, error);
       if (explained instanceof FencedOutError) transactions.doom(runner, explained);
       statement.passTurn();

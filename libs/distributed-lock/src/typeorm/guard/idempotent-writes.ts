@@ -1,14 +1,12 @@
-import { LockInsideTransactionError, OutsideTransactionError, WarnOnce } from '../../locks/index.js';
-import { endsTransaction, mayHideWrite } from '../../sql/index.js';
+import { OutsideTransactionError, WarnOnce } from '../../locks/index.js';
+import { endsTransaction } from '../../sql/index.js';
+import { effectOf, tieRecords } from '../../sql/transaction/index.js';
 import type { Statement } from './connection/statement.js';
-import type { Participant } from './transaction-end.js';
-import type { Transaction, Transactions } from './transactions.js';
+import type { Transactions } from './transactions.js';
 
 const INSTEAD =
   "Write through the parameter `@CurrentManager() manager`. If this write may happen more than once, use unfenced('why', () => …). " +
   'If a queue started this for another caller, wrap the queue: keepContext(queue).';
-const KEEPS_RECORD =
-  'A rollback would undo the write and keep the record. Put @Idempotent above @Transactional, or omit the option transactional.';
 
 /**
  * Keeps all writes of an idempotent call in the transaction of that call. So they are there once, or not at all.
@@ -60,42 +58,13 @@ export class IdempotentWrites {
       );
   }
 
-  /**
-   * Ties the record to the end of an older transaction that the call may write in. A rollback frees the record after a certain write, and
-   * leaves the decision to `onCrash` after a doubtful one. A plain SELECT ties nothing: the call's effect is elsewhere.
-   */
-  #followOuter(statement: Statement): void {
-    const { transaction, dialect, sql } = statement;
+  /** Ties the record to the end of an older transaction that the call may write in. */
+  #followOuter({ transaction, dialect, sql, isUnfenced }: Statement): void {
     const calls = transaction ? this.transactions.callsInside(transaction) : [];
-    const [innermost] = calls;
-    if (!transaction || !innermost) return;
-    const showsWrite = statement.writes.length > 0;
-    if (!showsWrite && !mayHideWrite(dialect, sql)) return;
+    if (!transaction || calls.length === 0) return;
     const enclosing = this.transactions.enclosing();
-    // Without the context, a queue may have run the write of another caller here. Then the rollback has not undone this call.
-    const isAround = enclosing.includes(transaction);
-    // A transactional call has a COMMIT of its own, which cannot wait for this transaction.
-    const isTransactional = enclosing.some(
-      ({ recordSince }) => recordSince > (calls.at(-1) ?? innermost).begunAt,
-    );
-    if (isAround && isTransactional) {
-      if (showsWrite && !statement.isUnfenced) throw insideTransaction(innermost.key);
-      this.#warnOfOuter();
-    }
-    for (const call of calls) {
-      const outer = (call.outer ??= new Map<Transaction, Participant>());
-      const participant = outer.get(transaction) ?? transaction.end.join(call.begunAt, 'unknown');
-      outer.set(transaction, participant);
-      if (showsWrite && isAround) participant.confirmWrite();
-    }
-  }
-
-  #warnOfOuter(): void {
-    if (!this.#warned.isFirst('outer')) return;
-    process.emitWarning(
-      `A statement of a transactional idempotent call may write in a transaction that began before the call. ${KEEPS_RECORD}`,
-      { type: 'BesideIdempotentCall', code: 'LOCK_INSIDE_TRANSACTION' },
-    );
+    const effect = effectOf(dialect, sql);
+    tieRecords(transaction, { effect, calls, enclosing, mayRepeat: isUnfenced }, this.#warned);
   }
 
   /** Such a write may be on purpose. If it is a mistake, that costs money, so somebody should look at it once. */
@@ -114,13 +83,4 @@ export class IdempotentWrites {
     const [write] = statement.writes;
     if (write && !statement.isUnfenced) throw refusal(write.table.join('.'));
   }
-}
-
-function insideTransaction(key: string): LockInsideTransactionError {
-  return new LockInsideTransactionError(
-    `A write of the transactional idempotent call "${key}" was rejected, because it is in a transaction that began before the call. ` +
-      `${KEEPS_RECORD} ` +
-      'If a queue started this in the transaction of another call, wrap the queue: keepContext(queue).',
-    { key, outcome: 'unknown' },
-  );
 }

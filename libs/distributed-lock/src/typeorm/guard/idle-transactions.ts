@@ -17,9 +17,9 @@ import {
   outlivesSession,
   postgresIdleLimit,
 } from '../../sql/index.js';
+import type { SessionWatch, WatchedConnection } from '../../sql/transaction/index.js';
 import { driverQuery } from './driver-query.js';
 import type { GuardPolicy } from './guard-policy.js';
-import type { IdleTimeouts } from './idle-timeouts.js';
 import { representativesOf } from './multi-key-writes.js';
 import type { Transaction, Transactions } from './transactions.js';
 
@@ -54,7 +54,7 @@ export class IdleLimits {
     private readonly dialect: Dialect,
     private readonly transactions: Transactions,
     readonly limitMs: number | false | undefined,
-    private readonly timeouts: IdleTimeouts,
+    private readonly sessions: SessionWatch,
   ) {
     if (typeof limitMs === 'number') requireDurationMs('idleLimitMs', limitMs, { atLeast: 1 });
   }
@@ -112,7 +112,7 @@ export class IdleLimits {
     if (!transaction || (this.dialect !== 'mysql' && !this.behindPooler)) return undefined;
     const limitMs = this.#limitOf(transaction);
     if (limitMs === undefined) return undefined;
-    this.timeouts.noteStatement(transaction, limitMs);
+    this.#noteActivity(transaction, limitMs);
     const isShorter = this.#keepAlive(transaction, limitMs / 3);
     if (this.dialect === 'mysql') return this.#limitOnMysql(runner, transaction, limitMs);
     // A lock that was taken after BEGIN has no limit yet.
@@ -120,15 +120,30 @@ export class IdleLimits {
     return isLate ? driverQuery(runner, this.#pooledLimits(limitMs)) : undefined;
   }
 
+  /** From now on, the end of its session ends the transaction. */
+  watch(transaction: Transaction): void {
+    if (transaction.isWatched || this.dialect === 'sqlite') return;
+    transaction.isWatched = true;
+    transaction.runner.connect().then(
+      (connection: WatchedConnection) => this.sessions.watch(transaction, connection),
+      () => undefined, // the application's statement fails for the same reason
+    );
+  }
+
+  #noteActivity(transaction: Transaction, limitMs: number): void {
+    transaction.noteActivity(limitMs);
+    this.watch(transaction);
+  }
+
   /** False if the transaction has heartbeats that are frequent enough. */
   #keepAlive(transaction: Transaction, everyMs: number): boolean {
     if (transaction.heartbeatMs <= everyMs) return false;
     transaction.heartbeatMs = everyMs;
     const timer = setTimeout(() => {
-      const { runner, owners, ending, longestSilenceMs: pinnedMs } = transaction;
+      const { runner, owners, isActive, longestSilenceMs: pinnedMs } = transaction;
       const isOwner = owners.size > 0 && [...owners].every(({ state }) => isLive(state));
-      if (!isOwner || ending || pinnedMs !== Infinity || this.limitMs !== undefined) return;
-      this.timeouts.noteStatement(transaction, Infinity);
+      if (!isOwner || !isActive || pinnedMs !== Infinity || this.limitMs !== undefined) return;
+      transaction.noteActivity(Infinity);
       driverQuery(runner, this.dialect === 'mysql' ? 'DO 0' : 'SHOW server_version').then(
         () => transaction.over || timer.refresh(),
         () => undefined, // the application's next statement fails for the same reason
@@ -147,7 +162,7 @@ export class IdleLimits {
     // In the same statement we ask for the isolation level, which may be a default of the server, the database or the user.
     const level = ", current_setting('transaction_isolation') AS level";
     const limitMs = this.#limitOf(transaction);
-    if (limitMs !== undefined) this.timeouts.noteStatement(transaction, limitMs);
+    if (limitMs !== undefined) this.#noteActivity(transaction, limitMs);
     const sql = postgresIdleLimit(limitMs, level);
     const [found] = (await runner.query(sql)) as readonly { readonly level: string }[];
     transaction.oneSnapshot = !found?.level.startsWith('read');

@@ -12,12 +12,11 @@ import {
   OutsideTransactionError,
   withinTime,
 } from '../../locks/index.js';
+import type { Hazard } from '../../sql/transaction/index.js';
 import type { ObservedStatement, ResumeGuesses } from '../resume-guesses/index.js';
-import type { GuardPolicy, Violation } from './guard-policy.js';
+import type { GuardPolicy } from './guard-policy.js';
 import { PASS_MANAGER } from './resume-rules.js';
 import type { Transaction } from './transactions.js';
-
-type Hazard = Pick<Violation, 'problem' | 'fix'>;
 
 const START_APART =
   'If the call is unrelated work, such as an event listener, start it after COMMIT. If a queue started it, wrap the queue: keepContext(queue).';
@@ -45,8 +44,6 @@ export interface Retaining {
   readonly transaction: Transaction;
   /** The tables written since the first of these locks, in lower case. */
   readonly written: Set<string>;
-  /** For each lock, the last moment at which another connection may have written under it. */
-  readonly freshSince: Map<Hold, number>;
   /** True once it has a guarded write or a pin under one of these locks. */
   isGuarded: boolean;
   /** True once a statement has waited for its end in vain. */
@@ -103,7 +100,7 @@ export class ResumedCalls {
       if (mentionsAny(statement.sql, other.written) || (statement.write && other.isGuarded))
         await this.#awaitEnd(other, lease, statement, own, isGuess);
       if (isGuess) this.requireNoLostUpdate(other.transaction, statement, resumption);
-      if (statement.write && !other.isGuarded) other.freshSince.set(lease.hold, nextMoment());
+      if (statement.write && !other.isGuarded) other.transaction.freshSince.set(lease.hold, nextMoment());
     }
   }
 

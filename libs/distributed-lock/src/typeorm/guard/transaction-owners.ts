@@ -4,13 +4,7 @@ import { dataSourceOf } from '../database/index.js';
 import { driverQuery } from './driver-query.js';
 import { representativesOf } from './multi-key-writes.js';
 import type { Transaction } from './transactions.js';
-import {
-  advisoryMarks,
-  MOST_MARKED_KEYS,
-  nameMark,
-  STALE_GRACE_MS,
-  type StaleSessions,
-} from '../../sql/fence/index.js';
+import { advisoryMarks, MOST_MARKED_KEYS, nameMark, type StaleSessions } from '../../sql/fence/index.js';
 
 /** A forced release in another process is seen here as `taken-over`. */
 const ENDS_WORK: readonly LossReason[] = ['max-hold', 'released-by-hand', 'taken-over'];
@@ -91,7 +85,7 @@ export class TransactionOwners {
 
   #stateChanged(transaction: Transaction, lease: Lease): void {
     const { state, hold } = lease;
-    if (isLive(state) || transaction.ending) return;
+    if (isLive(state) || !transaction.isActive) return;
     if (state.kind === 'released') {
       // The transaction outlives the lock, so a queue may have started it there. It must not look like a stale owner.
       transaction.owners.delete(lease);
@@ -106,16 +100,15 @@ export class TransactionOwners {
   /** Frees the row locks of a body that may never return. */
   async #abort(transaction: Transaction, lease: Lease): Promise<void> {
     const loss = lease.lossError();
-    if (!loss || this.observing || transaction.undoneBy || transaction.ending) return;
-    transaction.undoneBy = loss;
+    if (!loss || this.observing || transaction.failure || !transaction.isActive) return;
+    transaction.fail(loss);
     if (this.dialect === 'sqlite') return; // its only connection is shared with other calls
-    // The rollback queues behind a running statement. If termination fails, it still follows that statement.
-    const timer = setTimeout(() => void this.sessions.evict(lease).catch(() => undefined), STALE_GRACE_MS);
+    const cancelEviction = this.sessions.evictAfterGrace(lease);
     // With CHAIN, a statement that is already on its way cannot commit by itself. A broken connection has rolled back.
     const rollback = driverQuery(transaction.runner, 'ROLLBACK AND CHAIN').catch(() => undefined);
     transaction.aborting = rollback;
     await rollback;
-    clearTimeout(timer);
+    cancelEviction();
     transaction.end.reach('unknown');
   }
 }

@@ -5,6 +5,7 @@ import {
   contextLeases,
   FencedOutError,
   type Lease,
+  markOutcomeUnknown,
   nextMoment,
   oncePerList,
   type OuterTransaction,
@@ -12,27 +13,19 @@ import {
   type TransactionOutcome,
 } from '../../locks/index.js';
 import { RolledBackAtCommitError } from '../../sql/fence/index.js';
+import { effectOf, IdempotentCall, isServerRejection } from '../../sql/transaction/index.js';
 import type { FencedEntity } from '../fence/index.js';
 import { currentPersistCall } from './call-context.js';
 import { ConnectionState } from './connection/connection-state.js';
 import type { Statement } from './connection/statement.js';
-import { type Isolation, Transaction } from './connection/transaction.js';
+import { GuardedTransaction as Transaction, type Isolation } from './connection/transaction.js';
 import type { WriteToken } from './guard-expression.js';
 import type { GuardPolicy } from './guard-policy.js';
 import { assertWritable, neededWith, noteMultiKeyWrite, SPLIT_TRANSFER } from './multi-key-writes.js';
-import type { Participant } from './transaction-end.js';
 
 export type { Isolation, Transaction };
 
 type WithState = QueryRunner & Record<symbol, ConnectionState | undefined>;
-
-export interface IdempotentCall {
-  readonly key: string;
-  readonly begunAt: number;
-  /** The older transactions that it may have written in. */
-  outer?: Map<Transaction, Participant>;
-  over: boolean;
-}
 
 /**
  * Knows the transactions of one DataSource. It looks at each statement, so it also sees those that begin or end in SQL.
@@ -146,10 +139,10 @@ export class Transactions {
    */
   requireIntact(statement: Statement): void {
     const transaction = this.#belongsTo(statement);
-    if (!(transaction?.doom ?? transaction?.undoneBy) || /^\s*(?:rollback|abort)\b/i.test(statement.sql))
+    if (!(transaction?.doom ?? transaction?.failure) || /^\s*(?:rollback|abort)\b/i.test(statement.sql))
       return;
     if (transaction.doom) throw doomed(transaction.doom);
-    if (transaction.undoneBy) this.#afterServerRollback(transaction, transaction.undoneBy);
+    if (transaction.failure) this.#afterServerRollback(transaction, transaction.failure.error);
   }
 
   /** @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the statement is a COMMIT, and one of its locks has ended */
@@ -163,8 +156,8 @@ export class Transactions {
   }
 
   /** A pin or an idempotency record relies on the whole transaction, also in observing mode. */
-  #afterServerRollback({ isPinned, recordStage, end }: Transaction, error: Error): void {
-    if (isPinned || recordStage || end.hasParticipants) throw error;
+  #afterServerRollback({ isPinned, recordStage, end, sessionError }: Transaction, error: unknown): void {
+    if (sessionError || isPinned || recordStage || end.hasParticipants) throw error;
     this.policy.enforce(AFTER_DEADLOCK, () => error);
   }
 
@@ -213,9 +206,17 @@ export class Transactions {
     else if (oneSnapshot || dialect === 'mysql') connection.nextHasOneSnapshot = oneSnapshot;
   }
 
-  /** Called after each statement that failed. */
-  failed(runner: QueryRunner, error: unknown): void {
-    this.of(runner)?.noteFailure(error);
+  /** Called after each statement that failed. Outside a transaction, a write is its own COMMIT. */
+  failed({ connection, control, dialect, sql, leases }: Statement, error: unknown): void {
+    const { transaction } = connection;
+    transaction?.noteFailure(error);
+    // An error that no lock or record depends on stays as TypeORM made it.
+    const isOurs = leases.length > 0 || this.callBegunAt > 0 || transaction?.isWatched;
+    if (control === 'commit') {
+      if (isOurs || isServerRejection(error)) transaction?.commitFailed(error);
+    } else if (isOurs && !transaction && wasSent(error) && !isServerRejection(error)) {
+      if (effectOf(dialect, sql) !== 'read') markOutcomeUnknown(error);
+    }
   }
 
   /** PostgreSQL answers COMMIT with `ROLLBACK` when it has rolled back. TypeORM shows this word only to subscribers. */
@@ -242,9 +243,10 @@ export class Transactions {
     transaction.finish(outcome);
   }
 
-  /** Runs `work` in the transaction that `runner` has open. */
-  runInside<T>(runner: QueryRunner, work: () => T): T {
-    return this.#around.run(this.#begin(runner), work);
+  /** Runs `work` in the transaction that `runner` has open. If the session ends, the caller does not wait for it. */
+  runInside(runner: QueryRunner, work: () => unknown): Promise<unknown> {
+    const transaction = this.#begin(runner);
+    return transaction.unlessSessionEnds(Promise.resolve(this.#around.run(transaction, work)));
   }
 
   /** Runs `begin`, which may begin a transaction. The code after this call does not run in that. */
@@ -326,13 +328,8 @@ export class Transactions {
   // Idempotent calls: all that a call writes goes into its own transaction, which also completes its record
 
   /** Runs an idempotent call, and follows its writes in transactions that are open already. */
-  async barOpen<T>(key: string, work: () => Promise<T>): Promise<T> {
-    const call = { key, begunAt: nextMoment(), over: false };
-    try {
-      return await this.#around.run(call, work);
-    } finally {
-      call.over = true;
-    }
+  barOpen<T>(key: string, work: () => Promise<T>): Promise<T> {
+    return new IdempotentCall(key).run((call) => this.#around.run(call, work));
   }
 
   /** When the idempotent call began that this code runs in; 0 when there is none. */
@@ -349,7 +346,7 @@ export class Transactions {
 
   /** The older transactions in which the innermost idempotent call has written. */
   outerOfCall(): readonly OuterTransaction[] {
-    return [...(this.#openAround().find(isCall)?.outer?.values() ?? [])];
+    return this.#openAround().find(isCall)?.outerTransactions ?? [];
   }
 
   /** The transaction of `runner` is that of the idempotent call. From now on, writes of the call that go elsewhere are refused. */
@@ -404,7 +401,7 @@ export class Transactions {
   #begin(runner: QueryRunner, isolation?: Isolation): Transaction {
     const connection = this.connectionOf(runner);
     if (connection.transaction) return connection.transaction;
-    const transaction = new Transaction(runner, setOf(contextLeases()), isolation);
+    const transaction = new Transaction(runner, setOf(contextLeases()), isolation, this.policy.observing);
     transaction.implicit = currentPersistCall() !== undefined;
     transaction.oneSnapshot = connection.nextHasOneSnapshot;
     connection.nextHasOneSnapshot = undefined;
@@ -438,7 +435,7 @@ const OUTSIDE_OPEN_TRANSACTION = {
 } as const;
 
 /** A part of the chain that is over, so nobody sees it. What is entered after it does not reach the caller. */
-const NOWHERE: IdempotentCall = { key: '', begunAt: 0, over: true };
+const NOWHERE = Object.assign(new IdempotentCall(''), { over: true });
 
 const setOf = oncePerList((leases: readonly Lease[]): ReadonlySet<Lease> => new Set(leases));
 
@@ -451,6 +448,11 @@ function valueOf(object: unknown, name: string | symbol): unknown {
   return typeof object === 'object' && object !== null
     ? Object.getOwnPropertyDescriptor(object, name)?.value
     : undefined;
+}
+
+/** TypeORM wraps the driver's errors, and not those that precede the statement. */
+function wasSent(error: unknown): boolean {
+  return valueOf(error, 'driverError') !== undefined;
 }
 
 function hasLockSince(moment: number): boolean {

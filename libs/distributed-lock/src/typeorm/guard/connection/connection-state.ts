@@ -3,7 +3,7 @@ import type { QueryRunner } from 'typeorm';
 
 import type { Lease } from '../../../locks/index.js';
 import { StatementQueue } from './statement-queue.js';
-import type { Transaction } from './transaction.js';
+import type { GuardedTransaction as Transaction } from './transaction.js';
 
 /** A ROLLBACK that the application has issued. */
 export interface Rollback {

@@ -6,7 +6,7 @@ import { type Control, controlOf, type Dialect, type SqlWrite, writesOf } from '
 import { isUnfenced } from '../call-context.js';
 import type { ConnectionState } from './connection-state.js';
 import { bypassesQueue } from './statement-queue.js';
-import type { Transaction } from './transaction.js';
+import type { GuardedTransaction as Transaction } from './transaction.js';
 
 /** The part of `Transactions` that a statement needs. */
 interface Connections {

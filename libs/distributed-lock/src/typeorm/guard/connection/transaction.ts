@@ -1,21 +1,9 @@
-/*
- * The state of one transaction of a guarded DataSource. `Transactions` creates it and drives its transitions:
- *
- *   constructor → confirmBegin() → requestEnd() → finish()
- *
- * Until then, `reject()` or `noteFailure()` may keep it from committing.
- */
+/* What the guard knows about one transaction of a DataSource, beyond the shared rules. `Transactions` creates it and drives its transitions. */
 import type { QueryRunner } from 'typeorm';
 
-import {
-  type FencedOutError,
-  type Lease,
-  type LocksTogether,
-  nextMoment,
-  type TransactionOutcome,
-} from '../../../locks/index.js';
+import type { FencedOutError, Lease, LocksTogether } from '../../../locks/index.js';
 import { driverCode } from '../../../sql/index.js';
-import { TransactionEnd } from '../transaction-end.js';
+import { type SessionEndedError, Transaction } from '../../../sql/transaction/index.js';
 
 export type Isolation = NonNullable<Parameters<QueryRunner['startTransaction']>[0]>;
 
@@ -36,14 +24,6 @@ interface SessionMark {
   replacedName?: string | undefined;
 }
 
-/** See `IdleTimeouts`. */
-export interface Activity {
-  limitMs: number;
-  sentAtMs: number;
-  /** The pause before the last statement. A process that wakes up sends one before it notices the closed connection. */
-  pauseMs: number;
-}
-
 /** See `NewRows`. */
 export interface NewRow {
   readonly table: string;
@@ -53,22 +33,9 @@ export interface NewRow {
   readonly insertedAt: number;
 }
 
-export class Transaction {
-  // Its life cycle. All points in time come from `nextMoment()`.
-
-  /** Compared with `takenAt` of a lock, to tell which came first. */
-  begunAt = nextMoment();
-  /** When the server responded to BEGIN. */
-  confirmedAt = Infinity;
-  /** The statement that was sent to end it. */
-  ending: 'commit' | 'rollback' | undefined;
-  over = false;
-  rolledBack = false;
-  readonly end = new TransactionEnd();
-  /** After this rejection it must not commit, also when user code has caught the error. */
+export class GuardedTransaction extends Transaction {
+  /** After this rejection it must not commit, also when user code has caught the error. See also `failure`: then it has rolled back. */
   doom: FencedOutError | undefined;
-  /** After this error the server has rolled it back. Later statements would commit one by one, so they are rejected. */
-  undoneBy: Error | undefined;
   /** The guard's own rollback, after the loss of a lock. Never rejects. */
   aborting: Promise<unknown> | undefined;
 
@@ -82,8 +49,6 @@ export class Transaction {
   isLeaked = false;
   /** Set when it belongs to a transactional idempotent call. All writes of that call have to go into it. */
   recordStage: RecordStage | undefined;
-  /** When that call took it. On SQLite, it may have begun before the call. */
-  recordSince = 0;
 
   // Its locks
 
@@ -91,8 +56,6 @@ export class Transaction {
   readonly leases = new Set<Lease>();
   /** The list that was last added to `leases`. */
   lastNeeded: readonly Lease[] | undefined;
-  /** The locks that its statements ran under. */
-  readonly owners = new Set<Lease>();
   readonly mark: SessionMark = { isCurrent: true };
   /** True when it keeps a fence from being raised. */
   isPinned = false;
@@ -101,10 +64,6 @@ export class Transaction {
 
   // Its data
 
-  /** True when all its reads show the data of one point in time. Undefined when the server was not asked. */
-  oneSnapshot: boolean | undefined;
-  /** When it sent its first statement that takes a snapshot. */
-  snapshotAt: number | undefined;
   /** The rows that it has inserted, by row id. */
   newRows: Map<string, NewRow> | undefined;
 
@@ -113,30 +72,20 @@ export class Transaction {
   /** The server may end it after this long without a statement. `IdleLimits` also looks at the locks. */
   longestSilenceMs = Infinity;
   heartbeatMs = Infinity;
-  activity: Activity | undefined;
+  isWatched = false;
 
   /**
    * @param heldAtBegin the locks that the call chain showed at BEGIN. A queue may have started it, so they may be another caller's
    * @param isolation as BEGIN requested it. Undefined: the default of the database, or a BEGIN in SQL
+   * @param isObserved true in observing mode
    */
   constructor(
     readonly runner: QueryRunner,
     readonly heldAtBegin: ReadonlySet<Lease>,
     readonly isolation: Isolation | undefined,
-  ) {}
-
-  /** False until the server has responded to BEGIN. Code that starts before that runs beside the transaction, not in it. */
-  get hasBegun(): boolean {
-    return this.confirmedAt !== Infinity;
-  }
-
-  confirmBegin(): void {
-    if (!this.hasBegun) this.confirmedAt = nextMoment();
-  }
-
-  /** COMMIT or ROLLBACK is about to be sent. */
-  requestEnd(control: 'commit' | 'rollback'): void {
-    this.ending ??= control;
+    private readonly isObserved: boolean,
+  ) {
+    super();
   }
 
   /** A write was fenced out. From now on it does not commit. */
@@ -144,27 +93,15 @@ export class Transaction {
     this.doom ??= error;
   }
 
-  /** One of its statements has failed. */
+  /** One of its statements has failed. After a rollback by the server, later ones would commit one by one, so they are rejected. */
   noteFailure(error: unknown): void {
-    if (!(error instanceof Error)) return;
-    if (UNDOES_ALL.test(driverCode(error))) this.undoneBy ??= error;
-    if (this.ending && REJECTS_COMMIT.test(driverCode(error))) this.ending = 'rollback';
+    if (UNDOES_ALL.test(driverCode(error))) this.fail(error);
   }
 
-  /** Settles what waits for it. Without `outcome`, it has rolled back unless a COMMIT was sent. */
-  finish(outcome?: TransactionOutcome): void {
-    this.over = true;
-    this.rolledBack = outcome ? outcome === 'rolled-back' : this.ending !== 'commit';
-    this.end.reach(outcome ?? (this.#isOutcomeUnknown() ? 'unknown' : 'rolled-back'));
-  }
-
-  /** After a lost lock, `onCrash` decides about idempotent calls, as it does when they lose the lock themselves. */
-  #isOutcomeUnknown(): boolean {
-    return this.ending === 'commit' || [...this.owners].some(({ state }) => state.kind === 'lease-lost');
+  override sessionEnded(error: SessionEndedError): void {
+    if (!this.isObserved) super.sessionEnded(error);
   }
 }
 
 /** With these errors MySQL rolls the transaction back. PostgreSQL rejects later statements itself, and SQLite never does this. */
 const UNDOES_ALL = /^ER_(?:LOCK_DEADLOCK|CHECKREAD)$/;
-/** The server has responded to COMMIT with a violated constraint or a serialization failure. */
-const REJECTS_COMMIT = /^(?:23...|40001|40P01|ER_LOCK_DEADLOCK|SQLITE_\w+)$/;

@@ -1,3 +1,4 @@
+/* The locks and idempotency records that wait for the end of a transaction. Each `Transaction` has one. */
 import {
   type CommitHook,
   nextMoment,

@@ -1,0 +1,155 @@
+/*
+ * Applies the rules of `Transaction` to the locked and idempotent calls that begin inside a fenced transaction and send statements through
+ * its `tx`. `AdapterTransactions` creates one for each transaction.
+ */
+import {
+  contextLeases,
+  type Lease,
+  OutsideTransactionError,
+  printable,
+  type WarnOnce,
+} from '../locks/index.js';
+import { type PinOwner, RolledBackAtCommitError } from '../sql/fence/index.js';
+import type { SqlSession } from '../sql/index.js';
+import {
+  type Effect,
+  effectOf,
+  type Hazard,
+  OLD_SNAPSHOT,
+  RELEASED_EARLY,
+  takesNoSnapshot,
+  tieRecords,
+  unsafeWrite,
+} from '../sql/transaction/index.js';
+import type { AdapterFence } from './adapter-fence.js';
+import { includesOwner, type Nesting } from './nesting.js';
+import type { TransactionScope } from './transaction-scope.js';
+
+interface Dependencies {
+  readonly fence: AdapterFence;
+  readonly nesting: Nesting<unknown>;
+  readonly warned: WarnOnce;
+  /** What the transaction has pinned at its start. */
+  readonly owners: readonly PinOwner[];
+  /** Makes the loss of these locks fail the transaction, and gives its session their idle limit and mark. */
+  readonly adopt: (leases: readonly Lease[]) => Promise<void>;
+}
+
+export class InnerCalls {
+  /** For each retained lock, the strongest effect that a statement under it has had. */
+  readonly #effects = new Map<Lease, Effect>();
+  /** The locks that have been checked since the last rollback to a savepoint, which undoes pins and limits. */
+  readonly #checked = new Set<Lease>();
+  /** The tokens that were handed over inside the transaction. They are pinned before COMMIT. */
+  readonly #tokens: PinOwner[] = [];
+  /** Our statements go out one after the other. */
+  #checking: Promise<unknown> = Promise.resolve();
+
+  constructor(
+    private readonly scope: TransactionScope,
+    private readonly session: SqlSession,
+    private readonly dependencies: Dependencies,
+  ) {
+    scope.end.savepointListeners.push(() => this.#checked.clear());
+  }
+
+  /**
+   * Retains the locks of the caller, and ties its records to the transaction. The checks run beside the statement, because not every
+   * library can delay one. If they reject, the transaction is rolled back.
+   *
+   * @throws {OutsideTransactionError} another open transaction retains one of the locks
+   * @throws {LockInsideTransactionError} a transactional idempotent call writes here
+   */
+  beforeStatement(sql: string | undefined, given: Effect | undefined): Promise<void> | undefined {
+    if (sql !== undefined && takesNoSnapshot(sql)) return undefined;
+    const { scope } = this;
+    const { fence, nesting, warned, owners } = this.dependencies;
+    scope.noteRead();
+    for (const token of fence.receivedTokens())
+      if (!includesOwner([...owners, ...this.#tokens], token)) this.#tokens.push(token);
+    const leases = contextLeases().filter((lease) => scope.isOuterOf(lease));
+    const calls = nesting.callsInside(scope);
+    if (leases.length === 0 && calls.length === 0) return undefined;
+    const effect = given ?? (sql === undefined ? 'unknown' : effectOf(scope.dialect, sql));
+    for (const lease of leases)
+      if (nesting.retainersOf(lease).some((other) => other !== scope)) throw retainedElsewhere(lease);
+    tieRecords(scope, { effect, calls, enclosing: nesting.enclosing() }, warned);
+    const added = leases.filter((lease) => !this.#checked.has(lease));
+    const stronger = leases.filter((lease) => isStronger(effect, this.#effects.get(lease)));
+    for (const lease of leases) {
+      this.#checked.add(lease);
+      scope.retain(lease, fence.upSince(lease));
+      lease.hold.resumption?.unconfirmed.delete(scope.end.locks);
+    }
+    for (const lease of stronger) this.#effects.set(lease, effect);
+    if (added.length === 0 && stronger.length === 0) return undefined;
+    const checked = this.#checking.then(() => this.#check(new Set([...added, ...stronger]), new Set(added)));
+    this.#checking = checked.catch(() => undefined); // the scope has the error
+    return checked;
+  }
+
+  /**
+   * Checks and pins again: a rollback to a savepoint releases a pin, and a failed statement may have prevented one.
+   *
+   * @throws {FencedOutError | LeaseLostError | LeaseUncertainError | LockInsideTransactionError}
+   */
+  async beforeCommit(): Promise<void> {
+    for (const token of this.#tokens) await this.dependencies.fence.pin(this.session, token);
+    for (const lease of this.#effects.keys()) await this.#secure(lease, true);
+    for (const [lease, effect] of this.#effects) {
+      if (lease.state.kind === 'released') {
+        if (effect === 'write') this.#warn(lease, RELEASED_EARLY);
+      } else if (this.dependencies.fence.concerns(lease)) lease.assertHeld();
+      else if (effect !== 'read' && lease.state.kind === 'lease-lost') lease.assertHeld();
+    }
+  }
+
+  async #check(changed: ReadonlySet<Lease>, added: ReadonlySet<Lease>): Promise<void> {
+    const { fence, adopt } = this.dependencies;
+    const fenced = [...added].filter((lease) => fence.concerns(lease));
+    try {
+      await fence.upFor(fenced);
+      if (fenced.length > 0) await adopt(fenced);
+      for (const lease of changed) await this.#secure(lease, added.has(lease));
+    } catch (error) {
+      // A statement of the application has failed first. It may still recover through a savepoint.
+      if (!(error instanceof RolledBackAtCommitError)) throw error;
+    }
+  }
+
+  async #secure(lease: Lease, needsPin: boolean): Promise<void> {
+    const { scope, session } = this;
+    const { fence } = this.dependencies;
+    const effect = this.#effects.get(lease);
+    const isFenced = fence.concerns(lease);
+    if (!isFenced && effect === 'read') return;
+    if (
+      await scope.hasSnapshotBefore(lease, { dialect: scope.dialect, query: (sql) => session.query(sql) })
+    ) {
+      if (isFenced && effect === 'write') throw unsafeWrite(lease, OLD_SNAPSHOT);
+      // No pin: under an older snapshot, the server would fail the transaction for it.
+      if (effect !== 'read') this.#warn(lease, OLD_SNAPSHOT);
+    } else if (isFenced && needsPin) await fence.pin(session, lease, () => lease.state.kind !== 'released');
+  }
+
+  #warn({ template }: Lease, { problem, fix }: Hazard): void {
+    const message = printable(`A write under "${template}" ${problem}. It was not rejected. Fix: ${fix}`);
+    if (this.dependencies.warned.isFirst(message))
+      process.emitWarning(message, { type: 'UnfencedWrite', code: 'UNFENCED_WRITE' });
+  }
+}
+
+const EFFECTS: readonly (Effect | undefined)[] = [undefined, 'read', 'unknown', 'write'];
+
+function isStronger(effect: Effect, than: Effect | undefined): boolean {
+  return EFFECTS.indexOf(effect) > EFFECTS.indexOf(than);
+}
+
+export function retainedElsewhere({ key, store }: Lease): OutsideTransactionError {
+  return new OutsideTransactionError(
+    `A statement under "${key}" was rejected, because it bypasses the open transaction that retains this lock, and cannot see its ` +
+      'uncommitted writes. Use the tx of that transaction. If the call is unrelated work, such as an event listener, start it after ' +
+      'COMMIT. If a queue started it, wrap the queue: keepContext(queue).',
+    { key, store },
+  );
+}

@@ -1,0 +1,113 @@
+/* The errors of the transaction rules, and what a driver's error proves. For `Transaction` and the classes that drive it. */
+import { type Lease, LockInsideTransactionError, rootCauseMessage } from '../../locks/index.js';
+import { driverCode } from '../index.js';
+
+/**
+ * The database session ended before the transaction did: its idle limit passed, it was terminated, or its
+ * connection broke. The transaction was rolled back. `cause` is the driver's error, if there was one.
+ *
+ * @example
+ * if (error instanceof SessionEndedError) console.error(error.message, error.idleLimitMs);
+ */
+export class SessionEndedError extends Error {
+  override readonly name = 'SessionEndedError';
+  /** The driver's code, such as `57P01` or `ECONNRESET`. */
+  readonly code: string | undefined;
+  /** Set if the idle limit has ended the session. */
+  readonly idleLimitMs: number | undefined;
+  /** Set if the work was still running. It may have effects outside the transaction, so `onCrash` decides. */
+  declare readonly outcome?: 'unknown';
+
+  constructor({ cause, idleLimitMs }: { readonly cause?: unknown; readonly idleLimitMs?: number }) {
+    super(
+      idleLimitMs === undefined
+        ? `The database session of this transaction has ended: ${rootCauseMessage(cause)}. The transaction was rolled back.`
+        : `This transaction sent no statement for ${idleLimitMs} ms, which is its idle limit, so it was rolled back. Move slow calls ` +
+            'out of it, or increase ttlMs or idleLimitMs. If it waits for a second connection of an exhausted pool, send that query ' +
+            'through the transaction.',
+      cause === undefined ? undefined : { cause },
+    );
+    this.code = driverCode(cause) || undefined;
+    this.idleLimitMs = idleLimitMs;
+  }
+}
+
+/** A SQLSTATE of PostgreSQL, or an error code of MySQL or SQLite. Codes of Node, such as `EPIPE`, do not match. */
+const FROM_SERVER = /^(?:(?:\d[\dA-Z]|P0)[\dA-Z]{3}|ER_\w+|SQLITE_\w+)$/;
+/** The server sends these when it ends a session or fails itself, which may be after the commit. Class 45 is of MariaDB's client. */
+const PROVES_NOTHING =
+  /^(?:(?:08|45|57P|58|XX)\w+|40003|ER_(?:CONNECTION_KILLED|SERVER_SHUTDOWN|ERROR_DURING_COMMIT|NET_\w+|UNKNOWN_ERROR))$/;
+/** Causes can form a cycle. */
+const MOST_CAUSES = 4;
+
+/**
+ * True if the server has responded that the statement failed. After any other error, it may have been carried out.
+ *
+ * @param code the server's error code, if the driver's `code` is another one
+ */
+export function isServerRejection(error: unknown, code?: string): boolean {
+  if (code !== undefined) return FROM_SERVER.test(code) && !PROVES_NOTHING.test(code);
+  let cause = error as { readonly cause?: unknown; readonly severity?: unknown } | null | undefined;
+  for (let depth = 0; cause && depth < MOST_CAUSES; depth += 1) {
+    const own = driverCode(cause);
+    // A function of PostgreSQL may raise any code.
+    if (FROM_SERVER.test(own) || cause.severity === 'ERROR') return !PROVES_NOTHING.test(own);
+    cause = cause.cause as typeof cause;
+  }
+  return false;
+}
+
+/** Not all drivers and libraries give these errors a code. */
+const OF_SESSION =
+  /\b(?:ECONNRESET|EPIPE|ETIMEDOUT|PROTOCOL_CONNECTION_LOST|25P03|57P0\d)\b|not queryable|closed state|terminating connection|socket has unexpectedly|(?:connection|socket) (?:was |is |has been )?(?:terminated|closed|lost|killed)|closed the connection|ConnectionClosed/i;
+
+/** True if the error says that the session has ended. */
+export function isSessionError(error: unknown): boolean {
+  return (
+    error instanceof Error &&
+    OF_SESSION.test(`${driverCode(error)} ${error.message} ${rootCauseMessage(error)}`)
+  );
+}
+
+/** Why a write is unsafe, and what to change. */
+export interface Hazard {
+  readonly problem: string;
+  readonly fix: string;
+}
+
+const KEEP_CONTEXT =
+  'If a queue started this in the transaction of another call, wrap the queue: keepContext(queue).';
+export const LOCK_FIRST =
+  'Lock first, then begin: put @Locked above @Transactional, withLock() around transaction(), or LockInterceptor before a ' +
+  `transaction interceptor. ${KEEP_CONTEXT}`;
+
+export const OLD_SNAPSHOT: Hazard = {
+  problem: 'is in a transaction whose snapshot is older than the lock, so its reads may be stale',
+  fix: `Begin the transaction with READ COMMITTED, or change the order. ${LOCK_FIRST}`,
+};
+export const RELEASED_EARLY: Hazard = {
+  problem: 'is committed after its lock was released by lease.release()',
+  fix: 'Release after COMMIT, or let withLock() or @Locked release the lock.',
+};
+
+export function unsafeWrite({ key, store }: Lease, { problem, fix }: Hazard): LockInsideTransactionError {
+  return new LockInsideTransactionError(
+    `A write under "${key}" was rejected, because it ${problem}. ${fix}`,
+    {
+      key,
+      store,
+      outcome: 'unknown',
+    },
+  );
+}
+
+export const KEEPS_RECORD =
+  'A rollback would undo the write and keep the record. Put @Idempotent above @Transactional, or omit the option transactional.';
+
+export function writeInOlderTransaction(key: string): LockInsideTransactionError {
+  return new LockInsideTransactionError(
+    `A write of the transactional idempotent call "${key}" was rejected, because it is in a transaction that began before the call. ` +
+      `${KEEPS_RECORD} ${KEEP_CONTEXT}`,
+    { key, outcome: 'unknown' },
+  );
+}

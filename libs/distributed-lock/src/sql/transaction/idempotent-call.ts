@@ -1,0 +1,80 @@
+/* Ties the record of an idempotent call to the older transactions that it writes in. The fences of TypeORM and of the adapters use it. */
+import { nextMoment, type OuterTransaction, type WarnOnce } from '../../locks/index.js';
+import { type Dialect, mayHideWrite, writesOf } from '../index.js';
+import { KEEPS_RECORD, writeInOlderTransaction } from './errors.js';
+import type { Transaction } from './transaction.js';
+import type { Participant } from './transaction-end.js';
+
+/** What a statement does. `unknown`: it may write, as a function can. */
+export type Effect = 'read' | 'write' | 'unknown';
+
+export function effectOf(dialect: Dialect, sql: string): Effect {
+  if (writesOf(dialect, sql).length > 0) return 'write';
+  return mayHideWrite(dialect, sql) ? 'unknown' : 'read';
+}
+
+export class IdempotentCall {
+  readonly begunAt = nextMoment();
+  over = false;
+  #outer: Map<Transaction, Participant> | undefined;
+
+  constructor(readonly key: string) {}
+
+  /** The older transactions that it may have written in. Its record completes when they have committed. */
+  get outerTransactions(): readonly OuterTransaction[] {
+    return [...(this.#outer?.values() ?? [])];
+  }
+
+  /** @param enter runs the call with this object in its async context */
+  async run<T>(enter: (call: this) => Promise<T>): Promise<T> {
+    try {
+      return await enter(this);
+    } finally {
+      this.over = true;
+    }
+  }
+
+  /** A rollback frees the record after a certain write, and leaves the decision to `onCrash` after a doubtful one. */
+  join(transaction: Transaction, isCertain: boolean): void {
+    const outer = (this.#outer ??= new Map<Transaction, Participant>());
+    const participant = outer.get(transaction) ?? transaction.end.join(this.begunAt, 'unknown');
+    outer.set(transaction, participant);
+    if (isCertain) participant.confirmWrite();
+  }
+}
+
+interface StatementOfCalls {
+  readonly effect: Effect;
+  /** The idempotent calls around the statement that began after its transaction. Innermost first. */
+  readonly calls: readonly IdempotentCall[];
+  /** The transactions that the async context shows. */
+  readonly enclosing: readonly Transaction[];
+  /** True if the application has said that the write may happen more than once. */
+  readonly mayRepeat?: boolean;
+}
+
+/**
+ * Makes the records of `calls` wait for `transaction`. A plain SELECT ties nothing: the call's effect is elsewhere.
+ *
+ * @throws {LockInsideTransactionError} a transactional call writes. It has a COMMIT of its own, which cannot wait for this transaction.
+ */
+export function tieRecords(
+  transaction: Transaction,
+  { effect, calls, enclosing, mayRepeat }: StatementOfCalls,
+  warned: WarnOnce,
+): void {
+  const [innermost] = calls;
+  if (!innermost || effect === 'read') return;
+  // Without the context, a queue may have run the write of another caller here. Then the rollback has not undone this call.
+  const isAround = enclosing.includes(transaction);
+  const { begunAt } = calls.at(-1) ?? innermost;
+  if (isAround && enclosing.some(({ recordSince }) => recordSince > begunAt)) {
+    if (effect === 'write' && !mayRepeat) throw writeInOlderTransaction(innermost.key);
+    if (warned.isFirst(KEEPS_RECORD))
+      process.emitWarning(
+        `A statement of a transactional idempotent call may write in a transaction that began before the call. ${KEEPS_RECORD}`,
+        { type: 'BesideIdempotentCall', code: 'LOCK_INSIDE_TRANSACTION' },
+      );
+  }
+  for (const call of calls) call.join(transaction, effect === 'write' && isAround);
+}

@@ -1,0 +1,71 @@
+/* Notices that the session of a transaction has ended, and finds out whether our idle limit was the cause. For the guard and the adapters. */
+import type { EventEmitter } from 'node:events';
+
+import type { LockEventHub } from '../../locks/index.js';
+import { driverCode } from '../index.js';
+import { SessionEndedError } from './errors.js';
+import type { Transaction } from './transaction.js';
+
+/** A client of `pg`, or a connection of `mysql2`. */
+export interface WatchedConnection extends EventEmitter {
+  /** `pg` only. */
+  readonly processID?: number;
+  readonly connection?: EventEmitter;
+  readonly threadId?: number;
+}
+
+const POSTGRES_IDLE_TIMEOUT = '25P03';
+/** MySQL rounds the limit to whole seconds. */
+const ROUNDING_MS = 500;
+
+/** Only the owner of a session can know that the idle limit has ended it, so a frozen one reports when it continues. */
+export class SessionWatch {
+  constructor(private readonly events: LockEventHub) {}
+
+  /** Listens to the connection until the transaction ends. */
+  watch(transaction: Transaction, connection: WatchedConnection): void {
+    if (transaction.end.at !== Infinity) return;
+    const pid = connection.processID ?? connection.threadId ?? 0;
+    // The client of `pg` passes a server error only to the running statement, if there is one.
+    const protocol = connection.processID === undefined ? undefined : connection.connection;
+    let isReported = false;
+    const onError = (cause: unknown): void => {
+      if (isReported) return;
+      isReported = true;
+      const isIdle = protocol ? driverCode(cause) === POSTGRES_IDLE_TIMEOUT : wasIdle(transaction);
+      this.#report(transaction, isIdle, cause, pid);
+    };
+    const onMessage = (cause: unknown): void => {
+      if (driverCode(cause) === POSTGRES_IDLE_TIMEOUT) onError(cause);
+    };
+    connection.on('error', onError);
+    protocol?.on('errorMessage', onMessage);
+    transaction.end.cleanups.push(() => {
+      connection.off('error', onError);
+      protocol?.off('errorMessage', onMessage);
+    });
+  }
+
+  /** For a session whose connection cannot be watched. @param cause undefined if we end it ourselves, at the idle limit */
+  ended(transaction: Transaction, cause?: unknown): void {
+    if (transaction.sessionError) return;
+    this.#report(transaction, cause === undefined || wasIdle(transaction), cause, 0);
+  }
+
+  #report(transaction: Transaction, isIdle: boolean, cause: unknown, pid: number): void {
+    const { activity, owners } = transaction;
+    const idleLimitMs = isIdle && activity ? Math.round(activity.limitMs) : undefined;
+    const [owner] = owners;
+    transaction.sessionEnded(new SessionEndedError({ cause, idleLimitMs }));
+    if (idleLimitMs === undefined || !owner) return;
+    const { key, template, store, token } = owner;
+    this.events.emit({ type: 'session-terminated', key, template, store, token, pid, idleLimitMs });
+  }
+}
+
+/** MariaDB gives no reason. A session counts as idle if it is lost after a pause of that length. */
+function wasIdle({ activity }: Transaction): boolean {
+  if (!activity) return false;
+  const { limitMs, sentAtMs, pauseMs } = activity;
+  return Math.max(pauseMs, performance.now() - sentAtMs) >= Math.max(limitMs - ROUNDING_MS, ROUNDING_MS);
+}

@@ -1,0 +1,188 @@
+/* The parts of the adapter contract that tie locks and records to the end of a transaction. `transaction-rules*.spec.ts` run them. */
+import { until } from '../support/eventually.js';
+import { type Bank, deposit, gate } from './bank.js';
+
+const OUTER = { requireLock: false, isolation: 'READ COMMITTED' } as const;
+const PINS =
+  "SELECT FROM pg_locks WHERE relation = 'lock_fence'::regclass AND mode = 'RowShareLock' AND " +
+  'database = (SELECT oid FROM pg_database WHERE datname = current_database())';
+const DECLINED = new Error('declined');
+const fail = () => Promise.reject(DECLINED);
+
+async function setUp(bank: Bank, options?: Parameters<Bank['replica']>[0]) {
+  const [replica, account] = [await bank.replica(options), await bank.account()];
+  const { locks, client } = replica;
+  const pay = (tx: unknown) => locks.withLock(account.key, () => deposit(client, tx, account.id, 1));
+  const held = () => locks.leases.map(({ key }) => key);
+  return { ...replica, ...account, pay, held };
+}
+
+export function innerCalls(bank: Bank): void {
+  it('retains an inner lock until COMMIT, so that concurrent deposits all arrive', async () => {
+    const { db, key, pay, held, balance } = await setUp(bank, { poolSize: 4 });
+    const order = async (tx: unknown) => {
+      await pay(tx);
+      expect(held()).toEqual([key]);
+      await pay(tx);
+    };
+    await Promise.all(Array.from({ length: 4 }, () => db.transaction(order, OUTER)));
+    await expect(db.transaction((tx) => pay(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
+    expect([await balance(), held()]).toEqual([8, []]);
+  });
+
+  it('lets a nested transaction() join under an inner lock, but not bypass the transaction that retains it', async () => {
+    const { db, locks, client, id, key, pay, balance } = await setUp(bank);
+    const nested = () => locks.withLock(key, () => db.transaction((tx) => deposit(client, tx, id, 1)));
+    await db.transaction(() => nested().then(nested), OUTER);
+    const bypass = () =>
+      locks.withLock(key, () => db.transaction((own) => client.read(own, id), { independent: true }));
+    await expect(db.transaction((tx) => pay(tx).then(bypass), OUTER)).rejects.toMatchObject({
+      code: 'OUTSIDE_TRANSACTION',
+    });
+    expect(await balance()).toBe(2);
+  });
+
+  it('rejects the stale owner of an inner lock, also after a savepoint has released its pin', async () => {
+    const [{ db, locks, client, id, key, balance }, next] = [await setUp(bank), await bank.replica()];
+    const overtake = () => next.locks.withLock(key, () => undefined);
+    const stale = (tx: unknown) =>
+      locks.withLock(key, async (lease) => {
+        await bank.expire(lease);
+        await overtake();
+        await deposit(client, tx, id, 1);
+      });
+    await expect(db.transaction(stale, OUTER)).rejects.toMatchObject({ code: 'FENCED_OUT' });
+    if (bank.kind === 'postgres') {
+      const unpinned = async (tx: unknown) => {
+        await client.execute(tx, 'SAVEPOINT mine');
+        const lease = await locks.withLock(key, (own) => client.read(tx, id).then(() => own));
+        await until('the fence is pinned', async () => (await bank.admin.query(PINS)).length > 0);
+        await client.execute(tx, 'ROLLBACK TO SAVEPOINT mine');
+        await bank.expire(lease);
+        await overtake();
+        await client.write(tx, id, 1);
+      };
+      await expect(db.transaction(unpinned, OUTER)).rejects.toMatchObject({ code: 'FENCED_OUT' });
+    }
+    expect(await balance()).toBe(0);
+  });
+
+  it('rejects a fenced write under an older snapshot, and warns of another', async () => {
+    const { db, locks, client, id, key, pay, balance } = await setUp(bank);
+    const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
+    bank.afterTest(async () => warn.mockRestore());
+    const options = { requireLock: false, isolation: 'REPEATABLE READ' } as const;
+    const afterRead = (work: (tx: unknown) => Promise<unknown>) =>
+      db.transaction((tx) => client.read(tx, id).then(() => work(tx)), options);
+    await db.transaction(pay, options);
+    await afterRead((tx) => locks.withLock(key, () => client.read(tx, id)));
+    await expect(afterRead(pay)).rejects.toMatchObject({ code: 'LOCK_INSIDE_TRANSACTION' });
+    const warnings = () => warn.mock.calls.filter(([text]) => String(text).includes('snapshot is older'));
+    expect(warnings()).toHaveLength(0);
+    await afterRead((tx) => locks.withLock('report', () => deposit(client, tx, id, 10)));
+    expect([await balance(), warnings().length]).toEqual([11, 1]);
+  });
+
+  it('completes an inner record after COMMIT, and frees it after a rollback', async () => {
+    const { db, idempotency, client, id, key, balance } = await setUp(bank);
+    const credit = (tx: unknown) =>
+      idempotency.runOnce(key, { onCrash: 'reject' }, () => deposit(client, tx, id, 100));
+    await expect(db.transaction((tx) => credit(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
+    const inSavepoint = async (tx: unknown) => {
+      if (client.nested) {
+        const inner = client.nested(tx, (own) => credit(own).then(fail));
+        return expect(inner).rejects.toBe(DECLINED);
+      }
+      await client.execute(tx, 'SAVEPOINT mine');
+      await credit(tx);
+      await client.execute(tx, 'ROLLBACK TO SAVEPOINT mine');
+    };
+    await db.transaction(inSavepoint, OUTER);
+    expect(await balance()).toBe(0);
+    await db.transaction(credit, OUTER);
+    await db.transaction(credit, OUTER);
+    expect(await balance()).toBe(100);
+  });
+
+  it('keeps the record of a call that only reads, and rejects the write of a transactional one', async () => {
+    const { db, idempotency, client, id, key, balance } = await setUp(bank);
+    let mails = 0;
+    const mail = (tx: unknown) =>
+      idempotency.runOnce(`mail:${id}`, {}, () => client.read(tx, id).then(() => (mails += 1)));
+    await expect(db.transaction((tx) => mail(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
+    await db.transaction(mail, OUTER);
+    const misplaced = (tx: unknown) =>
+      idempotency.runOnce(key, { transactional: true }, () => deposit(client, tx, id, 1));
+    await expect(db.transaction(misplaced, OUTER)).rejects.toThrow();
+    expect([mails, await balance()]).toEqual([1, 0]);
+  });
+}
+
+export function endedSessions(bank: Bank): void {
+  async function killSessions(): Promise<void> {
+    if (bank.kind === 'postgres')
+      return bank.admin.query(
+        "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE relation = 'account'::regclass AND " +
+          'database = (SELECT oid FROM pg_database WHERE datname = current_database())',
+      );
+    const [{ id }] = await bank.admin.query('SELECT id FROM victim');
+    await bank.admin.query(`KILL ${id}`);
+    await bank.admin.query('DROP TABLE victim');
+  }
+
+  it.each(['lock', 'transaction'])(
+    'frees everything of hanging work whose session ends: %s outside',
+    async (outside) => {
+      const { db, locks, idempotency, client, id, key, pay, held, balance } = await setUp(bank, {
+        poolSize: 1,
+      });
+      // MyISAM shows the row to others at once.
+      if (bank.kind !== 'postgres') await bank.admin.query('CREATE TABLE victim (id int) ENGINE = MyISAM');
+      const [written, resume] = [gate(), gate()];
+      let late: Promise<unknown> | undefined;
+      const hang = async (tx: unknown) => {
+        await client.write(tx, id, 7);
+        if (bank.kind !== 'postgres') await client.execute(tx, 'INSERT INTO victim VALUES (CONNECTION_ID())');
+        written.open();
+        await (late = resume.opened.then(() => client.write(tx, id, 8)));
+      };
+      const run = () =>
+        idempotency.runOnce(key, { onCrash: 'reject' }, () =>
+          outside === 'lock'
+            ? locks.withLock(key, () => db.transaction(hang))
+            : db.transaction((tx) => locks.withLock(key, () => hang(tx)), OUTER),
+        );
+      const call = run().catch((error: unknown) => error);
+      await written.opened;
+      await killSessions();
+      expect(await call).toMatchObject({ name: 'SessionEndedError', outcome: 'unknown' });
+      await until('the lock is free', () => held().length === 0);
+      await expect(run()).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+      await db.transaction(pay, OUTER);
+      resume.open();
+      await expect(late).rejects.toThrow();
+      expect(await balance()).toBe(1);
+    },
+  );
+
+  it('ends the wait for an exhausted pool at the idle limit, but lets a long statement run', async () => {
+    const { db, locks, client, id, key, events, balance } = await setUp(bank, {
+      poolSize: 1,
+      idleLimitMs: 1_000,
+    });
+    const stray = () =>
+      db.transaction((own) => client.read(own, id), { independent: true, requireLock: false });
+    const call = locks.withLock(key, () => db.transaction((tx) => deposit(client, tx, id, 1).then(stray)));
+    await expect(call).rejects.toMatchObject({ name: 'SessionEndedError', idleLimitMs: 1_000 });
+    expect(events.filter(({ type }) => type === 'session-terminated')).toHaveLength(1);
+    const slow = async (tx: unknown) => {
+      await client.execute(
+        tx,
+        bank.kind === 'postgres' ? 'DO $$ BEGIN PERFORM pg_sleep(2); END $$' : 'DO SLEEP(2)',
+      );
+      await deposit(client, tx, id, 10);
+    };
+    await locks.withLock(key, () => db.transaction(slow));
+    expect(await balance()).toBe(10);
+  });
+}
