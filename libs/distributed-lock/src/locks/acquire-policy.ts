@@ -146,7 +146,7 @@ export interface Polling {
 }
 
 /** The pauses of one caller between its tries. The store may end a pause when the key may have become free. */
-export class Backoff {
+export class AttemptPauses {
   readonly #watch: KeyWatch | undefined;
   #wait: Wait | undefined;
   #pauses = 0;

@@ -22,7 +22,7 @@ import { ActivityLog } from '../inspection/recent-activity.js';
 import {
   isAborted,
   AcquirePolicy,
-  Backoff,
+  AttemptPauses,
   throwIfAborted,
   type LockRequest,
   type TimeoutAdvice,
@@ -142,7 +142,7 @@ export class StoreLocks {
   async acquire(request: LockRequest, advice?: TimeoutAdvice): Promise<Hold> {
     const policy = new AcquirePolicy(this.shared.clock, request, advice);
     const key = this.#keys.get(request.qualifiedKey) ?? this.#newKey(request.qualifiedKey, request.permits);
-    let backoff: Backoff | undefined;
+    let pauses: AttemptPauses | undefined;
     let hold: Hold | undefined;
     let hasTurn = key.turns.tryTake();
     try {
@@ -187,9 +187,9 @@ export class StoreLocks {
           throw permitsDiffer(request, answer.permits);
         if (policy.remainingMs === 0) throw await this.#refusal(answer, key, policy);
         this.#beginWait(policy, key);
-        backoff ??= new Backoff(this.shared.clock, this.store, request.qualifiedKey);
+        pauses ??= new AttemptPauses(this.shared.clock, this.store, request.qualifiedKey);
         const polling = answer.kind === 'busy' ? this.#queues.stay(policy)?.polling : undefined;
-        await backoff.after(answer, policy.limit, polling);
+        await pauses.after(answer, policy.limit, polling);
       }
       if (this.shared.fences.any && request.permits === undefined) await this.#raiseFences(hold, request);
       hold.assertHeld();
@@ -200,7 +200,7 @@ export class StoreLocks {
       else if (hasTurn) key.pass();
       throw this.#refused(request, cause, hold);
     } finally {
-      backoff?.stop();
+      pauses?.stop();
     }
   }
 

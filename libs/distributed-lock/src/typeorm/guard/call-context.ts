@@ -5,10 +5,11 @@ import type { QueryRunner } from 'typeorm';
 
 import {
   contextLeases,
-  type HandedOverToken,
+  globalSlot,
   handedOverTokens,
-  type Lease,
   LockConfigInvalidError,
+  type HandedOverToken,
+  type Lease,
 } from '../../locks/index.js';
 import type { FencedEntity } from '../fence/index.js';
 import { ContextSlot } from './context-slot.js';
@@ -18,10 +19,8 @@ import type { PresumedRow } from './single-save/presumed-row.js';
 /** The locks and handed-over tokens around a call of `unfenced()`. */
 type HeldAround = ReadonlySet<Lease | HandedOverToken>;
 
-const UNFENCED = Symbol.for('nestjs-distributed-lock/unfenced');
-const shared = globalThis as { [UNFENCED]?: AsyncLocalStorage<HeldAround> };
-/** Two copies of this package share it. */
-const unfencedCalls = (shared[UNFENCED] ??= new AsyncLocalStorage<HeldAround>());
+const unfencedCalls = (globalSlot<AsyncLocalStorage<HeldAround>>('unfenced').value ??=
+  new AsyncLocalStorage());
 
 /**
  * Runs `work` without guards. It is for repairs, imports and migrations that no lock protects.
