@@ -1,9 +1,4 @@
-import {
-  convertOptions,
-  type OptionRules,
-  LockConfigInvalidError,
-  requireDurationMs,
-} from '../locks/index.js';
+import { convertOptions, type OptionRules, LockConfigInvalidError, numberRules } from '../locks/index.js';
 import type { IdempotencyStore, IsolationLevel } from './idempotency-store.js';
 import type { PairedLock } from './paired-lock.js';
 import { asFingerprint, NO_FINGERPRINT } from './record-identity.js';
@@ -203,14 +198,16 @@ export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
   runAround(work: () => Promise<T>): Promise<T>;
 }
 
-export const IDEMPOTENCY_DEFAULT_RULES: OptionRules<IdempotencyDefaults> = {
-  leaseMs: 'duration',
-  retentionMs: 'duration',
-  unknownRetentionMs: 'duration',
-  waitMs: 'duration',
-  maxAttempts: 'number',
-  maxResultBytes: 'number',
-};
+const DAY_MS = 24 * 60 * 60 * 1_000;
+
+export const IDEMPOTENCY_DEFAULT_RULES = numberRules<keyof IdempotencyDefaults>({
+  leaseMs: { type: 'duration', default: 30_000, atLeast: 1 },
+  retentionMs: { type: 'duration', default: DAY_MS, atLeast: 1 },
+  unknownRetentionMs: { type: 'duration', default: 30 * DAY_MS, atLeast: 1 },
+  waitMs: { type: 'duration', default: 10_000, atLeast: 0, infinite: true },
+  maxAttempts: { type: 'count', default: 5 },
+  maxResultBytes: { type: 'count', default: 256 * 1_024 },
+});
 
 const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
   ...IDEMPOTENCY_DEFAULT_RULES,
@@ -234,16 +231,6 @@ export function readCallOptions<T>(options: RunOnceOptions<T>): RunOnceOptions<T
   return options.minRetryMs === undefined ? convertOptions(options, CALL_RULES, 'runOnce()') : options;
 }
 
-const DAY_MS = 24 * 60 * 60 * 1_000;
-const DEFAULTS: Required<IdempotencyDefaults> = {
-  leaseMs: 30_000,
-  retentionMs: DAY_MS,
-  unknownRetentionMs: 30 * DAY_MS,
-  waitMs: 10_000,
-  maxAttempts: 5,
-  maxResultBytes: 256 * 1_024,
-};
-
 /**
  * Fills in defaults, and refuses what makes no sense.
  *
@@ -254,24 +241,28 @@ export function resolveOptions<T>(
   defaults: Required<IdempotencyDefaults>,
   store: IdempotencyStore,
 ): ResolvedOptions<T> {
-  const numbers = withDefaults(options, defaults);
-  requireDurationMs('leaseMs', numbers.leaseMs, { atLeast: store.minLeaseMs });
-  requireDurationMs('retentionMs', numbers.retentionMs, { atLeast: 1 });
-  requireDurationMs('unknownRetentionMs', numbers.unknownRetentionMs, { atLeast: 1 });
-  requireDurationMs('waitMs', numbers.waitMs, { atLeast: 0, infinite: true });
-  requireCount('maxAttempts', numbers.maxAttempts);
-  requireCount('maxResultBytes', numbers.maxResultBytes);
+  const rules = IDEMPOTENCY_DEFAULT_RULES;
+  const given = convertOptions(options, rules);
+  const leaseMs = rules.leaseMs.resolve(given.leaseMs, defaults.leaseMs, { atLeast: store.minLeaseMs });
+  const retentionMs = rules.retentionMs.resolve(given.retentionMs, defaults.retentionMs);
+  const unknownRetentionMs = rules.unknownRetentionMs.resolve(
+    given.unknownRetentionMs,
+    defaults.unknownRetentionMs,
+  );
+  const waitMs = rules.waitMs.resolve(given.waitMs, defaults.waitMs);
+  const maxAttempts = rules.maxAttempts.resolve(given.maxAttempts, defaults.maxAttempts);
+  const maxResultBytes = rules.maxResultBytes.resolve(given.maxResultBytes, defaults.maxResultBytes);
   const { fingerprint = NO_FINGERPRINT, onCrash = 'rerun' } = options;
   requireCrashRule(onCrash);
-  const keepMs = Math.max(numbers.retentionMs, numbers.unknownRetentionMs);
+  const keepMs = Math.max(retentionMs, unknownRetentionMs);
   // Written out: objects that are spread together are slow to make and to read, and this runs for every call.
   return {
-    leaseMs: numbers.leaseMs,
-    retentionMs: numbers.retentionMs,
-    unknownRetentionMs: numbers.unknownRetentionMs,
-    waitMs: numbers.waitMs,
-    maxAttempts: numbers.maxAttempts,
-    maxResultBytes: numbers.maxResultBytes,
+    leaseMs,
+    retentionMs,
+    unknownRetentionMs,
+    waitMs,
+    maxAttempts,
+    maxResultBytes,
     fingerprint: asFingerprint(fingerprint),
     givenFingerprint: fingerprint,
     comparesAllVersions: options.comparesAllVersions,
@@ -294,28 +285,12 @@ function withNothingAround<T>(work: () => Promise<T>): Promise<T> {
 
 /** The defaults of an application, and those of the library where it has none. */
 export function resolveDefaults(defaults: IdempotencyDefaults = {}): Required<IdempotencyDefaults> {
-  return withDefaults(defaults, DEFAULTS);
-}
-
-/** Undefined alone means "not given": 0 is a value. */
-function withDefaults(options: IdempotencyDefaults, last: Required<IdempotencyDefaults>): typeof last {
-  const given = convertOptions(options, IDEMPOTENCY_DEFAULT_RULES);
-  const { leaseMs, retentionMs, unknownRetentionMs, waitMs, maxAttempts, maxResultBytes } = last;
-  return {
-    leaseMs: given.leaseMs === undefined ? leaseMs : given.leaseMs,
-    retentionMs: given.retentionMs === undefined ? retentionMs : given.retentionMs,
-    unknownRetentionMs:
-      given.unknownRetentionMs === undefined ? unknownRetentionMs : given.unknownRetentionMs,
-    waitMs: given.waitMs === undefined ? waitMs : given.waitMs,
-    maxAttempts: given.maxAttempts === undefined ? maxAttempts : given.maxAttempts,
-    maxResultBytes: given.maxResultBytes === undefined ? maxResultBytes : given.maxResultBytes,
-  };
-}
-
-function requireCount(name: string, value: unknown): void {
-  if (Number.isSafeInteger(value) && (value as number) >= 1) return;
-  const shown = typeof value === 'string' ? `'${value}'` : String(value);
-  throw new LockConfigInvalidError(`${name} is ${shown}. Write a whole number, at least 1.`);
+  const given = convertOptions(defaults, IDEMPOTENCY_DEFAULT_RULES);
+  const values = Object.entries(IDEMPOTENCY_DEFAULT_RULES).map(([name, rule]) => [
+    name,
+    rule.orDefault(given[name as keyof IdempotencyDefaults]),
+  ]);
+  return Object.fromEntries(values) as Required<IdempotencyDefaults>;
 }
 
 export const ISOLATION_LEVELS: readonly unknown[] = [

@@ -20,7 +20,7 @@ import type {
   Retainer,
 } from './hold-options.js';
 import { isLive, LeaseLife, type LeaseOwner, type LeaseState } from './lease-life.js';
-import { requireDurationMs } from './options.js';
+import { requireDurationMs } from './number-rules.js';
 import { resultUnderLock, type WorkResult } from './outcomes.js';
 import { callingRequest } from './request-scope.js';
 import type { Claim, LockStore, ReleaseAnswer } from './store.js';

@@ -91,12 +91,12 @@ export { LockService, type LockServiceOptions, type WithLockOptions } from './lo
 export {
   LOCK_DEFAULT_RULES,
   LOCK_RULES,
-  requireDurationMs,
   type LockDefaults,
   type LockOptions,
   type LockStores,
   type StoreName,
 } from './options.js';
+export { numberRules, requireDurationMs } from './number-rules.js';
 export { newOwnerId, nextTurn, requireFromApplication, sha256, types } from './platform.js';
 export { convertOptions, readOptions, unquoted, type OptionRules } from './read-options.js';
 export { Releases } from './releases.js';

@@ -6,7 +6,8 @@ import type { LockEventDetails } from './events.js';
 import { labelledKey } from './keys.js';
 import type { Lease } from './lease.js';
 import type { LockService } from './lock-service.js';
-import { requireDurationMs, type LockOptions } from './options.js';
+import { requireDurationMs } from './number-rules.js';
+import { type LockOptions } from './options.js';
 import { pause, Wait } from './wait.js';
 
 /*

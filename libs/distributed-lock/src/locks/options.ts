@@ -1,7 +1,10 @@
 import { LockConfigInvalidError } from './errors.js';
+import { numberRules } from './number-rules.js';
 import { requirePermits } from './permits.js';
 import type { OptionRules } from './read-options.js';
 import type { LockStore } from './store.js';
+
+export { requireDurationMs } from './number-rules.js';
 
 /** Options that can be set once for all locks. Durations are milliseconds. */
 export interface LockDefaults {
@@ -41,16 +44,23 @@ export interface LockOptions extends LockDefaults {
   readonly signal?: AbortSignal;
 }
 
+const NUMBERS = numberRules({
+  ttlMs: { type: 'duration', default: 15_000, atLeast: 1 },
+  waitMs: { type: 'duration', default: 5_000, atLeast: 0, infinite: true },
+  minHoldMs: { type: 'duration', default: 0, atLeast: 0 },
+  maxHoldMs: { type: 'duration', default: 3_600_000, atLeast: 1, infinite: true },
+});
+
 export const LOCK_DEFAULT_RULES: OptionRules<LockDefaults> = {
-  ttlMs: 'duration',
-  waitMs: 'duration',
-  maxHoldMs: 'duration',
+  ttlMs: NUMBERS.ttlMs,
+  waitMs: NUMBERS.waitMs,
+  maxHoldMs: NUMBERS.maxHoldMs,
 };
 
 export const LOCK_RULES: OptionRules<LockOptions> = {
   ...LOCK_DEFAULT_RULES,
   permits: 'number',
-  minHoldMs: 'duration',
+  minHoldMs: NUMBERS.minHoldMs,
   store: 'any',
   tenant: 'any',
   scope: 'any',
@@ -84,17 +94,14 @@ export interface LockTiming {
  * @throws {LockConfigInvalidError} names the option and what it takes
  */
 export function resolveTiming(options: LockOptions, defaults: LockDefaults, store: LockStore): LockTiming {
-  const {
-    ttlMs: usualTtlMs = 15_000,
-    waitMs: usualWaitMs = 5_000,
-    maxHoldMs: usualMaxHoldMs = 3_600_000,
-  } = defaults;
-  const { ttlMs = usualTtlMs, waitMs = usualWaitMs, maxHoldMs = usualMaxHoldMs, minHoldMs = 0 } = options;
   if (options.permits !== undefined) requirePermits(options.permits, store);
-  requireDurationMs('ttlMs', ttlMs, { atLeast: store.minTtlMs, atMost: store.maxTtlMs });
-  requireDurationMs('waitMs', waitMs, { atLeast: 0, infinite: true });
-  requireDurationMs('minHoldMs', minHoldMs, { atLeast: 0 });
-  requireDurationMs('maxHoldMs', maxHoldMs, { atLeast: 1, infinite: true });
+  const ttlMs = NUMBERS.ttlMs.resolve(options.ttlMs, defaults.ttlMs, {
+    atLeast: store.minTtlMs,
+    atMost: store.maxTtlMs,
+  });
+  const waitMs = NUMBERS.waitMs.resolve(options.waitMs, defaults.waitMs);
+  const minHoldMs = NUMBERS.minHoldMs.resolve(options.minHoldMs);
+  const maxHoldMs = NUMBERS.maxHoldMs.resolve(options.maxHoldMs, defaults.maxHoldMs);
   if (minHoldMs > ttlMs) {
     throw new LockConfigInvalidError(
       `minHoldMs (${minHoldMs}) is longer than ttlMs (${ttlMs}): a crash would free the key too early. ` +
@@ -107,25 +114,4 @@ export function resolveTiming(options: LockOptions, defaults: LockDefaults, stor
     );
   }
   return { ttlMs, waitMs, minHoldMs, maxHoldMs };
-}
-
-/** @throws {LockConfigInvalidError} unless `value` is a number of milliseconds within the limits */
-export function requireDurationMs(
-  name: string,
-  value: unknown,
-  limits: {
-    readonly atLeast: number;
-    readonly atMost?: number | undefined;
-    readonly infinite?: boolean;
-  },
-): asserts value is number {
-  const { atLeast, atMost = Infinity, infinite = false } = limits;
-  const isWithin = typeof value === 'number' && value >= atLeast && value <= atMost;
-  if (isWithin && (value < Infinity || infinite)) return;
-  const shown = typeof value === 'string' ? `'${value}'` : String(value);
-  throw new LockConfigInvalidError(
-    `${name} is ${shown}. Write a number of milliseconds, at least ${atLeast}` +
-      `${atMost < Infinity ? `, at most ${atMost}` : ''}` +
-      `${infinite ? ' (Infinity is allowed)' : ' and not Infinity'}.`,
-  );
 }

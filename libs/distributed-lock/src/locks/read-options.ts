@@ -1,21 +1,24 @@
+import { NumberRule } from './number-rules.js';
 import { WarnOnce, warnOnce } from './warn-once.js';
 
 /*
  * Options often come from the environment or from a factory, where the compiler checks neither names nor types. Every public entry point
- * passes them through `readOptions()` first. Ranges are checked afterwards, by the code that uses the value.
+ * passes them through `readOptions()` first. The code that uses a number then resolves its default and checks its range: see number-rules.ts.
  */
 
 /**
  * How one option is read:
  *
  * - `duration`, `number`, `flag`: a string such as `'30s'`, `'5000'` or `'false'` is converted
+ * - a {@link NumberRule}: the same, with a default and a range
  * - `url`: a blank string counts as unset
  * - `function`: any other type causes a warning
  * - a list of strings: any other string causes a warning
  * - an object: the rules of nested options
  * - `any`: the value is passed on
  */
-type OptionRule = 'duration' | 'number' | 'flag' | 'url' | 'function' | 'any' | readonly string[] | Rules;
+type OptionRule =
+  'duration' | 'number' | 'flag' | 'url' | 'function' | 'any' | readonly string[] | NumberRule | Rules;
 
 interface Rules {
   readonly [name: string]: OptionRule;
@@ -77,14 +80,15 @@ const UNIT_MS = { ms: 1, s: 1_000, m: 60_000, min: 60_000, h: 3_600_000, d: 86_4
 
 function convert(value: unknown, rule: OptionRule | undefined): unknown {
   if (typeof value !== 'string')
-    return isRecord(rule) && isRecord(value) ? convertOptions(value, rule) : value;
+    return isNested(rule) && isRecord(value) ? convertOptions(value, rule) : value;
   if (rule === undefined || rule === 'any') return value;
   if (rule === 'flag' && value === '') return value; // released programs turn options off with an empty variable
   const text = unquoted(value);
   if (text === '') return undefined;
   if (rule === 'flag') return parseFlag(text);
-  if (rule === 'duration') return parseDuration(text) ?? value;
-  if (rule === 'number') return parseNumber(text) ?? value;
+  const type = rule instanceof NumberRule ? rule.spec.type : rule;
+  if (type === 'duration') return parseDuration(text) ?? value;
+  if (type === 'number' || type === 'count') return parseNumber(text) ?? value;
   return value;
 }
 
@@ -119,7 +123,7 @@ function mistakesIn(given: unknown, rules: Rules, prefix: string): readonly stri
     const rule = rules[name];
     const path = prefix + name;
     if (rule === undefined) return unknownName(name, rules, prefix);
-    return isRecord(rule) ? mistakesIn(value, rule, `${path}.`) : (wrongValue(path, value, rule) ?? []);
+    return isNested(rule) ? mistakesIn(value, rule, `${path}.`) : (wrongValue(path, value, rule) ?? []);
   });
 }
 
@@ -138,13 +142,13 @@ function wrongValue(path: string, value: unknown, rule: Exclude<OptionRule, Rule
   if (typeof value !== 'string' || unquoted(value) === '') return undefined;
   if (rule === 'flag' && parseFlag(unquoted(value)) === undefined)
     return `"${path}" is neither true nor false, so its default applies.`;
-  if (typeof rule === 'string' || rule.includes(value)) return undefined;
+  if (typeof rule === 'string' || rule instanceof NumberRule || rule.includes(value)) return undefined;
   return `"${path}" has an unknown value. Known values: ${rule.join(', ')}.${suggestion(value, rule)}`;
 }
 
 function pathsIn(rules: Rules, prefix: string): readonly string[] {
   const nested = Object.entries(rules).flatMap(([name, rule]) =>
-    isRecord(rule) ? pathsIn(rule, `${prefix}${name}.`) : [],
+    isNested(rule) ? pathsIn(rule, `${prefix}${name}.`) : [],
   );
   return [...Object.keys(rules).map((name) => prefix + name), ...nested];
 }
@@ -170,6 +174,10 @@ function editDistance(a: string, b: string): number {
     });
   }
   return row[b.length] as number;
+}
+
+function isNested(rule: OptionRule | undefined): rule is Rules {
+  return isRecord(rule) && !(rule instanceof NumberRule);
 }
 
 function isRecord(value: unknown): value is Values {

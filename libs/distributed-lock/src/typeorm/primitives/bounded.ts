@@ -4,7 +4,7 @@ import {
   convertOptions,
   LockConfigInvalidError,
   LockTimeoutError,
-  requireDurationMs,
+  numberRules,
   unlessAnswered,
 } from '../../locks/index.js';
 import { countdown, driverCode, retryTransient, withMysqlLockLimit } from '../../sql/index.js';
@@ -20,7 +20,7 @@ export interface TimeoutOption {
   readonly timeoutMs?: number;
 }
 
-const DEFAULT_TIMEOUT_MS = 5_000;
+const NUMBERS = numberRules({ timeoutMs: { type: 'duration', default: 5_000, atLeast: 0 } });
 /** Even one try needs a connection. */
 const SHORTEST_CONNECT_MS = 1_000;
 /** PostgreSQL; MariaDB; MySQL with NOWAIT. */
@@ -32,10 +32,8 @@ export function timeoutOf<Options extends TimeoutOption>(
   options: Options,
   otherNames: Readonly<Record<Exclude<keyof Options, 'timeoutMs' | 'dataSource'>, 'any'>>,
 ): number {
-  const rules = { timeoutMs: 'duration', dataSource: 'any', ...otherNames } as const;
-  const { timeoutMs = DEFAULT_TIMEOUT_MS } = convertOptions(options, rules, caller);
-  requireDurationMs('timeoutMs', timeoutMs, { atLeast: 0 });
-  return timeoutMs;
+  const rules = { ...NUMBERS, dataSource: 'any', ...otherNames } as const;
+  return NUMBERS.timeoutMs.resolve(convertOptions(options, rules, caller).timeoutMs);
 }
 
 /** True when somebody else kept what was waited for. */
