@@ -17,12 +17,7 @@ interface DrizzleDatabase<Tx> {
   ): Promise<unknown>;
 }
 
-/**
- * The transaction type of a Drizzle database.
- *
- * @example
- * type Tx = DrizzleTransaction<import('drizzle-orm/node-postgres').NodePgDatabase>;
- */
+/** The transaction type of a Drizzle database. */
 export type DrizzleTransaction<Db> = Db extends DrizzleDatabase<infer Tx> ? Tx : never;
 
 /** Drizzle has no hook for statements, and lets `tx` use its connection even after the transaction. */

@@ -28,12 +28,7 @@ import { Nesting } from './nesting.js';
 import { identify, requireSameTable, type TableIdentity } from './same-database.js';
 import { MYSQL, POSTGRES } from './session-protocols.js';
 
-/**
- * Options of {@link FencedDatabase}.
- *
- * @example
- * new FencedDatabase({ adapter: pgAdapter(pool), database: pool, keys: ['account:<id>'], locks, idempotency });
- */
+/** Options of {@link FencedDatabase}. */
 export interface FencedDatabaseOptions<Tx> {
   /** Begins the transactions, for example `prismaAdapter(prisma)`. */
   readonly adapter: TransactionAdapter<Tx>;
@@ -54,12 +49,7 @@ export interface FencedDatabaseOptions<Tx> {
   readonly idleLimitMs?: number | false;
 }
 
-/**
- * Options of {@link FencedDatabase.transaction}.
- *
- * @example
- * const options: DatabaseTransactionOptions = { leases: [lease], isolation: 'SERIALIZABLE' };
- */
+/** Options of {@link FencedDatabase.transaction}. */
 export interface DatabaseTransactionOptions {
   /** The isolation level. Default: that of the library or database. */
   readonly isolation?: IsolationLevel;
