@@ -24,7 +24,7 @@ import {
 } from 'nestjs-distributed-lock/orm';
 
 import { describeOnDatabases } from '../support/databases.js';
-import { Bank, deposit } from './bank.js';
+import { Bank, deposit, gate } from './bank.js';
 import { type Client, driver, drizzle, kysely, type Library, prisma } from './libraries.js';
 
 type Adapter = FencedTransactionalAdapter<unknown>;
@@ -193,6 +193,68 @@ for (const [name, library] of Object.entries({
       });
       await expect(call).rejects.toMatchObject({ code: 'FENCED_OUT' });
       expect(await balance()).toBe(0);
+    });
+
+    it('retains an inner lock until COMMIT, and resumes it for a second call', async () => {
+      const { id, key, balance } = await bank.account();
+      const heldKeys = () => app.locks.leases.map((lease) => lease.key);
+      await app.host.withTransaction(READ_COMMITTED, async () => {
+        await app.accounts.locked(id);
+        expect(heldKeys()).toEqual([key]);
+        await app.accounts.locked(id);
+      });
+      expect([await balance(), heldKeys()]).toEqual([2, []]);
+    });
+
+    it('runs an inner idempotent call again after a rollback, and replays it after COMMIT', async () => {
+      const { id, balance } = await bank.account();
+      await expect(app.host.withTransaction(() => app.accounts.credit(id).then(fail))).rejects.toBe(FAILURE);
+      expect(await balance()).toBe(0);
+      for (let call = 0; call < 2; call += 1)
+        expect(await app.host.withTransaction(() => app.accounts.credit(id))).toBe('credited');
+      expect(await balance()).toBe(100);
+      expect(app.warnings.filter((text) => text.includes('ended inside'))).toEqual([]);
+    });
+
+    it('runs an inner idempotent call again after its savepoint was rolled back', async () => {
+      const { id, balance } = await bank.account();
+      await app.host.withTransaction(async () => {
+        const nested = app.host.withTransaction(Propagation.Nested, () => app.accounts.credit(id).then(fail));
+        await expect(nested).rejects.toBe(FAILURE);
+      });
+      expect(await balance()).toBe(0);
+      await app.host.withTransaction(() => app.accounts.credit(id));
+      expect(await balance()).toBe(100);
+    });
+
+    it.each(['lockFirst', 'transactionFirst'] as const)('rejects the write of a branch that outlives a rollback: %s', async (order) => {
+      const { id, balance } = await bank.account();
+      const rolledBack = gate();
+      let branch!: Promise<unknown>;
+      const work = () => {
+        branch = rolledBack.opened.then(() => app.accounts.add(id, 10));
+        return Promise.all([branch, fail()]);
+      };
+      await expect(app.accounts[order](id, work)).rejects.toBe(FAILURE);
+      rolledBack.open();
+      await expect(branch).rejects.toThrow(/fenced transaction has failed|Failed query/);
+      expect(await balance()).toBe(0);
+    });
+
+    it('gives the main client to such a branch if it holds no lock, as nestjs-cls does', async () => {
+      const rolledBack = gate();
+      let branch!: Promise<unknown>;
+      const work = () => Promise.all([(branch = rolledBack.opened.then(() => app.host.tx)), fail()]);
+      await expect(app.host.withTransaction(work)).rejects.toBe(FAILURE);
+      rolledBack.open();
+      expect(await branch).toBe(MAIN_CLIENT);
+    });
+
+    it('commits an inner transactional call by itself', async () => {
+      const { id, balance } = await bank.account();
+      await expect(app.host.withTransaction(() => app.accounts.fee(id).then(fail))).rejects.toBe(FAILURE);
+      await app.accounts.fee(id);
+      expect(await balance()).toBe(-5);
     });
 
     it('commits and rolls back without a lock', async () => {

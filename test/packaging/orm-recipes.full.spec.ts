@@ -17,7 +17,7 @@ const RECIPES = {
 };
 /** The table of docs/recipes/transactional.md. */
 const CLIENT_TOKENS: Record<string, string> = {
-  pg: 'Pool',
+  pg: 'DatabasePool',
   prisma: 'PrismaService',
   drizzle: 'DRIZZLE',
   kysely: 'KyselyService',
