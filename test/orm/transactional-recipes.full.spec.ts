@@ -28,13 +28,16 @@ const RUNS = RECIPES.flatMap((recipe, step) =>
 );
 
 // The CommonJS template of Nest 10 has no esModuleInterop. There, `import pg from 'pg'` compiles, and is undefined.
-it.each(['fenced-transactions', 'recipes/prisma', 'recipes/drizzle', 'recipes/kysely', 'recipes/transactional'])(
-  'docs/%s.md has no default import',
-  (page) => {
-    const lines = stepsOf(`docs/${page}.md`).flatMap((step) => step.flatMap(({ code }) => code.split('\n')));
-    expect(lines.filter((line) => /^import \w+(,| from)/.test(line))).toEqual([]);
-  },
-);
+it.each([
+  'fenced-transactions',
+  'recipes/prisma',
+  'recipes/drizzle',
+  'recipes/kysely',
+  'recipes/transactional',
+])('docs/%s.md has no default import', (page) => {
+  const lines = stepsOf(`docs/${page}.md`).flatMap((step) => step.flatMap(({ code }) => code.split('\n')));
+  expect(lines.filter((line) => /^import \w+(,| from)/.test(line))).toEqual([]);
+});
 
 describeWithServers(['postgres', 'redis'], 'the recipes for @Transactional()', () => {
   const bank = new Bank('postgres', driver);

@@ -4,6 +4,7 @@ import { Test } from '@nestjs/testing';
 import {
   ClsPluginTransactional,
   getTransactionHostToken,
+  getTransactionToken,
   Propagation,
   Transactional,
   TransactionHost,
@@ -79,7 +80,7 @@ class Accounts {
   }
 }
 
-async function startApplication(bank: Bank, library: Library) {
+async function startApplication(bank: Bank, library: Library, databaseToken = 'db') {
   await bank.replica(); // creates the tables
   const store = memoryStore();
   const client = await library(bank.url, bank.kind, 6);
@@ -109,11 +110,11 @@ async function startApplication(bank: Bank, library: Library) {
   })
   class DatabaseModule {}
 
-  const adapter = (databaseToken: string) =>
-    new FencedTransactionalAdapter({ databaseToken, clientToken: 'main' });
+  const adapter = (token: string) =>
+    new FencedTransactionalAdapter({ databaseToken: token, clientToken: 'main' });
   const plugins = [
     new ClsPluginTransactional({ adapter: adapter('archive'), connectionName: 'archive' }),
-    new ClsPluginTransactional({ adapter: adapter('db') }),
+    new ClsPluginTransactional({ adapter: adapter(databaseToken), enableTransactionProxy: true }),
   ];
   const warnings: string[] = [];
   const warn = (message: string): number => warnings.push(message);
@@ -131,7 +132,7 @@ async function startApplication(bank: Bank, library: Library) {
   })
     .setLogger({ log: () => undefined, warn, error: warn })
     .compile();
-  bank.afterTest(() => module.close());
+  bank.afterTest(() => module.close().catch(() => undefined)); // after a failed boot, it throws that error again
   await module.init();
   return {
     store,
@@ -141,6 +142,7 @@ async function startApplication(bank: Bank, library: Library) {
     locks: module.get(LockService),
     db: module.get<FencedDatabase<unknown>>('db'),
     host: module.get<TransactionHost<Adapter>>(TransactionHost),
+    proxy: module.get<unknown>(getTransactionToken()),
     archiveHost: module.get<TransactionHost<Adapter>>(getTransactionHostToken('archive')),
   };
 }
@@ -227,19 +229,22 @@ for (const [name, library] of Object.entries({
       expect(await balance()).toBe(100);
     });
 
-    it.each(['lockFirst', 'transactionFirst'] as const)('rejects the write of a branch that outlives a rollback: %s', async (order) => {
-      const { id, balance } = await bank.account();
-      const rolledBack = gate();
-      let branch!: Promise<unknown>;
-      const work = () => {
-        branch = rolledBack.opened.then(() => app.accounts.add(id, 10));
-        return Promise.all([branch, fail()]);
-      };
-      await expect(app.accounts[order](id, work)).rejects.toBe(FAILURE);
-      rolledBack.open();
-      await expect(branch).rejects.toThrow(/fenced transaction has failed|Failed query/);
-      expect(await balance()).toBe(0);
-    });
+    it.each(['lockFirst', 'transactionFirst'] as const)(
+      'rejects the write of a branch that outlives a rollback: %s',
+      async (order) => {
+        const { id, balance } = await bank.account();
+        const rolledBack = gate();
+        let branch!: Promise<unknown>;
+        const work = () => {
+          branch = rolledBack.opened.then(() => app.accounts.add(id, 10));
+          return Promise.all([branch, fail()]);
+        };
+        await expect(app.accounts[order](id, work)).rejects.toBe(FAILURE);
+        rolledBack.open();
+        await expect(branch).rejects.toThrow(/fenced transaction has failed|Failed query/);
+        expect(await balance()).toBe(0);
+      },
+    );
 
     it('gives the main client to such a branch if it holds no lock, as nestjs-cls does', async () => {
       const rolledBack = gate();
@@ -343,6 +348,33 @@ for (const [name, library] of Object.entries({
       },
     );
   });
+
+describeOnDatabases(['postgres'], 'the wiring of @Transactional()', () => {
+  const bank = new Bank('postgres', kysely);
+
+  it('serves @InjectTransaction()', async () => {
+    const { client, proxy, host } = await startApplication(bank, kysely);
+    const { id, balance } = await bank.account();
+    await host.withTransaction(() => deposit(client, proxy, id, 1));
+    await expect(host.withTransaction(() => deposit(client, proxy, id, 10).then(fail))).rejects.toBe(FAILURE);
+    expect(await balance()).toBe(1);
+  });
+
+  it('warns of an option that has no effect', async () => {
+    const { host } = await startApplication(bank, kysely);
+    const emitWarning = jest.spyOn(process, 'emitWarning').mockImplementation();
+    bank.afterTest(async () => emitWarning.mockRestore());
+    await host.withTransaction({ timeout: 1 } as FencedTransactionalOptions, async () => undefined);
+    expect(emitWarning.mock.calls.map(([message]) => message)).toEqual([
+      expect.stringContaining('"timeout" is unknown'),
+    ]);
+  });
+
+  it('needs a manager parameter if the adapter is on another database than the records', () =>
+    expect(startApplication(bank, kysely, 'archive')).rejects.toThrow(
+      'Accounts.fee: it is transactional and takes no manager',
+    ));
+});
 
 describe('FencedTransactionalAdapter', () => {
   const tokens = { databaseToken: 'db', clientToken: 'client' };

@@ -1,6 +1,12 @@
 /* Connects `FencedDatabase` to the transactional plugin of nestjs-cls, which calls it. It imports nothing from that package. */
 import { ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
-import { LockConfigInvalidError, type OptionRules, readOptions } from '../locks/index.js';
+import {
+  contextChain,
+  contextLeases,
+  LockConfigInvalidError,
+  type OptionRules,
+  readOptions,
+} from '../locks/index.js';
 import { FencedDatabase, type TransactionControl } from './fenced-database.js';
 
 type ProviderToken<Value> = string | symbol | (abstract new (...args: never[]) => Value);
@@ -93,6 +99,8 @@ export class FencedTransactionalAdapter<Tx> {
 /** Keeps one `TransactionHost` and one database on the same transaction, whichever of them begins it. */
 class ClsConnection<Tx> {
   readonly #transactions = new WeakSet<object>();
+  /** By their part of the async context. The value is set once the work has failed. */
+  readonly #works = new WeakMap<object, Tx | undefined>();
   #host: TransactionHost | undefined;
   #wasClientRead = false;
 
@@ -111,7 +119,7 @@ class ClsConnection<Tx> {
         this.#transactions.add(Object(tx) as object);
         this.control.ambient.track(Object(tx) as object);
         setTx(tx);
-        return work();
+        return this.#runWork(tx, work);
       };
       if (OPEN_TX in options) return runIn(options[OPEN_TX] as Tx);
       return this.control.begin(isolationOf(options), runIn);
@@ -119,9 +127,31 @@ class ClsConnection<Tx> {
     wrapWithNestedTransaction: (_options, work, _setTx, tx) => this.control.savepoint(tx, work),
     getFallbackInstance: () => {
       this.#wasClientRead = true;
-      return this.client;
+      return this.#failedTx() ?? this.client;
     },
   };
+
+  async #runWork(tx: Tx, work: Work): Promise<unknown> {
+    const part = { over: false };
+    this.#works.set(part, undefined);
+    try {
+      const result = await contextChain.run(part, work);
+      part.over = true;
+      return result;
+    } catch (error) {
+      this.#works.set(part, tx);
+      throw error;
+    }
+  }
+
+  /**
+   * When one branch of a `Promise.all()` fails, nestjs-cls gives the others the main client. Under a lock, their writes would then commit
+   * without the fence. So they keep the transaction, which rejects them.
+   */
+  #failedTx(): Tx | undefined {
+    const part = contextChain.parts.find((one) => this.#works.has(one));
+    return part && contextLeases().length > 0 ? this.#works.get(part) : undefined;
+  }
 
   #share<T>(tx: Tx, work: () => Promise<T>): Promise<T> {
     this.#host ??= (this.control.ambient.hosts as TransactionHost[]).find((host) => this.#isOurs(host));
