@@ -1,0 +1,3 @@
+import { describeSavedColumns } from './saved-columns-suite.js';
+
+describeSavedColumns('mariadb', 'mysql');

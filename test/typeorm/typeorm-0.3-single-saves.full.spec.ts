@@ -1,0 +1,9 @@
+import { describeWithTypeOrm03 } from './typeorm-0.3.js';
+
+jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
+
+describeWithTypeOrm03(
+  '../promises/fences/single-saves',
+  '../promises/differential/saved-columns',
+  '../promises/differential/saved-columns-mysql.full',
+);
