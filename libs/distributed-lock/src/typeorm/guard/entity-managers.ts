@@ -6,6 +6,7 @@ import type { FencedEntity } from '../fence/index.js';
 import { type PersistCall, runPersistCall } from './call-context.js';
 import type { WriteToken } from './guard-expression.js';
 import type { SharedByGuards } from './shared-by-guards.js';
+import type { PresumedRow } from './single-save/presumed-row.js';
 import type { SaveArguments, SingleSaves } from './single-save/single-saves.js';
 import { WriteCall } from './write-call.js';
 
@@ -41,45 +42,31 @@ export class EntityManagers {
   }
 
   #persistCall(method: PersistMethod) {
-    return async (manager: EntityManager, original: AnyMethod, ...args: unknown[]): Promise<unknown> => {
+    return (manager: EntityManager, original: AnyMethod, ...args: unknown[]): Promise<unknown> => {
       const parsed = argumentsOf(args);
       const { target, rows, options } = parsed;
-      const call = newPersistCall(rows, expectedLockToken(options));
-      const run = async (): Promise<unknown> => {
-        const attempt =
-          method === 'save' ? this.#saveInOneStatement(manager, original, parsed, call) : undefined;
-        if (attempt && (await attempt)) return parsed.given;
-        const result = await original(...args);
-        if (method === 'save' && !this.shared.policy.observing)
-          await this.#checkUnchanged(manager, target, call);
-        return result;
-      };
-      try {
-        return await new WriteCall(`${method}()`, nameOf(target ?? rows[0]?.constructor)).run(() =>
-          this.turns.take(() => runPersistCall(call, run)),
-        );
-      } catch (error) {
-        if (error instanceof FencedOutError && manager.queryRunner)
-          this.shared.transactions.doom(manager.queryRunner, error);
+      const result = new WriteCall(`${method}()`, nameOf(target ?? rows[0]?.constructor)).run(() => {
+        const call = newPersistCall(rows, expectedLockToken(options));
+        const persist = async (): Promise<unknown> => {
+          const persisted = await original(...args);
+          if (method === 'save' && !this.shared.policy.observing)
+            await this.#checkUnchanged(manager, target, call);
+          return persisted;
+        };
+        const usualWay = (): Promise<unknown> => this.turns.take(() => runPersistCall(call, persist));
+        if (method !== 'save') return usualWay();
+        return this.singleSaves.save(manager, parsed, {
+          usualWay,
+          presuming: (presumed) => saveWithoutTransaction(original, parsed, call, presumed),
+        });
+      });
+      const { queryRunner } = manager;
+      if (!queryRunner) return result;
+      return result.catch((error: unknown) => {
+        if (error instanceof FencedOutError) this.shared.transactions.doom(queryRunner, error);
         throw error;
-      }
+      });
     };
-  }
-
-  /** As {@link SingleSaves.attempt}. It is a persist call of its own, so that it leaves nothing behind for the usual way. */
-  #saveInOneStatement(
-    manager: EntityManager,
-    save: AnyMethod,
-    parsed: Arguments,
-    { rows, expectedLockToken }: PersistCall,
-  ): Promise<boolean> | undefined {
-    return this.singleSaves.attempt(manager, parsed, (presumed) => {
-      const { target, given } = parsed;
-      const options = { ...(parsed.options as object | undefined), transaction: false };
-      return runPersistCall({ ...newPersistCall(rows, expectedLockToken), presumed }, () =>
-        target ? save(target, given, options) : save(given, options),
-      );
-    });
   }
 
   /** Marks the code that runs in a transaction. So a write that goes past the transaction by mistake can be refused. */
@@ -128,6 +115,19 @@ export class EntityManagers {
     const writeToken = entity && key !== null ? writeTokens.forKey(entity, key) : null;
     return entity && writeToken ? { entity, writeToken } : undefined;
   }
+}
+
+/** It is a persist call of its own, so that it leaves nothing behind for the usual way. */
+function saveWithoutTransaction(
+  save: AnyMethod,
+  { target, given, options }: Arguments,
+  { rows, expectedLockToken }: PersistCall,
+  presumed: PresumedRow,
+): Promise<unknown> {
+  const own = { ...(options as object | undefined), transaction: false };
+  return runPersistCall({ ...newPersistCall(rows, expectedLockToken), presumed }, () =>
+    target ? save(target, given, own) : save(given, own),
+  );
 }
 
 export function newPersistCall(rows: readonly object[], expectedLockToken: number | undefined): PersistCall {

@@ -387,10 +387,9 @@ function putGuardsIntoWrites(
     write: (builder, method) => builders.follow(builder, method),
     read: (loaded, query) => {
       const fenced = loaded.find(entityOf);
-      if (!fenced) return query();
-      const call = currentPersistCall();
-      return call ? (call.presumed?.load(loaded) ?? query()) : trackQuery(fenced.name, query);
+      return fenced && !currentPersistCall() ? trackQuery(fenced.name, query) : query();
     },
+    knownRows: (metadata) => currentPersistCall()?.presumed?.load(metadata),
     relation: (...change) => junctions.changeRelation(...change),
   });
   return { stamps, builders, check: new StatementCheck(shared, builders, access.probes) };

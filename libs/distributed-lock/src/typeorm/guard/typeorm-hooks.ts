@@ -58,6 +58,8 @@ interface BuilderFollowers {
   write(builder: StatementBuilder, method: WriteMethod): void;
   /** Runs a query that loads entities. */
   read(entities: readonly EntityMetadata[], query: () => Promise<unknown>): Promise<unknown>;
+  /** The result of `getMany()`, if it needs no query. */
+  knownRows(entity: EntityMetadata): Promise<ObjectLiteral[]> | undefined;
   /** Runs `add()` or `remove()`: `change` does it on the builder that it is given. */
   relation(
     builder: RelationBuilder,
@@ -69,7 +71,7 @@ interface BuilderFollowers {
 
 type AnyBuilder = SelectQueryBuilder<ObjectLiteral>;
 type Method<Result> = (...args: unknown[]) => Result;
-type Reader = Pick<AnyBuilder, 'expressionMap'> & { executeEntitiesAndRawResults: Method<Promise<unknown>> };
+type Reader = Pick<AnyBuilder, 'expressionMap' | 'getMany'> & { executeEntitiesAndRawResults: Method<Promise<unknown>> };
 
 /** Shows the query builders of a DataSource to `followers`. TypeORM uses one for every read and write, also in `find()` and `save()`. */
 export function followBuilders(dataSource: DataSource, followers: BuilderFollowers): void {
@@ -99,6 +101,8 @@ export function followBuilders(dataSource: DataSource, followers: BuilderFollowe
   });
   const relations = new MethodLayer<RelationBuilder>({ add: change('add'), remove: change('remove') });
   const readers = new MethodLayer<Reader>({
+    getMany: ({ expressionMap: { mainAlias } }, query: Method<Promise<unknown>>) =>
+      (mainAlias?.hasMetadata ? followers.knownRows(mainAlias.metadata) : undefined) ?? query(),
     executeEntitiesAndRawResults: ({ expressionMap }, query: Method<Promise<unknown>>, ...args: unknown[]) =>
       followers.read(
         expressionMap.aliases.filter((alias) => alias.hasMetadata).map((alias) => alias.metadata),

@@ -32,7 +32,7 @@ export function planOf(
   entity: FencedEntity,
 ): EntityPlan | undefined {
   const { metadata, tokenColumn, keyColumns } = entity;
-  if (!isFlatTable(metadata) || metadata.listeners.length > 0) return undefined;
+  if (!isSupported(dataSource, dialect) || !isFlatTable(metadata) || metadata.listeners.length > 0) return undefined;
   // Reading the column of a lazy relation sends a query.
   if (metadata.columns.some(({ relationMetadata }) => relationMetadata?.isLazy)) return undefined;
   // MySQL has no RETURNING. TypeORM reads these columns with a SELECT, which needs the row lock of the transaction.
@@ -48,6 +48,14 @@ export function planOf(
       comparison: comparisonOf(dataSource, dialect, column),
     }));
   return { entity, dialect, columns };
+}
+
+function isSupported({ options }: DataSource, dialect: Dialect): boolean {
+  // The transaction of save() would have this isolation level, and a lone statement has that of its session.
+  if (dialect === 'sqlite' || options.isolationLevel) return false;
+  // Without this flag, MySQL counts changed rows. An UPDATE that has matched its row could then report 0.
+  const { flags, uri } = { ...options, ...(options.extra as object | undefined) } as Record<string, unknown>;
+  return !/-FOUND_ROWS/i.test(JSON.stringify([flags, uri]));
 }
 
 function isFlatTable(metadata: EntityMetadata): boolean {

@@ -8,7 +8,6 @@ import { isDate } from 'node:util/types';
 
 import type { DeleteResult, EntityMetadata, ObjectLiteral } from 'typeorm';
 
-import { rowsMatched } from '../../../sql/index.js';
 import type { StatementBuilder } from '../typeorm-hooks.js';
 import type { AddParameter } from './column-comparisons.js';
 import type { ColumnPlan, EntityPlan } from './entity-plan.js';
@@ -65,10 +64,10 @@ export class PresumedRow {
   }
 
   /** The result of the SELECT of `save()`. Undefined for any other query. */
-  load([metadata]: readonly EntityMetadata[]): Promise<unknown> | undefined {
+  load(metadata: EntityMetadata): Promise<ObjectLiteral[]> | undefined {
     if (this.stage !== 'planned' || metadata !== this.plan.entity.metadata) return undefined;
     this.stage = 'loaded';
-    return Promise.resolve({ entities: [this.presumed], raw: [] });
+    return Promise.resolve([this.presumed]);
   }
 
   /** Adds the verification to the UPDATE of `save()`. False for any other statement. */
@@ -82,8 +81,8 @@ export class PresumedRow {
   }
 
   /** @throws {MISMATCH} nothing was written */
-  confirm(result: Pick<DeleteResult, 'affected' | 'raw'>): void {
-    if (rowsMatched(result) === 0) throw MISMATCH;
+  confirm({ affected }: Pick<DeleteResult, 'affected'>): void {
+    if (!affected) throw MISMATCH;
     this.stage = 'written';
   }
 }

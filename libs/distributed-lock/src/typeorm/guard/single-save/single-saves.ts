@@ -1,7 +1,7 @@
 /*
- * Sends `save()` of one fenced row as one UPDATE, without SELECT, BEGIN and COMMIT. `EntityManagers` calls it before each `save()`.
+ * Sends `save()` of one fenced row as one UPDATE, without SELECT, BEGIN and COMMIT. `EntityManagers` calls it for each `save()`.
  *
- * It has the allow-list of calls. entity-plan.ts has that of entities, and column-comparisons.ts that of column types. Every other call,
+ * It has the allow-list of calls. entity-plan.ts has that of databases and entities, and column-comparisons.ts that of column types. Every other call,
  * and each whose UPDATE matches no row, takes TypeORM's usual way.
  */
 import type { EntityManager, EntityMetadata, EntitySubscriberInterface, EntityTarget } from 'typeorm';
@@ -21,6 +21,14 @@ export interface SaveArguments {
   /** A row or a list of rows. */
   readonly given: unknown;
   readonly options: unknown;
+}
+
+/** Each calls TypeORM's `save()`. */
+interface WaysToSave {
+  /** With its SELECT and its transaction. */
+  usualWay(): Promise<unknown>;
+  /** Without both. */
+  presuming(presumed: PresumedRow): Promise<unknown>;
 }
 
 /** TypeORM calls these hooks of a subscriber whatever its `listenTo()` returns. */
@@ -56,9 +64,7 @@ export class SingleSaves {
     isEnabled: boolean,
   ) {
     const { dataSource, dialect, entities, policy } = shared;
-    // The transaction of save() would have this isolation level, and a lone statement has that of its session.
-    const { isolationLevel } = dataSource.options;
-    if (!isEnabled || dialect === 'sqlite' || policy.observing || isolationLevel) return;
+    if (!isEnabled || policy.observing) return;
     for (const entity of entities) {
       const plan = planOf(dataSource, dialect, entity);
       if (!plan) continue;
@@ -78,33 +84,26 @@ export class SingleSaves {
     if (plan && contextLeases().length > 0) this.#earlier.set(row, { plan, values: valuesOf(plan, row) });
   }
 
-  /**
-   * Undefined if the call does not qualify. Otherwise it resolves with whether the row was written. If not, nothing has changed.
-   *
-   * @param save calls TypeORM's `save()` without a transaction
-   */
-  attempt(
-    manager: EntityManager,
-    { target, given, options }: SaveArguments,
-    save: (presumed: PresumedRow) => Promise<unknown>,
-  ): Promise<boolean> | undefined {
+  /** Resolves with the result of TypeORM's `save()`. */
+  save(manager: EntityManager, { target, given, options }: SaveArguments, ways: WaysToSave): Promise<unknown> {
     const row = onlyRowOf(given);
     const plan = row && !manager.queryRunner ? this.#planFor(target ?? row.constructor) : undefined;
-    if (!row || !plan || !allowsOneStatement(options)) return undefined;
+    if (!row || !plan || !allowsOneStatement(options)) return ways.usualWay();
     const presumed = this.#presume(plan, row);
     const mismatches = this.#mismatches.get(plan) as Mismatches;
-    if (!presumed || mismatches.shouldSkip(presumed.condition)) return undefined;
-    return save(presumed).then(
-      () => {
+    if (!presumed || mismatches.shouldSkip(presumed.condition)) return ways.usualWay();
+    return ways.presuming(presumed).then(
+      (result) => {
         // If TypeORM has found no change, no statement has verified that.
-        if (presumed.stage !== 'written') return false;
+        if (presumed.stage !== 'written') return ways.usualWay();
         mismatches.reset(presumed.condition);
-        return true;
+        return result;
       },
       (error: unknown) => {
+        // After any other error, such as a lost response, the UPDATE may have committed.
         if (error !== MISMATCH && !REJECTED_STATEMENT.test(sqlStateOf(error))) throw error;
         mismatches.add(presumed.condition);
-        return false;
+        return ways.usualWay();
       },
     );
   }
