@@ -30,7 +30,25 @@ function awaitedConnectionMark(verb: string): SourceChange {
   };
 }
 
+const SAVED_COLUMNS = { spec: 'test/promises/differential/saved-columns.spec.ts', on: 'postgres' };
+
 export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
+  {
+    name: 'a single-statement save does not verify its presumed values',
+    file: 'typeorm/guard/single-save/presumed-row.ts',
+    instead: 'conditions.push(presumption.condition);',
+    write: 'if (column.isKey) conditions.push(presumption.condition);',
+    test: 'write for int',
+    ...SAVED_COLUMNS,
+  },
+  {
+    name: 'a single-statement save compares text by its type',
+    file: 'typeorm/guard/single-save/column-comparisons.ts',
+    instead: 'CONCAT(${column}) COLLATE "C" =',
+    write: '${column} =',
+    test: 'write for citext',
+    ...SAVED_COLUMNS,
+  },
   {
     name: 'an ORM transaction ignores a newer owner',
     file: 'orm/adapter-fence.ts',

@@ -43,7 +43,11 @@ const COMMON = {
   enum: listed({ type: 'enum', enum: ['open', 'closed'] }, "'open'", "'closed'", 'missing'),
   simpleEnum: listed({ type: 'simple-enum', enum: ['undefined', 'null'] }, "'undefined'", "'null'"),
   date: listed('date', "'2024-02-29'", "'2024-03-01'", new Date(2024, 1, 29, 12), '2024-2-29'),
-  milliseconds: listed({ type: Date, precision: 6 }, "'2024-01-01 10:00:00.029'", "'2024-01-01 10:00:00.028999'"),
+  milliseconds: listed(
+    { type: Date, precision: 6 },
+    "'2024-01-01 10:00:00.029'",
+    "'2024-01-01 10:00:00.028999'",
+  ),
   microseconds: listed(
     { type: 'timestamp', precision: 6 },
     "'2024-01-01 10:00:00.001999'",

@@ -79,7 +79,10 @@ export class SavedColumns {
     return this.owners.stop();
   }
 
-  async #trace(owner: Owner, { stored, isLoaded, outside, assigned = {}, literals }: Save): Promise<SaveTrace> {
+  async #trace(
+    owner: Owner,
+    { stored, isLoaded, outside, assigned = {}, literals }: Save,
+  ): Promise<SaveTrace> {
     await this.#reset(stored);
     const row = isLoaded ? await this.#load(owner, stored) : { id: ID };
     if (outside) await this.#changeOutside(outside);

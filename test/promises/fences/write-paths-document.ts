@@ -37,6 +37,39 @@ const NOTES = `## Special cases
 - **Database functions, triggers, views and other connections** bypass the guard. A [write trigger](migrations.md) helps.
 `;
 
+const SINGLE_SAVES = `## Single-statement saves
+
+On PostgreSQL, MariaDB and MySQL, \`save()\` of one row is one UPDATE, without SELECT, BEGIN and COMMIT. The result is TypeORM's, and the
+write has the guarantees of \`update()\`. To turn this off, set \`singleStatementSave: false\`, or pass \`{ transaction: true }\` to one call.
+
+${table([
+  ['Part', 'Condition'],
+  [
+    'Call',
+    'The lock of the row is the only lock held. No transaction is open. No option is set but `data` or `transaction: false`.',
+  ],
+  [
+    'Object',
+    'It was loaded under the lock, or is a plain object such as `{ id, status }`. No relation is set.',
+  ],
+  [
+    'Columns with a value',
+    'Text, UUID, string enum, integer, decimal, boolean, date or timestamp; on PostgreSQL also float. Other types only if they were loaded as NULL. No transformer or accessor.',
+  ],
+  [
+    'Entity',
+    'It has no listener, subscriber, lazy relation, tree or single-table inheritance. On MariaDB and MySQL: no version, update-date or generated column.',
+  ],
+  [
+    'DataSource',
+    'The guard enforces. There is no `isolationLevel`, custom type parser or `-FOUND_ROWS` flag, and no subscriber of queries or transactions.',
+  ],
+])}
+The UPDATE matches only if the loaded columns still have their values, and each other column in the object changes. A date that was not
+loaded must be NULL. Otherwise \`save()\` starts again the usual way, which costs one more statement. Statement-level triggers fire for that
+one too. [ADR 38](adr/0038-single-statement-saves.md) has the reasons.
+`;
+
 export function writePathsDocument(): string {
   const guarded = writePaths.filter(({ is }) => is !== 'refused');
   const refused = writePaths.filter(({ is }) => is === 'refused');
@@ -49,6 +82,7 @@ export function writePathsDocument(): string {
     GUARDED,
     ...groupsOf(guarded).map(([group, paths]) => `### ${group}\n\n${paths.map(guardedWay).join('\n')}\n`),
     NOTES,
+    SINGLE_SAVES,
     shapeSection(),
   ].join('\n');
 }

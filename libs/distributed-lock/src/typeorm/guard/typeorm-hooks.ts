@@ -71,7 +71,9 @@ interface BuilderFollowers {
 
 type AnyBuilder = SelectQueryBuilder<ObjectLiteral>;
 type Method<Result> = (...args: unknown[]) => Result;
-type Reader = Pick<AnyBuilder, 'expressionMap' | 'getMany'> & { executeEntitiesAndRawResults: Method<Promise<unknown>> };
+type Reader = Pick<AnyBuilder, 'expressionMap' | 'getMany'> & {
+  executeEntitiesAndRawResults: Method<Promise<unknown>>;
+};
 
 /** Shows the query builders of a DataSource to `followers`. TypeORM uses one for every read and write, also in `find()` and `save()`. */
 export function followBuilders(dataSource: DataSource, followers: BuilderFollowers): void {

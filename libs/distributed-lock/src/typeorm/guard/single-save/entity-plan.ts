@@ -32,7 +32,8 @@ export function planOf(
   entity: FencedEntity,
 ): EntityPlan | undefined {
   const { metadata, tokenColumn, keyColumns } = entity;
-  if (!isSupported(dataSource, dialect) || !isFlatTable(metadata) || metadata.listeners.length > 0) return undefined;
+  if (!isSupported(dataSource, dialect) || !isFlatTable(metadata) || metadata.listeners.length > 0)
+    return undefined;
   // Reading the column of a lazy relation sends a query.
   if (metadata.columns.some(({ relationMetadata }) => relationMetadata?.isLazy)) return undefined;
   // MySQL has no RETURNING. TypeORM reads these columns with a SELECT, which needs the row lock of the transaction.

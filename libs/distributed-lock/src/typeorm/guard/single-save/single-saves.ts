@@ -85,7 +85,11 @@ export class SingleSaves {
   }
 
   /** Resolves with the result of TypeORM's `save()`. */
-  save(manager: EntityManager, { target, given, options }: SaveArguments, ways: WaysToSave): Promise<unknown> {
+  save(
+    manager: EntityManager,
+    { target, given, options }: SaveArguments,
+    ways: WaysToSave,
+  ): Promise<unknown> {
     const row = onlyRowOf(given);
     const plan = row && !manager.queryRunner ? this.#planFor(target ?? row.constructor) : undefined;
     if (!row || !plan || !allowsOneStatement(options)) return ways.usualWay();

@@ -1,0 +1,365 @@
+// Which calls of save() are one statement, and that they reject stale owners. The differential tests compare their results with TypeORM's.
+import type { DataSourceOptions, EntitySubscriberInterface, SaveOptions } from 'typeorm';
+
+import { IdempotencyService, type Lease, memoryIdempotencyStore } from 'nestjs-distributed-lock';
+import type { GuardOptions } from 'nestjs-distributed-lock/typeorm';
+
+import { describeOnDatabases } from '../../support/databases.js';
+import { until } from '../../support/eventually.js';
+import { Label } from '../../support/invoices.js';
+import { Opened } from '../../support/opened.js';
+import { elsewhere, type Owner, Owners } from '../../support/owners.js';
+import { SentStatements } from '../../support/sent-statements.js';
+import { startProxy, type TcpProxy } from '../../support/servers/tcp-proxy.js';
+import { untilSessionsWait } from '../../support/waiting-sessions.js';
+import { type Base, Bill, ENTITIES, Versioned, WithAccessor, WithListener } from './single-saves-model.js';
+
+const ONE = ['UPDATE'];
+const USUAL = ['SELECT', 'BEGIN', 'UPDATE', 'COMMIT'];
+const INSERTED = ['SELECT', 'BEGIN', 'INSERT'];
+
+describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row', (start, dialect) => {
+  const sent = new SentStatements();
+  const opened = new Opened();
+  let owners: Owners;
+  let owner: Owner;
+  let successor: Owner;
+  let outsider: Owner;
+  let lastId = 0;
+  let id: string;
+
+  beforeAll(async () => {
+    owners = await Owners.on(await start(), ENTITIES);
+    [owner, successor, outsider] = [await add(), await owners.add(), await owners.add({ plain: true })];
+  });
+  beforeEach(async () => {
+    id = `bill-${++lastId}`;
+    await outsider.dataSource.query(`INSERT INTO bill (id) VALUES ('${id}')`);
+  });
+  afterAll(() => owners.stop());
+
+  const add = (options: GuardOptions = {}, source: object = {}): Promise<Owner> =>
+    owners.add(options, { logger: sent, ...source } as Partial<DataSourceOptions>);
+  const locked = <T>(work: (lease: Lease) => Promise<T>, by = owner): Promise<T> =>
+    by.locks.withLock(`bill:${id}`, { ttlMs: 120_000 }, work);
+  const load = (by = owner): Promise<Bill> => by.repository(Bill).findOneByOrFail({ id });
+  const save = (bill: Partial<Bill>, options?: SaveOptions, by = owner): Promise<unknown> =>
+    by.repository(Bill).save(bill, options);
+
+  async function storedToken(): Promise<number> {
+    const found = await outsider
+      .repository(Bill)
+      .findOne({ where: { id }, select: { id: true, lockToken: true } });
+    return Number(found?.lockToken);
+  }
+
+  /** The verbs of the statements that TypeORM sends for `work`, without those of the guard. */
+  async function verbsOf(work: () => Promise<unknown>): Promise<string[]> {
+    sent.take();
+    await work();
+    return sent
+      .take()
+      .map((sql) => sql.replace('START TRANSACTION', 'BEGIN'))
+      .filter((sql) => /^(?:BEGIN|COMMIT|ROLLBACK)|["`](?:bill|versioned|with_\w+)["`]/.test(sql))
+      .map((sql) => /^\w+/.exec(sql)?.[0] ?? sql);
+  }
+
+  async function pay(by = owner, options?: SaveOptions): Promise<string[]> {
+    const bill = await load(by);
+    bill.paid += 1;
+    return verbsOf(() => save(bill, options, by));
+  }
+
+  async function payOther(entity: new () => Base): Promise<[verbs: string[], row: Base]> {
+    await outsider.repository(entity).insert({ id });
+    return locked(async () => {
+      const row = await owner.repository(entity).findOneByOrFail({ id });
+      row.paid += 1;
+      return [await verbsOf(() => owner.repository(entity).save(row)), row];
+    });
+  }
+
+  function subscribe(subscriber: EntitySubscriberInterface): void {
+    owner.dataSource.subscribers.unshift(subscriber);
+    opened.atEnd(() => Promise.resolve(owner.dataSource.subscribers.shift()));
+  }
+
+  /** An owner behind a proxy, which calls `onUpdate` before the first UPDATE of a bill reaches the server. */
+  async function behindProxy(onUpdate: (proxy: TcpProxy) => void): Promise<[Owner, TcpProxy]> {
+    const url = new URL(owners.database.place.replace('mariadb:', 'mysql:'));
+    let updates = 0;
+    const proxy: TcpProxy = await startProxy(Number(url.port), (chunk) => {
+      if (/UPDATE .bill. SET/.test(chunk.toString()) && chunk.includes(id) && ++updates === 1)
+        onUpdate(proxy);
+    });
+    url.port = String(opened.server(proxy).port);
+    const remote = await add({}, { url: url.href });
+    opened.atEnd(() => remote.stop());
+    return [remote, proxy];
+  }
+
+  describe('is one statement', () => {
+    it('for a row that was loaded under the lock, each time it is saved', () =>
+      locked(async ({ token }) => {
+        const bill = await load();
+        Object.assign(bill, { paid: 5, paidAt: new Date(2024, 0, 1) });
+        expect(await verbsOf(async () => expect(await save(bill)).toBe(bill))).toEqual(ONE);
+
+        bill.address.city = 'Rome';
+        bill.paidAt?.setFullYear(2025);
+        expect(await verbsOf(() => owner.dataSource.manager.save([bill]))).toEqual(ONE);
+        const expected = { paid: 5, paidAt: new Date(2025, 0, 1), address: { city: 'Rome' } };
+        expect(await load(outsider)).toMatchObject(expected);
+        expect(await storedToken()).toBe(token);
+      }));
+
+    it('for a plain object with expectedLockToken', () =>
+      locked(async ({ token }) => {
+        const values = { id, status: 'PAID', paidAt: new Date(2024, 0, 1) };
+        const data = { expectedLockToken: token };
+        expect(await verbsOf(() => save({ ...values }, { data }))).toEqual(ONE);
+        expect(await load(outsider)).toMatchObject(values);
+      }));
+
+    it('for a row that was also read before the lock', async () => {
+      await load();
+      expect(await locked(() => pay())).toEqual(ONE);
+    });
+
+    it('beside a subscriber of another entity', async () => {
+      subscribe({ listenTo: () => Label, afterUpdate: () => undefined });
+      expect(await locked(() => pay())).toEqual(ONE);
+    });
+
+    it('with a version and an update date, if the database can return them', async () => {
+      const [verbs, row] = await payOther(Versioned);
+      expect(verbs).toEqual(dialect === 'postgres' ? ONE : ['SELECT', 'BEGIN', 'UPDATE', 'SELECT', 'COMMIT']);
+      expect(row).toMatchObject({ version: 2, paid: 1 });
+      const { updatedAt } = await outsider.repository(Versioned).findOneByOrFail({ id });
+      expect(row).toMatchObject({ updatedAt });
+    });
+  });
+
+  describe('keeps its SELECT and its transaction', () => {
+    it.each<GuardOptions>([{ singleStatementSave: false }, { mode: 'observe' }])(
+      'with %j',
+      async (options) => {
+        const other = await add(options);
+        expect(await locked(() => pay(other), other)).toEqual(USUAL);
+      },
+    );
+
+    it.each<SaveOptions>([{ transaction: true }, { reload: false }, { chunk: 1 }])(
+      'with %j',
+      async (options) => {
+        expect(await locked(() => pay(owner, options))).toEqual(USUAL);
+      },
+    );
+
+    it.each([WithListener, WithAccessor])('for the entity %p', async (entity) => {
+      expect((await payOther(entity))[0]).toEqual(USUAL);
+    });
+
+    it.each<[string, EntitySubscriberInterface]>([
+      ['the entity', { listenTo: () => Bill, afterUpdate: () => undefined }],
+      ['its base class', { listenTo: () => Object.getPrototypeOf(Bill) as typeof Base }],
+      ['all entities', { afterUpdate: () => undefined }],
+      ['commits', { listenTo: () => Label, afterTransactionCommit: () => undefined }],
+    ])('beside a subscriber of %s', async (_name, subscriber) => {
+      subscribe(subscriber);
+      expect(await locked(() => pay())).toEqual(USUAL);
+    });
+
+    if (dialect === 'mysql')
+      it('if the driver counts changed rows, and not matched ones', async () => {
+        const other = await add({}, { flags: ['-FOUND_ROWS'] });
+        expect(await locked(() => pay(other), other)).toEqual(USUAL);
+      });
+
+    it('with a relation', async () => {
+      const label = await outsider.repository(Label).save({ name: id });
+      expect(await locked(() => verbsOf(() => save({ id, label })))).toEqual(USUAL);
+    });
+
+    it('under a second lock', async () => {
+      expect(await owner.locks.withLock('bill:other', () => locked(() => pay()))).toEqual(USUAL);
+    });
+
+    it('for a new instance', async () => {
+      id = `new-${id}`;
+      const verbs = await locked(() => verbsOf(() => save(owner.repository(Bill).create({ id, paid: 1 }))));
+      expect(verbs.slice(0, 3)).toEqual(INSERTED);
+    });
+  });
+
+  describe('starts again the usual way', () => {
+    it('if the value is stored already, and then writes nothing', async () => {
+      const verbs = await locked(() => verbsOf(() => save({ id, status: 'READY' })));
+      expect(verbs).toEqual(['UPDATE', 'SELECT']);
+      expect(await storedToken()).toBe(0);
+    });
+
+    it('if the id differs in letter case from the stored one', async () => {
+      const stored = id;
+      id = id.toUpperCase();
+      const outcome = await locked(() => save({ id, paid: 1 })).then(
+        () => 'inserted',
+        (error: { code: string }) => error.code,
+      );
+      expect(outcome).toBe(dialect === 'postgres' ? 'inserted' : 'ER_DUP_ENTRY');
+      expect(await outsider.repository(Bill).findOneBy({ id: stored })).toMatchObject({ paid: 0 });
+    });
+
+    it('if the application changes the object before it awaits the call', () =>
+      locked(async () => {
+        const values: Partial<Bill> = { id, paid: 1 };
+        const verbs = await verbsOf(() => Promise.all([save(values), Object.assign(values, { paid: 0 })]));
+        expect(verbs).toEqual(['UPDATE', 'SELECT']);
+      }));
+
+    it('if another transaction changes the row while the UPDATE waits for it', async () => {
+      const runner = outsider.dataSource.createQueryRunner();
+      opened.atEnd(() => runner.release());
+      await runner.startTransaction();
+      await runner.query(`UPDATE bill SET status = 'VOID' WHERE id = '${id}'`);
+      const paying = locked(() => pay());
+      await untilSessionsWait(dialect, outsider.dataSource, 1);
+      await runner.commitTransaction();
+
+      expect(await paying).toEqual(['UPDATE', ...USUAL]);
+      expect(await load(outsider)).toMatchObject({ status: 'READY', paid: 1 });
+    });
+
+    it('and soon stops presuming for code that always inserts', async () => {
+      const inserter = await add();
+      const firstVerbs = [];
+      for (let i = 0; i < 10; i++) {
+        id = `inserted-${i}`;
+        firstVerbs.push(
+          (await locked(() => verbsOf(() => save({ id, paid: 1 }, {}, inserter)), inserter))[0],
+        );
+      }
+      expect(firstVerbs).toEqual([...Array<string>(8).fill('UPDATE'), 'SELECT', 'SELECT']);
+      expect(await outsider.repository(Bill).countBy({ id, paid: 1 })).toBe(1);
+    });
+
+    if (dialect === 'postgres')
+      it('if a statement trigger rejects each UPDATE, and then inserts', async () => {
+        await outsider.dataSource.query(`
+          CREATE FUNCTION append_only() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'append only'; END $$;
+          CREATE TRIGGER append_only BEFORE UPDATE ON bill EXECUTE FUNCTION append_only()`);
+        opened.atEnd(() => outsider.dataSource.query('DROP FUNCTION append_only CASCADE'));
+        id = `new-${id}`;
+        const verbs = await locked(() => verbsOf(() => save({ id, status: 'NEW' })));
+        expect(verbs).toEqual(['UPDATE', ...INSERTED, 'COMMIT']);
+      });
+    else
+      it('if the session has no autocommit', async () => {
+        const manual = await add({}, { poolSize: 1 });
+        opened.atEnd(() => manual.stop());
+        await manual.dataSource.query('SET autocommit = 0');
+        expect(await locked(() => pay(manual), manual)).toEqual(['UPDATE', ...USUAL]);
+        expect(await load(outsider)).toMatchObject({ paid: 1 });
+      });
+  });
+
+  it('does not report a row that was read before its lock, if it is unchanged', async () => {
+    const strict = await add({ readBeforeLock: 'refuse' });
+    const { status } = await load(strict);
+    expect(await locked(() => verbsOf(() => save({ id, status }, {}, strict)), strict)).toEqual(['SELECT']);
+  });
+
+  describe('rejects a stale owner', () => {
+    const FENCED_OUT = { code: 'FENCED_OUT' };
+
+    it.each<[string, Partial<Bill> | undefined, Partial<Bill> | undefined]>([
+      ['before the successor has written', undefined, undefined],
+      ['after the successor has changed the row', undefined, { paid: 7 }],
+      ['after the successor has written the same value', undefined, { paid: 1 }],
+      ['with a plain object', { paid: 1 }, { paid: 7 }],
+      ['with a plain object whose value is stored already', { paid: 1 }, { paid: 1 }],
+    ])('%s', async (_name, patch, written) => {
+      const lease = await owners.hold(owner, `bill:${id}`);
+      const bill = patch ? { id, ...patch } : Object.assign(await lease.run(() => load()), { paid: 1 });
+      const next = await owners.takeOver(lease, successor);
+      await next.run(() => (written ? save({ id, ...written }, {}, successor) : load(successor)));
+      const before = await load(outsider);
+
+      await expect(lease.run(() => save(bill))).rejects.toMatchObject(FENCED_OUT);
+      expect(await load(outsider)).toEqual(before);
+    });
+
+    it('after the successor has deleted the row', async () => {
+      const lease = await owners.hold(owner, `bill:${id}`);
+      const next = await owners.takeOver(lease, successor);
+      await next.run(() => successor.repository(Bill).delete({ id }));
+
+      await expect(lease.run(() => save({ id, paid: 1 }))).rejects.toMatchObject(FENCED_OUT);
+      expect(await outsider.repository(Bill).countBy({ id })).toBe(0);
+    });
+
+    it('that expects another token than that of its lock', () =>
+      locked(async ({ token }) => {
+        const data = { expectedLockToken: token + 1 };
+        await expect(save({ id, paid: 1 }, { data })).rejects.toMatchObject(FENCED_OUT);
+        expect(await load(outsider)).toMatchObject({ paid: 0 });
+      }));
+
+    it('that was frozen after its own checks, with the UPDATE on its way', async () => {
+      let isFrozen = false;
+      const [frozen, proxy] = await behindProxy((path) => {
+        path.freeze();
+        isFrozen = true;
+      });
+      const lease = await owners.hold(frozen, `bill:${id}`);
+      const paying = lease.run(() => pay(frozen)).catch((error: unknown) => error);
+      await until('the UPDATE is on its way', () => isFrozen);
+      const next = await owners.takeOver(lease, successor);
+      await next.run(() => load(successor));
+      proxy.thaw();
+
+      expect(await paying).toMatchObject(FENCED_OUT);
+      expect(await load(outsider)).toMatchObject({ paid: 0 });
+    });
+  });
+
+  describe('whose response does not arrive', () => {
+    const untilPaid = (): Promise<void> => until('it is paid', async () => (await load(outsider)).paid === 1);
+
+    it('does not block the successor of a frozen owner, which sees the write', async () => {
+      const [frozen, proxy] = await behindProxy((path) => path.dropReplies(1));
+      const lease = await owners.hold(frozen, `bill:${id}`);
+      const paying = lease.run(() => pay(frozen)).catch(() => 'failed');
+      await untilPaid();
+      const patient = await add({ idleLimitMs: false }); // it terminates no session
+      const next = await owners.takeOver(lease, patient);
+      await elsewhere(() => next.run(() => pay(patient)));
+
+      expect(await load(outsider)).toMatchObject({ paid: 2 });
+      await proxy.heal();
+      expect(await paying).toBe('failed');
+    });
+
+    it.each([
+      ['reject', 'IDEMPOTENCY_OUTCOME_UNKNOWN', 1],
+      ['rerun', 'paid', 2],
+    ] as const)("has an unknown outcome, and onCrash: '%s' decides", async (onCrash, retried, paid) => {
+      const [remote, proxy] = await behindProxy((path) => path.dropReplies(1));
+      const calls = new IdempotencyService({ store: memoryIdempotencyStore(), fences: remote.locks.fences });
+      opened.atEnd(() => calls.close({ graceMs: 0 }));
+      const call = (): Promise<unknown> =>
+        calls
+          .runOnce(`pay:${id}`, { onCrash }, () => locked(() => pay(remote), remote).then(() => 'paid'))
+          .catch((error: unknown) => error);
+      const first = call();
+      await untilPaid();
+      await proxy.heal();
+
+      expect(await first).toBeInstanceOf(Error);
+      expect(await load(outsider)).toMatchObject({ paid: 1 });
+      const retry = await call();
+      expect((retry as { code?: string }).code ?? retry).toBe(retried);
+      expect(await load(outsider)).toMatchObject({ paid });
+    });
+  });
+});
