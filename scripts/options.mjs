@@ -26,6 +26,8 @@ const SECTIONS = {
   '`fencedTransaction()`': ['FencedTransactionOptions'],
   '`FencedDatabase`': ['FencedDatabaseOptions'],
   '`FencedDatabase.transaction()`': ['DatabaseTransactionOptions'],
+  '`FencedTransactionalAdapter`': ['FencedTransactionalAdapterOptions'],
+  '`@Transactional()` with that adapter': ['FencedTransactionalOptions'],
   '`readAndFence()`': ['ReadAndFenceOptions'],
   '`transition()`': ['TransitionOptions'],
   '`insertOnce()`': ['InsertOnceOptions'],
