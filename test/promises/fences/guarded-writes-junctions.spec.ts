@@ -1,11 +1,11 @@
-import { Column, Entity, JoinTable, ManyToMany, PrimaryGeneratedColumn } from 'typeorm';
+import { Column, Entity, JoinTable, ManyToMany, PrimaryColumn, PrimaryGeneratedColumn, type BeforeQueryEvent } from 'typeorm';
 
 import type { Lease } from 'nestjs-distributed-lock';
 import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { contents, Owners, type Owner } from '../../support/owners.js';
+import { contents, elsewhere, Owners, type Owner } from '../../support/owners.js';
 
 /** Has no lock; the other side has. */
 @Entity()
@@ -34,7 +34,25 @@ class Ticket {
   lockToken!: number;
 }
 
-describeOnEachDialect('Junction rows of a fenced entity', (start) => {
+/** Its primary key does not show its lock. */
+@Entity()
+@FencedBy('customer:<customer>')
+class Basket {
+  @PrimaryColumn({ type: 'int' })
+  id!: number;
+
+  @Column({ type: 'varchar', length: 20 })
+  customer!: string;
+
+  @ManyToMany(() => Label)
+  @JoinTable()
+  labels!: Label[];
+
+  @LockTokenColumn()
+  lockToken!: number;
+}
+
+describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
   let owners: Owners;
   let owner: Owner;
   let successor: Owner;
@@ -43,7 +61,7 @@ describeOnEachDialect('Junction rows of a fenced entity', (start) => {
   let lastId = 0;
 
   beforeAll(async () => {
-    owners = await Owners.on(await start(), [Invoice, InvoiceLine, Label, Tag, Ticket]);
+    owners = await Owners.on(await start(), [Invoice, InvoiceLine, Label, Tag, Ticket, Basket]);
     owner = await owners.add();
     successor = await owners.add();
     await owner.repository(Label).save(['a', 'b', 'c'].map((name) => ({ name })));
@@ -135,5 +153,62 @@ describeOnEachDialect('Junction rows of a fenced entity', (start) => {
     });
     const left = await tickets.find({ relations: { tags: true } });
     expect(left.map(({ tags }) => tags.length)).toEqual([0, 0]);
+  });
+
+  describe('that does not exist', () => {
+    let plain: Owner;
+    beforeAll(async () => void (plain = await owners.add({ plain: true })));
+
+    const labelsOf = (by: Owner, entity: new () => object, row: unknown) =>
+      by.dataSource.createQueryBuilder().relation(entity, 'labels').of(row);
+    const outcomeOf = (call: Promise<unknown>) => call.then(() => 'ok').catch(({ code }) => code);
+
+    it.each<[string, string, string, (by: Owner) => Promise<unknown>]>([
+      ['add()', 'invoice:gone', 'fails', (by) => labelsOf(by, Invoice, 'gone').add('a')],
+      ['remove()', 'invoice:gone', 'ok', (by) => labelsOf(by, Invoice, 'gone').remove('a')],
+      ['add() without the key', 'customer:ann', 'fails', (by) => labelsOf(by, Basket, 404).add('a')],
+      ['save()', 'ticket:404', 'fails', (by) => by.repository(Tag).save({ tickets: [{ id: 404 }] })],
+    ])('give %s the outcome that it has without the guard, unless it is stale', async (_, key, kind, write) => {
+      const unguarded = await outcomeOf(write(plain));
+      expect(unguarded === 'ok' ? 'ok' : 'fails').toBe(kind);
+      const own = await owners.hold(owner, key);
+      expect(await outcomeOf(own.run(() => write(owner)))).toBe(unguarded);
+      const current = await owners.takeOver(own, successor);
+      await expectRefused('FENCED_OUT', () => own.run(() => write(owner)));
+      await Promise.all([own.release(), current.release()]);
+    });
+
+    /** Runs `work` after the guard has found no row, and before the junction row is inserted. */
+    function beforeJunctionInsert(work: () => Promise<unknown>): void {
+      const { subscribers } = owner.dataSource;
+      subscribers.push({
+        beforeQuery({ query }: BeforeQueryEvent<unknown>) {
+          if (!/^INSERT INTO .\w+_labels_label/.test(query)) return undefined;
+          subscribers.pop();
+          return elsewhere(work);
+        },
+      });
+    }
+
+    // The other databases make the creator of the row wait for this transaction.
+    if (dialect === 'postgres') {
+      it('do not reach a row that appears meanwhile under another lock', async () => {
+        beforeJunctionInsert(() => plain.repository(Basket).insert({ id: 7, customer: 'bob' }));
+        const add = owner.locks.withLock('customer:ann', () => labelsOf(owner, Basket, 7).add('a'));
+        expect([await outcomeOf(add), await labelsOf(plain, Basket, 7).loadMany()]).toEqual(['FENCED_OUT', []]);
+      });
+
+      it('do not reach a row that a successor creates meanwhile', async () => {
+        const own = await owners.hold(owner, 'invoice:late');
+        beforeJunctionInsert(async () => {
+          const current = await owners.takeOver(own, successor);
+          await current.run(() => successor.repository(Invoice).insert({ id: 'late' }));
+          await current.release();
+        });
+        await expect(own.run(() => labelsOf(owner, Invoice, 'late').add('a'))).rejects.toThrow();
+        const created = await plain.repository(Invoice).find({ where: { id: 'late' }, relations: { labels: true } });
+        expect(created).toMatchObject([{ labels: [] }]);
+      });
+    }
   });
 });

@@ -111,6 +111,7 @@ export class BuilderGuards {
     };
     const work = async (): Promise<unknown> => {
       const result = (await send()) as DeleteResult;
+      for (const stamp of statement.lateStamps ?? []) await stamp();
       if (isPresumed) presumed?.confirm(result);
       if (method === 'insert' ? !builder.expressionMap.onIgnore : result.affected)
         statement.onGuardPassed?.();

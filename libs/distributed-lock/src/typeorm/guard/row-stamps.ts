@@ -9,6 +9,7 @@ import type { WriteToken } from './guard-expression.js';
 import type { AttemptedWrite } from './refusals.js';
 import type { SharedByGuards } from './shared-by-guards.js';
 import { positional } from './typeorm-hooks.js';
+import { currentStatement } from './write-call.js';
 import type { WriteProbes } from './write-probes.js';
 
 /** The statement that a stamp is sent before. */
@@ -44,11 +45,38 @@ export class RowStamps {
       if (!transactions.of(runner)) refusals.noTransaction(write);
       if (policy.observing) return this.probes.staleOwner(entity, tokens);
       if (await this.send(runner, entity, tokens, row)) return;
-      const refusal = refusals.rowIsGone(entity, tokens);
-      await refusals.told;
-      throw refusal;
+      await this.#allowWithoutRow(runner, entity, tokens, row, following);
     };
     return { ...following, entity, run };
+  }
+
+  /**
+   * There is no row, so no guard was evaluated. The following statement is sent all the same, to fail on its foreign key or to match
+   * nothing, as it does without the guard. Until the transaction ends, the pinned fences keep a successor from creating the row.
+   *
+   * @throws {FencedOutError} there is a newer owner, or the statement could remove a row that appears under another lock
+   */
+  async #allowWithoutRow(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    row: ObjectLiteral,
+    { table }: Following,
+  ): Promise<void> {
+    const { fence, refusals } = this.shared;
+    const reject = async (error: Error): Promise<never> => {
+      await refusals.told;
+      throw error;
+    };
+    for (const writeToken of tokens) {
+      const owner = { ...writeToken, ownerId: writeToken.ownerId ?? undefined };
+      if (await fence.tryPin(runner, owner)) return reject(refusals.stale(entity, writeToken));
+    }
+    // Otherwise the owner of another key may create a row with this primary key at any time.
+    if (tokens.length === 1 && entity.keyColumns.every(({ isPrimary }) => isPrimary)) return;
+    const statement = currentStatement();
+    if (!statement || table === entity.metadata.tablePath) return reject(refusals.rowIsGone(entity, tokens));
+    (statement.lateStamps ??= []).push(() => this.send(runner, entity, tokens, row));
   }
 
   /** Stamps a row at once. False when there is no such row. */

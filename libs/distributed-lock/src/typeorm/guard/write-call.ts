@@ -55,6 +55,8 @@ export interface WriteStatement {
   tokens?: readonly WriteToken[];
   /** Called when the database has evaluated its guard for a row. */
   onGuardPassed?: () => void;
+  /** Run after it has succeeded, in its transaction. They stamp the rows that did not exist before it. */
+  lateStamps?: (() => Promise<unknown>)[];
   /** True when the policy has already decided that the statement may run without a guard. */
   exempt?: boolean;
 }
