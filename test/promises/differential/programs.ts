@@ -127,12 +127,7 @@ class Generator {
     const locked = (): Step => ({ kind: 'locked', steps: this.#some(1, 2, () => this.#step(scope)) });
     return {
       kind: 'transaction',
-      // On SQLite, the async context must show the transaction: see docs/transactions.md.
-      style: this.#pick(
-        TRANSACTION_STYLES.filter(
-          (style) => style !== 'SQL' && (style !== 'helper' || this.dialect !== 'sqlite'),
-        ),
-      ),
+      style: this.#pick(TRANSACTION_STYLES.filter((style) => style !== 'SQL')),
       isolation: this.dialect === 'sqlite' ? undefined : 'READ COMMITTED',
       steps: [...unlocked(), ...this.#some(1, 2, locked), ...unlocked()],
     };

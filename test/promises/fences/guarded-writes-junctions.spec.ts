@@ -1,4 +1,12 @@
-import { Column, Entity, JoinTable, ManyToMany, PrimaryColumn, PrimaryGeneratedColumn, type BeforeQueryEvent } from 'typeorm';
+import {
+  Column,
+  Entity,
+  JoinTable,
+  ManyToMany,
+  PrimaryColumn,
+  PrimaryGeneratedColumn,
+  type BeforeQueryEvent,
+} from 'typeorm';
 
 import type { Lease } from 'nestjs-distributed-lock';
 import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
@@ -168,15 +176,18 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
       ['remove()', 'invoice:gone', 'ok', (by) => labelsOf(by, Invoice, 'gone').remove('a')],
       ['add() without the key', 'customer:ann', 'fails', (by) => labelsOf(by, Basket, 404).add('a')],
       ['save()', 'ticket:404', 'fails', (by) => by.repository(Tag).save({ tickets: [{ id: 404 }] })],
-    ])('give %s the outcome that it has without the guard, unless it is stale', async (_, key, kind, write) => {
-      const unguarded = await outcomeOf(write(plain));
-      expect(unguarded === 'ok' ? 'ok' : 'fails').toBe(kind);
-      const own = await owners.hold(owner, key);
-      expect(await outcomeOf(own.run(() => write(owner)))).toBe(unguarded);
-      const current = await owners.takeOver(own, successor);
-      await expectRefused('FENCED_OUT', () => own.run(() => write(owner)));
-      await Promise.all([own.release(), current.release()]);
-    });
+    ])(
+      'give %s the outcome that it has without the guard, unless it is stale',
+      async (_, key, kind, write) => {
+        const unguarded = await outcomeOf(write(plain));
+        expect(unguarded === 'ok' ? 'ok' : 'fails').toBe(kind);
+        const own = await owners.hold(owner, key);
+        expect(await outcomeOf(own.run(() => write(owner)))).toBe(unguarded);
+        const current = await owners.takeOver(own, successor);
+        await expectRefused('FENCED_OUT', () => own.run(() => write(owner)));
+        await Promise.all([own.release(), current.release()]);
+      },
+    );
 
     /** Runs `work` after the guard has found no row, and before the junction row is inserted. */
     function beforeJunctionInsert(work: () => Promise<unknown>): void {
@@ -195,7 +206,10 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
       it('do not reach a row that appears meanwhile under another lock', async () => {
         beforeJunctionInsert(() => plain.repository(Basket).insert({ id: 7, customer: 'bob' }));
         const add = owner.locks.withLock('customer:ann', () => labelsOf(owner, Basket, 7).add('a'));
-        expect([await outcomeOf(add), await labelsOf(plain, Basket, 7).loadMany()]).toEqual(['FENCED_OUT', []]);
+        expect([await outcomeOf(add), await labelsOf(plain, Basket, 7).loadMany()]).toEqual([
+          'FENCED_OUT',
+          [],
+        ]);
       });
 
       it('do not reach a row that a successor creates meanwhile', async () => {
@@ -206,7 +220,9 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
           await current.release();
         });
         await expect(own.run(() => labelsOf(owner, Invoice, 'late').add('a'))).rejects.toThrow();
-        const created = await plain.repository(Invoice).find({ where: { id: 'late' }, relations: { labels: true } });
+        const created = await plain
+          .repository(Invoice)
+          .find({ where: { id: 'late' }, relations: { labels: true } });
         expect(created).toMatchObject([{ labels: [] }]);
       });
     }

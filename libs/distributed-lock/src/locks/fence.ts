@@ -4,7 +4,7 @@ import type { Clock } from './clock.js';
 import { hasCode, isLockError, StoreUnavailableError } from './errors.js';
 import type { Lease } from './lease.js';
 import type { StoreName } from './options.js';
-import type { ResumeRules } from './retained-locks.js';
+import type { ResumeRules, RunInContext } from './retained-locks.js';
 import type { Claim, LockStore } from './store.js';
 import { ConcurrencyLimit } from './concurrency-limit.js';
 import { commandTimeoutMs, withinTime } from './wait.js';
@@ -181,6 +181,15 @@ export class Fences {
       if (bar) barred = () => bar(key, inner);
     }
     return this.ambient.watchRecord(key, barred());
+  }
+
+  /** See {@link ResumeRules.contextFor}. */
+  contextFor(hint: unknown, keys: () => readonly string[]): RunInContext | undefined {
+    for (const fence of this.#fences.keys()) {
+      const runInContext = fence.resumeRules?.contextFor?.(hint, keys);
+      if (runInContext) return runInContext;
+    }
+    return undefined;
   }
 
   /** See {@link Fence.resumeRules}. Undefined if no fence follows transactions. */

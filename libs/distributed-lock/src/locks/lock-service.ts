@@ -46,7 +46,7 @@ import { newOwnerId } from './platform.js';
 import { convertOptions, type OptionRules } from './read-options.js';
 import { Releases } from './releases.js';
 import { leaseFor, leaseForAll } from './resumed-lease.js';
-import { acquireOrResume } from './retained-locks.js';
+import { acquireOrResume, type RunInContext } from './retained-locks.js';
 import { namedTenant } from './scope.js';
 import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from './several-keys.js';
 import type { LockStore } from './store.js';
@@ -194,6 +194,8 @@ export class LockService {
     if (typeof work !== 'function') {
       throw new LockConfigInvalidError('withLock() got no work: pass a function as its last argument.');
     }
+    const runInContext = this.#contextFor(key, given);
+    if (runInContext) return runInContext(() => this.withLock(key, written, work));
     const onError = currentExecution()?.beginNestedCall();
     const onSettled = this.lifecycle.notePending('unprotected');
     try {
@@ -230,6 +232,8 @@ export class LockService {
    */
   async acquire(key: KeysInput, written: AcquireOptions = NO_OPTIONS): Promise<Lease> {
     const given = convertOptions(written, ACQUIRE_RULES, 'acquire()');
+    const runInContext = this.#contextFor(key, given);
+    if (runInContext) return runInContext(() => this.acquire(key, written));
     const onError = currentExecution()?.beginNestedCall();
     try {
       if (isList(key)) return await leaseForAll(await this.#takeAll(key, given, 'caller'));
@@ -448,6 +452,13 @@ export class LockService {
       signal: options.signal,
       closing: this.lifecycle.admission(),
     };
+  }
+
+  #contextFor(key: KeysInput, { transaction }: WithLockOptions): RunInContext | undefined {
+    if (transaction === undefined) return undefined;
+    return this.fences.contextFor(transaction, () =>
+      (isList(key) ? key : [key]).map((one) => labelledKey(one).key),
+    );
   }
 
   /** Once this resolves, the work may begin. */

@@ -29,10 +29,14 @@ export interface PendingCall {
   readonly acquire: (request: LockRequest) => Promise<Hold>;
 }
 
+export type RunInContext = <T>(call: () => Promise<T>) => Promise<T>;
+
 /** Decides which calls resume the locks that the transactions of one database retain. */
 export interface ResumeRules {
   /** @param hint the `transaction` option, or the arguments of a locked method */
   candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[];
+  /** Set if a call for `keys` has to run in the async context of the transaction that `hint` shows, and does not yet. */
+  contextFor?(hint: unknown, keys: () => readonly string[]): RunInContext | undefined;
   /** What to change, if transactions may be why the call has timed out. */
   timeoutAdvice(call: PendingCall): string | undefined;
   /** Replaces {@link RetainedLocks.take}. */

@@ -7,6 +7,7 @@ import {
   type LockService,
   nextMoment,
   type OuterTransaction,
+  StoreUnavailableError,
   type TokenCheck,
 } from '../../locks/index.js';
 import { type Dialect, driverCode, isTransient, createOnce } from '../../sql/index.js';
@@ -23,7 +24,7 @@ import { unguarded } from './driver-query.js';
 import type { WriteToken } from './guard-expression.js';
 import { OuterTransactions } from './outer-transactions.js';
 import type { Refusals } from './refusals.js';
-import { DataSourceResumeRules, type ResumeOptions } from './resume-rules.js';
+import { DataSourceResumeRules, PASS_MANAGER, type ResumeOptions } from './resume-rules.js';
 import { SelfTest } from './self-test.js';
 import type { IdleLimits } from './idle-transactions.js';
 import type { Transaction, Transactions } from './transactions.js';
@@ -184,7 +185,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     const outer = this.options.dialect === 'sqlite' ? this.options.transactions.current() : undefined;
     if (outer?.isPassed) return this.#raiseInside(outer, lease);
     return super.raiseNow(lease, timeoutMs).catch((error: unknown) => {
-      throw this.#isBlockedByOwnTransaction(error) ? transactionOpen(lease, error) : error;
+      throw this.#explainedRaise(lease, error);
     });
   }
 
@@ -204,9 +205,11 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /** SQLite has one writer for the whole file. So the fence of a lock that is taken inside a transaction waits for that transaction. */
-  #isBlockedByOwnTransaction(error: unknown): boolean {
-    const { dialect, transactions } = this.options;
-    return dialect === 'sqlite' && isTransient(error) && transactions.current() !== undefined;
+  #explainedRaise(lease: Lease, error: unknown): unknown {
+    const { dataSource, dialect, transactions } = this.options;
+    if (dialect !== 'sqlite' || !isTransient(error)) return error;
+    if (transactions.current()) return transactionOpen(lease, error);
+    return transactions.of(dataSource.createQueryRunner()) ? connectionBusy(lease, error) : error;
   }
 }
 
@@ -215,6 +218,15 @@ function transactionOpen({ key, store }: Lease, cause: unknown): LockInsideTrans
     `"${key}" was requested inside a transaction, which is the only writer of SQLite, so its fence could not be raised. The work did ` +
       'not start. Pass the manager of the transaction to the locked method, or as withLock(key, { transaction: manager }, …). Or change ' +
       `the order. ${LOCK_FIRST}`,
+    { key, store, cause },
+  );
+}
+
+/** The transaction may be that of another call, and then a retry succeeds. */
+function connectionBusy({ key, store }: Lease, cause: unknown): StoreUnavailableError {
+  return new StoreUnavailableError(
+    `The fence of "${key}" could not be raised, because an open transaction of this process is the only writer of SQLite. The work did ` +
+      `not start. If this call belongs to that transaction, ${PASS_MANAGER}. Otherwise try again.`,
     { key, store, cause },
   );
 }

@@ -5,9 +5,12 @@ import {
   type Candidate,
   LockConfigInvalidError,
   type LockRequest,
+  matchKey,
   type PendingCall,
   type ResumeRules,
 } from '../../locks/index.js';
+import { dialectOf } from '../database/index.js';
+import type { FencedEntity } from '../fence/index.js';
 import { ResumeGuesses } from '../resume-guesses/index.js';
 import { CallSite } from './call-site.js';
 import { ContextSlot } from './context-slot.js';
@@ -34,14 +37,30 @@ export class DataSourceResumeRules implements ResumeRules {
   /** Undefined with `resume: 'explicit'`. */
   readonly guesses: ResumeGuesses | undefined;
   readonly take: ResumeRules['take'];
+  readonly #hasOneConnection: boolean;
 
   constructor(
     dataSource: DataSource,
     private readonly transactions: Transactions,
-    private readonly options: ResumeOptions,
+    private readonly options: ResumeOptions & { readonly entities: readonly FencedEntity[] },
   ) {
     this.guesses = options.resume === 'explicit' ? undefined : guessesFor(dataSource, transactions);
     this.take = this.guesses?.take;
+    this.#hasOneConnection = dialectOf(dataSource) === 'sqlite';
+  }
+
+  /**
+   * On SQLite all calls share one query runner, so the async context decides which statements belong to its transaction. That does not
+   * show one that a helper function began after an `await`. A passed manager does.
+   */
+  contextFor(hint: unknown, keys: () => readonly string[]): ReturnType<NonNullable<ResumeRules['contextFor']>> {
+    const { transactions } = this;
+    const passed = this.#hasOneConnection ? transactions.passedIn(hint) : undefined;
+    // An implicit one belongs to the `save()` of another call.
+    if (!passed || passed.implicit || transactions.enclosing().includes(passed)) return undefined;
+    // Such a transaction has never retained a lock without a fence. Released programs take it again without the manager.
+    if (this.guesses && !keys().some((key) => this.#isFenced(key))) return undefined;
+    return <T>(call: () => Promise<T>) => transactions.runInside(passed.runner, call) as Promise<T>;
   }
 
   /** @throws {LockConfigInvalidError} `currentManager` has thrown, or returned a promise */
@@ -64,6 +83,10 @@ export class DataSourceResumeRules implements ResumeRules {
     const mayResume = candidates.some(({ locks, evidence }) => evidence !== 'none' && retainers?.has(locks));
     const advice = [retainers?.size && !mayResume && RETAINED, candidates.length > 0 && OCCUPIES_POOL];
     return advice.filter(Boolean).join(' ') || undefined;
+  }
+
+  #isFenced(key: string): boolean {
+    return this.options.entities.some(({ template }) => matchKey(template, key) !== null);
   }
 
   #currentTransaction(): Transaction | undefined {
