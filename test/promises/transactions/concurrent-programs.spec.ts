@@ -1,4 +1,4 @@
-// Two or three generated programs at once on one key, with `resume: 'explicit'`. CONCURRENT_PROGRAMS sets how many groups run.
+// Two or three generated programs at once on one key. CONCURRENT_PROGRAMS sets how many groups run.
 import { isDeepStrictEqual } from 'node:util';
 
 import { describeOnDatabases } from '../../support/databases.js';
@@ -7,7 +7,7 @@ import { ENTITIES } from '../differential/calls.js';
 import { describeProgram, generateProgram, type Program } from '../differential/programs.js';
 import { type Outcome, runProgram } from '../differential/run-program.js';
 import { Tables } from '../differential/tables.js';
-import { ambientManager, generateLedgerPrograms, Ledger, read } from './ledger-programs.js';
+import { ambientManager, generateLedgerPrograms, INDIRECT_READS, Ledger, read } from './ledger-programs.js';
 
 const GROUPS = Number(process.env['CONCURRENT_PROGRAMS'] ?? 25);
 const TIMEOUT_MS = 90_000 + GROUPS * 1_000;
@@ -64,9 +64,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'Concurrent programs with explicit 
     async () => {
       const failures = new Set<string>();
       for (let group = 0; group < GROUPS * 2; group += 1) {
-        const programs = generateLedgerPrograms(group);
+        const programs = generateLedgerPrograms(group, 'explicit');
         await tables.reset();
-        const ledger = new Ledger(guarded);
+        const ledger = new Ledger(guarded, 'explicit');
         await ledger.run(programs);
         const { manager } = unguarded.dataSource;
         const stored = {
@@ -81,6 +81,52 @@ describeOnDatabases(['postgres', 'mariadb'], 'Concurrent programs with explicit 
     TIMEOUT_MS,
   );
 });
+
+describeOnDatabases(
+  ['postgres', 'mariadb'],
+  'Concurrent programs that resume on a guess',
+  (start, dialect) => {
+    let owners: Owners;
+    let tables: Tables;
+
+    beforeAll(async () => {
+      jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
+      owners = await Owners.on(await start(), ENTITIES);
+      tables = await Tables.of(owners.database);
+    });
+    afterAll(async () => {
+      await tables.close();
+      await owners.stop();
+    });
+
+    it(
+      'lose no confirmed update of a fenced row',
+      async () => {
+        const guarded = await owners.add({ currentManager: () => ambientManager.getStore() });
+        const { manager } = (await owners.add({ plain: true })).dataSource;
+        for (const sql of INDIRECT_READS[dialect as 'postgres' | 'mysql']) await manager.query(sql);
+        const failures = new Set<string>();
+        const losses: string[] = [];
+        let groupsWithUpdates = 0;
+        for (let group = 0; group < GROUPS; group += 1) {
+          const programs = generateLedgerPrograms(group, 'guess');
+          await tables.reset();
+          const ledger = new Ledger(guarded, 'guess');
+          await ledger.run(programs);
+          // The leases are short. A call that has lost one may have stored its amount without being told so.
+          const lost = ledger.confirmed.fenced & ~((await read(manager, 'fenced')) - 100);
+          if (lost !== 0) losses.push(JSON.stringify({ group, lost, programs }));
+          if (ledger.confirmed.fenced > 0) groupsWithUpdates += 1;
+          for (const code of ledger.failures) failures.add(code);
+        }
+        expect(losses).toEqual([]);
+        expect(groupsWithUpdates).toBeGreaterThan(GROUPS / 2);
+        expect([...failures]).toContain('LOCK_INSIDE_TRANSACTION');
+      },
+      TIMEOUT_MS + GROUPS * 3_000,
+    );
+  },
+);
 
 /** A write outside the lock may interleave with anything, so no serial order need explain it. */
 function onlyLocked(program: Program): Program {

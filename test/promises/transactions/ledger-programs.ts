@@ -1,7 +1,7 @@
 // Generates and runs programs that add amounts to two rows by reading and then writing them, for concurrent-programs.spec.ts. They include
 // the calls that a wrong guess lets in: listeners, siblings, and calls that forget the manager.
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { setImmediate } from 'node:timers/promises';
+import { setImmediate, setTimeout } from 'node:timers/promises';
 
 import type { EntityManager } from 'typeorm';
 
@@ -24,26 +24,67 @@ const STEPS = [
   'listener with a transaction',
   'pause',
 ] as const;
+/** What only matters if calls may enter on a guess. */
+const GUESS_STEPS = [
+  'read, listener, write',
+  'read, listener, read again, write the old value',
+  'read on another connection, listener, write',
+  'read, listener, write on another connection',
+  'listener that reads a view',
+  'listener that reads a view, then the table',
+  'listener that reads through a function',
+  'listener that reads outside lease.run()',
+] as const;
+const WRITES = ['update', 'save', 'upsert'] as const;
+
+/** The SQL that `GUESS_STEPS` need. */
+export const INDIRECT_READS = {
+  postgres: [
+    'CREATE VIEW balance AS SELECT id, paid FROM invoice',
+    "CREATE FUNCTION paid_of(text) RETURNS int LANGUAGE sql AS 'SELECT paid FROM invoice WHERE id = $1'",
+  ],
+  mysql: [
+    'CREATE VIEW balance AS SELECT id, paid FROM invoice',
+    'CREATE FUNCTION paid_of(wanted text) RETURNS int READS SQL DATA RETURN (SELECT paid FROM invoice WHERE id = wanted)',
+  ],
+};
+
+type Resume = 'explicit' | 'guess';
+type StepKind = (typeof STEPS)[number] | (typeof GUESS_STEPS)[number];
 
 export interface LedgerProgram {
   readonly style: (typeof STYLES)[number];
   /** How its own calls show the transaction. */
-  readonly shows: 'option' | 'currentManager';
-  readonly steps: readonly { readonly kind: (typeof STEPS)[number]; readonly row: Row }[];
+  readonly shows: 'option' | 'currentManager' | 'nothing';
+  readonly steps: readonly LedgerStep[];
   readonly commits: boolean;
 }
 
+interface LedgerStep {
+  readonly kind: StepKind;
+  readonly row: Row;
+  /** How it stores a fenced total. */
+  readonly by: (typeof WRITES)[number];
+}
+
 type Row = 'fenced' | 'unfenced';
+type Target = Pick<LedgerStep, 'row' | 'by'>;
 type Totals = Record<Row, number>;
 
-export function generateLedgerPrograms(index: number): LedgerProgram[] {
+export function generateLedgerPrograms(index: number, resume: Resume): LedgerProgram[] {
   const random = seededRandom(`ledger ${index}`);
   const pick = <T>(values: readonly T[]) => values[Math.floor(random() * values.length)] as T;
   const some = <T>(counts: number[], make: () => T) => Array.from({ length: pick(counts) }, make);
+  const isGuess = resume === 'guess';
+  const step = (): LedgerStep => {
+    const by = pick(WRITES);
+    if (isGuess && random() < 0.5) return { kind: pick(GUESS_STEPS), row: 'fenced', by };
+    return { kind: pick(STEPS), row: pick(['fenced', 'unfenced'] as const), by };
+  };
   return some([2, 3], () => ({
     style: pick(STYLES),
-    shows: pick(['option', 'currentManager'] as const),
-    steps: some([1, 2, 3, 4], () => ({ kind: pick(STEPS), row: pick(['fenced', 'unfenced'] as const) })),
+    shows: isGuess && random() < 0.6 ? 'nothing' : pick(['option', 'currentManager'] as const),
+    steps: some(isGuess ? [1, 2, 3] : [1, 2, 3, 4], step),
     commits: random() < 0.8,
   }));
 }
@@ -57,7 +98,14 @@ export class Ledger {
   readonly #listeners: Promise<unknown>[] = [];
   readonly #lastAmount: Totals = { fenced: 0.5, unfenced: 0.5 };
 
-  constructor(private readonly owner: Owner) {}
+  readonly #timing: (typeof TIMING)[Resume];
+
+  constructor(
+    private readonly owner: Owner,
+    resume: Resume,
+  ) {
+    this.#timing = TIMING[resume];
+  }
 
   async run(programs: readonly LedgerProgram[]): Promise<void> {
     await Promise.all(programs.map((program) => this.#program(program).catch(this.#failed)));
@@ -66,7 +114,7 @@ export class Ledger {
 
   async #program(program: LedgerProgram): Promise<void> {
     if (program.style === 'none') {
-      for (const { row } of program.steps) await this.#apart(row, LONG_WAIT_MS);
+      for (const step of program.steps) await this.#apart(step, this.#timing.waitMs);
       return;
     }
     const pending: Totals = { fenced: 0, unfenced: 0 };
@@ -82,60 +130,116 @@ export class Ledger {
   }
 
   async #step(
-    { kind, row }: LedgerProgram['steps'][number],
+    step: LedgerStep,
     manager: EntityManager,
     shows: LedgerProgram['shows'],
     pending: Totals,
   ): Promise<unknown> {
+    const { kind, row } = step;
+    const { waitMs } = this.#timing;
+    const elsewhere = this.owner.dataSource.manager;
     const own = <T>(work: () => Promise<T>) =>
-      this.#locked(work, LONG_WAIT_MS, shows === 'option' ? manager : undefined);
+      this.#locked(work, waitMs, shows === 'option' ? manager : undefined);
     const addOwn = async () => {
-      const amount = await own(() => this.#add(manager, row));
+      const amount = await own(() => this.#add(manager, step));
       pending[row] += amount;
+    };
+    const writeOwn = async (total: number, through = manager) => {
+      const amount = this.#nextAmount(row);
+      await own(() => write(through, step, total + amount));
+      (through === manager ? pending : this.confirmed)[row] += amount;
+    };
+    const readBeforeListener = async (through = manager) => {
+      const total = await own(() => manager.query('SELECT 1').then(() => read(through, row)));
+      await this.#listen(this.#apart(step, waitMs));
+      return total;
     };
     switch (kind) {
       case 'own call':
         return addOwn();
-      case 'two own calls at once':
-        return Promise.all([addOwn(), addOwn()]);
+      case 'two own calls at once': {
+        const calls = [addOwn(), addOwn()];
+        await Promise.allSettled(calls);
+        return Promise.all(calls);
+      }
       case 'read in one call, write in the next': {
         const total = await own(() => read(manager, row));
         await manager.query('SELECT 1');
-        const amount = this.#nextAmount(row);
-        await own(() => write(manager, row, total + amount));
-        return (pending[row] += amount);
+        return writeOwn(total);
       }
       case 'own call in a savepoint that rolls back':
         return manager
-          .transaction(() => own(() => this.#add(manager, row)).then(() => Promise.reject(new RolledBack())))
+          .transaction(() => own(() => this.#add(manager, step)).then(() => Promise.reject(new RolledBack())))
           .catch(this.#failed);
       case 'call on another connection':
-        return this.#apart(row, 0); // the transaction awaits it, so it cannot outwait a retained lock
+        return this.#apart(step, 0); // the transaction awaits it, so it cannot outwait a retained lock
       case 'listener':
       case 'listener with a transaction':
-        return this.#listeners.push(this.#apart(row, LONG_WAIT_MS, kind !== 'listener'));
+        return this.#listeners.push(this.#apart(step, waitMs, kind !== 'listener'));
       case 'pause':
         return setImmediate().then(() => manager.query('SELECT 1'));
+      case 'read, listener, write':
+        return writeOwn(await readBeforeListener());
+      case 'read, listener, read again, write the old value': {
+        const total = await readBeforeListener();
+        await own(() => read(manager, row));
+        return writeOwn(total);
+      }
+      case 'read on another connection, listener, write':
+        return writeOwn(await readBeforeListener(elsewhere));
+      case 'read, listener, write on another connection':
+        return writeOwn(await readBeforeListener(), elsewhere);
+      default:
+        await addOwn();
+        return this.#listen(this.#addFromIndirectRead(step).catch(this.#failed));
     }
   }
 
+  /** Gives an unawaited call time to enter. Whether it does changes what is covered, but not what must hold. */
+  async #listen(listener: Promise<unknown>): Promise<void> {
+    this.#listeners.push(listener);
+    await Promise.race([listener, setTimeout(LISTENER_HEAD_START_MS)]);
+  }
+
+  /** The guard cannot see from the text of such a read that it misses uncommitted writes. */
+  async #addFromIndirectRead(step: LedgerStep): Promise<void> {
+    const { dataSource, locks } = this.owner;
+    const { manager } = dataSource;
+    const amount = this.#nextAmount(step.row);
+    const store = (total: number) => write(manager, step, total + amount);
+    if (step.kind === 'listener that reads outside lease.run()') {
+      const lease = await locks.acquire(KEY, this.#timing);
+      await read(manager, step.row)
+        .then((total) => lease.run(() => store(total)))
+        .finally(() => lease.release());
+    } else {
+      const source = step.kind.includes('view') ? 'paid FROM balance' : "paid_of('a') AS paid FROM note";
+      await this.#locked(async () => {
+        const [{ paid }] = await manager.query(`SELECT ${source} WHERE id = 'a'`);
+        if (step.kind.endsWith('then the table')) await read(manager, step.row);
+        await store(paid);
+      }, this.#timing.waitMs);
+    }
+    this.confirmed[step.row] += amount;
+  }
+
   /** A locked call that belongs to no outer transaction. */
-  async #apart(row: Row, waitMs: number, hasTransaction = false): Promise<void> {
+  async #apart(target: Target, waitMs: number, hasTransaction = false): Promise<void> {
     const { manager } = this.owner.dataSource;
-    const add = (own: EntityManager) => this.#add(own, row);
+    const add = (own: EntityManager) => this.#add(own, target);
     await this.#locked(() => (hasTransaction ? manager.transaction(add) : add(manager)), waitMs).then(
-      (amount) => (this.confirmed[row] += amount),
+      (amount) => (this.confirmed[target.row] += amount),
       this.#failed,
     );
   }
 
   #locked<T>(work: () => Promise<T>, waitMs: number, transaction?: EntityManager): Promise<T> {
-    return this.owner.locks.withLock('invoice:a', { ttlMs: 600_000, waitMs, transaction }, work);
+    return this.owner.locks.withLock(KEY, { ttlMs: this.#timing.ttlMs, waitMs, transaction }, work);
   }
 
-  async #add(manager: EntityManager, row: Row): Promise<number> {
-    const amount = this.#nextAmount(row);
-    await write(manager, row, (await read(manager, row)) + amount);
+  async #add(manager: EntityManager, target: Target): Promise<number> {
+    const amount = this.#nextAmount(target.row);
+    await write(manager, target, (await read(manager, target.row)) + amount);
     return amount;
   }
 
@@ -166,7 +270,10 @@ export class Ledger {
   };
 }
 
-const LONG_WAIT_MS = 30_000;
+const KEY = 'invoice:a';
+/** A guessed call that its own transaction awaits is blocked for a third of `ttlMs`, or for `waitMs`. */
+const TIMING = { explicit: { ttlMs: 600_000, waitMs: 30_000 }, guess: { ttlMs: 1_800, waitMs: 600 } };
+const LISTENER_HEAD_START_MS = 150;
 
 class RolledBack extends Error {}
 
@@ -176,8 +283,9 @@ export async function read(manager: EntityManager, row: Row): Promise<number> {
     : (await manager.findOneByOrFail(Note, { id: 'a' })).count;
 }
 
-function write(manager: EntityManager, row: Row, total: number): Promise<unknown> {
-  return row === 'fenced'
-    ? manager.update(Invoice, { id: 'a' }, { paid: total })
-    : manager.update(Note, { id: 'a' }, { count: total });
+function write(manager: EntityManager, { row, by }: Target, total: number): Promise<unknown> {
+  if (row === 'unfenced') return manager.update(Note, { id: 'a' }, { count: total });
+  if (by === 'update') return manager.update(Invoice, { id: 'a' }, { paid: total });
+  const values = { id: 'a', paid: total };
+  return by === 'save' ? manager.save(Invoice, values) : manager.upsert(Invoice, values, ['id']);
 }

@@ -1,4 +1,5 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
+import { isDeepStrictEqual } from 'node:util';
 
 import type { EntityManager } from 'typeorm';
 
@@ -202,7 +203,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       await transaction(async (manager) => {
         await locked(() => paid(manager));
         for (let round = 0; round < 3; round += 1) await locked(() => add());
-        await locked(() => add(manager));
+        await locked(() => manager.increment(Invoice, { id }, 'paid', 1));
       });
       expect(await paid()).toBe(4);
       expect(guessWarnings()).toEqual([expect.stringContaining('resume-modes.spec.ts')]);
@@ -265,7 +266,21 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
         1,
         (m, old) => load(m).then(() => m.save(Object.assign(old, { paid: 9 }))),
       ],
-      ['update() from a new read', 'ok', 2, add],
+      [
+        'update() from the old read after a new one',
+        'LOCK_INSIDE_TRANSACTION',
+        1,
+        (m, old) => load(m).then(() => setPaid(m, old.paid + 1)),
+      ],
+      ['update() from a new read, which has the same statements,', 'LOCK_INSIDE_TRANSACTION', 1, add],
+      ['upsert()', 'LOCK_INSIDE_TRANSACTION', 1, (m) => m.upsert(Invoice, { id, paid: 9 }, ['id'])],
+      ['a compare-and-set', 'ok', 2, (m) => m.update(Invoice, { id, paid: 1 }, { paid: 2 })],
+      [
+        'update() of an old version',
+        'ok',
+        1,
+        (m, { version }) => m.update(Invoice, { id, version }, { paid: 9 }),
+      ],
       ['increment()', 'ok', 2, (m) => m.increment(Invoice, { id }, 'paid', 1)],
       ['update() of another column', 'ok', 1, (m) => m.update(Invoice, { id }, { status: 'SETTLED' })],
       ['an insert', 'ok', 1, (m) => m.insert(InvoiceLine, { invoice: { id }, text: 'new' })],
@@ -276,6 +291,98 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
         await locked(() => write(manager, old));
       });
       expect([await outcomeOf(outcome), await paid()]).toEqual([expected, total]);
+    });
+
+    describe('after a guessed call has changed the lines or labels of an invoice', () => {
+      type Write = (manager: EntityManager, old: Invoice) => Promise<unknown>;
+      const loadAll = (manager: EntityManager) =>
+        manager.findOneOrFail(Invoice, { where: { id }, relations: { lines: true, labels: true } });
+      const lineOf = (old: Invoice, index = 0) => ({ id: old.lines[index]!.id });
+      const rename =
+        (index: number, text: string): Write =>
+        (m, old) =>
+          m.update(InvoiceLine, lineOf(old, index), { text });
+      const addLine: Write = (m) => m.insert(InvoiceLine, { invoice: { id }, text: 'new' });
+      const deleteLine: Write = (m, old) => m.delete(InvoiceLine, lineOf(old));
+      const deleteLines: Write = (m) => m.delete(InvoiceLine, { invoice: { id } });
+      const addLabel: Write = (m) => m.createQueryBuilder().relation(Invoice, 'labels').of(id).add(id);
+
+      it.each<[string, string, Write, Write]>([
+        ['an update of the same line', 'LOCK_INSIDE_TRANSACTION', rename(0, 'guest'), rename(0, 'own')],
+        ['an update of another line', 'ok', rename(0, 'guest'), rename(1, 'own')],
+        ['an update beside a new line', 'ok', addLine, rename(0, 'own')],
+        ['an insert after a delete', 'ok', deleteLines, addLine],
+        ['a delete of the changed line', 'LOCK_INSIDE_TRANSACTION', rename(0, 'guest'), deleteLine],
+        ['a delete of all lines', 'LOCK_INSIDE_TRANSACTION', addLine, deleteLines],
+        [
+          'save() of the old lines',
+          'LOCK_INSIDE_TRANSACTION',
+          addLine,
+          (m, { lines }) => m.save(Invoice, { id, lines }),
+        ],
+        [
+          'save() of a deleted line',
+          'LOCK_INSIDE_TRANSACTION',
+          deleteLine,
+          (m, old) => m.save(InvoiceLine, { ...lineOf(old), invoice: { id }, text: 'old' }),
+        ],
+        [
+          'save() of the old labels',
+          'LOCK_INSIDE_TRANSACTION',
+          addLabel,
+          (m) => m.save(Invoice, { id, labels: [] }),
+        ],
+      ])('%s is %s', async (_name, expected, guest, own) => {
+        await label(db);
+        await locked(() => addLine(db, {} as Invoice));
+        let changed!: Invoice;
+        const outcome = await outcomeOf(
+          transaction(async (manager) => {
+            const old = await locked(() => loadAll(manager));
+            await locked(() => guest(db, old));
+            changed = await loadAll(db);
+            await locked(() => own(manager, old));
+          }),
+        );
+        expect([outcome, isDeepStrictEqual(await loadAll(db), changed)]).toEqual([
+          expected,
+          expected !== 'ok',
+        ]);
+      });
+    });
+
+    it('lets the transaction overwrite the change of a call that has passed its manager, or used it later', async () => {
+      await transaction(async (manager) => {
+        await locked(() => paid(manager));
+        await locked(() => add().then(() => paid(manager)));
+        await locked(() => add(), { transaction: manager });
+        await locked(() => add(manager));
+      });
+      expect(await paid()).toBe(3);
+    });
+
+    it('makes the second of two listeners that write without reading wait for COMMIT', async () => {
+      let second!: Promise<unknown>;
+      await transaction(async (manager) => {
+        await locked(() => paid(manager));
+        await locked(() => setPaid(db, 1));
+        const entered = promised();
+        second = outcomeOf(locked(() => (entered.keep(), setPaid(db, 2))));
+        await entered.kept;
+        for (let turn = 0; turn < 5; turn += 1) expect(await paid(manager)).toBe(1);
+      });
+      expect([await second, await paid()]).toEqual(['ok', 2]);
+    });
+
+    it('lets a listener read another table first, and then add to a row of the transaction', async () => {
+      let listener!: Promise<unknown>;
+      await transaction(async (manager) => {
+        await locked(() => add(manager));
+        const hasRead = promised();
+        listener = outcomeOf(locked(() => labels().then(() => (hasRead.keep(), add()))));
+        await hasRead.kept;
+      });
+      expect([await listener, await paid()]).toEqual(['ok', 2]);
     });
 
     it('rejects a listener that overwrites a fenced row from a view that missed the transaction', async () => {

@@ -12,14 +12,13 @@ import {
   unsafeWrite,
 } from '../../sql/transaction/index.js';
 import type { FencedEntity } from '../fence/index.js';
-import type { ObservedStatement, ResumeGuesses } from '../resume-guesses/index.js';
-import { currentPersistCall } from './call-context.js';
+import type { ResumeGuesses } from '../resume-guesses/index.js';
 import type { Statement } from './connection/statement.js';
 import { driverQuery } from './driver-query.js';
 import type { Violation } from './guard-policy.js';
+import { observe } from './observed-statement.js';
 import { ResumedCalls, type Retaining } from './resumed-calls.js';
 import { LOST_BEFORE_COMMIT, type Transaction, type Transactions } from './transactions.js';
-import { currentWriteCall } from './write-call.js';
 
 const SAME_METHOD: Hazard = {
   problem: 'is in the transaction of another call of the same locked method',
@@ -130,7 +129,7 @@ export class OuterTransactions {
     statement: Statement,
     guarded: GuardedWrite | undefined,
   ): Promise<void> {
-    if (this.guesses) this.#resumed.requireNoLostUpdate(transaction, observe(statement, guarded));
+    if (this.guesses) this.#resumed.beforeOwnStatement(transaction, observe(statement, guarded));
     const tables = statement.writes.flatMap(({ table }) => table.slice(-1));
     for (const table of tables) this.#outer(transaction).written.add(table.toLowerCase());
     if (guarded?.leases.some((lease) => leases.includes(lease))) this.#outer(transaction).isGuarded = true;
@@ -180,18 +179,4 @@ export class OuterTransactions {
     this.#known.set(locks, outer);
     return outer;
   }
-}
-
-function observe(
-  { sql, leases, writes, isAuxiliary }: Statement,
-  write: GuardedWrite | undefined,
-): ObservedStatement {
-  return {
-    sql,
-    leases,
-    write,
-    isRead: writes.length === 0 && !isAuxiliary && !currentPersistCall(),
-    hasStaleValues:
-      write !== undefined && currentWriteCall()?.reported.has(`stale-read ${write.entity.name}`) === true,
-  };
 }

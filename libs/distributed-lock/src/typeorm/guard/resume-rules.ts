@@ -53,7 +53,10 @@ export class DataSourceResumeRules implements ResumeRules {
    * On SQLite all calls share one query runner, so the async context decides which statements belong to its transaction. That does not
    * show one that a helper function began after an `await`. A passed manager does.
    */
-  contextFor(hint: unknown, keys: () => readonly string[]): ReturnType<NonNullable<ResumeRules['contextFor']>> {
+  contextFor(
+    hint: unknown,
+    keys: () => readonly string[],
+  ): ReturnType<NonNullable<ResumeRules['contextFor']>> {
     const { transactions } = this;
     const passed = this.#hasOneConnection ? transactions.passedIn(hint) : undefined;
     // An implicit one belongs to the `save()` of another call.

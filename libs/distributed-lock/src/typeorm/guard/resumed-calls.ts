@@ -30,8 +30,10 @@ const UNCOMMITTED: Hazard = {
 };
 const OVERWRITES: Hazard = {
   problem:
-    'may overwrite a change that it has not read, made by another call that shared its lock on a guess',
-  fix: "Read the row again under the lock, or pass the transaction's manager to its calls and set resume: 'explicit'.",
+    'may overwrite a change with values that were read before it, and one of the two calls has resumed the lock on a guess',
+  fix:
+    "Pass the transaction's manager to each call that belongs to it, and set resume: 'explicit'. An increment also passes, and so does " +
+    'an update whose criteria name the primary key and the current value.',
 };
 
 /** A call that waits for its own transaction must not wait forever. */
@@ -99,21 +101,28 @@ export class ResumedCalls {
       const isGuess = guesses !== undefined && resumption.unconfirmed.has(end.locks);
       if (mentionsAny(statement.sql, other.written) || (statement.write && other.isGuarded))
         await this.#awaitEnd(other, lease, statement, own, isGuess);
-      if (isGuess) this.requireNoLostUpdate(other.transaction, statement, resumption);
+      const lostUpdates = guesses?.lostUpdatesOf(other.transaction);
+      const guest = { hold: lease.hold, resumption };
+      if (isGuess && lostUpdates?.mustOutwait(guest, statement) && end.at === Infinity)
+        await this.#waitForEnd(other.transaction, lease.hold, true);
+      if (
+        isGuess ? lostUpdates?.beforeGuest(guest, statement) : lostUpdates?.beforeOwn(statement, 'elsewhere')
+      )
+        this.#rejectOverwrite(statement);
       if (statement.write && !other.isGuarded) other.transaction.freshSince.set(lease.hold, nextMoment());
     }
   }
 
-  /**
-   * @param guest the resumption of the provisional call that sends the statement elsewhere. Absent: it runs in `transaction`.
-   * @throws {LockInsideTransactionError} the statement may lose an update of a fenced row
-   */
-  requireNoLostUpdate(transaction: Transaction, statement: ObservedStatement, guest?: object): void {
-    const { guesses, policy } = this.dependencies;
-    if (!guesses?.mayLoseUpdate(transaction, statement, guest) || !statement.write) return;
-    const { entity, leases } = statement.write;
-    const { key, store } = leases[0] ?? {};
-    policy.enforce(
+  /** @throws {LockInsideTransactionError} this statement of `transaction` may lose an update of a fenced row */
+  beforeOwnStatement(transaction: Transaction, statement: ObservedStatement): void {
+    if (this.dependencies.guesses?.lostUpdatesOf(transaction).beforeOwn(statement, 'inside'))
+      this.#rejectOverwrite(statement);
+  }
+
+  #rejectOverwrite({ write, leases, change }: ObservedStatement): void {
+    const entity = write?.entity ?? change?.table ?? '';
+    const { key, store } = write?.leases[0] ?? leases[0] ?? {};
+    this.dependencies.policy.enforce(
       { kind: 'transaction', entity, key, ...OVERWRITES },
       () =>
         new LockInsideTransactionError(

@@ -5,13 +5,16 @@ import type { ObjectLiteral } from 'typeorm';
 import type { ColumnMetadata, FencedEntity } from '../fence/index.js';
 import type { StatementBuilder } from './typeorm-hooks.js';
 
+/** A fenced entity, or a junction table. */
+type HasMetadata = Pick<FencedEntity, 'metadata'>;
+
 /** Undefined for a lazy relation: reading its property would send a query. */
 export function columnValue(column: ColumnMetadata, row: object): unknown {
   return column.relationMetadata?.isLazy ? undefined : column.getEntityValue(row);
 }
 
 /** The primary key as text, so that `7` and `'7'` are the same row. Undefined if a part is missing or is not a plain value. */
-export function primaryKeyOf({ metadata }: FencedEntity, row: object): readonly string[] | undefined {
+export function primaryKeyOf({ metadata }: HasMetadata, row: object): readonly string[] | undefined {
   const parts = metadata.primaryColumns.map((column) => textOf(storedValue(column, row)));
   return parts.every((part) => part !== undefined) ? parts : undefined;
 }
@@ -50,7 +53,7 @@ const EQUALS_PARAMETER = /^\s*(?:\w+\.)?["`]?(\w+)["`]?\s*=\s*:(\w+)\s*$/;
 
 /** The criteria of a statement, one for each row. Undefined unless they name their rows by primary key. */
 export function rowsNamedBy(
-  entity: FencedEntity,
+  entity: HasMetadata,
   builder: StatementBuilder,
 ): readonly ObjectLiteral[] | undefined {
   const { whereEntities, wheres, parameters } = builder.expressionMap;
@@ -68,7 +71,7 @@ export function rowsNamedBy(
 }
 
 /** TypeORM turns ids into `Equal(id)` or `In(ids)`. */
-function expanded({ metadata }: FencedEntity, criteria: ObjectLiteral): ObjectLiteral[] {
+function expanded({ metadata }: HasMetadata, criteria: ObjectLiteral): ObjectLiteral[] {
   const property = metadata.primaryColumns[0]?.propertyName ?? '';
   const { type, value } = (criteria[property] ?? {}) as { readonly type?: string; readonly value?: unknown };
   return type === 'in' || type === 'equal'

@@ -50,6 +50,8 @@ async function takeContended(call: PendingCall): Promise<Hold> {
   try {
     const hold = await (candidates.length > 0 ? takeByContext(call) : takeAfterStall(call));
     const { resumption } = hold;
+    if (resumption && request.releasedBy === 'caller')
+      for (const { lostUpdates } of retainersOf(hold)) lostUpdates.noteUnobserved(resumption);
     if (!resumption || !isProvisional(resumption)) return hold;
     const guard = earlyGuard ?? retainersOf(hold)[0]?.guard;
     if (!guard) return hold;

@@ -3,6 +3,7 @@ import type { QueryRunner } from 'typeorm';
 
 import type { Lease, RetainedLocks } from '../../locks/index.js';
 import type { FencedEntity } from '../fence/index.js';
+import type { RowChange } from './row-changes.js';
 
 export interface OpenTransaction {
   readonly begunAt: number;
@@ -34,6 +35,10 @@ export interface ObservedStatement {
   readonly leases: readonly Lease[];
   /** True if the application receives rows from it. What `save()` loads for itself does not count. */
   readonly isRead: boolean;
+  /** True if it shows no write, but calls a function or a procedure, which may use any table. */
+  readonly callsRoutine: () => boolean;
+  /** Set if it writes fenced rows, or their many-to-many relations. */
+  readonly change: RowChange | undefined;
   /** Set if it carries fencing tokens. */
   readonly write: { readonly entity: FencedEntity; readonly leases: readonly Lease[] } | undefined;
   /** True if the guard has reported that its values come from an outdated read. */

@@ -4,3 +4,4 @@
  */
 export type { ObservedStatement } from './guard-port.js';
 export { ResumeGuesses } from './resume-guesses.js';
+export type { RowChange } from './row-changes.js';

@@ -1,129 +1,134 @@
 /*
- * A provisional call and the transaction share one fencing token, so the fence cannot stop one from overwriting the other. This file does,
- * for fenced entities. `WatchedTransaction` owns it.
+ * A call that entered on a guess, a guest, shares one fencing token with the transaction. So the fence cannot stop one from overwriting the
+ * other. This file does, for fenced rows. `WatchedTransaction` owns it.
  *
- * It compares columns, not rows: the text of a statement does not show which rows it selects.
+ * No statement shows which read its values come from. So a new read never makes up for one that may have missed a change:
+ *
+ * 1. The transaction does not overwrite the change of a guest.
+ * 2. A guest does not overwrite the change of the transaction, if one of its reads may have missed that change.
+ * 3. A guest without a read of its own may use one of the transaction. While that is open, it does not overwrite the change of another guest.
  */
-import { type Hold, nextMoment } from '../../locks/index.js';
-import type { FencedEntity } from '../fence/index.js';
+import type { Hold } from '../../locks/index.js';
 import type { GuardPort, ObservedStatement, OpenTransaction } from './guard-port.js';
+import { overwrites, type RowChange } from './row-changes.js';
 import { tablesNamedIn } from './table-names.js';
 
-/** `SET "paid" = …`. The second group is set for `"paid" = "paid" + 1`, which cannot lose an update. */
-const ASSIGNMENT = /(?:\bset|\bupdate|,)\s*["`]?([^\s"`,=()]+)["`]?\s*=\s*(["`]?\1["`]?\s*[-+])?/gi;
+type Resumption = NonNullable<Hold['resumption']>;
+
+/** A call that has resumed `hold` on a guess, and has not used the transaction. */
+interface Guest {
+  readonly hold: Hold;
+  readonly resumption: Resumption;
+}
+
+/** What one guest has read on other connections. */
+interface GuestReads {
+  hasRead: boolean;
+  /** True for a call of `acquire()`: the guard sees only the statements that it sends in `lease.run()`. */
+  mayReadUnobserved: boolean;
+  /** The tables that it has read while the transaction was open. */
+  readonly earlyTables: Set<string>;
+}
+
 /** Stands for the tables behind a view, a function or an unknown name. */
 const ANY_TABLE = '';
 
-interface ColumnChange {
-  readonly entity: FencedEntity;
-  readonly column: string;
-  readonly hold: Hold;
-}
-
-/** What the transaction, or one provisional call on other connections, has read and changed. */
-class History {
-  /** By table, when it was first read. */
-  readonly firstReads = new Map<string, number>();
-  /** By table, when it was last read under a lock. */
-  readonly lockedReads = new Map<string, number>();
-  /** By lock, entity and column. */
-  readonly #changedAt = new Map<Hold, Map<string, number>>();
-
-  noteChange({ entity, column, hold }: ColumnChange): void {
-    const columns = this.#changedAt.get(hold) ?? new Map<string, number>();
-    this.#changedAt.set(hold, columns.set(`${entity.name} ${column}`, nextMoment()));
-  }
-
-  changedAt({ entity, column, hold }: ColumnChange): number | undefined {
-    return this.#changedAt.get(hold)?.get(`${entity.name} ${column}`);
-  }
-}
-
 export class LostUpdates {
-  readonly #own = new History();
-  /** The changes of all provisional calls. */
-  readonly #guestChanges = new History();
-  /** By resumption. */
-  readonly #guests = new WeakMap<object, History>();
+  readonly #ownChanges: RowChange[] = [];
+  readonly #guestChanges = new Map<Hold, { readonly by: Resumption; readonly change: RowChange }[]>();
+  readonly #guestReads = new WeakMap<Resumption, GuestReads>();
+  #hasRead = false;
+  /** True once the transaction has called a function or a procedure, which may have written any table. */
+  #mayHaveHiddenWrites = false;
 
   constructor(
     private readonly transaction: OpenTransaction,
     private readonly guard: GuardPort,
   ) {}
 
-  /** Records a statement of the transaction. True if it may overwrite a change of a provisional call that it has not seen. */
-  beforeOwn(statement: ObservedStatement): boolean {
-    const { firstReads, lockedReads } = this.#own;
-    return this.#record(statement, this.#own, this.#own, (change, table) => {
-      const changedAt = this.#guestChanges.changedAt(change);
-      if (changedAt === undefined) return false;
-      const hadRead = [table, ANY_TABLE].some((name) => (firstReads.get(name) ?? Infinity) < changedAt);
-      return statement.hasStaleValues || (hadRead && (lockedReads.get(table) ?? 0) < changedAt);
-    });
+  noteUnobserved(resumption: Resumption): void {
+    this.#readsOf(resumption).mayReadUnobserved = true;
   }
 
-  /**
-   * Records a statement of a provisional call on another connection. True if it may overwrite a change of the transaction that the call has
-   * not seen. A read that names the table has waited for COMMIT, but one through a view or a function has not.
-   */
-  beforeGuest(resumption: object, statement: ObservedStatement): boolean {
-    const guest = this.#guests.get(resumption) ?? new History();
-    this.#guests.set(resumption, guest);
-    if (statement.isRead && this.transaction.over && !guest.firstReads.has(ANY_TABLE)) return false;
-    return this.#record(
-      statement,
-      guest,
-      this.#guestChanges,
-      (change, table) =>
-        !this.transaction.rolledBack &&
-        this.#own.changedAt(change) !== undefined &&
-        guest.firstReads.has(ANY_TABLE) &&
-        !guest.lockedReads.has(table),
-    );
-  }
-
-  #record(
-    { sql, leases, isRead, write }: ObservedStatement,
-    reader: History,
-    writer: History,
-    isUnseen: (change: ColumnChange, table: string) => boolean,
-  ): boolean {
-    if (isRead) {
-      const isLocked = leases.some(({ over }) => !over);
-      this.#noteRead(reader, sql, isLocked);
+  /** Records a statement of the transaction, or of one of its calls on another connection. True if rule 1 rejects it. */
+  beforeOwn(statement: ObservedStatement, where: 'inside' | 'elsewhere'): boolean {
+    const isInside = where === 'inside';
+    this.#hasRead ||= statement.isRead;
+    if (isInside) this.#mayHaveHiddenWrites ||= statement.callsRoutine();
+    const { change } = statement;
+    if (!change) return false;
+    if (this.#guestChanges.size > 0) {
+      // A token that was handed over comes without a lease.
+      const holds = holdsOf(statement);
+      const suspects = holds.length > 0 ? holds : [...this.#guestChanges.keys()];
+      if (suspects.some((hold) => this.#overwritesGuest(change, hold))) return true;
     }
-    if (!write) return false;
-    const { entity } = write;
-    const table = entity.metadata.tableName.toLowerCase();
-    const changes = assignmentsOf(sql, entity).flatMap((assignment) =>
-      write.leases.map(({ hold }) => ({ ...assignment, entity, hold })),
-    );
-    if (changes.some((change) => !change.isRelative && isUnseen(change, table))) return true;
-    for (const change of changes) writer.noteChange(change);
+    if (isInside) {
+      const rows = change.rows(); // so that a bulk insert does not keep its values in memory
+      this.#ownChanges.push({ ...change, rows: () => rows });
+    }
     return false;
   }
 
-  #noteRead({ firstReads, lockedReads }: History, sql: string, isLocked: boolean): void {
-    const names = [...tablesNamedIn(sql)].map((name) => (this.guard.isEntityTable(name) ? name : ANY_TABLE));
-    const at = nextMoment();
-    for (const table of names.length > 0 ? names : [ANY_TABLE]) {
-      if (!firstReads.has(table)) firstReads.set(table, at);
-      if (isLocked) lockedReads.set(table, at);
-    }
+  /** True while rule 3 rejects the statement. If the transaction ends before the guest does, the guest was not one of its calls. */
+  mustOutwait({ hold, resumption }: Guest, { change, hasStaleValues }: ObservedStatement): boolean {
+    if (!change || this.transaction.over || !this.#hasRead) return false;
+    const mayUseOwnRead = this.#readsOf(resumption).hasRead && !hasStaleValues;
+    return !mayUseOwnRead && this.#overwritesGuest(change, hold, resumption);
+  }
+
+  /** Records a statement of a guest on another connection. True if rule 2 or 3 rejects it. */
+  beforeGuest(guest: Guest, statement: ObservedStatement): boolean {
+    const { hold, resumption } = guest;
+    const reads = this.#readsOf(resumption);
+    if (statement.isRead) this.#noteRead(reads, statement);
+    const { change } = statement;
+    if (!change || !holdsOf(statement).includes(hold)) return false;
+    if (this.mustOutwait(guest, statement)) return true;
+    if (this.#mayHaveMissed(reads, change) && this.#ownChanges.some((own) => overwrites(change, own)))
+      return true;
+    const changes = this.#guestChanges.get(hold) ?? [];
+    changes.push({ by: resumption, change });
+    this.#guestChanges.set(hold, changes);
+    return false;
+  }
+
+  /** A call that has used the transaction since is no guest any more. */
+  #overwritesGuest(later: RowChange, hold: Hold, except?: Resumption): boolean {
+    const { locks } = this.transaction.end;
+    return (this.#guestChanges.get(hold) ?? []).some(
+      ({ by, change }) => by !== except && by.unconfirmed.has(locks) && overwrites(later, change),
+    );
+  }
+
+  /** A read that names a table with uncommitted writes has waited for COMMIT, so it is not an early one. */
+  #mayHaveMissed({ hasRead, mayReadUnobserved, earlyTables }: GuestReads, { table }: RowChange): boolean {
+    if (this.transaction.rolledBack) return false;
+    if (!hasRead) return mayReadUnobserved;
+    return this.#mayHaveHiddenWrites
+      ? earlyTables.size > 0
+      : earlyTables.has(ANY_TABLE) || earlyTables.has(table);
+  }
+
+  #noteRead(reads: GuestReads, { sql, callsRoutine }: ObservedStatement): void {
+    reads.hasRead = true;
+    if (this.transaction.over) return;
+    if (callsRoutine()) reads.earlyTables.add(ANY_TABLE);
+    for (const name of tablesNamedIn(sql))
+      reads.earlyTables.add(this.guard.isEntityTable(name) ? name : ANY_TABLE);
+  }
+
+  #readsOf(resumption: Resumption): GuestReads {
+    const reads = this.#guestReads.get(resumption) ?? {
+      hasRead: false,
+      mayReadUnobserved: false,
+      earlyTables: new Set(),
+    };
+    this.#guestReads.set(resumption, reads);
+    return reads;
   }
 }
 
-/** The data columns that an UPDATE or an upsert assigns. Every write sets the token and the update date, so those do not count. */
-function assignmentsOf(
-  sql: string,
-  { metadata, tokenColumn }: FencedEntity,
-): readonly { column: string; isRelative: boolean }[] {
-  return [...sql.matchAll(ASSIGNMENT)].flatMap(([, name = '', self]) => {
-    const column = metadata.columns.find(
-      ({ databaseName }) => databaseName.toLowerCase() === name.toLowerCase(),
-    );
-    return column && column !== tokenColumn && !column.isUpdateDate && !column.isVersion
-      ? { column: column.databaseName, isRelative: self !== undefined }
-      : [];
-  });
+function holdsOf({ write, leases }: ObservedStatement): readonly Hold[] {
+  return (write?.leases ?? leases).map(({ hold }) => hold);
 }

@@ -2,7 +2,8 @@
 import type { Candidate, Hold } from '../../locks/index.js';
 import { takeOnGuess } from './admission.js';
 import { ContextTransactions } from './context-transactions.js';
-import type { GuardPort, ObservedStatement, OpenTransaction } from './guard-port.js';
+import type { GuardPort, OpenTransaction } from './guard-port.js';
+import type { LostUpdates } from './lost-updates.js';
 import { tablesNamedIn } from './table-names.js';
 import { watch } from './watched-transaction.js';
 
@@ -54,13 +55,8 @@ export class ResumeGuesses {
     return watch(transaction, this.guard).onDemand(hold, giveUp);
   }
 
-  /**
-   * Records a statement. True if it may lose an update of a fenced row.
-   *
-   * @param guest the resumption of the provisional call that sends it on another connection. Absent: it runs in `transaction`.
-   */
-  mayLoseUpdate(transaction: OpenTransaction, statement: ObservedStatement, guest?: object): boolean {
-    const { lostUpdates } = watch(transaction, this.guard);
-    return guest ? lostUpdates.beforeGuest(guest, statement) : lostUpdates.beforeOwn(statement);
+  /** The checks that keep `transaction` and the calls that resume its locks on a guess from overwriting each other. */
+  lostUpdatesOf(transaction: OpenTransaction): LostUpdates {
+    return watch(transaction, this.guard).lostUpdates;
   }
 }
