@@ -2,6 +2,7 @@ import { contextChain } from './async-context.js';
 import type { Clock } from './clock.js';
 import type { LeaseLostError } from './errors.js';
 import { nextTurn } from './platform.js';
+import { promiseOf } from './wait.js';
 
 type TerminationListener = (error: LeaseLostError) => void;
 
@@ -89,7 +90,7 @@ export class Execution {
 
   /** As {@link enter}, but rejects on termination even if `work` hangs. */
   run<T>(work: () => Promise<T> | T): Promise<T> {
-    return this.unlessTerminated(this.enter(async () => await work()));
+    return this.unlessTerminated(this.enter(() => promiseOf(work)));
   }
 
   unlessTerminated<T>(work: Promise<T>): Promise<T> {

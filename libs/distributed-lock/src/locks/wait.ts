@@ -25,7 +25,7 @@ export function withinTime<Answer, Result = Answer>(
   command: () => Promise<Answer>,
   { signals = NO_SIGNALS, read = asItIs, recover = rethrow }: CommandOptions<Answer, Result> = {},
 ): Promise<Result> {
-  const answer = begun(command);
+  const answer = promiseOf(command);
   const readOrRecover = (said: Answer): Result => {
     try {
       return read(said);
@@ -80,10 +80,10 @@ export function unlessAnswered(timeoutMs: number, giveUp: () => void): () => voi
   };
 }
 
-/** A driver may throw before it returns a promise. */
-function begun<Answer>(command: () => Promise<Answer>): Promise<Answer> {
+/** Calls `work` at once, and turns a synchronous error into a rejection. Unlike an async wrapper, it adds no promise to that of `work`. */
+export function promiseOf<T>(work: () => Promise<T> | T): Promise<T> {
   try {
-    return command();
+    return Promise.resolve(work());
   } catch (cause) {
     return new Promise(() => {
       throw cause;

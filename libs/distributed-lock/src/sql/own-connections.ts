@@ -50,12 +50,10 @@ export class OwnConnections {
   ): Promise<T> {
     const remainingMs = countdown(timeoutMs);
     const opened = await this.open();
-    return retryTransient(remainingMs(), () =>
-      inOwnSession(opened, remainingMs(), async (session) => {
-        if (this.database.dialect === 'mysql') await prepareMysqlSession(session);
-        return work(session, remainingMs());
-      }),
-    );
+    const run = (session: OwnSession): Promise<T> => work(session, remainingMs());
+    const runOnMysql: typeof run = (session) => prepareMysqlSession(session).then(() => run(session));
+    const attempt = this.database.dialect === 'mysql' ? runOnMysql : run;
+    return retryTransient(remainingMs(), () => inOwnSession(opened, remainingMs(), attempt));
   }
 
   /** Opened again when that failed. Later the pool itself replaces what breaks. */

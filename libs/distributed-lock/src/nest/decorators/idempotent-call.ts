@@ -103,7 +103,7 @@ export class IdempotentMethodCall {
   }
 
   /** The record is claimed. The later steps, such as a lock, follow. `work` runs when they reach the body. */
-  async #proceed(work: () => Promise<unknown>, pairedLock: PairedLock | undefined): Promise<unknown> {
+  #proceed(work: () => Promise<unknown>, pairedLock: PairedLock | undefined): Promise<unknown> {
     this.#wasSkipped = true;
     const guardedWork = guardsRetries(this.call) ? untilOutcomeIsUnknown(work) : work;
     const runBody: Claim['runBody'] = (runMethod) => {
@@ -112,7 +112,7 @@ export class IdempotentMethodCall {
       this.#unparsedBody?.requireUnread(); // it may have arrived while the call waited
       return guardedWork();
     };
-    return await this.call.proceed(this.#args, { runBody, pairedLock });
+    return Promise.resolve(this.call.proceed(this.#args, { runBody, pairedLock }));
   }
 
   async #work(attempt: Attempt): Promise<unknown> {
@@ -193,7 +193,7 @@ export function notConfigured({ label }: IdempotentMethod): LockConfigInvalidErr
  *
  * @throws {StreamRefusedError} says what to return instead; the method has run
  */
-async function oneValueOf(value: unknown, label: string, isHttp: boolean): Promise<unknown> {
+function oneValueOf(value: unknown, label: string, isHttp: boolean): unknown {
   if (typeof value !== 'object' || value === null) return value;
   if (isHttp && isObservable(value)) return lastValueFrom(value, { defaultValue: undefined });
   const isOfBytes = 'pipe' in value || 'getReader' in value;

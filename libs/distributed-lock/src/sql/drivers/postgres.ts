@@ -67,7 +67,7 @@ export function openPostgres(
   for (const listener of onConnect) pool.on('connect', listener);
   const borrowed = new Set<OwnSession>();
   return connected({
-    acquire: async () => new PostgresSession(await pool.connect(), borrowed),
+    acquire: () => pool.connect().then((client) => new PostgresSession(client, borrowed)),
     close: () => {
       const ended = pool.end();
       for (const session of borrowed) session.release();

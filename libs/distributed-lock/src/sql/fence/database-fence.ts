@@ -222,15 +222,16 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
 
   protected async raiseNow(lease: Lease, timeoutMs: number): Promise<void> {
     const remainingMs = countdown(timeoutMs);
-    const raised = await this.#raises
-      .raise(lease, remainingMs(), (session, limitMs) =>
+    let raised: boolean;
+    try {
+      raised = await this.#raises.raise(lease, remainingMs(), (session, limitMs) =>
         this.#options.staleSessions.unblockFence(session, lease, STALE_GRACE_MS, () =>
           this.rows.raiseWithin(session, lease, limitMs),
         ),
-      )
-      .catch((error: unknown) => {
-        throw this.#explained(lease, error);
-      });
+      );
+    } catch (error) {
+      throw this.#explained(lease, error);
+    }
     if (!raised) throw await this.#ask(lease, remainingMs(), (session) => this.rejection(session, lease));
     this.raisedAt.set(lease, nextMoment());
     this.emitRaised(lease);
