@@ -20,7 +20,7 @@ import { interleave, median, ratioOf } from './setup/rounds.mjs';
 /** Node optimizes code by the number of calls, so the warm-up is a count. A time limit keeps the run short on a slow machine. */
 const WARM_UP_PAYMENTS = 12_000;
 /** Over those of an unprotected payment, on PostgreSQL. */
-const MOST_ADDED_ROUND_TRIPS = 3;
+const MOST_ADDED_ROUND_TRIPS = 0;
 const HEAD = [
   'Latency',
   'In flight',
