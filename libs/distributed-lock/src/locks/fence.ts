@@ -88,13 +88,7 @@ export interface OuterTransaction {
   defer(hook: CommitHook): void;
 }
 
-/**
- * A token that came with a call, and that the fences have to check.
- *
- * @example
- * const highest = new Map<string, number>();
- * const isStale = ({ qualifiedKey, token }: TokenCheck) => token < (highest.get(qualifiedKey) ?? 0);
- */
+/** A token that came with a call, and that the fences have to check. */
 export interface TokenCheck {
   readonly key: string;
   /** The key with namespace and tenant. */
@@ -108,12 +102,7 @@ export interface TokenCheck {
   readonly tokenOrder?: LockStore['tokenOrder'];
 }
 
-/**
- * Where a token comes from: a store of this application, or `elsewhere`, a name for a store that only the callers know.
- *
- * @example
- * await locks.acceptToken({ key: 'invoice:42', token: 41 }, { elsewhere: 'billing' });
- */
+/** Where a token comes from: a store of this application, or `elsewhere`, a name for a store that only the callers know. */
 export type TokenOrigin = StoreName | { readonly elsewhere: string };
 
 /** Stands for the store of another application where tokens are compared. */

@@ -28,13 +28,13 @@ import { Fences, foreignStore, type TokenOrigin } from './fence.js';
 import type { HoldOptions } from './hold-options.js';
 import { KeySpace, type KeySpaceOptions } from './key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from './keys.js';
+import { requireDurationMs } from './number-rules.js';
 import { openStore } from './open-store.js';
 import type { Hold, Lease } from './lease.js';
 import { Lifecycle } from './lifecycle.js';
 import {
   LOCK_DEFAULT_RULES,
   LOCK_RULES,
-  requireDurationMs,
   resolveTiming,
   type LockDefaults,
   type LockOptions,
@@ -52,12 +52,7 @@ import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from './se
 import type { LockStore } from './store.js';
 import { withinTime } from './wait.js';
 
-/**
- * Options for creating a {@link LockService} outside Nest.
- *
- * @example
- * new LockService({ stores: { default: redisStore({ url: 'redis://localhost:6379' }) }, defaults: { waitMs: 0 } });
- */
+/** Options for creating a {@link LockService} outside Nest. */
 export interface LockServiceOptions extends KeySpaceOptions {
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
@@ -71,12 +66,7 @@ export interface LockServiceOptions extends KeySpaceOptions {
 /** Work to be done under a lock. */
 export type LockedWork<T> = (lease: Lease) => Promise<T> | T;
 
-/**
- * Options of one lock, as `withLock()` takes them.
- *
- * @example
- * await locks.withLock('invoice:42', { waitMs: 0, ttlMs: 30_000 }, () => invoices.save(invoice));
- */
+/** Options of one lock, as `withLock()` takes them. */
 export interface WithLockOptions extends LockOptions {
   /**
    * The caller's lease, for a reentrant call with the same lock and token. Calls that share a lease run one

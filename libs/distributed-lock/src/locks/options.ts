@@ -4,8 +4,6 @@ import { requirePermits } from './permits.js';
 import type { OptionRules } from './read-options.js';
 import type { LockStore } from './store.js';
 
-export { requireDurationMs } from './number-rules.js';
-
 /** Options that can be set once for all locks. Durations are milliseconds. */
 export interface LockDefaults {
   /**
