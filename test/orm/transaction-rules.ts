@@ -1,4 +1,6 @@
 /* The parts of the adapter contract that tie locks and records to the end of a transaction. `transaction-rules*.spec.ts` run them. */
+import { once } from 'node:events';
+
 import { until } from '../support/eventually.js';
 import { type Bank, deposit, gate } from './bank.js';
 
@@ -164,6 +166,25 @@ export function endedSessions(bank: Bank): void {
       expect(await balance()).toBe(1);
     },
   );
+
+  it('reports an unknown outcome if an inner call loses its lock while the rollback is slow', async () => {
+    const { db, locks, idempotency, client, id, key } = await setUp(bank, { idleLimitMs: 1_000 });
+    const workEnded = gate();
+    const transaction = client.adapter.transaction.bind(client.adapter);
+    client.adapter.transaction = (...args) => transaction(...args).finally(() => workEnded.opened);
+    const idle = (tx: unknown) =>
+      idempotency.runOnce(key, { onCrash: 'reject' }, () =>
+        locks.withLock(key, async ({ signal }) => {
+          await client.write(tx, id, 1);
+          await once(signal, 'abort');
+        }),
+      );
+    await expect(db.transaction((tx) => idle(tx).finally(workEnded.open), OUTER)).rejects.toMatchObject({
+      name: 'SessionEndedError',
+      outcome: 'unknown',
+    });
+    await expect(db.transaction(idle, OUTER)).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+  });
 
   it('ends the wait for an exhausted pool at the idle limit, but lets a long statement run', async () => {
     const { db, locks, client, id, key, events, balance } = await setUp(bank, {

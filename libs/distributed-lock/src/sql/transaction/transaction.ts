@@ -60,6 +60,8 @@ export class Transaction {
   #state: TransactionState = 'beginning';
   #onAbandon: (() => void)[] | undefined;
   #isAbandoned = false;
+  /** True if a locked call still ran when its work was abandoned. That is a crash, even if the work has returned since. */
+  #hasTerminatedCall = false;
 
   get state(): TransactionState {
     return this.#state;
@@ -127,6 +129,7 @@ export class Transaction {
     for (const listener of this.#onAbandon?.splice(0) ?? []) listener();
     for (const { hold, inUse } of this.retained) {
       if (!inUse) continue;
+      this.#hasTerminatedCall = true;
       hold.lose('session-ended');
       hold.terminate();
     }
@@ -167,7 +170,7 @@ export class Transaction {
       else (this.#onAbandon ??= []).push(() => resolve(undefined));
       work.then((value) => resolve({ value }), reject);
     });
-    if (result) return result.value;
+    if (result && !this.#hasTerminatedCall) return result.value;
     throw markOutcomeUnknown(this.sessionError as SessionEndedError);
   }
 
