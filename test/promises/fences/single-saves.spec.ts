@@ -1,5 +1,5 @@
 // Which calls of save() are one statement, and that they reject stale owners. The differential tests compare their results with TypeORM's.
-import type { DataSourceOptions, EntitySubscriberInterface, SaveOptions } from 'typeorm';
+import type { EntitySubscriberInterface, SaveOptions } from 'typeorm';
 
 import { IdempotencyService, type Lease, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 import type { GuardOptions } from 'nestjs-distributed-lock/typeorm';
@@ -39,7 +39,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
   afterAll(() => owners.stop());
 
   const add = (options: GuardOptions = {}, source: object = {}): Promise<Owner> =>
-    owners.add(options, { logger: sent, ...source } as Partial<DataSourceOptions>);
+    owners.add(options, { logger: sent, ...source });
   const locked = <T>(work: (lease: Lease) => Promise<T>, by = owner): Promise<T> =>
     by.locks.withLock(`bill:${id}`, { ttlMs: 120_000 }, work);
   const load = (by = owner): Promise<Bill> => by.repository(Bill).findOneByOrFail({ id });
@@ -213,7 +213,11 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
     it('if the application changes the object before it awaits the call', () =>
       locked(async () => {
         const values: Partial<Bill> = { id, paid: 1 };
-        const verbs = await verbsOf(() => Promise.all([save(values), Object.assign(values, { paid: 0 })]));
+        const verbs = await verbsOf(() => {
+          const saving = save(values);
+          values.paid = 0;
+          return saving;
+        });
         expect(verbs).toEqual(['UPDATE', 'SELECT']);
       }));
 
@@ -331,9 +335,9 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
       const lease = await owners.hold(frozen, `bill:${id}`);
       const paying = lease.run(() => pay(frozen)).catch(() => 'failed');
       await untilPaid();
-      const patient = await add({ idleLimitMs: false }); // it terminates no session
-      const next = await owners.takeOver(lease, patient);
-      await elsewhere(() => next.run(() => pay(patient)));
+      const next = await add({ idleLimitMs: false }); // it terminates no session
+      const nextLease = await owners.takeOver(lease, next);
+      await elsewhere(() => nextLease.run(() => pay(next)));
 
       expect(await load(outsider)).toMatchObject({ paid: 2 });
       await proxy.heal();
@@ -355,7 +359,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
       await untilPaid();
       await proxy.heal();
 
-      expect(await first).toBeInstanceOf(Error);
+      expect(await first).toMatchObject({ outcome: 'unknown' });
       expect(await load(outsider)).toMatchObject({ paid: 1 });
       const retry = await call();
       expect((retry as { code?: string }).code ?? retry).toBe(retried);

@@ -139,7 +139,8 @@ export class SingleSaves {
       const observed = subscriber.listenTo?.();
       if (!observed || observed === Object || observed === target) return true;
       return (
-        Object.prototype.isPrototypeOf.call(observed, target) || GLOBAL_HOOKS.some((hook) => subscriber[hook])
+        Object.prototype.isPrototypeOf.call(observed, target) ||
+        GLOBAL_HOOKS.some((hook) => hook in subscriber)
       );
     });
   }
