@@ -6,7 +6,6 @@ import {
   type LockService,
   labelledKey,
   matchKey,
-  nameIn,
   type OuterTransaction,
   type ResumeRules,
 } from '../locks/index.js';
@@ -17,9 +16,10 @@ import {
   type PinOwner,
   type ProtectedData,
   StaleSessions,
+  staleWriteEvent,
   TenantKeys,
 } from '../sql/fence/index.js';
-import { requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
+import { isBehindPooler, requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
 import { SessionWatch } from '../sql/transaction/index.js';
 import type { Nesting } from './nesting.js';
 import { identify, type TableIdentity } from './same-database.js';
@@ -119,7 +119,7 @@ export class AdapterFence extends DatabaseFence {
     return own.run(BOOT_STEP_MS, async (session) => {
       if (database.dialect === 'postgres') {
         const [row] = (await session.query('SELECT pg_backend_pid() AS pid')) as { pid: number }[];
-        this.#limits.behindPooler = row?.pid !== (session.connection as { processID?: number }).processID;
+        this.#limits.behindPooler = isBehindPooler(session.connection, row?.pid);
       }
       return identify(session, database, FENCE_TABLE);
     });
@@ -129,26 +129,17 @@ export class AdapterFence extends DatabaseFence {
   async pin(session: SqlSession, owner: PinOwner, isNeeded = (): boolean => true): Promise<void> {
     const rejection = await this.tryPin(session, owner);
     if (!rejection || !isNeeded()) return;
-    await this.emitStale(owner);
+    await this.#emitStale(owner);
     throw rejection;
   }
 
-  async emitStale(owner: PinOwner): Promise<void> {
-    const { key, token, ownerId, store = 'none' } = owner;
+  async #emitStale(owner: PinOwner): Promise<void> {
+    const { key, token, ownerId = null, store = 'none' } = owner;
     const lease = owner instanceof Lease ? owner : undefined;
     const newest = await this.newestOwner(owner.qualifiedKey).catch(() => null);
-    this.options.locks.events.emit({
-      type: 'stale-write-refused',
-      key,
-      template: lease?.template ?? this.#templateOf(key)?.text ?? labelledKey(key).template,
-      store,
-      token,
-      entity: NAME,
-      late: ownerId === undefined ? null : nameIn(ownerId),
-      heldMs: lease?.heldMs ?? null,
-      successor:
-        newest && newest.token > token ? { name: nameIn(newest.ownerId), token: newest.token } : null,
-    });
+    const template = lease?.template ?? this.#templateOf(key)?.text ?? labelledKey(key).template;
+    const write = { key, template, store, token, ownerId, entity: NAME, heldMs: lease?.heldMs ?? null };
+    this.options.locks.events.emit(staleWriteEvent('stale-write-refused', write, newest));
   }
 
   protected verify(): Promise<void> {
@@ -156,7 +147,7 @@ export class AdapterFence extends DatabaseFence {
   }
 
   protected reportStale(_data: ProtectedData, token: PinOwner): Promise<void> {
-    return this.emitStale(token);
+    return this.#emitStale(token);
   }
 
   #templateOf(key: string): KeyTemplate | undefined {

@@ -10,7 +10,13 @@ import {
   WarnOnce,
   withinTime,
 } from '../locks/index.js';
-import { longestSilenceMs, type PinOwner, runPinned, USUAL_IDLE_LIMIT_MS } from '../sql/fence/index.js';
+import {
+  idleLimitFor,
+  longestSilenceMs,
+  type PinOwner,
+  runPinned,
+  USUAL_IDLE_LIMIT_MS,
+} from '../sql/fence/index.js';
 import type { SqlSession } from '../sql/index.js';
 import { isSessionError, type WatchedConnection } from '../sql/transaction/index.js';
 import type { AdapterQuery, TransactionAdapter } from './adapter.js';
@@ -115,7 +121,7 @@ export class AdapterTransactions<Tx> {
   /** Limits and marks the session, and pins the fences. */
   async #prepare(open: OpenTransaction<Tx>, request: TransactionRequest): Promise<void> {
     const { scope, session } = open;
-    const { owners, isolation, isOuter } = request;
+    const { owners, isolation = this.adapter.defaultIsolation, isOuter } = request;
     const isPinned = owners.length > 0 || !isOuter;
     const idleLimitMs = this.#limitOf(owners, request.idleLimitMs);
     this.#noteLimit(open, idleLimitMs);
@@ -140,15 +146,13 @@ export class AdapterTransactions<Tx> {
     scope.oneSnapshot = (await this.protocol.limit(ownSession, settings)) ?? scope.oneSnapshot;
   }
 
-  /** Undefined: no limit, because it is turned off, or because no lock or record depends on the transaction. */
   #limitOf(owners: readonly PinOwner[], otherMs = Infinity): number | undefined {
-    if (this.idleLimitMs === false) return undefined;
     const limits = owners.map((owner) =>
       owner instanceof Lease ? longestSilenceMs(owner) : USUAL_IDLE_LIMIT_MS,
     );
-    const limitMs = this.idleLimitMs ?? Math.min(otherMs, ...limits);
-    if (limitMs !== Infinity) return limitMs;
-    return this.adapter.liftsTimeout ? USUAL_IDLE_LIMIT_MS : undefined;
+    const neededMs = Math.min(otherMs, ...limits);
+    const replacesTimeout = neededMs === Infinity && this.adapter.liftsTimeout;
+    return idleLimitFor(this.idleLimitMs, replacesTimeout ? USUAL_IDLE_LIMIT_MS : neededMs);
   }
 
   #noteLimit(open: OpenTransaction<Tx>, idleLimitMs: number | undefined): void {
@@ -174,8 +178,9 @@ export class AdapterTransactions<Tx> {
     };
     let result!: Promise<T>;
     try {
-      const { guard } = scope;
-      await this.adapter.transaction({ isolation: request.isolation, guard, watch }, (tx, query) => {
+      const onBypass = request.hasRecord ? (operation: string) => this.#warnOfBypass(operation) : undefined;
+      const options = { isolation: request.isolation, guard: scope.guard, watch, onBypass };
+      await this.adapter.transaction(options, (tx, query) => {
         const open = this.#open(tx, scope, query, !isWatched);
         const inner = this.#innerCalls(open, request);
         result = scope.run(() => body(open));
@@ -197,6 +202,15 @@ export class AdapterTransactions<Tx> {
     if (!scope.failure) return result;
     const { error } = scope.failure;
     throw scope.sessionError && isSessionError(error) ? scope.sessionError : error;
+  }
+
+  #warnOfBypass(operation: string): void {
+    if (!this.#warned.isFirst(operation)) return;
+    process.emitWarning(
+      `${operation} went past the transaction of its idempotent call. If the call fails, the write stays, and the next attempt does it ` +
+        'again. Write through the parameter `@CurrentManager() tx`. If a queue started it for another caller, wrap the queue: keepContext(queue).',
+      { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
+    );
   }
 
   #open(tx: Tx, scope: TransactionScope, query: AdapterQuery, needsProbe: boolean): OpenTransaction<Tx> {

@@ -22,6 +22,8 @@ export interface TransactionAdapter<Tx> {
   serverCode?(error: unknown): string | undefined;
   /** @internal True if the library's own timeout is lifted, so that even a transaction without a lock needs the idle limit. */
   readonly liftsTimeout?: boolean;
+  /** @internal The level that the library sets if none is given. MySQL does not show that of a single transaction. */
+  readonly defaultIsolation?: IsolationLevel | undefined;
 }
 
 export interface AdapterOptions {
@@ -39,6 +41,8 @@ export interface AdapterOptions {
    * at once. Otherwise an idle transaction sends a probe every second.
    */
   readonly watch?: (connection: object) => void;
+  /** @internal For a library that shows when the work writes through its main client. */
+  readonly onBypass?: ((operation: string) => void) | undefined;
 }
 
 /** Rejects with the driver's error, or one with the same `code`. */

@@ -1,6 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-import { OutsideTransactionError } from '../locks/index.js';
+import { contextChain, OutsideTransactionError } from '../locks/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, wrongClient } from './adapter.js';
 
 /*
@@ -37,6 +37,7 @@ interface LazyOperation<T> {
 interface ClientInternals {
   /** The client without extensions. Extended clients and transactions inherit from it. */
   readonly _originalClient: ClientInternals;
+  readonly _engineConfig?: { readonly transactionOptions?: { readonly isolationLevel?: string } };
   readonly _extensions: { isEmpty(): boolean };
   /** Runs the query extensions, the last of which calls `_executeRequest`. */
   _request: (this: ClientInternals, request: Request) => Promise<unknown>;
@@ -69,6 +70,8 @@ export class PrismaRequests {
   /** Outlasts the transaction, so that the guard also rejects late operations. */
   readonly #guards = new WeakMap<object, Guard>();
 
+  /** By their part of the async context. */
+  readonly #bypassListeners = new WeakMap<object, (operation: string) => void>();
   #savepoints = 0;
 
   /** @throws {LockConfigInvalidError} this is no Prisma client, or its internals are unknown */
@@ -96,8 +99,16 @@ export class PrismaRequests {
     };
   }
 
+  get defaultIsolation(): string | undefined {
+    return this.client._engineConfig?.transactionOptions?.isolationLevel;
+  }
+
   /** Runs `work` while the operations of `tx` go through `guard`. */
-  async guarding(tx: unknown, guard: Guard, work: (raw: RawStatements) => Promise<void>): Promise<void> {
+  async guarding(
+    tx: unknown,
+    { guard, onBypass }: AdapterOptions,
+    work: (raw: RawStatements) => Promise<void>,
+  ): Promise<void> {
     const transaction = transactionOf(tx as ClientInternals);
     if (!transaction) throw wrongClient('prismaAdapter', NEEDS);
     const own = { ...transaction };
@@ -111,12 +122,16 @@ export class PrismaRequests {
       if (!isWrapped) throw wrongClient('prismaAdapter', NEEDS);
       return result;
     };
+    const raw: RawStatements = {
+      query: (sql, parameters) => send(this.client.$queryRawUnsafe(sql, ...parameters)),
+      execute: (sql, parameters) => send(this.client.$executeRawUnsafe(sql, ...parameters)),
+    };
+    const part = { over: false };
+    if (onBypass) this.#bypassListeners.set(part, onBypass);
     try {
-      await work({
-        query: (sql, parameters) => send(this.client.$queryRawUnsafe(sql, ...parameters)),
-        execute: (sql, parameters) => send(this.client.$executeRawUnsafe(sql, ...parameters)),
-      });
+      await (onBypass ? contextChain.run(part, () => work(raw)) : work(raw));
     } finally {
+      part.over = true;
       this.#open.delete(transaction.id);
     }
   }
@@ -164,6 +179,9 @@ export class PrismaRequests {
     if (guard) return guard(send, sqlOf(Array.isArray(args) ? args[0] : args));
     const fenced = extended.getStore();
     if (transaction && fenced && fenced.model === model && fenced.action === action) throw movedOut(fenced);
+    if (this.#open.size > 0 && model && !READS.test(action))
+      for (const part of contextChain.parts)
+        if (!part.over) this.#bypassListeners.get(part)?.(`${model}.${action}()`);
     return send();
   }
 }

@@ -1,3 +1,4 @@
+import type { IsolationLevel } from '../idempotency/index.js';
 import { type AdapterResult, type TransactionAdapter, wrongClient } from './adapter.js';
 import { PrismaRequests, type RawStatements } from './prisma-requests.js';
 
@@ -47,10 +48,16 @@ export function prismaAdapter<Tx>(prisma: PrismaTransactions<Tx>): TransactionAd
   return {
     serverCode,
     liftsTimeout: true,
-    async transaction({ isolation, guard }, work): Promise<void> {
+    defaultIsolation: (Object.keys(LEVELS) as IsolationLevel[]).find(
+      (level) => LEVELS[level] === requests.defaultIsolation,
+    ),
+    async transaction(options, work): Promise<void> {
+      const { isolation } = options;
       await prisma.$transaction(
         (tx) =>
-          requests.guarding(tx, guard, (raw) => work(tx, (sql, parameters) => sendRaw(raw, sql, parameters))),
+          requests.guarding(tx, options, (raw) =>
+            work(tx, (sql, parameters) => sendRaw(raw, sql, parameters)),
+          ),
         { timeout: NO_TIMEOUT_MS, isolationLevel: isolation && LEVELS[isolation] },
       );
     },

@@ -42,7 +42,7 @@ export {
 } from './dialect.js';
 export { type OldRows, removeOldRows } from './old-rows.js';
 export { createOnce, openOwnConnection, OwnConnections } from './own-connections.js';
-export { cut, type ServerConnection } from './server-connection.js';
+export { cut, isBehindPooler, type ServerConnection } from './server-connection.js';
 export { mayHideWrite } from './sql-effects.js';
 export { type SqlWrite, writesOf, type WriteVerb } from './sql-writes.js';
 export { isRefused, requireUsableTable } from './table-check.js';

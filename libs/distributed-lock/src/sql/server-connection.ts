@@ -48,3 +48,16 @@ export function cut(connection: ServerConnection): void {
     connection.connection?.stream?.destroy();
   }
 }
+
+/**
+ * Whether a connection to PostgreSQL goes through a pooler. The server reports its process number in the handshake, and a pooler reports
+ * one of its own. Asking twice would be no test: an idle pooler responds from the same session.
+ *
+ * @param backendPid the result of `pg_backend_pid()` on that connection
+ */
+export function isBehindPooler(
+  { processID }: Pick<ServerConnection, 'processID'>,
+  backendPid: unknown,
+): boolean {
+  return Number(backendPid) !== processID;
+}

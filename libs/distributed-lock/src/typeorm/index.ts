@@ -1,4 +1,3 @@
-export { SessionEndedError } from '../sql/transaction/index.js';
 export {
   mysqlNamedLockStore,
   type MysqlNamedLockStoreOptions,
@@ -85,3 +84,4 @@ export {
   storesInDatabase,
 } from '../stores/sql/setup/index.js';
 export { transactionManager } from './deprecated.js';
+export { SessionEndedError } from '../sql/transaction/index.js';

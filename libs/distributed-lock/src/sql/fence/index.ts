@@ -2,6 +2,7 @@ export { FenceRows } from './fence-rows.js';
 export { FENCE_TABLE, type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
 export { DatabaseFence, isMissingTable, type PinOwner, type ProtectedData } from './database-fence.js';
 export {
+  idleLimitFor,
   longestSilenceMs,
   requireLevel,
   RolledBackAtCommitError,
@@ -10,4 +11,5 @@ export {
 } from './pinning.js';
 export { advisoryMarks, markedNameSql, MOST_MARKED_KEYS, nameMark, replacedName } from './session-marks.js';
 export { STALE_GRACE_MS, StaleSessions } from './stale-sessions.js';
+export { staleWriteEvent } from './stale-write-event.js';
 export { TenantKeys } from './tenant-keys.js';

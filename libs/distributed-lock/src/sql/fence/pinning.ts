@@ -9,6 +9,16 @@ export function longestSilenceMs({ hold }: Lease): number {
   return (hold.claim.ttlMs * 2) / 3;
 }
 
+/**
+ * The idle limit of a transaction. Undefined if that is turned off, or if no lock or record depends on the transaction.
+ *
+ * @param configuredMs the option `idleLimitMs`
+ * @param neededMs the shortest limit of its locks and its record. Infinity without any.
+ */
+export function idleLimitFor(configuredMs: number | false | undefined, neededMs: number): number | undefined {
+  return configuredMs === false || neededMs === Infinity ? undefined : (configuredMs ?? neededMs);
+}
+
 interface PinnedSteps<Tx, T> {
   /** True if the transaction was already open, so it cannot be retried. */
   readonly isJoined?: boolean;

@@ -78,7 +78,13 @@ export class EntityManagers {
         inner.queryRunner ? transactions.runInside(inner.queryRunner, () => work(inner)) : work(inner);
     const work = args.pop();
     args.push(typeof work === 'function' ? marked(work as Work) : work);
-    return this.turns.take(() => transactions.runApart(() => original(...args)));
+    // `DataSource.transaction(work)` passes `undefined` after the work.
+    const watched = args.map((arg) =>
+      typeof arg === 'function'
+        ? (inner: EntityManager) => transactions.unlessSessionEnds(inner.queryRunner, (arg as Work)(inner))
+        : arg,
+    );
+    return this.turns.take(() => transactions.runApart(() => original(...watched)));
   }
 
   /**

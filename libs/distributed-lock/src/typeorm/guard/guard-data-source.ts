@@ -73,7 +73,7 @@ import { type ReadBeforeLock, RowReadings } from './row-readings.js';
 import { FencedReads, RowStamps } from './row-stamps.js';
 import type { SharedByGuards } from './shared-by-guards.js';
 import { SingleSaves } from './single-save/single-saves.js';
-import { IdleTimeouts } from './idle-timeouts.js';
+import { SessionWatch } from '../../sql/transaction/index.js';
 import { IdleLimits } from './idle-transactions.js';
 import { StatementCheck } from './statement-check.js';
 import { Transactions } from './transactions.js';
@@ -285,7 +285,7 @@ function install(
   const table = fenceTable(placeOf(dataSource));
   const sqlite = dialect === 'sqlite' ? new SqliteConnection(dataSource) : undefined;
   const transactions = new Transactions(sqlite !== undefined, policy);
-  const idleLimits = new IdleLimits(dialect, transactions, idleLimitMs, new IdleTimeouts(locks.events));
+  const idleLimits = new IdleLimits(dialect, transactions, idleLimitMs, new SessionWatch(locks.events));
   const staleSessions = new StaleSessions(databaseOf(dataSource), idleLimits, locks.events);
   const tenantKeys = new TenantKeys(locks, tenant);
   const refusals = new Refusals(locks, tenantKeys, policy, (key) => fence.newestOwner(key));

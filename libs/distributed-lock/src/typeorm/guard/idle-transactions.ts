@@ -8,10 +8,11 @@ import {
   LockConfigInvalidError,
   requireDurationMs,
 } from '../../locks/index.js';
-import { longestSilenceMs, USUAL_IDLE_LIMIT_MS } from '../../sql/fence/index.js';
+import { idleLimitFor, longestSilenceMs, USUAL_IDLE_LIMIT_MS } from '../../sql/fence/index.js';
 import {
   controlOf,
   type Dialect,
+  isBehindPooler,
   limitMysqlIdling,
   type MysqlConnection,
   outlivesSession,
@@ -61,7 +62,7 @@ export class IdleLimits {
 
   /** For an owner without a ttl. Undefined: no limit. */
   get usualMs(): number | undefined {
-    return this.limitMs === false ? undefined : (this.limitMs ?? USUAL_IDLE_LIMIT_MS);
+    return idleLimitFor(this.limitMs, USUAL_IDLE_LIMIT_MS);
   }
 
   /** True when the process number that a connection shows is not that of its session on the server. */
@@ -170,13 +171,12 @@ export class IdleLimits {
 
   /** Undefined: no limit, because there is no lock, or because nobody wants one. */
   #limitOf(transaction: Transaction | undefined): number | undefined {
-    if (this.limitMs === false) return undefined;
-    const followedMs = Math.min(
+    const neededMs = Math.min(
       transaction?.longestSilenceMs ?? Infinity,
       ...leasesOf(transaction).map(longestSilenceMs),
       handedOverTokens().length > 0 ? USUAL_IDLE_LIMIT_MS : Infinity,
     );
-    return followedMs === Infinity ? undefined : (this.limitMs ?? followedMs);
+    return idleLimitFor(this.limitMs, neededMs);
   }
 
   async #limitOnMysql(runner: QueryRunner, transaction: Transaction, limitMs: number): Promise<void> {
@@ -185,13 +185,12 @@ export class IdleLimits {
     else if (putBack) transaction.end.cleanups.unshift(putBack);
   }
 
-  /** When a connection begins, the server tells its process number. A pooler tells another one. */
   async #lookForPooler(runner: QueryRunner): Promise<void> {
-    const { processID } = (await runner.connect()) as { readonly processID?: number };
+    const connection = (await runner.connect()) as { readonly processID?: number };
     const settings = (await runner.query(
       "SELECT name, setting, pg_backend_pid() AS pid FROM pg_settings WHERE name IN ('idle_in_transaction_session_timeout', 'tcp_user_timeout')",
     )) as readonly { readonly name: string; readonly setting: string; readonly pid: number }[];
-    this.#pooled = settings.filter(({ pid }) => pid !== processID);
+    this.#pooled = settings.filter(({ pid }) => isBehindPooler(connection, pid));
     this.#isDirect = this.#pooled.length === 0;
   }
 }

@@ -3,10 +3,9 @@ import {
   type Lease,
   LockConfigInvalidError,
   type LockService,
-  nameIn,
   UnfencedWriteError,
 } from '../../locks/index.js';
-import { type FenceRow, type TenantKeys } from '../../sql/fence/index.js';
+import { type FenceRow, staleWriteEvent, type TenantKeys } from '../../sql/fence/index.js';
 import type { FencedEntity } from '../fence/index.js';
 import type { CallSite } from './call-site.js';
 import { lockedFor, missingLockAdvice } from './lock-advice.js';
@@ -206,18 +205,9 @@ export class Refusals {
     newest: Pick<FenceRow, 'ownerId' | 'token'> | null,
     heldMs = lease?.heldMs ?? null,
   ): void {
-    this.locks.events.emit({
-      type,
-      key,
-      template: lease?.template ?? template.text,
-      store: lease?.store ?? NO_STORE,
-      token,
-      entity: name,
-      late: ownerId === null ? null : nameIn(ownerId),
-      heldMs,
-      successor:
-        newest && newest.token > token ? { name: nameIn(newest.ownerId), token: newest.token } : null,
-    });
+    const subject = { key, template: lease?.template ?? template.text, store: lease?.store ?? NO_STORE };
+    const write = { ...subject, token, ownerId, entity: name, heldMs };
+    this.locks.events.emit(staleWriteEvent(type, write, newest));
   }
 
   #unfenced(write: AttemptedWrite, message: string, cause?: unknown): UnfencedWriteError {

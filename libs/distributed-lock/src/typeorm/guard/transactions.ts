@@ -243,10 +243,15 @@ export class Transactions {
     transaction.finish(outcome);
   }
 
-  /** Runs `work` in the transaction that `runner` has open. If the session ends, the caller does not wait for it. */
-  runInside(runner: QueryRunner, work: () => unknown): Promise<unknown> {
-    const transaction = this.#begin(runner);
-    return transaction.unlessSessionEnds(Promise.resolve(this.#around.run(transaction, work)));
+  /** Runs `work` in the transaction that `runner` has open. */
+  runInside<T>(runner: QueryRunner, work: () => T): T {
+    return this.#around.run(this.#begin(runner), work);
+  }
+
+  /** `result` is that of the work of the open transaction. If the session ends, the caller does not wait for it. */
+  unlessSessionEnds(runner: QueryRunner | undefined, result: unknown): unknown {
+    const transaction = runner && !this.oneConnectionForAll ? this.of(runner) : undefined;
+    return transaction ? transaction.unlessSessionEnds(Promise.resolve(result)) : result;
   }
 
   /** Runs `begin`, which may begin a transaction. The code after this call does not run in that. */

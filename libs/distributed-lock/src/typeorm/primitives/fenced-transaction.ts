@@ -62,6 +62,7 @@ const RULES: OptionRules<FencedTransactionOptions> = {
  * @throws {LockNotHeldError} no lock is held here; `work` did not run
  * @throws {LockInsideTransactionError} the transaction of `manager` began before the lock was taken; `work` did not run
  * @throws {LockConfigInvalidError} it is not clear which DataSource is meant, or it has no guards; `work` did not run
+ * @throws {SessionEndedError} the session ended, for example at the idle limit; nothing was written
  * @throws {RolledBackAtCommitError} PostgreSQL rolled back, because a statement had failed and `work` had caught its error
  */
 export async function fencedTransaction<T>(

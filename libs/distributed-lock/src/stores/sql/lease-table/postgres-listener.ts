@@ -15,6 +15,7 @@ import {
 } from '../../../locks/index.js';
 import {
   cut,
+  isBehindPooler,
   openOwnConnection,
   type ServerConnection,
   type SqlDatabase,
@@ -78,7 +79,7 @@ export class PostgresListener {
     });
     if (signal.aborted) return;
     const [row] = await ask(session, 'SELECT pg_backend_pid() AS pid');
-    if (row?.pid !== connection.processID) return this.close(); // a pooler
+    if (isBehindPooler(connection, row?.pid)) return this.close(); // a pooler
     await ask(session, UNLIMITED_IDLENESS);
     await ask(session, `EXPLAIN SELECT ${noticeOfRelease(this.table, "''")}`); // refused to us, it is to who releases
     await ask(session, `LISTEN ${CHANNEL}`);

@@ -11,7 +11,7 @@ import {
 import { DEFAULT_LEASE_TABLE, leaseStatements, rowsOf } from '../lease-table/index.js';
 import type { LockSession, Look, SessionLocks } from './pinned-session.js';
 import { SessionLockStore } from './session-lock-store.js';
-import { tableIn, type SqlDatabase } from '../../../sql/index.js';
+import { isBehindPooler, tableIn, type SqlDatabase } from '../../../sql/index.js';
 
 export function advisoryLockStore(database: SqlDatabase, table = DEFAULT_LEASE_TABLE): LockStore {
   return remakable(
@@ -138,13 +138,8 @@ const EVICT = `
     AND activity.usename = current_user AND activity.application_name = $2::text AND activity.state = 'idle'
     AND activity.state_change < clock_timestamp() - $3::float8 * interval '1 millisecond'`;
 
-/**
- * The server tells its process number when a connection begins; a pooler tells one of its own, and may give each statement
- * to another session. Asking twice would be no test: a quiet pooler answers from the same session.
- */
 function requireOwnBackend({ connection }: LockSession, pid: number): void {
-  const { processID } = connection as { readonly processID?: unknown };
-  if (processID === pid) return;
+  if (!isBehindPooler(connection, pid)) return;
   throw new LockConfigInvalidError(
     'The connection to PostgreSQL goes through a pooler (PgBouncer or the like), which may give every statement to another ' +
       'session, and with it the locks. Nothing was locked. Connect the store to the server itself, ' +

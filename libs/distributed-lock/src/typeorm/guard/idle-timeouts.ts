@@ -1,1 +1,0 @@
-export { SessionWatch as IdleTimeouts } from '../../sql/transaction/index.js';
