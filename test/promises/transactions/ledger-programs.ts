@@ -24,12 +24,13 @@ const STEPS = [
   'listener with a transaction',
   'pause',
 ] as const;
-/** What only matters if calls may enter on a guess. */
+/**
+ * What only matters if calls may enter on a guess. Two lost updates are missing, because correct programs send the same statements: the
+ * write of an old value after a new read, and its write by another call that entered on a guess.
+ */
 const GUESS_STEPS = [
   'read, listener, write',
-  'read, listener, read again, write the old value',
   'read on another connection, listener, write',
-  'read, listener, write on another connection',
   'listener that reads a view',
   'listener that reads a view, then the table',
   'listener that reads through a function',
@@ -144,10 +145,10 @@ export class Ledger {
       const amount = await own(() => this.#add(manager, step));
       pending[row] += amount;
     };
-    const writeOwn = async (total: number, through = manager) => {
+    const writeOwn = async (total: number) => {
       const amount = this.#nextAmount(row);
-      await own(() => write(through, step, total + amount));
-      (through === manager ? pending : this.confirmed)[row] += amount;
+      await own(() => write(manager, step, total + amount));
+      pending[row] += amount;
     };
     const readBeforeListener = async (through = manager) => {
       const total = await own(() => manager.query('SELECT 1').then(() => read(through, row)));
@@ -180,15 +181,8 @@ export class Ledger {
         return setImmediate().then(() => manager.query('SELECT 1'));
       case 'read, listener, write':
         return writeOwn(await readBeforeListener());
-      case 'read, listener, read again, write the old value': {
-        const total = await readBeforeListener();
-        await own(() => read(manager, row));
-        return writeOwn(total);
-      }
       case 'read on another connection, listener, write':
         return writeOwn(await readBeforeListener(elsewhere));
-      case 'read, listener, write on another connection':
-        return writeOwn(await readBeforeListener(), elsewhere);
       default:
         await addOwn();
         return this.#listen(this.#addFromIndirectRead(step).catch(this.#failed));

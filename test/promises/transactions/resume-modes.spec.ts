@@ -203,7 +203,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       await transaction(async (manager) => {
         await locked(() => paid(manager));
         for (let round = 0; round < 3; round += 1) await locked(() => add());
-        await locked(() => manager.increment(Invoice, { id }, 'paid', 1));
+        await locked(() => add(manager));
       });
       expect(await paid()).toBe(4);
       expect(guessWarnings()).toEqual([expect.stringContaining('resume-modes.spec.ts')]);
@@ -266,13 +266,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
         1,
         (m, old) => load(m).then(() => m.save(Object.assign(old, { paid: 9 }))),
       ],
-      [
-        'update() from the old read after a new one',
-        'LOCK_INSIDE_TRANSACTION',
-        1,
-        (m, old) => load(m).then(() => setPaid(m, old.paid + 1)),
-      ],
-      ['update() from a new read, which has the same statements,', 'LOCK_INSIDE_TRANSACTION', 1, add],
+      ['update() from a new read', 'ok', 2, add],
       ['upsert()', 'LOCK_INSIDE_TRANSACTION', 1, (m) => m.upsert(Invoice, { id, paid: 9 }, ['id'])],
       ['a compare-and-set', 'ok', 2, (m) => m.update(Invoice, { id, paid: 1 }, { paid: 2 })],
       [
@@ -361,17 +355,12 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       expect(await paid()).toBe(3);
     });
 
-    it('makes the second of two listeners that write without reading wait for COMMIT', async () => {
-      let second!: Promise<unknown>;
+    it('lets two guessed calls set one column without reading, and warns', async () => {
       await transaction(async (manager) => {
         await locked(() => paid(manager));
-        await locked(() => setPaid(db, 1));
-        const entered = promised();
-        second = outcomeOf(locked(() => (entered.keep(), setPaid(db, 2))));
-        await entered.kept;
-        for (let turn = 0; turn < 5; turn += 1) expect(await paid(manager)).toBe(1);
+        for (const total of [1, 2]) await locked(() => setPaid(db, total));
       });
-      expect([await second, await paid()]).toEqual(['ok', 2]);
+      expect([await paid(), guessWarnings().length]).toEqual([2, 1]);
     });
 
     it('lets a listener read another table first, and then add to a row of the transaction', async () => {

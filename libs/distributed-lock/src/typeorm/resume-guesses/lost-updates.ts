@@ -2,13 +2,13 @@
  * A call that entered on a guess, a guest, shares one fencing token with the transaction. So the fence cannot stop one from overwriting the
  * other. This file does, for fenced rows. `WatchedTransaction` owns it.
  *
- * No statement shows which read its values come from. So a new read never makes up for one that may have missed a change:
- *
- * 1. The transaction does not overwrite the change of a guest.
+ * 1. The transaction does not overwrite the change of a guest, if it has read before that change and has not read the table since.
  * 2. A guest does not overwrite the change of the transaction, if one of its reads may have missed that change.
- * 3. A guest without a read of its own may use one of the transaction. While that is open, it does not overwrite the change of another guest.
+ * 3. Nothing overwrites the change of a guest with an object that was loaded before it.
+ *
+ * No statement shows which read its values come from. A write after a new read passes, because correct programs send just that.
  */
-import type { Hold } from '../../locks/index.js';
+import { type Hold, nextMoment } from '../../locks/index.js';
 import type { GuardPort, ObservedStatement, OpenTransaction } from './guard-port.js';
 import { overwrites, type RowChange } from './row-changes.js';
 import { tablesNamedIn } from './table-names.js';
@@ -19,6 +19,13 @@ type Resumption = NonNullable<Hold['resumption']>;
 interface Guest {
   readonly hold: Hold;
   readonly resumption: Resumption;
+}
+
+interface GuestChange {
+  readonly by: Resumption;
+  readonly change: RowChange;
+  /** A sequence number. */
+  readonly at: number;
 }
 
 /** What one guest has read on other connections. */
@@ -35,9 +42,11 @@ const ANY_TABLE = '';
 
 export class LostUpdates {
   readonly #ownChanges: RowChange[] = [];
-  readonly #guestChanges = new Map<Hold, { readonly by: Resumption; readonly change: RowChange }[]>();
+  readonly #guestChanges = new Map<Hold, GuestChange[]>();
   readonly #guestReads = new WeakMap<Resumption, GuestReads>();
-  #hasRead = false;
+  /** The sequence numbers of the transaction's first read, and of its last read of each table under a lock. */
+  #firstReadAt = Infinity;
+  readonly #lastReadAt = new Map<string, number>();
   /** True once the transaction has called a function or a procedure, which may have written any table. */
   #mayHaveHiddenWrites = false;
 
@@ -50,10 +59,10 @@ export class LostUpdates {
     this.#readsOf(resumption).mayReadUnobserved = true;
   }
 
-  /** Records a statement of the transaction, or of one of its calls on another connection. True if rule 1 rejects it. */
+  /** Records a statement of the transaction, or of one of its calls on another connection. True if rule 1 or 3 rejects it. */
   beforeOwn(statement: ObservedStatement, where: 'inside' | 'elsewhere'): boolean {
     const isInside = where === 'inside';
-    this.#hasRead ||= statement.isRead;
+    if (statement.isRead) this.#noteOwnRead(statement);
     if (isInside) this.#mayHaveHiddenWrites ||= statement.callsRoutine();
     const { change } = statement;
     if (!change) return false;
@@ -61,7 +70,10 @@ export class LostUpdates {
       // A token that was handed over comes without a lease.
       const holds = holdsOf(statement);
       const suspects = holds.length > 0 ? holds : [...this.#guestChanges.keys()];
-      if (suspects.some((hold) => this.#overwritesGuest(change, hold))) return true;
+      const lastReadAt = this.#lastReadAt.get(change.table) ?? 0;
+      const isUnseen = ({ at }: GuestChange): boolean =>
+        statement.hasStaleValues || (this.#firstReadAt < at && lastReadAt < at);
+      if (suspects.some((hold) => this.#overwritten(change, hold).some(isUnseen))) return true;
     }
     if (isInside) {
       const rows = change.rows(); // so that a bulk insert does not keep its values in memory
@@ -72,9 +84,8 @@ export class LostUpdates {
 
   /** True while rule 3 rejects the statement. If the transaction ends before the guest does, the guest was not one of its calls. */
   mustOutwait({ hold, resumption }: Guest, { change, hasStaleValues }: ObservedStatement): boolean {
-    if (!change || this.transaction.over || !this.#hasRead) return false;
-    const mayUseOwnRead = this.#readsOf(resumption).hasRead && !hasStaleValues;
-    return !mayUseOwnRead && this.#overwritesGuest(change, hold, resumption);
+    if (!change || !hasStaleValues || this.transaction.over) return false;
+    return this.#overwritten(change, hold).some(({ by }) => by !== resumption);
   }
 
   /** Records a statement of a guest on another connection. True if rule 2 or 3 rejects it. */
@@ -88,16 +99,16 @@ export class LostUpdates {
     if (this.#mayHaveMissed(reads, change) && this.#ownChanges.some((own) => overwrites(change, own)))
       return true;
     const changes = this.#guestChanges.get(hold) ?? [];
-    changes.push({ by: resumption, change });
+    changes.push({ by: resumption, change, at: nextMoment() });
     this.#guestChanges.set(hold, changes);
     return false;
   }
 
-  /** A call that has used the transaction since is no guest any more. */
-  #overwritesGuest(later: RowChange, hold: Hold, except?: Resumption): boolean {
+  /** The changes of guests that `later` overwrites. A call that has used the transaction since is no guest any more. */
+  #overwritten(later: RowChange, hold: Hold): GuestChange[] {
     const { locks } = this.transaction.end;
-    return (this.#guestChanges.get(hold) ?? []).some(
-      ({ by, change }) => by !== except && by.unconfirmed.has(locks) && overwrites(later, change),
+    return (this.#guestChanges.get(hold) ?? []).filter(
+      ({ by, change }) => by.unconfirmed.has(locks) && overwrites(later, change),
     );
   }
 
@@ -108,6 +119,13 @@ export class LostUpdates {
     return this.#mayHaveHiddenWrites
       ? earlyTables.size > 0
       : earlyTables.has(ANY_TABLE) || earlyTables.has(table);
+  }
+
+  #noteOwnRead({ sql, leases }: ObservedStatement): void {
+    const at = nextMoment();
+    this.#firstReadAt = Math.min(this.#firstReadAt, at);
+    if (this.#guestChanges.size === 0 || leases.every(({ over }) => over)) return;
+    for (const table of tablesNamedIn(sql)) this.#lastReadAt.set(table, at);
   }
 
   #noteRead(reads: GuestReads, { sql, callsRoutine }: ObservedStatement): void {
