@@ -5,14 +5,34 @@
  *
  * @type {import('dependency-cruiser').IConfiguration}
  */
+const FOLDER_ORDER = require('./libs/distributed-lock/folder-order.cjs');
+
 const SRC = '^libs/distributed-lock/src';
 const ADAPTER = `${SRC}/(stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
-const FOLDER = `${SRC}/(locks|inspection|idempotency|http-client|addresses|store-loader|cli|sql|stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
-/** One layer in two folders, which import each other's files. */
-const CORE = `${SRC}/(locks|inspection)/`;
+const FOLDER = `${SRC}/(core|idempotency|http-client|addresses|store-loader|cli|sql|stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
+const CORE = `${SRC}/core/`;
 const SQL = `${SRC}/(sql|stores/sql|orm)/`;
-const GUARD = `${SRC}/typeorm/guard/`;
+/** Layers whose inner folders have an order instead of an index. */
+const ORDERED = `${SRC}/(${Object.keys(FOLDER_ORDER).join('|')})/`;
 const SPEC = '\\.spec\\.ts$';
+
+/** Forbids each file of a layer's inner folders to import anything of that layer but its own folder and the earlier ones. */
+function orderOf([layer, folders]) {
+  const inFolders = (names) => `${SRC}/${layer}/(${names.join('|')})/`;
+  const rule = (from, allowed) => ({
+    name: 'folders-keep-their-order',
+    comment: 'See libs/distributed-lock/folder-order.cjs, which must list every inner folder.',
+    severity: 'error',
+    from,
+    to: { path: `${SRC}/${layer}/`, pathNot: allowed },
+  });
+  return [
+    ...folders.map((folder, i) =>
+      rule({ path: inFolders([folder]), pathNot: SPEC }, inFolders(folders.slice(0, i + 1))),
+    ),
+    rule({ path: `${SRC}/${layer}/[^/]+$` }, [inFolders(folders), `${SRC}/${layer}/[^/]+$`]),
+  ];
+}
 
 module.exports = {
   forbidden: [
@@ -30,41 +50,41 @@ module.exports = {
       to: { couldNotResolve: true, pathNot: '^(better-sqlite3|mysql)$' }, // the tests use libsql and an alias in their place
     },
     {
-      name: 'locks-stand-alone',
-      comment: 'The core, locks/, knows neither Nest, nor a driver, nor an adapter.',
+      name: 'the-core-stands-alone',
+      comment: 'The core knows neither Nest, nor a driver, nor an adapter.',
       severity: 'error',
       from: { path: CORE, pathNot: SPEC },
       to: { pathNot: CORE, dependencyTypesNot: ['core'] },
     },
     {
-      name: 'idempotency-stands-on-locks',
-      comment: 'What adapters share. It knows the locks.',
+      name: 'idempotency-stands-on-the-core',
+      comment: 'What adapters share. It knows the core.',
       severity: 'error',
       from: { path: `${SRC}/idempotency/`, pathNot: SPEC },
-      to: { pathNot: `${SRC}/(locks|idempotency)/`, dependencyTypesNot: ['core'] },
+      to: { pathNot: `${SRC}/(core|idempotency)/`, dependencyTypesNot: ['core'] },
     },
     {
       name: 'the-core-meets-node-in-one-place',
       comment: 'So it also runs in the simulated world, which has a platform of its own.',
       severity: 'error',
       from: {
-        path: `${SRC}/(locks|inspection|idempotency|stores/memory)/`,
-        pathNot: [SPEC, `${SRC}/locks/platform\\.ts$`],
+        path: `${SRC}/(core|idempotency|stores/memory)/`,
+        pathNot: [SPEC, `${SRC}/core/runtime/platform\\.ts$`],
       },
       to: { dependencyTypes: ['core'] },
     },
     {
-      name: 'the-http-client-stands-on-locks',
+      name: 'the-http-client-stands-on-the-core',
       comment: 'JSON over HTTP, which several stores share.',
       severity: 'error',
       from: { path: `${SRC}/http-client/`, pathNot: SPEC },
-      to: { path: `${SRC}/`, pathNot: `${SRC}/(locks|http-client)/` },
+      to: { path: `${SRC}/`, pathNot: `${SRC}/(core|http-client)/` },
     },
     {
-      name: 'locks-specs-use-the-memory-store-only',
+      name: 'core-specs-use-the-memory-store-only',
       severity: 'error',
-      from: { path: `${SRC}/(locks|idempotency)/.*${SPEC}` },
-      to: { path: `${SRC}/`, pathNot: [`${SRC}/$1/`, `${SRC}/(locks|stores/memory)/index\\.ts$`] },
+      from: { path: `${SRC}/(core|idempotency)/.*${SPEC}` },
+      to: { path: `${SRC}/`, pathNot: [`${SRC}/$1/`, `${SRC}/(core|stores/memory)/index\\.ts$`] },
     },
     {
       name: 'adapters-do-not-meet',
@@ -95,13 +115,13 @@ module.exports = {
       name: 'through-the-index',
       comment: 'The index of a folder is its contract; what lies behind it may change at any time.',
       severity: 'error',
-      from: { path: FOLDER, pathNot: CORE },
+      from: { path: FOLDER },
       to: { path: FOLDER, pathNot: [`${SRC}/$1/`, `${FOLDER}index\\.ts$`, `${SQL}[^/]+/index\\.ts$`] },
     },
     {
       name: 'inner-folders-through-their-index',
       severity: 'error',
-      from: { path: `(${SRC}/.+/)[^/]+$`, pathNot: GUARD },
+      from: { path: `(${SRC}/.+/)[^/]+$`, pathNot: ORDERED },
       to: {
         path: `${FOLDER}[^/]+/`,
         pathNot: ['$1[^/]+$', '/index\\.ts$'],
@@ -109,11 +129,12 @@ module.exports = {
     },
     {
       name: 'inner-folders-through-their-index',
-      comment: 'The folders of the guard are one layer, and import files of each other.',
+      comment: 'Inside an ordered layer, files import each other directly.',
       severity: 'error',
-      from: { path: GUARD },
-      to: { path: `${FOLDER}[^/]+/`, pathNot: [GUARD, '/index\\.ts$'] },
+      from: { path: ORDERED },
+      to: { path: `${FOLDER}[^/]+/`, pathNot: [`${SRC}/$1/`, '/index\\.ts$'] },
     },
+    ...Object.entries(FOLDER_ORDER).flatMap(orderOf),
     {
       name: 'root-through-the-index',
       severity: 'error',
@@ -160,7 +181,7 @@ module.exports = {
       name: 'sql-and-addresses-know-no-adapter',
       severity: 'error',
       from: { path: `${SRC}/(sql|addresses)/`, pathNot: SPEC },
-      to: { path: `${SRC}/`, pathNot: `${SRC}/($1|locks|idempotency|addresses)/` },
+      to: { path: `${SRC}/`, pathNot: `${SRC}/($1|core|idempotency|addresses)/` },
     },
     {
       name: 'typeorm-wraps-the-sql-stores',
@@ -171,7 +192,7 @@ module.exports = {
     {
       name: 'nest-stays-in-its-folder',
       severity: 'error',
-      from: { path: `${SRC}/(locks|inspection|idempotency|stores)/`, pathNot: SPEC },
+      from: { path: `${SRC}/(core|idempotency|stores)/`, pathNot: SPEC },
       to: { path: '(^|/)node_modules/@nestjs/' },
     },
     {

@@ -22,7 +22,7 @@ export const MISTAKES: readonly Mistake[] = [
   // When a lease ends
   {
     rule: 'the deadline of a lock counts from the question, not from the answer',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: "this.#state = { kind: 'acquired', deadline: deadlineOf(sentAt, ttlMs) };",
     write: "this.#state = { kind: 'acquired', deadline: deadlineOf(readInstant(renewals.clock), ttlMs) };",
     among: {
@@ -35,7 +35,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'the deadline of a renewal counts from the question, not from the answer',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: "this.#apply({ type: 'renewed', deadline: deadlineOf(sentAt, ttlMs) });",
     write: "this.#apply({ type: 'renewed', deadline: deadlineOf(readInstant(this.renewals.clock), ttlMs) });",
     among: {
@@ -48,20 +48,20 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a renewal without an answer moves no deadline',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: "this.#apply({ type: 'renewal-unanswered' });",
     write:
       "this.#apply({ type: 'renewed', deadline: deadlineOf(readInstant(this.renewals.clock), this.#ttlMs) });",
   },
   {
     rule: 'the clock of the store may run faster than ours',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: 'const DRIFT_SHARE = 0.01;',
     write: 'const DRIFT_SHARE = 0;',
   },
   {
     rule: 'a shorter ttl counts as soon as it is sent',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: 'const sooner = deadline.monotonicMs < state.deadline.monotonicMs;',
     write: 'const sooner = false;',
     among: {
@@ -76,13 +76,13 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a machine that has slept looks at the wall clock',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: 'else if (state.deadline.wallMs <= clock.wallMs() && !isClockDoubt(state)) {',
     write: 'else if (false) {',
   },
   {
     rule: 'a shorter ttl does not make a machine forget that it has slept',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: 'const wallMs = Math.min(deadline.wallMs, state.deadline.wallMs);',
     write: 'const { wallMs } = deadline;',
     among: {
@@ -96,93 +96,93 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'no lock is held for longer than maxHoldMs',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: 'return Math.min(state.deadline.monotonicMs, this.#heldSinceMs + this.maxHoldMs);',
     write: 'return state.deadline.monotonicMs;',
   },
   {
     rule: 'an owner whose renewal is refused has lost its lock',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: "if (answer === 'lost') return this.lose('taken-over');",
     write: "if (answer === 'lost') return;",
     among: { payments: 0, keys: 1, workShare: 2, faults: { 'clock-jumps': 0.02 } },
   },
   {
     rule: 'a lease is renewed before it ends',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: 'this.renewalDueAtMs = sentAt.monotonicMs + ttlMs / 3;\n    this.maxHoldMs',
     write: 'this.renewalDueAtMs = sentAt.monotonicMs + ttlMs * 3;\n    this.maxHoldMs',
   },
   {
     rule: 'a lock that was given back is not renewed any more',
-    file: 'locks/lease-life.ts',
+    file: 'core/leases/lease-monitor.ts',
     instead: "this.#apply({ type: 'release-started' });",
     write: '',
   },
   // Who is let in
   {
     rule: 'one caller of a process at a time has the turn',
-    file: 'locks/concurrency-limit.ts',
+    file: 'core/runtime/concurrency-limit.ts',
     instead: 'constructor(private readonly turns = 1) {}',
     write: 'constructor(private readonly turns = 2) {}',
   },
   {
     rule: 'who waits longest is next',
-    file: 'locks/concurrency-limit.ts',
+    file: 'core/runtime/concurrency-limit.ts',
     instead: 'for (const next of this.#waiting ?? []) {',
     write: 'for (const next of [...(this.#waiting ?? [])].reverse()) {',
     among: { payments: 0, keys: 1, users: 4, faults: {} },
   },
   {
     rule: 'a call that fails lets the next one in',
-    file: 'locks/acquiring.ts',
+    file: 'core/acquisition/acquiring.ts',
     instead: 'if (hasTurn) key.pass();',
     write: '',
   },
   {
     rule: 'a claim without an answer is given back',
-    file: 'locks/acquiring.ts',
+    file: 'core/acquisition/acquiring.ts',
     instead:
       'if (pending.sentAt) this.#releaseUnused(claim, cause instanceof NoAnswer ? command : undefined);',
     write: '',
   },
   {
     rule: 'a claim that arrives after its release is given back once more',
-    file: 'locks/acquiring.ts',
+    file: 'core/acquisition/acquiring.ts',
     instead: 'this.#releaseUnused(claim, cause instanceof NoAnswer ? command : undefined);',
     write: 'this.#releaseUnused(claim);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-late': 0.1 } },
   },
   {
     rule: 'a grant that nobody waits for any more is given back',
-    file: 'locks/acquiring.ts',
+    file: 'core/acquisition/acquiring.ts',
     instead: "if (kind === 'granted') this.#releaseUnused(pending.claim);",
     write: '',
     among: { payments: 0, keys: 3, ttlMs: 60_000, latencyMs: 40, workShare: 0.01, calmAtMs: 40_000 },
   },
   {
     rule: 'calls that were passed one lease take turns',
-    file: 'locks/lease.ts',
+    file: 'core/holds/lease.ts',
     instead: 'const end = await turns.take(this.hold.clock, limit);',
     write: "const end = await Promise.resolve('woken' as WaitEnd);",
   },
   // How a lock ends
   {
     rule: 'a lock is given back at the end of its work',
-    file: 'locks/releases.ts',
+    file: 'core/leases/releases.ts',
     instead: 'return withinTime(this.clock, timeoutMs, send, { read, recover });',
     write: "return Promise.resolve(read('released' as Answer));",
   },
   {
     rule: 'who has lost the lock before the end of its work is told',
-    file: 'locks/hold.ts',
+    file: 'core/holds/hold.ts',
     instead: 'const loss = this.lossError(result) ?? (late && leaseLost(this, late, result));',
     write: 'const loss = undefined as LeaseLostError | undefined;',
     among: { payments: 0, keys: 1, faults: { 'machine-stops': 0.1, 'answer-lost': 0.1 } },
   },
   {
     rule: 'who may have slept for too long, and hears nothing, is told so',
-    file: 'locks/hold.ts',
+    file: 'core/holds/hold.ts',
     instead:
       "if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';",
     write: '',
@@ -196,13 +196,13 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a key stays taken for minHoldMs',
-    file: 'locks/hold.ts',
+    file: 'core/holds/hold.ts',
     instead: 'const keepForMs = this.#minHoldMs && Math.max(0, Math.ceil(this.#minHoldMs - this.heldMs));',
     write: 'const keepForMs = 0;',
   },
   {
     rule: 'a release without an answer is sent again',
-    file: 'locks/releases.ts',
+    file: 'core/leases/releases.ts',
     instead: 'this.giveBack(store, request, ttlMs);\n      return unanswered(cause);',
     write: 'return unanswered(cause);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-lost': 0.1 } },
@@ -210,14 +210,14 @@ export const MISTAKES: readonly Mistake[] = [
   // Late writes
   {
     rule: 'the work begins when the database knows of its owner',
-    file: 'locks/acquiring.ts',
+    file: 'core/acquisition/acquiring.ts',
     instead: 'await this.shared.fences.raise(lease, signal ? [signal, closing] : [closing]);',
     write:
       'void this.shared.fences.raise(lease, signal ? [signal, closing] : [closing]).catch(() => undefined);',
   },
   {
     rule: 'without an answer from the database, the work does not begin',
-    file: 'locks/fence.ts',
+    file: 'core/acquisition/fence.ts',
     instead: "throw notRaised(lease, cause, 'The work did not start and the lock was released');",
     write: 'void cause;',
   },
@@ -277,39 +277,39 @@ export const MISTAKES: readonly Mistake[] = [
   // Payments
   {
     rule: 'a claim of a payment is not freed before its work has ended',
-    file: 'idempotency/claimed-work.ts',
+    file: 'idempotency/attempts/claimed-work.ts',
     instead: 'return await this.#runAround(work);',
     write: `await this.call.leases.endRecord(this.call, this.record.ownerId, notDone(this.call, this.record, NOT_BEGUN));
       return await this.#runAround(work);`,
   },
   {
     rule: 'a claim of a payment is renewed while its work runs',
-    file: 'idempotency/owned-record.ts',
+    file: 'idempotency/claims/owned-record.ts',
     instead: 'return [await store.renew({ id, ownerId, leaseMs, keepMs }, timeoutMs)];',
     write: "return [await Promise.resolve('renewed' as const)];",
   },
   {
     rule: 'a claim of a payment that got no answer is given back',
-    file: 'idempotency/claiming.ts',
+    file: 'idempotency/attempts/claiming.ts',
     instead: 'void call.leases.giveBack(call, this.#ownerId, ending, underWay);',
     write: 'void [ending, underWay];',
     among: { payments: 1, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'answer-lost': 0.1 } },
   },
   {
     rule: 'only its owner ends a payment',
-    file: 'idempotency/idempotency-store.ts',
+    file: 'idempotency/records/idempotency-store.ts',
     instead: "return (state.kind === 'running' || state.kind === 'lapsed') && state.ownerId === ownerId;",
     write: "return (state.kind === 'running' || state.kind === 'lapsed') && ownerId !== '';",
   },
   {
     rule: 'who repeats a payment after a crash is told so',
-    file: 'idempotency/idempotency-store.ts',
+    file: 'idempotency/records/idempotency-store.ts',
     instead: 'takenOver: origin !== FRESH }',
     write: 'takenOver: false }',
   },
   {
     rule: 'a claim that is given back does not hide an earlier crash',
-    file: 'idempotency/idempotency-store.ts',
+    file: 'idempotency/records/idempotency-store.ts',
     instead: "if (step.type === 'free' && !state.takenOver)",
     write: "if (step.type === 'free')",
     among: {
@@ -321,13 +321,13 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'who has lost a payment gives the answer of its successor',
-    file: 'idempotency/claimed-work.ts',
+    file: 'idempotency/attempts/claimed-work.ts',
     instead: "if (answer === 'refused') return this.#recordedAnswer(() => this.record.lossError({ value }));",
     write: '',
   },
   {
     rule: 'who loses a payment does not say that it has failed',
-    file: 'idempotency/claimed-work.ts',
+    file: 'idempotency/attempts/claimed-work.ts',
     instead: "const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };",
     write: "const CRASHED = { kind: 'freed', countsAttempt: true, keepMs: 86_400_000 };",
     among: { payments: 1, onCrash: 'rerun', faults: { 'machine-stops': 0.1 } },
@@ -368,7 +368,7 @@ export const MISTAKES: readonly Mistake[] = [
   // Shutdown, nested calls and ticks
   {
     rule: 'a busy inner lock does not make started work "not started"',
-    file: 'locks/outcomes.ts',
+    file: 'core/context/outcomes.ts',
     instead: 'throw errorOfStartedWork(error);',
     write: 'throw error;',
     among: DEPLOYMENT,
@@ -382,28 +382,28 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a run that a shutdown cut short is not done',
-    file: 'locks/ticks.ts',
+    file: 'core/scheduling/ticks.ts',
     instead: 'if (isShutDown || (failure && leases.some(({ state }) => !isLive(state)))) {',
     write: 'if (false) {',
     among: { ...DEPLOYMENT, latencyMs: 40 },
   },
   {
     rule: 'a new replica recovers the ticks that are due',
-    file: 'locks/ticks.ts',
+    file: 'core/scheduling/ticks.ts',
     instead: 'unfinished.unshift(tick);',
     write: ';',
     among: { ...DEPLOYMENT, machines: 1 },
   },
   {
     rule: 'a repeated run outwaits the record of its predecessor',
-    file: 'locks/ticks.ts',
+    file: 'core/scheduling/ticks.ts',
     instead: 'execution.isScheduled = true;',
     write: '',
     among: { ...DEPLOYMENT, ttlMs: 15_000, calmAtMs: 90_000 },
   },
   {
     rule: 'a tick that is done does not run again',
-    file: 'locks/ticks.ts',
+    file: 'core/scheduling/ticks.ts',
     instead: "if (state !== 'open' || ",
     write: 'if (',
     among: DEPLOYMENT,

@@ -1,6 +1,6 @@
 import { Redis } from 'ioredis';
 
-import { systemClock } from '../../libs/distributed-lock/src/locks/index.js';
+import { systemClock } from '../../libs/distributed-lock/src/core/index.js';
 import {
   describeWithServers,
   startRedis,

@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto';
 
-import type { Clock } from '../../libs/distributed-lock/src/locks/index.js';
+import type { Clock } from '../../libs/distributed-lock/src/core/index.js';
 import { runScript, type Reply } from './lua.js';
 
 interface Entry {

@@ -1,7 +1,7 @@
 import { createRequire } from 'node:module';
 
 import type { Plugin } from 'esbuild';
-import type { Clock, LockStore } from '../../libs/distributed-lock/src/locks/index.js';
+import type { Clock, LockStore } from '../../libs/distributed-lock/src/core/index.js';
 import type { RedisStoreOptions } from '../../libs/distributed-lock/src/stores/redis/index.js';
 import { bundleWorld, loadBundle, loadWorld, type LoadedWorld, type SourceChange } from '../load-world.js';
 import { SimPromise } from '../promises.js';

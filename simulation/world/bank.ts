@@ -4,7 +4,7 @@ import {
   StaleTokenError,
   type Fence,
   type Lease,
-} from '../../libs/distributed-lock/src/locks/index.js';
+} from '../../libs/distributed-lock/src/core/index.js';
 import type { Machine } from './machine.js';
 import type { Network, Server } from './network.js';
 import type { Witness } from './witness.js';

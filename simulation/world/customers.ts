@@ -3,7 +3,7 @@ import {
   type Lease,
   type LockOptions,
   type LockService,
-} from '../../libs/distributed-lock/src/locks/index.js';
+} from '../../libs/distributed-lock/src/core/index.js';
 import { BankSilent } from './bank.js';
 import type { Machine } from './machine.js';
 import { ConnectionLost } from './network.js';

@@ -5,7 +5,7 @@ import {
   LockService,
   TickQueue,
   type Tick,
-} from '../../libs/distributed-lock/src/locks/index.js';
+} from '../../libs/distributed-lock/src/core/index.js';
 import type { Machine } from './machine.js';
 import { watch } from './process.js';
 import type { Surroundings } from './surroundings.js';

@@ -9,7 +9,7 @@ import {
   type LockStore,
   type ReleaseRequest,
   type Timer,
-} from '../../libs/distributed-lock/src/locks/index.js';
+} from '../../libs/distributed-lock/src/core/index.js';
 import { memoryStore } from '../../libs/distributed-lock/src/stores/memory/index.js';
 import { Machine } from './machine.js';
 import { ROUND_TRIPS, type Hearing, type Network, type Server } from './network.js';

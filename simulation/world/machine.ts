@@ -1,4 +1,4 @@
-import type { Clock, Timer } from '../../libs/distributed-lock/src/locks/index.js';
+import type { Clock, Timer } from '../../libs/distributed-lock/src/core/index.js';
 import { Dice, seedOf } from './dice.js';
 import { bound } from './jobs.js';
 import type { Happening, World } from './world.js';

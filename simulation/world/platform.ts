@@ -1,5 +1,5 @@
 /**
- * Stands in the place of `locks/platform.ts` when the core is bundled for this world. Chance comes from the dice of the machine that runs
+ * Stands in the place of `core/runtime/platform.ts` when the core is bundled for this world. Chance comes from the dice of the machine that runs
  * now, and the next turn of the event loop from its clock.
  */
 import { Dice } from './dice.js';

@@ -1,4 +1,4 @@
-import { didNotRun, isLockError } from '../../libs/distributed-lock/src/locks/index.js';
+import { didNotRun, isLockError } from '../../libs/distributed-lock/src/core/index.js';
 import type { Story } from './story.js';
 import type { World } from './world.js';
 

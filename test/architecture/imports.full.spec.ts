@@ -26,27 +26,29 @@ interface Plant {
 const PLANTS: readonly Plant[] = [
   plant(
     'no-cycles',
-    `${SRC}/locks/planted-a.ts`,
+    `${SRC}/core/planted-a.ts`,
     `import type { B } from './planted-b.js';\nexport type A = B;`,
   ),
-  plant('nothing-unresolved', `${SRC}/locks/planted-nowhere.ts`, `import './nowhere.js';`),
-  plant('locks-stand-alone', `${SRC}/locks/planted-nest.ts`, `import '@nestjs/common';`),
+  plant('folders-keep-their-order', `${SRC}/core/keys/planted-lease.ts`, `import '../holds/lease.js';`),
+  plant('folders-keep-their-order', `${SRC}/nest/methods/planted-module.ts`, `import '../module.js';`),
+  plant('nothing-unresolved', `${SRC}/core/planted-nowhere.ts`, `import './nowhere.js';`),
+  plant('the-core-stands-alone', `${SRC}/core/planted-nest.ts`, `import '@nestjs/common';`),
   plant(
-    'locks-stand-alone',
-    `${SRC}/locks/planted-driver.ts`,
+    'the-core-stands-alone',
+    `${SRC}/core/planted-driver.ts`,
     `import type { Redis } from 'ioredis';\nexport type R = Redis;`,
   ),
-  plant('locks-stand-alone', `${SRC}/locks/planted-adapter.ts`, `import '../stores/memory/index.js';`),
-  plant('locks-stand-alone', `${SRC}/locks/planted-idempotency.ts`, `import '../idempotency/index.js';`),
-  plant('idempotency-stands-on-locks', `${SRC}/idempotency/planted-nest.ts`, `import '@nestjs/common';`),
+  plant('the-core-stands-alone', `${SRC}/core/planted-adapter.ts`, `import '../stores/memory/index.js';`),
+  plant('the-core-stands-alone', `${SRC}/core/planted-idempotency.ts`, `import '../idempotency/index.js';`),
+  plant('idempotency-stands-on-the-core', `${SRC}/idempotency/planted-nest.ts`, `import '@nestjs/common';`),
   plant(
-    'idempotency-stands-on-locks',
+    'idempotency-stands-on-the-core',
     `${SRC}/idempotency/planted-memory.ts`,
     `import '../stores/memory/index.js';`,
   ),
   plant('the-core-meets-node-in-one-place', `${SRC}/idempotency/planted-crypto.ts`, `import 'node:crypto';`),
   plant(
-    'the-http-client-stands-on-locks',
+    'the-http-client-stands-on-the-core',
     `${SRC}/http-client/planted-consul.ts`,
     `import '../stores/consul/index.js';`,
   ),
@@ -56,17 +58,13 @@ const PLANTS: readonly Plant[] = [
     `${SRC}/stores/etcd/planted-http.ts`,
     `import '../../http-client/http-client.js';`,
   ),
-  plant('through-the-index', `${SRC}/idempotency/planted-lease.ts`, `import '../locks/lease.js';`),
+  plant('through-the-index', `${SRC}/idempotency/planted-lease.ts`, `import '../core/holds/lease.js';`),
   plant(
     'through-the-index',
     `${SRC}/stores/memory/planted-state.ts`,
-    `import '../../idempotency/idempotency-store.js';`,
+    `import '../../idempotency/records/idempotency-store.js';`,
   ),
-  plant(
-    'locks-specs-use-the-memory-store-only',
-    `${SRC}/locks/planted.spec.ts`,
-    `import '../nest/index.js';`,
-  ),
+  plant('core-specs-use-the-memory-store-only', `${SRC}/core/planted.spec.ts`, `import '../nest/index.js';`),
   plant('adapters-do-not-meet', `${SRC}/nest/planted-redis.ts`, `import '../stores/redis/index.js';`),
   plant('adapters-do-not-meet', `${SRC}/stores/redis/planted-memory.ts`, `import '../memory/index.js';`),
   plant(
@@ -90,13 +88,13 @@ const PLANTS: readonly Plant[] = [
     `${SRC}/nest/planted.spec.ts`,
     `import '../stores/redis/index.js';`,
   ),
-  plant('through-the-index', `${SRC}/nest/planted-lease.ts`, `import '../locks/lease.js';`),
+  plant('through-the-index', `${SRC}/nest/planted-lease.ts`, `import '../core/holds/lease.js';`),
   plant(
     'inner-folders-through-their-index',
     `${SRC}/typeorm/planted-table.ts`,
-    `import './guard/write-guard.js';`,
+    `import './guard/writes/write-guard.js';`,
   ),
-  plant('root-through-the-index', `${SRC}/planted-root.ts`, `import './locks/lease.js';`),
+  plant('root-through-the-index', `${SRC}/planted-root.ts`, `import './core/holds/lease.js';`),
   plant('nest-stays-in-its-folder', `${SRC}/stores/memory/planted-nest.ts`, `import '@nestjs/common';`),
   plant(
     'source-does-not-know-tests',
@@ -123,7 +121,7 @@ const PLANTS: readonly Plant[] = [
   plant(
     'customers-use-entry-points',
     'test/planted.ts',
-    `import '../libs/distributed-lock/src/locks/lease.js';`,
+    `import '../libs/distributed-lock/src/core/holds/lease.js';`,
   ),
   plant('runtime-imports-are-declared', `${SRC}/typeorm/planted-libsql.ts`, `import 'libsql';`),
   plant('stores-load-on-demand', `${SRC}/store-loader/planted.ts`, `import '../stores/redis/index.js';`),
@@ -140,11 +138,11 @@ const PLANTS: readonly Plant[] = [
 /** Imports that look alike and are allowed. */
 const HARMLESS: readonly Pick<Plant, 'file' | 'code'>[] = [
   {
-    file: `${SRC}/locks/planted-b.ts`,
+    file: `${SRC}/core/planted-b.ts`,
     code: `export type C = 1;\nexport type { A as B } from './planted-a.js';`,
   },
   {
-    file: `${SRC}/locks/harmless.spec.ts`,
+    file: `${SRC}/core/harmless.spec.ts`,
     code: `import '../stores/memory/index.js';\nimport '../../test/lock-bench.js';`,
   },
   {
@@ -155,10 +153,10 @@ const HARMLESS: readonly Pick<Plant, 'file' | 'code'>[] = [
     file: `${SRC}/testing/harmless.ts`,
     code: `import '../nest/index.js';\nimport '../stores/memory/index.js';`,
   },
-  { file: `${SRC}/idempotency/harmless.ts`, code: `import '../locks/index.js';` },
+  { file: `${SRC}/idempotency/harmless.ts`, code: `import '../core/index.js';` },
   {
     file: `${SRC}/stores/memory/harmless.ts`,
-    code: `import '../../locks/index.js';\nimport '../../idempotency/index.js';`,
+    code: `import '../../core/index.js';\nimport '../../idempotency/index.js';`,
   },
   {
     file: `${SRC}/typeorm/harmless.ts`,

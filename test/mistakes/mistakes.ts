@@ -35,7 +35,7 @@ const SAVED_COLUMNS = { spec: 'test/promises/differential/saved-columns.spec.ts'
 export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'a single-statement save does not verify its presumed values',
-    file: 'typeorm/guard/single-save/presumed-row.ts',
+    file: 'typeorm/guard/presumed-rows/presumed-row.ts',
     instead: 'conditions.push(presumption.condition);',
     write: 'if (column.isKey) conditions.push(presumption.condition);',
     test: 'write for int',
@@ -43,7 +43,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'a single-statement save compares text by its type',
-    file: 'typeorm/guard/single-save/column-comparisons.ts',
+    file: 'typeorm/guard/presumed-rows/column-comparisons.ts',
     instead: 'CONCAT(${column}) COLLATE "C" =',
     write: '${column} =',
     test: 'write for citext',
@@ -69,7 +69,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'an ORM transaction sends late statements',
-    file: 'orm/driver-connections.ts',
+    file: 'orm/adapters/driver-connections.ts',
     instead: 'send() : guard(send)',
     write: 'send() : send()',
     spec: 'test/orm/fenced-database.spec.ts',
@@ -114,7 +114,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'a record is completed inside a foreign decorator',
-    file: 'nest/decorators/method-plan.ts',
+    file: 'nest/methods/method-plan.ts',
     instead: ' && !hasForeignStep()',
     write: '',
     spec: 'test/promises/idempotency/paired-lock.spec.ts',
@@ -141,16 +141,16 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'a crowd of callers never yields',
-    file: 'locks/concurrency-limit.ts',
+    file: 'core/runtime/concurrency-limit.ts',
     instead: 'const TURN_MS = 5;',
     write: 'const TURN_MS = Infinity;',
-    spec: 'libs/distributed-lock/src/locks/crowds.spec.ts',
+    spec: 'libs/distributed-lock/src/core/acquisition/acquiring.contention.spec.ts',
     test: 'yields ',
     on: 'memory',
   },
   {
     name: 'the guard accepts a stale token',
-    file: 'typeorm/guard/guard-expression.ts',
+    file: 'typeorm/guard/hooks/guard-expression.ts',
     instead: "const isToken = `${this.#name('token')} = ",
     write: "const isToken = `${this.#name('token')} >= ",
     spec: 'test/promises/fences/write-paths.spec.ts',
@@ -159,7 +159,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard of an UPDATE ignores the fence',
-    file: 'typeorm/guard/guard-expression.ts',
+    file: 'typeorm/guard/hooks/guard-expression.ts',
     instead: ' AND ${this.#fenceIs(one, values)} THEN',
     write: ' THEN',
     spec: 'test/promises/fences/write-paths.spec.ts',
@@ -168,7 +168,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard of an INSERT ignores the fence',
-    file: 'typeorm/guard/guard-expression.ts',
+    file: 'typeorm/guard/hooks/guard-expression.ts',
     instead: '`WHEN ${this.#fenceIs(writeToken, values)} THEN',
     write: '`WHEN 1 = 1 THEN',
     spec: 'test/promises/fences/write-paths.spec.ts',
@@ -177,7 +177,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard accepts the lock of another row',
-    file: 'typeorm/guard/guard-expression.ts',
+    file: 'typeorm/guard/hooks/guard-expression.ts',
     instead: 'WHEN ${hasKey(one)} AND',
     write: 'WHEN',
     spec: 'test/promises/fences/guarded-writes.spec.ts',
@@ -186,7 +186,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard lets an unlocked INSERT restore a deleted row',
-    file: 'typeorm/guard/guard-expression.ts',
+    file: 'typeorm/guard/hooks/guard-expression.ts',
     instead: 'IN (${keys})) THEN 0',
     write: 'IN (${keys})) OR 1 = 1 THEN 0',
     spec: 'test/promises/fences/guarded-writes.spec.ts',
@@ -195,7 +195,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'a statement that matches no row counts as a check of all keys',
-    file: 'typeorm/guard/builder-guards.ts',
+    file: 'typeorm/guard/writes/builder-guards.ts',
     instead: 'onIgnore : result.affected)',
     write: 'onIgnore : true)',
     spec: 'test/promises/fences/many-keys.spec.ts',
@@ -204,7 +204,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the check of all keys outlives a rollback to a savepoint',
-    file: 'typeorm/guard/checked-fences.ts',
+    file: 'typeorm/guard/transactions/checked-fences.ts',
     instead: 'transaction.checkedLocks?.clear()',
     write: 'undefined',
     spec: 'test/promises/fences/many-keys.spec.ts',
@@ -213,7 +213,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard checks only one of several keys',
-    file: 'typeorm/guard/guard-expression.ts',
+    file: 'typeorm/guard/hooks/guard-expression.ts',
     instead: 'if (beside.length === 0) return [];',
     write: 'return [];',
     spec: 'test/promises/fences/several-keys.spec.ts',
@@ -222,7 +222,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard takes no share lock on PostgreSQL',
-    file: 'typeorm/guard/guard-expression.ts',
+    file: 'typeorm/guard/hooks/guard-expression.ts',
     instead: "postgres: ' FOR SHARE'",
     write: "postgres: ''",
     spec: 'test/promises/races/interleavings-isolation.spec.ts',
@@ -231,7 +231,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard ignores a non-strict sql_mode',
-    file: 'typeorm/guard/guard-expression.ts',
+    file: 'typeorm/guard/hooks/guard-expression.ts',
     instead: "'STRICT_') = 0",
     write: "'STRICT_') < 0",
     spec: 'test/promises/fences/mysql.spec.ts',
@@ -456,7 +456,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'INSERT IGNORE ignores its guard',
-    file: 'typeorm/guard/builder-guards.ts',
+    file: 'typeorm/guard/writes/builder-guards.ts',
     instead: 'return `/*${this.#nonce}*/ ${value}`',
     write: 'return `/*${this.#nonce}*/ ${guard}`',
     spec: 'test/promises/adoption/ordinary-code.spec.ts',

@@ -1,5 +1,5 @@
+import type { ForcedReleaseAnswer, LockStatus } from '../src/core/activity/lock-views.js';
 import type { LockRow, PageQuery, PageView } from '../src/dashboard/view.js';
-import type { ForcedReleaseAnswer, LockStatus } from '../src/inspection/types.js';
 import { keyIn } from './format.js';
 import { PAGE_SIZE, state, update } from './state.js';
 

@@ -2,9 +2,9 @@ import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import type { PageView } from '../src/dashboard/view.js';
-import type { LockStatus } from '../src/inspection/types.js';
-import { readableKey } from '../src/inspection/readable-keys.js';
-import { printable } from '../src/locks/printable.js';
+import type { LockStatus } from '../src/core/activity/lock-views.js';
+import { readableKey } from '../src/core/activity/readable-keys.js';
+import { printable } from '../src/core/runtime/printable.js';
 import { lookUp } from './api.js';
 import { duration, processName } from './format.js';
 import { Facts, HeldLock } from './held-lock.js';

@@ -1,5 +1,5 @@
+import { printable } from '../src/core/runtime/printable.js';
 import type { LockRow, PageView } from '../src/dashboard/view.js';
-import { printable } from '../src/locks/printable.js';
 
 export const count = (value: number): string => value.toLocaleString('en');
 export const plural = (value: number, one: string, many = `${one}s`): string =>

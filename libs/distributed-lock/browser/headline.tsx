@@ -2,7 +2,7 @@ import type { ComponentChildren, JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import type { LockInFull, PageView } from '../src/dashboard/view.js';
-import { readableKey } from '../src/inspection/readable-keys.js';
+import { readableKey } from '../src/core/activity/readable-keys.js';
 import { changeQuery } from './api.js';
 import {
   duration,

@@ -1,8 +1,8 @@
 import type { JSX } from 'preact';
 
 import type { LockInFull, PageView } from '../src/dashboard/view.js';
-import { shellCommand } from '../src/inspection/format.js';
-import { readableKey } from '../src/inspection/readable-keys.js';
+import { shellCommand } from '../src/core/activity/format.js';
+import { readableKey } from '../src/core/activity/readable-keys.js';
 import {
   classes,
   clockTime,

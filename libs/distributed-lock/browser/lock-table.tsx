@@ -2,7 +2,7 @@ import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
 import type { LockRow, PageQuery, PageView } from '../src/dashboard/view.js';
-import { readableKey } from '../src/inspection/readable-keys.js';
+import { readableKey } from '../src/core/activity/readable-keys.js';
 import { changeQuery } from './api.js';
 import { classes, heldFor, keyIn, lockHash, plural, processName } from './format.js';
 import { search, searchField } from './navigation.js';

@@ -2,7 +2,7 @@ import type { JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import type { LockInFull } from '../src/dashboard/view.js';
-import { readableKey } from '../src/inspection/readable-keys.js';
+import { readableKey } from '../src/core/activity/readable-keys.js';
 import { forceRelease } from './api.js';
 import { plural, processName } from './format.js';
 import { isOutdated, showToast, state, update } from './state.js';

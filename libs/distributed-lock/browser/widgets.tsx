@@ -2,7 +2,7 @@ import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
 import type { LockRow, ShownStaleWrite } from '../src/dashboard/view.js';
-import { readableKey } from '../src/inspection/readable-keys.js';
+import { readableKey } from '../src/core/activity/readable-keys.js';
 import { classes, clockTime, lockHash, processName } from './format.js';
 import { remainingMs, state } from './state.js';
 

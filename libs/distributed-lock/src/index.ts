@@ -71,7 +71,7 @@ export {
   type TokenCheck,
   type TokenOrigin,
   type WithLockOptions,
-} from './locks/index.js';
+} from './core/index.js';
 export {
   fingerprintOf,
   IdempotencyInProgressError,
@@ -171,7 +171,7 @@ export {
   type StoreUrlOptions,
 } from './addresses/index.js';
 export { currentAttempt, IdempotencyReentrantError, SelfDeadlockError } from './idempotency/index.js';
-export type { Doubt, LockBoard, LockHappening, LockPlace, TokenInQuestion } from './locks/index.js';
+export type { Doubt, LockBoard, LockHappening, LockPlace, TokenInQuestion } from './core/index.js';
 export { storesAt } from './store-loader/index.js';
 /** @deprecated Import it from `nestjs-distributed-lock/store`. */
 export type {

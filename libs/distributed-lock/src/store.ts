@@ -16,7 +16,7 @@ export {
   type ReleaseAnswer,
   type ReleaseRequest,
   type RenewalAnswer,
-} from './locks/index.js';
+} from './core/index.js';
 export type {
   ClaimAnswer,
   Claimed,

@@ -1,4 +1,4 @@
-import { LockService, type LockEvent, type LockServiceOptions } from '../src/locks/index.js';
+import { LockService, type LockEvent, type LockServiceOptions } from '../src/core/index.js';
 import { ManualClock } from '../src/testing/manual-clock.js';
 import { ScriptedStore } from './scripted-store.js';
 

@@ -2,7 +2,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Redis } from 'ioredis';
 
-import { hasCode, LockService } from '../src/locks/index.js';
+import { hasCode, LockService } from '../src/core/index.js';
 import { redisStore } from '../src/stores/redis/index.js';
 
 /*

@@ -7,7 +7,7 @@ import type {
   ReleaseAnswer,
   ReleaseRequest,
   RenewalAnswer,
-} from '../src/locks/index.js';
+} from '../src/core/index.js';
 import { memoryStore } from '../src/stores/memory/index.js';
 
 /** Stands in for one command of the store: `forward` does what a healthy store would do. */

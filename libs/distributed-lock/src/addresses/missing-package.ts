@@ -1,4 +1,4 @@
-import { LockConfigInvalidError } from '../locks/index.js';
+import { LockConfigInvalidError } from '../core/index.js';
 
 /** Says which package `subject` needs. Undefined unless `error`, or its cause, is a failed import. */
 export function missingPackageError(subject: string, error: unknown): LockConfigInvalidError | undefined {

@@ -1,4 +1,4 @@
-import { unquoted } from '../locks/index.js';
+import { unquoted } from '../core/index.js';
 import { encodeLogin, decoded, invalidUrl } from './url-text.js';
 
 const SOCKET = /^(?:unix|(?:redis|valkey)[+-](?:unix|socket)):(?:\/\/)?(?:(?!\/)(.*)@)?(\/[^?]*)\??(.*)$/is;

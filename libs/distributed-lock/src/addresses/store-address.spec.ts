@@ -1,4 +1,4 @@
-import { LockConfigInvalidError } from '../locks/index.js';
+import { LockConfigInvalidError } from '../core/index.js';
 import { parseStoreAddress } from './store-address.js';
 import { withoutPassword } from './url-text.js';
 

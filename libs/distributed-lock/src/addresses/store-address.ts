@@ -1,6 +1,7 @@
 import type { ConnectionOptions } from 'node:tls';
 
-import { unquoted } from '../locks/index.js';
+import { unquoted } from '../core/index.js';
+import { normalizeDatabaseUrl } from './database-url.js';
 import { isRedisUrl, normalizeRedisUrl } from './redis-url.js';
 import {
   readServerList,
@@ -11,7 +12,6 @@ import {
 } from './server-list.js';
 import { mergeTls, takeTlsParameters } from './tls-parameters.js';
 import { invalidUrl } from './url-text.js';
-import { normalizeDatabaseUrl } from './database-url.js';
 
 /** A parsed store URL. `postgres`, `mysql`, `sqlite`, `redis` and `memory` also store idempotency records. */
 export type StoreAddress =

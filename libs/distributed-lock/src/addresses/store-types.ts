@@ -1,7 +1,7 @@
 import type { ConnectionOptions } from 'node:tls';
 
+import type { Fence, LockStore } from '../core/index.js';
 import type { IdempotencyStore } from '../idempotency/index.js';
-import type { Fence, LockStore } from '../locks/index.js';
 
 /** What {@link storesAt} gives you. Close both stores yourself. */
 export interface StoresAt {

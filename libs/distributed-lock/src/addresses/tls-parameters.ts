@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import type { ConnectionOptions } from 'node:tls';
 
-import { LockConfigInvalidError } from '../locks/index.js';
+import { LockConfigInvalidError } from '../core/index.js';
 
 const OFF = /^(?:false|0|no|off|disabled?|none|cert_none)$/i;
 const SWITCH = /^(?:use|enable)?(?:ssl|tls)(?:mode|enabled)?$|^secure$/;

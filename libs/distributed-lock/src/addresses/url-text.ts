@@ -1,4 +1,4 @@
-import { LockConfigInvalidError, unquoted } from '../locks/index.js';
+import { LockConfigInvalidError, unquoted } from '../core/index.js';
 
 /** Percent-decodes `text`. If it is not valid percent-encoding, it is taken literally: a password may contain a bare `%`. */
 export function decoded(text: string): string {

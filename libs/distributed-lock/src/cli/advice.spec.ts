@@ -1,8 +1,8 @@
 import { ManualClock } from '../../test/lock-bench.js';
-import { LockService } from '../locks/index.js';
+import { LockService } from '../core/index.js';
 import { memoryStore } from '../stores/memory/index.js';
-import { commands } from './commands.js';
 import { parseCliArgs } from './args.js';
+import { commands } from './commands.js';
 import type { OpenStore } from './open-store.js';
 
 describe('Whoever is on call, and has never seen this library', () => {

@@ -1,6 +1,6 @@
 import { parseArgs } from 'node:util';
 
-import { fromPrintable } from '../locks/index.js';
+import { fromPrintable } from '../core/index.js';
 
 /** The command line cannot be understood. The message says what to write. */
 export class UsageError extends Error {}

@@ -1,7 +1,7 @@
 import { Controller, Get, Module, Param, Post } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 
-import { LockService, type Fence, type Lease } from '../locks/index.js';
+import { LockService, type Fence, type Lease } from '../core/index.js';
 import {
   CurrentLease,
   DistributedLockModule,

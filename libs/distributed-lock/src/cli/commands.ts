@@ -13,7 +13,7 @@ import {
   type HeldLock,
   type LockHolder,
   type LockStatus,
-} from '../locks/index.js';
+} from '../core/index.js';
 import { UsageError, type CliArgs } from './args.js';
 import { withFence, type OpenStore } from './open-store.js';
 

@@ -7,7 +7,7 @@ import {
   type StoresAt,
   type StoreUrlOptions,
 } from '../addresses/index.js';
-import { LockService } from '../locks/index.js';
+import { LockService } from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
 import { type CliArgs, UsageError } from './args.js';
 

@@ -1,8 +1,8 @@
-import { LockService } from '../locks/index.js';
+import { LockService } from '../core/index.js';
 import { memoryStore } from '../stores/memory/index.js';
-import { commands } from './commands.js';
-import { parseCliArgs } from './args.js';
 import { ManualClock } from '../testing/index.js';
+import { parseCliArgs } from './args.js';
+import { commands } from './commands.js';
 import type { OpenStore } from './open-store.js';
 
 describe('the command line', () => {

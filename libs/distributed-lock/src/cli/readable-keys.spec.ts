@@ -1,4 +1,4 @@
-import { lockKey, LockService } from '../locks/index.js';
+import { lockKey, LockService } from '../core/index.js';
 import { memoryStore } from '../stores/memory/index.js';
 import { ManualClock } from '../testing/index.js';
 import { parseCliArgs } from './args.js';

@@ -1,7 +1,7 @@
-import { printable, hasCode, isLockError, rootCauseMessage } from '../locks/index.js';
+import { printable, hasCode, isLockError, rootCauseMessage } from '../core/index.js';
+import { parseCliArgs, UsageError, type CliArgs } from './args.js';
 import { audit } from './audit.js';
 import { commands, HELP, type CommandResult } from './commands.js';
-import { parseCliArgs, UsageError, type CliArgs } from './args.js';
 import { openStore } from './open-store.js';
 import { schemaSql } from './schema.js';
 

@@ -2,7 +2,7 @@ import { Inject, Injectable, Logger } from '@nestjs/common';
 import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
-import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot } from '../locks/index.js';
+import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot } from '../core/index.js';
 import { PAGE_OPTIONS, type LockDashboardOptions } from './options.js';
 
 /** What is known of all locks at one moment. */

@@ -1,6 +1,6 @@
 import type { CanActivate, ModuleMetadata, Type } from '@nestjs/common';
 
-import type { StoreName } from '../locks/index.js';
+import type { StoreName } from '../core/index.js';
 
 /** The route and access control of the dashboard. */
 export interface LockDashboardOptions {

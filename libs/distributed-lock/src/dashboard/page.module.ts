@@ -9,7 +9,7 @@ import {
   type OnModuleDestroy,
 } from '@nestjs/common';
 
-import { readOptions, LockConfigInvalidError } from '../locks/index.js';
+import { readOptions, LockConfigInvalidError } from '../core/index.js';
 import { LockFeed } from './feed.js';
 import { PAGE_OPTIONS, type LockDashboardOptions } from './options.js';
 import { PageRoutes } from './routes.js';

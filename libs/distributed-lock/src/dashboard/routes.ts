@@ -11,7 +11,7 @@ import {
   LockService,
   type HeldLock,
   type LockLocation,
-} from '../locks/index.js';
+} from '../core/index.js';
 import { DecoratedProviders } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { LockFeed } from './feed.js';

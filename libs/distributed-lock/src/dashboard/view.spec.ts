@@ -1,4 +1,4 @@
-import type { HeldLock, RecentActivity, WaitingCalls } from '../locks/index.js';
+import type { HeldLock, RecentActivity, WaitingCalls } from '../core/index.js';
 import type { Snapshot } from './feed.js';
 import { readQuery, viewOf, type About, type PageView } from './view.js';
 

@@ -10,7 +10,7 @@ import {
   type LockHolder,
   type RecentActivity,
   type WaitingCalls,
-} from '../locks/index.js';
+} from '../core/index.js';
 import type { Snapshot } from './feed.js';
 
 /*

@@ -1,7 +1,7 @@
 import { Inject, Injectable } from '@nestjs/common';
 import { HealthIndicatorService, type HealthIndicatorResult } from '@nestjs/terminus';
 
-import { readOptions, LockService, withinTime, type LockEvent, type StoreName } from '../locks/index.js';
+import { readOptions, LockService, withinTime, type LockEvent, type StoreName } from '../core/index.js';
 
 /** Which store to check, and the timeout. */
 export interface LockHealthOptions {

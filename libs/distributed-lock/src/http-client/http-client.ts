@@ -9,7 +9,7 @@ import {
 import { Agent as HttpsAgent, request as httpsRequest } from 'node:https';
 import type { ConnectionOptions } from 'node:tls';
 
-import { systemClock, TurnQueue } from '../locks/index.js';
+import { systemClock, TurnQueue } from '../core/index.js';
 
 /** PEM texts, as `node:tls` takes them. */
 export interface TlsFiles {

@@ -1,11 +1,11 @@
 import { gate, ManualClock, outcomeOf, settled } from '../../test/lock-bench.js';
-import { LockTimeoutError } from '../locks/index.js';
+import { LockTimeoutError } from '../core/index.js';
 import { memoryIdempotencyStore } from '../stores/memory/index.js';
-import { fingerprintOf } from './record-identity.js';
 import { IdempotencyService, type IdempotencyServiceOptions } from './idempotency-service.js';
-import { type Attempt } from './idempotency-options.js';
-import { type IdempotencyEvent } from './idempotency-events.js';
-import { type IdempotencyStore } from './idempotency-store.js';
+import { type IdempotencyEvent } from './records/idempotency-events.js';
+import { type Attempt } from './records/idempotency-options.js';
+import { type IdempotencyStore } from './records/idempotency-store.js';
+import { fingerprintOf } from './records/record-identity.js';
 
 const LEASE_MS = 30_000;
 
@@ -249,7 +249,7 @@ describe('a body that fails', () => {
     'with %s leaves the record lapsed at once, so that onCrash decides and nothing is silently run twice',
     async (code) => {
       const { calls } = bench();
-      const { LeaseLostError, LeaseUncertainError, FencedOutError } = await import('../locks/index.js');
+      const { LeaseLostError, LeaseUncertainError, FencedOutError } = await import('../core/index.js');
       const errors = {
         LEASE_LOST: new LeaseLostError('m', { reason: 'expired' }),
         LEASE_UNCERTAIN: new LeaseUncertainError('m', {}),

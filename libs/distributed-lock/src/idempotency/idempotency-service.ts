@@ -15,11 +15,21 @@ import {
   type Fences,
   type KeySpaceOptions,
   type LockService,
-} from '../locks/index.js';
-import { ClaimedWork } from './claimed-work.js';
-import { Claiming, retryClaim } from './claiming.js';
-import { claimUnanswered, notAdmitted } from './idempotency-errors.js';
-import { IdempotencyListeners, STORE_SUBJECT, type IdempotencyListener } from './idempotency-events.js';
+} from '../core/index.js';
+import { ClaimedWork } from './attempts/claimed-work.js';
+import { Claiming, retryClaim } from './attempts/claiming.js';
+import { keepResult, replay } from './attempts/results.js';
+import { TransactionWithClaim } from './attempts/transaction-with-claim.js';
+import { LocalCall, LocalCalls } from './claims/local-calls.js';
+import { RecordLeases, type OwnedRecord, type RunOnceCall } from './claims/owned-record.js';
+import { withExistingRecord } from './compatibility/legacy-records.js';
+import { Purges, type PurgeOptions } from './purging.js';
+import { claimUnanswered, notAdmitted } from './records/idempotency-errors.js';
+import {
+  IdempotencyListeners,
+  STORE_SUBJECT,
+  type IdempotencyListener,
+} from './records/idempotency-events.js';
 import {
   readCallOptions,
   resolveDefaults,
@@ -28,15 +38,9 @@ import {
   type IdempotentWork,
   type ResultEncryption,
   type RunOnceOptions,
-} from './idempotency-options.js';
-import type { IdempotencyStore, StoredRecord, StoredResult } from './idempotency-store.js';
-import { withExistingRecord } from './legacy-records.js';
-import { LocalCall, LocalCalls } from './local-calls.js';
-import { TransactionWithClaim } from './transaction-with-claim.js';
-import { RecordLeases, type OwnedRecord, type RunOnceCall } from './owned-record.js';
-import { Purges, type PurgeOptions } from './purging.js';
-import { identify, type IdempotentCall } from './record-identity.js';
-import { keepResult, replay } from './results.js';
+} from './records/idempotency-options.js';
+import type { IdempotencyStore, StoredRecord, StoredResult } from './records/idempotency-store.js';
+import { identify, type IdempotentCall } from './records/record-identity.js';
 
 /*
  * Words of this folder:

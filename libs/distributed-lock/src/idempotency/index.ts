@@ -5,15 +5,15 @@ export {
   IdempotencyLeaseLostError,
   IdempotencyOutcomeUnknownError,
   IdempotencyResultOmittedError,
-} from './idempotency-errors.js';
+} from './records/idempotency-errors.js';
 export {
   besideLockEvents,
   type IdempotencyEvent,
   type IdempotencyHappening,
   type IdempotencyListener,
   type IdempotentCallEvent,
-} from './idempotency-events.js';
-export { IDEMPOTENCY_DEFAULT_RULES, ISOLATION_LEVELS } from './idempotency-options.js';
+} from './records/idempotency-events.js';
+export { IDEMPOTENCY_DEFAULT_RULES, ISOLATION_LEVELS } from './records/idempotency-options.js';
 export type {
   Attempt,
   CrashHook,
@@ -24,7 +24,7 @@ export type {
   ResultEncryption,
   RunOnceOptions,
   TransactionalOptions,
-} from './idempotency-options.js';
+} from './records/idempotency-options.js';
 export {
   IdempotencyService,
   type IdempotencyServiceOptions,
@@ -49,16 +49,12 @@ export {
   type RecordTransactions,
   type StoredRecord,
   type StoredResult,
-} from './idempotency-store.js';
+} from './records/idempotency-store.js';
 export type { PurgeOptions } from './purging.js';
-export { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from './record-identity.js';
-export { FinalAnswers, UnkeptResult } from './results.js';
-export {
-  knownClassesOf,
-  type EntitySource,
-  type KnownClasses,
-  type NamedSource,
-} from './result-classes/index.js';
+export { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from './records/record-identity.js';
+export { FinalAnswers, UnkeptResult } from './attempts/results.js';
+export type { EntitySource, NamedSource } from './result-classes/entities.js';
+export { knownClassesOf, type KnownClasses } from './result-classes/known-classes.js';
 export {
   fromTypedJson,
   isLong,
@@ -66,20 +62,20 @@ export {
   toTypedJson,
   type ResultClass,
   type ResultClasses,
-} from './typed-json.js';
-export { withRespelledIds } from './id-spellings.js';
+} from './serialization/typed-json.js';
+export { withRespelledIds } from './records/id-spellings.js';
 export {
   attemptForAccessor,
   currentAttempt,
   IdempotencyReentrantError,
   SelfDeadlockError,
   warnOfContextAccessor,
-} from './deprecated.js';
+} from './compatibility/deprecated.js';
 export type {
   ClaimAndAcquireResponse,
   PairableStore,
   PairedStores,
   RecordCompletion,
   ReleaseAndSettleResponse,
-} from './paired-stores.js';
-export { PairedLock, pairStores } from './paired-lock.js';
+} from './records/paired-stores.js';
+export { PairedLock, pairStores } from './records/paired-lock.js';

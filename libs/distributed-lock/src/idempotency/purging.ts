@@ -9,9 +9,9 @@ import {
   type Lease,
   type LockService,
   type Timer,
-} from '../locks/index.js';
-import type { IdempotencyListeners } from './idempotency-events.js';
-import type { IdempotencyStore } from './idempotency-store.js';
+} from '../core/index.js';
+import type { IdempotencyListeners } from './records/idempotency-events.js';
+import type { IdempotencyStore } from './records/idempotency-store.js';
 
 /** How fast expired records are deleted. */
 export interface PurgeOptions {

@@ -1,6 +1,6 @@
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
-import { readOptions, isTick, LeaderElection, LockConfigInvalidError, LockService } from '../locks/index.js';
+import { readOptions, isTick, LeaderElection, LockConfigInvalidError, LockService } from '../core/index.js';
 import { DecoratedProviders, LockEvents } from '../nest/index.js';
 import { globalMeter, openTelemetry, type OpenTelemetryMeter } from './open-telemetry.js';
 import { prometheus, type PrometheusRegistry } from './prometheus.js';

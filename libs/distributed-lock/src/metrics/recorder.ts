@@ -1,6 +1,6 @@
 import { Logger } from '@nestjs/common';
 
-import { WarnOnce } from '../locks/index.js';
+import { WarnOnce } from '../core/index.js';
 import type { ApplicationEvent, KnownLock } from '../nest/index.js';
 import {
   SIGNALS,

@@ -1,4 +1,4 @@
-import type { LeaderStatus, LockOverview } from '../locks/index.js';
+import type { LeaderStatus, LockOverview } from '../core/index.js';
 import type { ApplicationEvent } from '../nest/index.js';
 
 /*

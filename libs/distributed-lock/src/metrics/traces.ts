@@ -1,4 +1,4 @@
-import { systemClock } from '../locks/index.js';
+import { systemClock } from '../core/index.js';
 import type { ApplicationEvent } from '../nest/index.js';
 
 type Attributes = Record<string, string | number>;

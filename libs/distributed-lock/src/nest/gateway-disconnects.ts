@@ -1,7 +1,7 @@
 import type { ModulesContainer } from '@nestjs/core';
 
-import type { Lifecycle } from '../locks/index.js';
-import { isGateway, providersOf } from './nest-internals.js';
+import type { Lifecycle } from '../core/index.js';
+import { isGateway, providersOf } from './framework/nest-internals.js';
 
 type Handler = (...args: unknown[]) => unknown;
 

@@ -1,47 +1,34 @@
-export {
-  AUDIT,
-  DecoratedProviders,
-  ScheduledJobs,
-  type ScheduledJobOptions,
-  type KnownLock,
-  type LockAudit,
-} from './boot/index.js';
+export { AUDIT, type LockAudit } from './diagnostics/audit.js';
+export { DecoratedProviders, type KnownLock } from './boot/providers.js';
+export { ScheduledJobs, type ScheduledJobOptions } from './boot/scheduled-jobs.js';
 export {
   AcceptFencingToken,
-  allowDirectCalls,
-  CurrentLease,
-  CurrentManager,
-  IdempotencyKey,
-  Idempotent,
-  idempotencyOf,
-  Leading,
-  Locked,
-  provideIdempotency,
-  serveStandalone,
   waiveTokenHeader,
   type AcceptFencingTokenOptions,
   type AcceptingDecorator,
-  type BusyLock,
+  type TokenSource,
+} from './locked/accept-fencing-token.js';
+export {
+  allowDirectCalls,
+  idempotencyOf,
+  provideIdempotency,
+  serveStandalone,
   type CallerOfRequest,
   type IdempotencyModuleOptions,
-  type IdempotentDecorator,
-  type IdempotentOptions,
-  type KeyFunction,
-  type KeySource,
-  type KeysSource,
-  type LeadingDecorator,
-  type LeaseSource,
-  type LockedDecorator,
-  type LockedOptions,
-  type OnBusy,
-  type ResultKind,
-  type TokenSource,
-} from './decorators/index.js';
-export { serveTestingModules } from './injection/index.js';
-export { fencingHeaders, LockContext, type HeldKey } from './lock-context.js';
-export { LockEvents, type ApplicationEvent } from './lock-events.js';
-export { LockExceptionFilter } from './lock-exception.filter.js';
-export { LockInterceptor, type RequestKeys } from './lock-interceptor.js';
+} from './methods/app-services.js';
+export { CurrentLease, CurrentManager, IdempotencyKey } from './methods/filled-parameters.js';
+export type { IdempotentOptions } from './requests/idempotent-method.js';
+export { Idempotent, type IdempotentDecorator } from './idempotent/idempotent.js';
+export { Leading, type LeadingDecorator } from './locked/leading.js';
+export type { BusyLock, LeaseSource, LockedOptions, OnBusy } from './locked/locked-call.js';
+export { Locked, type LockedDecorator } from './locked/locked.js';
+export type { KeyFunction, KeySource, KeysSource } from './methods/method-key.js';
+export type { ResultKind } from './methods/method-source.js';
+export { serveTestingModules } from './injection/testing-modules.js';
+export { fencingHeaders, LockContext, type HeldKey } from './providers/lock-context.js';
+export { LockEvents, type ApplicationEvent } from './providers/lock-events.js';
+export { LockExceptionFilter } from './filters/lock-exception.filter.js';
+export { LockInterceptor, type RequestKeys } from './providers/lock-interceptor.js';
 export {
   comeBackInMs,
   retryDelayMs,
@@ -49,7 +36,7 @@ export {
   toHttpException,
   type LockMessageProblem,
   type LockProblem,
-} from './lock-problem.js';
+} from './errors/lock-problem.js';
 export {
   type AsyncLockOptions,
   type DistributedLockOptions,
@@ -58,4 +45,4 @@ export {
   type StoreSource,
 } from './module-options.js';
 export { DistributedLockModule } from './module.js';
-export { RmqAckInterceptor } from './rabbitmq.js';
+export { RmqAckInterceptor } from './errors/rabbitmq.js';

@@ -1,11 +1,6 @@
-import {
-  describeDuration,
-  type LockEvent,
-  type LockService,
-  type ForceReleasedLock,
-} from '../locks/index.js';
-import { SHORTEST_LIKELY_TTL_MS } from './diagnostics/index.js';
-import { EscapingLogger } from './escaping-logger.js';
+import { describeDuration, type LockEvent, type LockService, type ForceReleasedLock } from '../core/index.js';
+import { SHORTEST_LIKELY_TTL_MS } from './diagnostics/likely-mistakes.js';
+import { EscapingLogger } from './framework/escaping-logger.js';
 
 const logger = new EscapingLogger('DistributedLock');
 

@@ -1,5 +1,6 @@
 import type { InjectionToken, ModuleMetadata, OptionalFactoryDependency, Type } from '@nestjs/common';
 
+import type { StoreUrl } from '../addresses/index.js';
 import {
   convertOptions,
   LOCK_DEFAULT_RULES,
@@ -10,10 +11,9 @@ import {
   type Clock,
   type LockDefaults,
   type LockStore,
-} from '../locks/index.js';
-import type { StoreUrl } from '../addresses/index.js';
-import type { IdempotencyModuleOptions } from './decorators/index.js';
+} from '../core/index.js';
 import { IDEMPOTENCY_DEFAULT_RULES } from '../idempotency/index.js';
+import type { IdempotencyModuleOptions } from './methods/app-services.js';
 
 /** Options of `forRoot()`. */
 export interface DistributedLockOptions {

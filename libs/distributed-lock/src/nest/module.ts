@@ -7,13 +7,19 @@ import {
   ModulesContainer,
 } from '@nestjs/core';
 
-import { LockConfigInvalidError, LockService } from '../locks/index.js';
-import { filterFor, FilterOrderModule } from './application-filters.js';
-import { AUDIT, Campaigns, DecoratedProviders, ScheduledJobs, UnguardedEntities } from './boot/index.js';
-import { adaptCatchAllFilters } from './catch-all-filters.js';
-import { LOCKS } from './decorators/index.js';
-import { warnOfDefaults } from './diagnostics/index.js';
-import { explainMissingModule, SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/index.js';
+import { LockConfigInvalidError, LockService } from '../core/index.js';
+import { Campaigns } from './boot/campaigns.js';
+import { DecoratedProviders } from './boot/providers.js';
+import { ScheduledJobs } from './boot/scheduled-jobs.js';
+import { AUDIT } from './diagnostics/audit.js';
+import { warnOfDefaults } from './diagnostics/likely-mistakes.js';
+import { UnguardedEntities } from './diagnostics/unguarded-entities.js';
+import { filterFor, FilterOrderModule } from './filters/application-filters.js';
+import { adaptCatchAllFilters } from './filters/catch-all-filters.js';
+import { overriddenModules } from './framework/nest-internals.js';
+import { explainMissingModule } from './injection/missing-module.js';
+import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/service-providers.js';
+import { LOCKS } from './methods/app-services.js';
 import {
   staticOptions,
   checkOptions,
@@ -23,7 +29,6 @@ import {
   type DistributedLockOptionsFactory,
   type StaticLockOptions,
 } from './module-options.js';
-import { overriddenModules } from './nest-internals.js';
 import { openLocks } from './open-stores.js';
 import { LockLifecycle, SHUTDOWN_MODULES } from './shutdown.js';
 

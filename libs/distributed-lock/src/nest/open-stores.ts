@@ -1,10 +1,10 @@
 import { Logger } from '@nestjs/common';
 
-import { LockService, ownStore, readOptions, type LockStore, type OptionRules } from '../locks/index.js';
 import type { StoresAt, StoreUrl } from '../addresses/index.js';
-import { openIdempotency, type IdempotencyModuleOptions } from './decorators/index.js';
-import { invalidOption, type DistributedLockOptions, type StoreSource } from './module-options.js';
+import { LockService, ownStore, readOptions, type LockStore, type OptionRules } from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
+import { openIdempotency, type IdempotencyModuleOptions } from './methods/app-services.js';
+import { invalidOption, type DistributedLockOptions, type StoreSource } from './module-options.js';
 
 const logger = new Logger('DistributedLock');
 

@@ -10,15 +10,15 @@ import {
 } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
-import { LeaderElection, LockService, systemClock } from '../locks/index.js';
-import { Campaigns } from './boot/index.js';
-import { idempotencyOf, retireLocks } from './decorators/index.js';
+import { LeaderElection, LockService, systemClock } from '../core/index.js';
+import { Campaigns } from './boot/campaigns.js';
+import { EscapingLogger } from './framework/escaping-logger.js';
+import { isUnderTest } from './framework/nest-internals.js';
 import { admitDisconnects } from './gateway-disconnects.js';
-import { LockEvents } from './lock-events.js';
 import { warnOfLostLocks } from './lost-locks.js';
+import { idempotencyOf, retireLocks } from './methods/app-services.js';
 import { DEFAULT_SHUTDOWN_GRACE_MS, LOCK_OPTIONS, type DistributedLockOptions } from './module-options.js';
-import { isUnderTest } from './nest-internals.js';
-import { EscapingLogger } from './escaping-logger.js';
+import { LockEvents } from './providers/lock-events.js';
 
 const logger = new EscapingLogger('DistributedLock');
 

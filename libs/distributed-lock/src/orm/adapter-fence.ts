@@ -8,7 +8,7 @@ import {
   matchKey,
   type OuterTransaction,
   type ResumeRules,
-} from '../locks/index.js';
+} from '../core/index.js';
 import {
   DatabaseFence,
   FENCE_TABLE,

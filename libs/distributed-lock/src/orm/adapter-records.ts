@@ -1,5 +1,5 @@
+import { LockConfigInvalidError } from '../core/index.js';
 import type { IdempotencyService, IsolationLevel } from '../idempotency/index.js';
-import { LockConfigInvalidError } from '../locks/index.js';
 import type { Dialect } from '../sql/index.js';
 import {
   RecordTableStore,

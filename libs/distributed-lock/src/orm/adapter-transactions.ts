@@ -1,5 +1,4 @@
 /* Leads the transactions of a `FencedDatabase` through its adapter: begin, pin, work, check, commit. */
-import type { IsolationLevel } from '../idempotency/index.js';
 import {
   commandTimeoutMs,
   contextLeases,
@@ -9,7 +8,8 @@ import {
   nextMoment,
   WarnOnce,
   withinTime,
-} from '../locks/index.js';
+} from '../core/index.js';
+import type { IsolationLevel } from '../idempotency/index.js';
 import {
   idleLimitFor,
   longestSilenceMs,

@@ -1,5 +1,5 @@
+import { LockConfigInvalidError } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
-import { LockConfigInvalidError } from '../locks/index.js';
 import type { Effect } from '../sql/transaction/index.js';
 
 /**

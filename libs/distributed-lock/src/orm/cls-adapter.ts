@@ -1,12 +1,12 @@
 /* Connects `FencedDatabase` to the transactional plugin of nestjs-cls, which calls it. It imports nothing from that package. */
-import { ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
 import {
   contextChain,
   contextLeases,
   LockConfigInvalidError,
   type OptionRules,
   readOptions,
-} from '../locks/index.js';
+} from '../core/index.js';
+import { ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
 import { FencedDatabase, type TransactionControl } from './fenced-database.js';
 
 type ProviderToken<Value> = string | symbol | (abstract new (...args: never[]) => Value);

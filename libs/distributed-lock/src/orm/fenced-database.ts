@@ -1,4 +1,3 @@
-import { type IdempotencyService, ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
 import {
   type AmbientTransactions,
   isLockError,
@@ -16,7 +15,8 @@ import {
   rootCauseMessage,
   runOutside,
   sanitizedError,
-} from '../locks/index.js';
+} from '../core/index.js';
+import { type IdempotencyService, ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
 import { FENCE_TABLE } from '../sql/fence/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSession, type SqlSource } from '../sql/index.js';
 import type { RecordTableStore } from '../stores/sql/idempotency-table/index.js';

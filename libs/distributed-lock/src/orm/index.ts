@@ -6,13 +6,16 @@ export {
   type FencedTransactionalAdapterOptions,
   type FencedTransactionalOptions,
 } from './cls-adapter.js';
-export { drizzleAdapter, type DrizzleTransaction } from './drizzle.js';
+export {
+  drizzleAdapter,
+  type DrizzleTransaction,
+  kyselyAdapter,
+  mysql2Adapter,
+  pgAdapter,
+  prismaAdapter,
+} from './adapters/index.js';
 export {
   type DatabaseTransactionOptions,
   FencedDatabase,
   type FencedDatabaseOptions,
 } from './fenced-database.js';
-export { kyselyAdapter } from './kysely.js';
-export { mysql2Adapter } from './mysql2.js';
-export { pgAdapter } from './pg.js';
-export { prismaAdapter } from './prisma.js';

@@ -8,7 +8,7 @@ import {
   OutsideTransactionError,
   printable,
   type WarnOnce,
-} from '../locks/index.js';
+} from '../core/index.js';
 import { type PinOwner, RolledBackAtCommitError } from '../sql/fence/index.js';
 import type { SqlSession } from '../sql/index.js';
 import {

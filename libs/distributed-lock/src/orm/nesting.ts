@@ -1,4 +1,3 @@
-import type { IsolationLevel } from '../idempotency/index.js';
 import {
   type Candidate,
   contextChain,
@@ -10,7 +9,8 @@ import {
   OutsideTransactionError,
   type PendingCall,
   type ResumeRules,
-} from '../locks/index.js';
+} from '../core/index.js';
+import type { IsolationLevel } from '../idempotency/index.js';
 import { type PinOwner, requireLevel } from '../sql/fence/index.js';
 import { IdempotentCall } from '../sql/transaction/index.js';
 import type { TransactionScope } from './transaction-scope.js';

@@ -1,4 +1,4 @@
-import { LockConfigInvalidError } from '../locks/index.js';
+import { LockConfigInvalidError } from '../core/index.js';
 import { type SqlSession, tableIn, type TablePlace } from '../sql/index.js';
 
 /** Which table a name leads to on one connection. */

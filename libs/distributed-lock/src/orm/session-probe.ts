@@ -3,7 +3,7 @@
  *
  * A probe restarts the server's idle timer, so this also enforces the idle limit. A frozen process sends no probes, and the server ends it.
  */
-import { runOutside } from '../locks/index.js';
+import { runOutside } from '../core/index.js';
 import type { SqlSession } from '../sql/index.js';
 import { isSessionError, type SessionWatch } from '../sql/transaction/index.js';
 import type { TransactionScope } from './transaction-scope.js';

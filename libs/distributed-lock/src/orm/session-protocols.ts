@@ -1,4 +1,4 @@
-import type { Lease } from '../locks/index.js';
+import type { Lease } from '../core/index.js';
 import {
   advisoryMarks,
   markedNameSql,

@@ -1,6 +1,6 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
-import { OutsideTransactionError } from '../locks/index.js';
+import { OutsideTransactionError } from '../core/index.js';
 import { type Dialect, endsTransaction } from '../sql/index.js';
 import { type Effect, Transaction } from '../sql/transaction/index.js';
 

@@ -1,8 +1,8 @@
-import { LockConfigInvalidError, systemClock, withinTime, unlessAnswered } from '../locks/index.js';
-import { countdown, driverCode, isReadOnly, retryTransient } from './transient.js';
-import { cut, type ServerConnection } from './server-connection.js';
-import { prepareMysqlSession } from './drivers/index.js';
+import { LockConfigInvalidError, systemClock, withinTime, unlessAnswered } from '../core/index.js';
 import type { OwnSession, SqlDatabase, SqlPool } from './connection.js';
+import { prepareMysqlSession } from './drivers/index.js';
+import { cut, type ServerConnection } from './server-connection.js';
+import { countdown, driverCode, isReadOnly, retryTransient } from './transient.js';
 
 export interface OwnConnectionOptions {
   /** The most connections to a server; SQLite always has one. */

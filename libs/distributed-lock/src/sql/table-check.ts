@@ -4,11 +4,11 @@ import {
   LockError,
   rootCauseMessage,
   sanitizedError,
-} from '../locks/index.js';
-import { createOnce } from './own-connections.js';
-import { driverCode, isReadOnly } from './transient.js';
+} from '../core/index.js';
 import type { SqlDatabase } from './connection.js';
 import type { TablePlace } from './dialect.js';
+import { createOnce } from './own-connections.js';
+import { driverCode, isReadOnly } from './transient.js';
 
 const BOOT_TIMEOUT_MS = 5_000;
 const MISSING = /^(?:42|3F)...$|^SQLITE_ERROR$|^ER_(?:NO_SUCH_TABLE|BAD_FIELD_ERROR|NO_DB_ERROR)$/;

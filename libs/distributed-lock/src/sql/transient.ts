@@ -1,4 +1,4 @@
-import { backoffMs, jittered, type BackoffPolicy } from '../locks/index.js';
+import { backoffMs, jittered, type BackoffPolicy } from '../core/index.js';
 
 /**
  * The database asks for another try: serialization failure, deadlock, lock not available (PostgreSQL, MySQL), or another

@@ -8,7 +8,7 @@ import {
   type StoreUrlOptions,
   withoutPassword,
 } from '../addresses/index.js';
-import { LockConfigInvalidError } from '../locks/index.js';
+import { LockConfigInvalidError } from '../core/index.js';
 
 const SUPPORTED_BY: Readonly<Record<Exclude<keyof StoreUrlOptions, 'tls'>, readonly StoreAddress['kind'][]>> =
   {

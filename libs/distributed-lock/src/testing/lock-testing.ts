@@ -6,7 +6,7 @@ import {
   LockService,
   type KeyInput,
   type LossReason,
-} from '../locks/index.js';
+} from '../core/index.js';
 import {
   allowDirectCalls,
   DistributedLockModule,

@@ -1,4 +1,4 @@
-import type { Clock, Timer } from '../locks/index.js';
+import type { Clock, Timer } from '../core/index.js';
 
 interface Scheduled {
   readonly atMs: number;

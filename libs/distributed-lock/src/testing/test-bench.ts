@@ -6,7 +6,7 @@ import {
   type Lease,
   type LockServiceOptions,
   type LossReason,
-} from '../locks/index.js';
+} from '../core/index.js';
 import type { IdempotencyService } from '../idempotency/index.js';
 import { TestRecordStore, TestStore } from './test-stores.js';
 

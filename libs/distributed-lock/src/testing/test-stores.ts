@@ -9,7 +9,7 @@ import type {
   ReleaseAnswer,
   ReleaseRequest,
   RenewalAnswer,
-} from '../locks/index.js';
+} from '../core/index.js';
 import type {
   ClaimAnswer,
   FinalAnswer,

@@ -1,14 +1,14 @@
 import type { DataSource, QueryRunner } from 'typeorm';
 
-import { contextLeases, LockConfigInvalidError } from '../locks/index.js';
+import { contextLeases, LockConfigInvalidError } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
-import { type DataSourceGuard, guardOf, pinnedTransaction } from './guard/index.js';
-import { dialectOf } from './database/index.js';
 import {
   type RecordStatements,
   type RecordTransaction,
   SqlRecordTransactions,
 } from '../stores/sql/idempotency-table/index.js';
+import { dialectOf } from './database/index.js';
+import { type DataSourceGuard, guardOf, pinnedTransaction } from './guard/index.js';
 
 /** Transactions of the application's own DataSource that end with the completion of a record. */
 export class GuardedTransactions extends SqlRecordTransactions {

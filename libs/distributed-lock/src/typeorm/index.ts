@@ -83,5 +83,5 @@ export {
   type LockTablesSqlOptions,
   storesInDatabase,
 } from '../stores/sql/setup/index.js';
-export { transactionManager } from './deprecated.js';
+export { transactionManager } from './compatibility/index.js';
 export { SessionEndedError } from '../sql/transaction/index.js';

@@ -1,7 +1,7 @@
 import type { DataSource } from 'typeorm';
 
+import { LockConfigInvalidError, type LockStore, readOptions } from '../core/index.js';
 import type { IdempotencyStore } from '../idempotency/index.js';
-import { LockConfigInvalidError, type LockStore, readOptions } from '../locks/index.js';
 import { recordTableStore } from '../stores/sql/idempotency-table/index.js';
 import { leaseTableStore } from '../stores/sql/lease-table/index.js';
 import { advisoryLockStore, namedLockStore } from '../stores/sql/session-locks/index.js';

@@ -12,7 +12,7 @@ import {
 import { ModulesContainer } from '@nestjs/core';
 import { DataSource } from 'typeorm';
 
-import { LockConfigInvalidError, LockService } from '../locks/index.js';
+import { LockConfigInvalidError, LockService } from '../core/index.js';
 import { fenceNotes } from './fence/index.js';
 import { guardDataSource, guardOf, type GuardOptions } from './guard/index.js';
 

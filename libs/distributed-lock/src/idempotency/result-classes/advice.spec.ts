@@ -1,6 +1,6 @@
 import { Decimal as BaseDecimal } from 'decimal.js';
 
-import { fromTypedJson, toTypedJson, type ResultClasses } from '../typed-json.js';
+import { fromTypedJson, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
 import { knownClassesOf } from './known-classes.js';
 
 class Line {

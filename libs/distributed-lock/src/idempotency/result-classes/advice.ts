@@ -1,5 +1,5 @@
-import { hasPrivateFields } from '../hidden-state.js';
 import { isDecimal } from './decimals.js';
+import { hasPrivateFields } from './hidden-state.js';
 
 /* What to write for a class that is neither known nor registered. typed-json.ts puts it into the warning, and it must work when pasted. */
 

@@ -1,4 +1,4 @@
-import { requireFromApplication } from '../../locks/index.js';
+import { requireFromApplication } from '../../core/index.js';
 import type { KnownClass } from './known-class.js';
 
 /*

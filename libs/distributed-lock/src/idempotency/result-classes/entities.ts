@@ -1,4 +1,4 @@
-import { hasPrivateFields } from '../hidden-state.js';
+import { hasPrivateFields } from './hidden-state.js';
 import type { KnownClass } from './known-class.js';
 
 /* Names the entity classes of an application's DataSources, for known-classes.ts. It reads TypeORM's metadata without importing TypeORM. */

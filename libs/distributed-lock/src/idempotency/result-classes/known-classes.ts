@@ -1,4 +1,4 @@
-import { globalSlot } from '../../locks/index.js';
+import { globalSlot } from '../../core/index.js';
 import { decimalClassNamed, decimalClassOf } from './decimals.js';
 import { EntityClasses, type NamedSource } from './entities.js';
 import type { KnownClass } from './known-class.js';

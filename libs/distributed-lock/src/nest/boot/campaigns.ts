@@ -10,10 +10,12 @@ import {
   SHORT_TERM_MS,
   type Lease,
   type LockEvent,
-} from '../../locks/index.js';
-import { chainOf, labelOf, leadingMethodsOf } from '../decorators/index.js';
-import { providersOf, type NestProvider } from '../nest-internals.js';
-import { EscapingLogger } from '../escaping-logger.js';
+} from '../../core/index.js';
+import { EscapingLogger } from '../framework/escaping-logger.js';
+import { providersOf, type NestProvider } from '../framework/nest-internals.js';
+import { leadingMethodsOf } from '../locked/leading.js';
+import { chainOf } from '../methods/method-source.js';
+import { labelOf } from '../methods/wrap-method.js';
 
 const logger = new EscapingLogger('LeaderElection');
 

@@ -6,9 +6,9 @@ import {
   TickQueue,
   type LockService,
   type Tick,
-} from '../../locks/index.js';
-import type { PlannedRun } from '../decorators/index.js';
-import type { ScheduledFunction } from '../nest-internals.js';
+} from '../../core/index.js';
+import type { ScheduledFunction } from '../framework/nest-internals.js';
+import type { PlannedRun } from '../methods/scheduled-call.js';
 import { currentRun, currentSlot, pastRuns, rememberMsOf, type CronTime } from './planned-runs.js';
 
 /** The public members of a `CronJob` of the package `cron`. */

@@ -1,4 +1,4 @@
-import type { PlannedRun } from '../decorators/index.js';
+import type { PlannedRun } from '../methods/scheduled-call.js';
 
 /** The public members of a `CronTime` of the package `cron`. */
 export interface CronTime {

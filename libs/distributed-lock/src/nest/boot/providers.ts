@@ -1,28 +1,29 @@
 import { Inject, Injectable, Logger, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
 import { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
+import { contextWasKept, isContextKept, LockService } from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
-import { contextWasKept, isContextKept, LockService } from '../../locks/index.js';
+import { auditOf, type AuditedMethod } from '../diagnostics/audit.js';
+import { checkOwner, checkTransactional, requireSamePermits } from '../diagnostics/checks.js';
+import { dataSourcesOf } from '../diagnostics/data-sources.js';
+import { refuseNestedCalls } from '../diagnostics/nested-calls.js';
+import { queuedFunctions } from '../diagnostics/queued-functions.js';
+import { assignStoredNames } from '../diagnostics/stored-names.js';
 import {
-  bindLocks,
-  chainOf,
-  decoratedMethodsOf,
-  idempotencyOf,
-  isLocked,
-  isOwn,
-  type LockedMethod,
-} from '../decorators/index.js';
-import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '../nest-internals.js';
-import { registerObjectTypes, wrapFieldResolvers, wrapHandlers } from '../transports/index.js';
-import { auditOf, type AuditedMethod } from './audit.js';
-import { checkOwner, checkTransactional, requireSamePermits } from './checks.js';
-import { dataSourcesOf } from './data-sources.js';
-import { refuseNestedCalls } from './nested-calls.js';
-import { queuedFunctions } from './queued-functions.js';
+  callsGuardDataSource,
+  unguardedEntitiesIn,
+  unguardedMessage,
+} from '../diagnostics/unguarded-entities.js';
+import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '../framework/nest-internals.js';
+import { isLocked, type LockedMethod } from '../locked/locked-call.js';
+import { bindLocks, idempotencyOf } from '../methods/app-services.js';
+import { chainOf, isOwn } from '../methods/method-source.js';
+import { decoratedMethodsOf } from '../methods/wrap-method.js';
+import { wrapFieldResolvers } from '../transports/field-resolvers.js';
+import { registerObjectTypes } from '../transports/graphql.js';
+import { wrapHandlers } from '../transports/request-context.js';
 import { oncePerTick } from './schedules.js';
-import { assignStoredNames } from './stored-names.js';
 import { transactionLibrariesOf } from './transaction-libraries.js';
-import { callsGuardDataSource, unguardedEntitiesIn, unguardedMessage } from './unguarded-entities.js';
 
 const logger = new Logger('DistributedLock');
 

@@ -16,8 +16,8 @@ import {
   type LockOptions,
   type LockTimeoutError,
   type OptionRules,
-} from '../../locks/index.js';
-import { activeCronJobs } from '../nest-internals.js';
+} from '../../core/index.js';
+import { activeCronJobs } from '../framework/nest-internals.js';
 import { Job, type CronJob } from './job.js';
 import { DecoratedProviders } from './providers.js';
 import { warnOfDynamicJob } from './schedules.js';

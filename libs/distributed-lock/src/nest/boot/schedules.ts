@@ -1,21 +1,15 @@
 import { Logger } from '@nestjs/common';
 
-import { labelledKey, type LockService } from '../../locks/index.js';
-import {
-  chainOf,
-  decoratedMethodsOf,
-  isLocked,
-  labelOf,
-  locksFor,
-  readMethodSource,
-  ScheduledCall,
-  storedNameOf,
-  type LockedMethod,
-  type PlannedRun,
-} from '../decorators/index.js';
-import { intervalMsOf, scheduleOf, type ScheduledFunction } from '../nest-internals.js';
+import { labelledKey, type LockService } from '../../core/index.js';
+import { fieldOf, nodesIn, pathOf, unlessItThrows } from '../diagnostics/method-syntax.js';
+import { intervalMsOf, scheduleOf, type ScheduledFunction } from '../framework/nest-internals.js';
+import { isLocked, type LockedMethod } from '../locked/locked-call.js';
+import { locksFor } from '../methods/app-services.js';
+import { chainOf, readMethodSource } from '../methods/method-source.js';
+import { storedNameOf } from '../methods/provider-identity.js';
+import { ScheduledCall, type PlannedRun } from '../methods/scheduled-call.js';
+import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { Job, type JobIdentity } from './job.js';
-import { fieldOf, nodesIn, pathOf, unlessItThrows } from './method-syntax.js';
 
 /* Connects the methods that `@nestjs/schedule` calls with their ticks. Naming: docs/adr/0027-stored-identities.md. */
 

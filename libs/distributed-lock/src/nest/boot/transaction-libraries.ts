@@ -8,10 +8,10 @@ import { resolve } from 'node:path';
 import { Logger } from '@nestjs/common';
 import type { ModulesContainer } from '@nestjs/core';
 
-import type { AmbientSource } from '../../locks/index.js';
-import { providersOf } from '../nest-internals.js';
-import { dataSourcesOf } from './data-sources.js';
-import { hasGuard } from './unguarded-entities.js';
+import type { AmbientSource } from '../../core/index.js';
+import { dataSourcesOf } from '../diagnostics/data-sources.js';
+import { hasGuard } from '../diagnostics/unguarded-entities.js';
+import { providersOf } from '../framework/nest-internals.js';
 
 const logger = new Logger('DistributedLock');
 

@@ -2,14 +2,11 @@
 
 import { Logger } from '@nestjs/common';
 
-import type { KeyTemplate } from '../../locks/index.js';
-import {
-  isIdempotent,
-  isLocked,
-  isAccepting,
-  readMethodSource,
-  type DecoratedMethod,
-} from '../decorators/index.js';
+import type { KeyTemplate } from '../../core/index.js';
+import { isAccepting } from '../locked/accept-fencing-token.js';
+import { isLocked } from '../locked/locked-call.js';
+import { readMethodSource, type DecoratedMethod } from '../methods/method-source.js';
+import { isIdempotent } from '../requests/idempotent-method.js';
 
 /** Below this, a duration was probably meant as seconds. */
 export const SHORTEST_LIKELY_TTL_MS = 1_000;

@@ -1,9 +1,9 @@
 /* Replaces Nest's error about an unknown dependency when the cause is that `DistributedLockModule` is not registered. */
 
-import { LockConfigInvalidError } from '../../locks/index.js';
-import { LOCKS } from '../decorators/index.js';
-import { isUnderTest } from '../nest-internals.js';
-import { explainUnknownDependencies } from '../nest-patches.js';
+import { LockConfigInvalidError } from '../../core/index.js';
+import { isUnderTest } from '../framework/nest-internals.js';
+import { explainUnknownDependencies } from '../framework/nest-patches.js';
+import { LOCKS } from '../methods/app-services.js';
 import { SERVICE_TOKENS } from './service-providers.js';
 
 /** It must run when the package is loaded, because without the module no code of ours runs during the boot. */

@@ -2,11 +2,11 @@
 
 import type { InjectionToken, Provider } from '@nestjs/common';
 
-import { LeaderElection, LockService } from '../../locks/index.js';
+import { LeaderElection, LockService } from '../../core/index.js';
 import { IdempotencyService } from '../../idempotency/index.js';
-import { idempotencyOf, LOCKS } from '../decorators/index.js';
-import { LockContext } from '../lock-context.js';
-import { LockEvents } from '../lock-events.js';
+import { idempotencyOf, LOCKS } from '../methods/app-services.js';
+import { LockContext } from '../providers/lock-context.js';
+import { LockEvents } from '../providers/lock-events.js';
 
 export const SERVICE_PROVIDERS: readonly (Provider & { readonly provide: InjectionToken })[] = [
   { provide: LOCKS, useExisting: LockService },

@@ -3,20 +3,17 @@
 import type { Provider } from '@nestjs/common';
 import { ApplicationConfig, ExternalContextCreator, HttpAdapterHost, ModulesContainer } from '@nestjs/core';
 
-import { LockService } from '../../locks/index.js';
-import { filterFor } from '../application-filters.js';
-import { adaptCatchAllFilters } from '../catch-all-filters.js';
-import {
-  addExchangeParameters,
-  chainOf,
-  decoratedMethodsOf,
-  isIdempotent,
-  LOCKS,
-  standaloneLocks,
-} from '../decorators/index.js';
-import { isHttpHandler, isUnderTest, providersOf } from '../nest-internals.js';
-import { addGlobalProviders } from '../nest-patches.js';
-import { provideRequestContext, wrapHandlers } from '../transports/index.js';
+import { LockService } from '../../core/index.js';
+import { filterFor } from '../filters/application-filters.js';
+import { adaptCatchAllFilters } from '../filters/catch-all-filters.js';
+import { isHttpHandler, isUnderTest, providersOf } from '../framework/nest-internals.js';
+import { addGlobalProviders } from '../framework/nest-patches.js';
+import { LOCKS, standaloneLocks } from '../methods/app-services.js';
+import { chainOf } from '../methods/method-source.js';
+import { decoratedMethodsOf } from '../methods/wrap-method.js';
+import { addExchangeParameters } from '../requests/http-request.js';
+import { isIdempotent } from '../requests/idempotent-method.js';
+import { provideRequestContext, wrapHandlers } from '../transports/request-context.js';
 import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './service-providers.js';
 
 /** It affects only modules of `Test.createTestingModule()`, and only while `LockTesting` is installed. It is safe to call twice. */

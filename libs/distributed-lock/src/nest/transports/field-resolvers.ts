@@ -1,10 +1,10 @@
 import type { ExecutionContext } from '@nestjs/common';
 import type { ModulesContainer } from '@nestjs/core';
 
-import { isLockError } from '../../locks/index.js';
-import { logFault } from '../error-log.js';
-import { fieldResolversOf, graphQlSchemas } from '../nest-internals.js';
-import { unredacted } from '../redacted-error.js';
+import { isLockError } from '../../core/index.js';
+import { logFault } from '../errors/error-log.js';
+import { unredacted } from '../errors/redacted-error.js';
+import { fieldResolversOf, graphQlSchemas } from '../framework/nest-internals.js';
 import { graphQlError } from './graphql.js';
 import { runHandler } from './request-context.js';
 

@@ -1,9 +1,9 @@
 import type { ModulesContainer } from '@nestjs/core';
 
-import type { LockError } from '../../locks/index.js';
+import type { LockError } from '../../core/index.js';
 import type { ResultClasses } from '../../idempotency/index.js';
-import { toMessageProblem } from '../lock-problem.js';
-import { graphQlObjectTypes } from '../nest-internals.js';
+import { toMessageProblem } from '../errors/lock-problem.js';
+import { graphQlObjectTypes } from '../framework/nest-internals.js';
 import { userIn, type CallerRequest, type Transport } from './transport.js';
 
 interface ResolverContext {

@@ -1,8 +1,8 @@
 import { throwError } from 'rxjs';
 
-import { ERROR_TRAILERS, type LockError } from '../../locks/index.js';
+import { ERROR_TRAILERS, type LockError } from '../../core/index.js';
 import { isLong } from '../../idempotency/index.js';
-import { retryDelayMs, statusOf, toMessageProblem } from '../lock-problem.js';
+import { retryDelayMs, statusOf, toMessageProblem } from '../errors/lock-problem.js';
 import { toHeaders, userIn, type Transport } from './transport.js';
 
 /** The part of `Metadata` of `@grpc/grpc-js` that is used here. */

@@ -1,4 +1,4 @@
-import { toHttpException } from '../lock-problem.js';
+import { toHttpException } from '../errors/lock-problem.js';
 import type { CallerRequest, IncomingCall, Transport } from './transport.js';
 
 export function incomingHttpCall(request: CallerRequest & { readonly body?: unknown }): IncomingCall {

@@ -1,6 +1,6 @@
 import { throwError } from 'rxjs';
 
-import { toMessageProblem } from '../lock-problem.js';
+import { toMessageProblem } from '../errors/lock-problem.js';
 import { toHeaders, userIn, type Transport } from './transport.js';
 
 /** Where the contexts of `@nestjs/microservices` have their headers. */

@@ -13,9 +13,9 @@ import {
   LockConfigInvalidError,
   runInRequest,
   type RequestScope,
-} from '../../locks/index.js';
-import { handlersOf, wrapConsumers } from '../nest-internals.js';
-import { redacted } from '../redacted-error.js';
+} from '../../core/index.js';
+import { redacted } from '../errors/redacted-error.js';
+import { handlersOf, wrapConsumers } from '../framework/nest-internals.js';
 
 interface NestRequest extends RequestScope {
   readonly context: ExecutionContext;

@@ -4,7 +4,7 @@ import type { ArgumentsHost } from '@nestjs/common';
 import type { AbstractHttpAdapter } from '@nestjs/core';
 import type { Observable } from 'rxjs';
 
-import type { LockError } from '../../locks/index.js';
+import type { LockError } from '../../core/index.js';
 
 /** What differs between Nest's transports. Adapters recognize objects by their shape, so they import no transport package. */
 export interface Transport {

@@ -1,4 +1,4 @@
-import { toMessageProblem } from '../lock-problem.js';
+import { toMessageProblem } from '../errors/lock-problem.js';
 import { userIn, type CallerRequest, type Transport } from './transport.js';
 
 /** A socket of socket.io or `ws`. */

@@ -1,6 +1,6 @@
 import { setImmediate } from 'node:timers';
 
-import { runOutside } from '../../locks/index.js';
+import { runOutside } from '../../core/index.js';
 
 /** The most calls in one batch. */
 export const BATCH_SIZE = 128;

@@ -1,4 +1,4 @@
-import { markUnsent, systemClock, TurnQueue } from '../../locks/index.js';
+import { markUnsent, systemClock, TurnQueue } from '../../core/index.js';
 import type { OwnSession } from '../connection.js';
 import type { Dialect } from '../dialect.js';
 import type { OwnConnections } from '../own-connections.js';

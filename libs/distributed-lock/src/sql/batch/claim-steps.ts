@@ -1,5 +1,5 @@
 /* How a fence and a PostgreSQL lease table share a statement, although neither knows the other. */
-import type { Claim, LockStore } from '../../locks/index.js';
+import type { Claim, LockStore } from '../../core/index.js';
 import type { OwnConnections } from '../own-connections.js';
 import type { BatchCall } from './batch-call.js';
 

@@ -1,7 +1,7 @@
 import type { ConnectionOptions } from 'node:tls';
 
 import { mergeTls, parseStoreAddress, takeTlsParameters } from '../../addresses/index.js';
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 
 /** The part of TypeORM's `DataSourceOptions` that says where a database is and how to connect. */
 export interface DatabaseConnectionOptions {

@@ -2,14 +2,14 @@ import { unescape } from 'node:querystring';
 import type { ConnectionOptions } from 'node:tls';
 
 import { parseStoreAddress, type StoreAddress } from '../../addresses/index.js';
-import { LockConfigInvalidError, readOptions } from '../../locks/index.js';
+import { LockConfigInvalidError, readOptions } from '../../core/index.js';
 import type { SqlDatabase } from '../connection.js';
 import { connectionOptions, prefersTls, withDefaultTlsMode } from './connection-options.js';
 import { loadDriver } from './load-driver.js';
 import { type MysqlPool, openMysql, openMysqlLike } from './mysql.js';
 import { openPostgres, type PgPool, type PgPoolClass } from './postgres.js';
-import type { SqliteHandle } from './sqlite-handle.js';
 import { openSqlite, requireSqliteFile, type SqliteDriver } from './sqlite.js';
+import type { SqliteHandle } from './sqlite-handle.js';
 
 /** A database URL, a pool of `pg` or `mysql2`, a `better-sqlite3` database, or the result of {@link sqlDatabase}. */
 export type SqlSource =

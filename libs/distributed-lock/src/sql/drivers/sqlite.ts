@@ -1,7 +1,7 @@
 import { mkdir } from 'node:fs/promises';
 import { dirname } from 'node:path';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import type { OwnSession, SqlPool } from '../connection.js';
 import { settleStatements, type SqliteHandle, type SqliteStatement } from './sqlite-handle.js';
 

@@ -13,7 +13,7 @@ import {
   matchKey,
   nextMoment,
   type TokenCheck,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import {
   countdown,
   driverCode,

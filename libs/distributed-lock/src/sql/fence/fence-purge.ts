@@ -1,4 +1,4 @@
-import { isLive, type Lease, runOutside } from '../../locks/index.js';
+import { isLive, type Lease, runOutside } from '../../core/index.js';
 import {
   countdown,
   type Dialect,

@@ -1,4 +1,4 @@
-import { type Claim, type Lease, runOutside } from '../../locks/index.js';
+import { type Claim, type Lease, runOutside } from '../../core/index.js';
 import {
   type BatchCall,
   Batcher,

@@ -1,4 +1,4 @@
-import type { Lease } from '../../locks/index.js';
+import type { Lease } from '../../core/index.js';
 import { type Dialect, storedKey, type SqlDatabase, type SqlSession } from '../index.js';
 import { FencePurge, type Floor } from './fence-purge.js';
 import {

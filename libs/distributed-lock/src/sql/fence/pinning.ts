@@ -1,4 +1,4 @@
-import { type Lease, LockConfigInvalidError } from '../../locks/index.js';
+import { type Lease, LockConfigInvalidError } from '../../core/index.js';
 import { isSerializationFailure } from '../index.js';
 
 /** Two thirds of the usual ttl. For owners that have no ttl, or one that is not known here. */

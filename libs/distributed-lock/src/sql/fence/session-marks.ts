@@ -5,7 +5,7 @@
  *
  * The name has room for two keys. With more it ends in `+`, and each further key is a pair of shared advisory locks.
  */
-import { type Lease, sha256 } from '../../locks/index.js';
+import { type Lease, sha256 } from '../../core/index.js';
 import { textLiteral } from '../dialect.js';
 
 export type Owner = Pick<Lease, 'key' | 'template' | 'store' | 'qualifiedKey' | 'token'>;

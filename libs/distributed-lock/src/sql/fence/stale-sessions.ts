@@ -1,4 +1,4 @@
-import { type LockEventHub, runOutside } from '../../locks/index.js';
+import { type LockEventHub, runOutside } from '../../core/index.js';
 import { OwnConnections, storedKey, type OwnSession, type SqlDatabase, type SqlSession } from '../index.js';
 import { fenceTable } from './fence-table.js';
 import { type MarkedSession, markedToken, type Owner } from './session-marks.js';

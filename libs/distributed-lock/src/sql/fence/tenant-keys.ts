@@ -1,4 +1,4 @@
-import { isLockError, type Lease, LockConfigInvalidError, type LockService } from '../../locks/index.js';
+import { isLockError, type Lease, LockConfigInvalidError, type LockService } from '../../core/index.js';
 
 /**
  * Knows which locks protect rows of this database.

@@ -1,4 +1,4 @@
-import { FencedOutError, StaleTokenError, type TokenCheck, TokenInvalidError } from '../../locks/index.js';
+import { FencedOutError, StaleTokenError, type TokenCheck, TokenInvalidError } from '../../core/index.js';
 import { type Dialect, NOW_MICROS, type SqlSession } from '../index.js';
 import type { FenceRows } from './fence-rows.js';
 import type { FenceRow } from './fence-table.js';

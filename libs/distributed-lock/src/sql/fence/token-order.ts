@@ -1,5 +1,5 @@
 /* Decides whether the fence rows of a lock store may be purged. `fence-purge.ts` calls it. */
-import type { Hold, LockStore } from '../../locks/index.js';
+import type { Hold, LockStore } from '../../core/index.js';
 
 /** A token, with what is known of its store. A lease has a hold; a received token has the order itself. */
 export interface OrderedToken extends Pick<LockStore, 'tokenOrder'> {

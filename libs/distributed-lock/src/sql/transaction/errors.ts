@@ -1,5 +1,5 @@
 /* The errors of the transaction rules, and what a driver's error proves. For `Transaction` and the classes that drive it. */
-import { type Lease, LockInsideTransactionError, rootCauseMessage } from '../../locks/index.js';
+import { type Lease, LockInsideTransactionError, rootCauseMessage } from '../../core/index.js';
 import { driverCode } from '../index.js';
 
 /**

@@ -1,7 +1,7 @@
 /* Notices that the session of a transaction has ended, and finds out whether our idle limit was the cause. For the guard and the adapters. */
 import type { EventEmitter } from 'node:events';
 
-import type { LockEventHub } from '../../locks/index.js';
+import type { LockEventHub } from '../../core/index.js';
 import { driverCode } from '../index.js';
 import { SessionEndedError } from './errors.js';
 import type { Transaction } from './transaction.js';

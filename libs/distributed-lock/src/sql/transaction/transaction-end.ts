@@ -5,7 +5,7 @@ import {
   type OuterTransaction,
   RetainedLocks,
   type TransactionOutcome,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 
 const SAVEPOINT =
   /^\s*(savepoint|rollback(?:\s+work|\s+transaction)?\s+to(?:\s+savepoint)?)\s+["`]?([^\s"`;]+)/i;

@@ -12,7 +12,7 @@ import {
   markOutcomeUnknown,
   nextMoment,
   type TransactionOutcome,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import type { Dialect } from '../index.js';
 import { isServerRejection, type SessionEndedError } from './errors.js';
 import { TransactionEnd } from './transaction-end.js';

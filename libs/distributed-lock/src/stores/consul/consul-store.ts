@@ -19,7 +19,7 @@ import {
   type ReleaseAnswer,
   type ReleaseRequest,
   type RenewalAnswer,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import { securedUrl, type TlsOptions } from '../../http-client/index.js';
 import {
   ConsulClient,

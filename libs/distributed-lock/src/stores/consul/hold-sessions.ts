@@ -6,7 +6,7 @@ import {
   withinTime,
   type Claim,
   type LockClaimer,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import type { ConsulCommands } from './consul-commands.js';
 
 /**

@@ -6,7 +6,7 @@ import {
   Waiters,
   withDeadline,
   type KeyWatch,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import type { ConsulCommands } from './consul-commands.js';
 
 /** A query ends after this time and is sent again, so that we notice a connection which broke in silence. */

@@ -18,7 +18,7 @@ import {
   type ReleaseAnswer,
   type ReleaseRequest,
   type RenewalAnswer,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import { securedUrl, type TlsOptions } from '../../http-client/index.js';
 import { EtcdCommands, leaseOf, type KeyRecord } from './etcd-commands.js';
 import { EtcdError, Gateway, isForbidden, isLoginWrong, type EtcdCredentials } from './gateway.js';

@@ -1,7 +1,7 @@
 /* Release notifications of the etcd store: one watch stream for all keys of its prefix. Expired leases are notified too. */
 import type { IncomingMessage } from 'node:http';
 
-import { ReleaseSubscription, type KeyWatch, type SubscriberConnection } from '../../locks/index.js';
+import { ReleaseSubscription, type KeyWatch, type SubscriberConnection } from '../../core/index.js';
 import { base64 } from './etcd-commands.js';
 import { parseLine, type Gateway } from './gateway.js';
 

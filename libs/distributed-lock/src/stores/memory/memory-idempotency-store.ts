@@ -1,4 +1,4 @@
-import { readOptions, StoreUnavailableError, systemClock, type Clock } from '../../locks/index.js';
+import { readOptions, StoreUnavailableError, systemClock, type Clock } from '../../core/index.js';
 import {
   ABSENT,
   nextRecordState,

@@ -13,7 +13,7 @@ import {
   type ReleaseAnswer,
   type ReleaseRequest,
   type RenewalAnswer,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 
 /** One owner of a key. It has several if it has permits. */
 interface Held {

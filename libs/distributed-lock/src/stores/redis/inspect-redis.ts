@@ -1,5 +1,5 @@
 import type { InspectionTerms, ServerReport } from '../../addresses/index.js';
-import { systemClock } from '../../locks/index.js';
+import { systemClock } from '../../core/index.js';
 import {
   linksToMasters,
   connectTo,

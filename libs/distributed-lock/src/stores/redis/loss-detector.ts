@@ -4,7 +4,7 @@
  * `idempotency:generation` holds the server time at which it was created, in microseconds. It is written if it is missing, and never changed.
  * So another value before its expiry means that the key was deleted, and the records with it.
  */
-import { runOutside, systemClock, withinTime, type Timer } from '../../locks/index.js';
+import { runOutside, systemClock, withinTime, type Timer } from '../../core/index.js';
 import { messageOf, script, spreadTags, type RedisScript, type ScriptRunner } from './server/index.js';
 
 const GENERATION_TTL_MS = 30 * 86_400_000;

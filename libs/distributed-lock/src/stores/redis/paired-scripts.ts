@@ -1,3 +1,4 @@
+import type { Busy, Claim, Grant, LockStore, ReleaseRequest } from '../../core/index.js';
 import type {
   ClaimAndAcquireResponse,
   ClaimAnswer,
@@ -7,7 +8,6 @@ import type {
   RecordCompletion,
   ReleaseAndSettleResponse,
 } from '../../idempotency/index.js';
-import type { Busy, Claim, Grant, LockStore, ReleaseRequest } from '../../locks/index.js';
 import {
   messageOf,
   script,

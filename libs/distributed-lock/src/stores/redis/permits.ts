@@ -7,7 +7,7 @@ import {
   type ReleaseAnswer,
   type ReleaseRequest,
   type RenewalAnswer,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import { releaseChannel, script, wholeMs, type RedisScript, type ScriptRunner } from './server/index.js';
 
 /*

@@ -1,6 +1,6 @@
 import { inspect } from 'node:util';
 
-import { readOptions, remakable, type LockStore } from '../../locks/index.js';
+import { readOptions, remakable, type LockStore } from '../../core/index.js';
 import {
   claimedFrom,
   type ClaimAnswer,
@@ -14,6 +14,9 @@ import {
   type StoredRecord,
   type StoredResult,
 } from '../../idempotency/index.js';
+import { LossDetector } from './loss-detector.js';
+import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
+import type { RedisStoreOptions } from './redis-store.js';
 import {
   PLACE_RULES,
   checkServer,
@@ -28,9 +31,6 @@ import {
   type RedisConnection,
   type RedisScript,
 } from './server/index.js';
-import { LossDetector } from './loss-detector.js';
-import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
-import type { RedisStoreOptions } from './redis-store.js';
 
 interface KeyPrefixOfAnswers {
   /** The key prefix, after the client's own. Default `idempotency:`. */

@@ -18,7 +18,9 @@ import {
   type RenewalAnswer,
   type WaitQueueChange,
   type WaitQueueState,
-} from '../../locks/index.js';
+} from '../../core/index.js';
+import { pairableLockStores, serverOf } from './paired-scripts.js';
+import { permitHolders, RedisPermits } from './permits.js';
 import {
   PLACE_RULES,
   answersIn,
@@ -41,8 +43,6 @@ import {
   type RedisTarget,
   type RedisScript,
 } from './server/index.js';
-import { pairableLockStores, serverOf } from './paired-scripts.js';
-import { permitHolders, RedisPermits } from './permits.js';
 import { queueBeside, queueInMessage, updateWaitQueue } from './wait-queue.js';
 
 interface RedisStoreSettings {

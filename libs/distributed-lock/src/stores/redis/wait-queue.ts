@@ -1,4 +1,4 @@
-import type { WaitQueueChange, WaitQueueState } from '../../locks/index.js';
+import type { WaitQueueChange, WaitQueueState } from '../../core/index.js';
 import { releaseChannel, script, wholeMs, type ScriptRunner } from './server/index.js';
 
 /**

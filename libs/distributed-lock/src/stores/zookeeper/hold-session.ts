@@ -1,4 +1,4 @@
-import { backoffMs } from '../../locks/index.js';
+import { backoffMs } from '../../core/index.js';
 import { ConnectionLost, type ZkConnection } from './zk-connection.js';
 import { hasZkCode, NO_TICKET, ZkCode, type SessionTicket } from './zk-protocol.js';
 

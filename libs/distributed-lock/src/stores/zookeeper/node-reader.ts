@@ -7,7 +7,8 @@ import {
   withinTime,
   type KeyWatch,
   type BackoffPolicy,
-} from '../../locks/index.js';
+} from '../../core/index.js';
+import type { ZkConnection } from './zk-connection.js';
 import {
   hasZkCode,
   NODE_DELETED,
@@ -18,7 +19,6 @@ import {
   type JuteReader,
   type ZkNode,
 } from './zk-protocol.js';
-import type { ZkConnection } from './zk-connection.js';
 
 /** After so much silence, another connection is tried. */
 const PATIENCE_MS = 3_000;

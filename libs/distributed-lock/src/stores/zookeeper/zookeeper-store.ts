@@ -21,7 +21,7 @@ import {
   type ReleaseAnswer,
   type ReleaseRequest,
   type RenewalAnswer,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import { again, ConnectionSlots, HoldSession, type OpenConnection } from './hold-session.js';
 import { askOwnNode, createLockNode, createRoot, endSession, ownerOf, pathOf } from './lock-node.js';
 import { NodeReader } from './node-reader.js';

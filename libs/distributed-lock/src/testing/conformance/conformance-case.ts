@@ -1,4 +1,4 @@
-import type { LockStore } from '../../locks/index.js';
+import type { LockStore } from '../../core/index.js';
 
 /**
  * What a conformance case needs of the store under test. One harness serves all cases, one after the other.

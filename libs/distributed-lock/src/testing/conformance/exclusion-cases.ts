@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 
-import type { LockStore } from '../../locks/index.js';
+import type { LockStore } from '../../core/index.js';
 import type { ConformanceCase } from './conformance-case.js';
 import {
   assertRemaining,

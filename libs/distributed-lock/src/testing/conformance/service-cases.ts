@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 
-import { hasCode, LockService, type LockStore } from '../../locks/index.js';
+import { hasCode, LockService, type LockStore } from '../../core/index.js';
 import type { ConformanceCase, LockStoreHarness } from './conformance-case.js';
 import { withRenewableTtl } from './stalls.js';
 import {

@@ -1,5 +1,5 @@
 /* Lets the conformance cases that keep a lease alive tell a slow machine from a faulty store. */
-import type { LockStore } from '../../locks/index.js';
+import type { LockStore } from '../../core/index.js';
 import { pause, shortTtlMs } from './steps.js';
 
 const FIRST_TTL_MS = 4_500;

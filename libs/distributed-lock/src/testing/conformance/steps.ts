@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 
-import type { Busy, Claim, Grant, LockStore } from '../../locks/index.js';
+import type { Busy, Claim, Grant, LockStore } from '../../core/index.js';
 import { pollUntilDue } from '../poll.js';
 import type { LockStoreHarness } from './conformance-case.js';
 

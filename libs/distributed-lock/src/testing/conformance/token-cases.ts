@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 
-import { systemClock } from '../../locks/index.js';
+import { systemClock } from '../../core/index.js';
 import type { ConformanceCase } from './conformance-case.js';
 import {
   assertRemaining,

@@ -1,6 +1,6 @@
 import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import type { Dialect, TablePlace } from '../../sql/index.js';
 
 /** TypeORM 0.3 knows it as `connection`. */

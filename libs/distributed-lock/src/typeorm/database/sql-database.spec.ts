@@ -5,7 +5,7 @@ import { join } from 'node:path';
 
 import { DataSource, EntitySchema } from 'typeorm';
 
-import { hasCode } from '../../locks/index.js';
+import { hasCode } from '../../core/index.js';
 import { retryTransient } from '../../sql/index.js';
 import { databaseOf, requireSharedDatabase } from './sql-database.js';
 

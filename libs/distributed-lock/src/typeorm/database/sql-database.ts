@@ -1,6 +1,6 @@
 import type { DataSource, DataSourceOptions } from 'typeorm';
 
-import { WarnOnce } from '../../locks/index.js';
+import { WarnOnce } from '../../core/index.js';
 import {
   type MysqlDriver,
   type MysqlSettings,

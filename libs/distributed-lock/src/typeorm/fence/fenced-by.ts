@@ -6,7 +6,7 @@ import {
   LockConfigInvalidError,
   type LockKey,
   lockKey,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 
 /**
  * What happens to a write to a fenced entity that carries no token. In each case there is an event.

@@ -7,7 +7,7 @@ import {
   LockKeyInvalidError,
   matchKey,
   renderKey,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import { fenceNotes, type UnfencedWrites } from './fenced-by.js';
 import { changesSample, keepsText } from './key-transformers.js';
 

@@ -3,7 +3,7 @@ import {
   labelledKey,
   LockConfigInvalidError,
   withHandedOver,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 
 /**
  * Runs `work` under the token of a lock that its caller holds, in another process.

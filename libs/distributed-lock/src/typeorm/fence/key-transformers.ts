@@ -2,7 +2,7 @@
 // entity's value, and the database compares it with the stored one.
 import type { EntityMetadata } from 'typeorm';
 
-import { canonicalText } from '../../locks/index.js';
+import { canonicalText } from '../../core/index.js';
 
 type TransformedColumn = Pick<EntityMetadata['columns'][number], 'transformer'>;
 

@@ -33,8 +33,10 @@ import {
   type Lease,
   LockConfigInvalidError,
   type LockService,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
+import { fenceTable, replacedName, TenantKeys, StaleSessions } from '../../sql/fence/index.js';
+import { SessionWatch } from '../../sql/transaction/index.js';
 import {
   dialectOf,
   noTurns,
@@ -46,7 +48,6 @@ import {
   requirePrimaryReads,
   requireSharedDatabase,
 } from '../database/index.js';
-import { fenceTable, replacedName, TenantKeys, StaleSessions } from '../../sql/fence/index.js';
 import {
   cascadesOf,
   fencedEntitiesOf,
@@ -56,32 +57,31 @@ import {
   type UnfencedWrites,
 } from '../fence/index.js';
 import { makeWritesKnown } from '../migrations/index.js';
-import { BuilderGuards } from './builder-guards.js';
-import { currentPersistCall, isUnfenced } from './call-context.js';
-import { DataSourceFence } from './data-source-fence.js';
-import { EntityManagers } from './entity-managers.js';
-import { GuardExpressions } from './guard-expression.js';
-import { GuardPolicy, NO_STORE } from './guard-policy.js';
+import { currentPersistCall, isUnfenced } from './calls/call-context.js';
+import { bypassQueryCacheUnderLocks } from './calls/query-cache.js';
+import { trackHttpRequests, trackQuery } from './calls/request-reads.js';
+import { DataSourceFence } from './fence/data-source-fence.js';
 import { RunnerGuard } from './guarded-runner.js';
-import { JunctionGuard } from './junction-guard.js';
-import { keepsItsValues, PreparedStatements } from './prepared-statements.js';
-import { bypassQueryCacheUnderLocks } from './query-cache.js';
-import { checkCascade, Refusals } from './refusals.js';
-import { installOnEachInitialize } from './reinitialize.js';
-import { trackHttpRequests, trackQuery } from './request-reads.js';
-import { type ReadBeforeLock, RowReadings } from './row-readings.js';
-import { FencedReads, RowStamps } from './row-stamps.js';
-import type { SharedByGuards } from './shared-by-guards.js';
-import { SingleSaves } from './single-save/single-saves.js';
-import { SessionWatch } from '../../sql/transaction/index.js';
-import { IdleLimits } from './idle-transactions.js';
-import { StatementCheck } from './statement-check.js';
-import { Transactions } from './transactions.js';
-import { followBuilders } from './typeorm-hooks.js';
-import { WriteAccess } from './write-access.js';
-import { TokenValues, WriteGuard } from './write-guard.js';
-import { tolerateFailedRaises } from './write-probes.js';
-import { WriteTokens } from './write-tokens.js';
+import { GuardExpressions } from './hooks/guard-expression.js';
+import { keepsItsValues, PreparedStatements } from './hooks/prepared-statements.js';
+import { installOnEachInitialize } from './hooks/reinitialize.js';
+import { followBuilders } from './hooks/typeorm-hooks.js';
+import { GuardPolicy, NO_STORE } from './policy/guard-policy.js';
+import { checkCascade, Refusals } from './policy/violations.js';
+import { WriteTokens } from './policy/write-tokens.js';
+import { type ReadBeforeLock, RowReadings } from './reads/read-tracker.js';
+import { IdleLimits } from './transactions/idle-transactions.js';
+import { Transactions } from './transactions/transactions.js';
+import { BuilderGuards } from './writes/builder-guards.js';
+import { EntityManagers } from './writes/entity-managers.js';
+import type { SharedByGuards } from './writes/guard-dependencies.js';
+import { JunctionGuard } from './writes/junction-guard.js';
+import { FencedReads, RowStamps } from './writes/row-stamps.js';
+import { SingleSaves } from './writes/single-saves.js';
+import { StatementCheck } from './writes/statement-check.js';
+import { WriteAccess } from './writes/write-access.js';
+import { TokenValues, WriteGuard } from './writes/write-guard.js';
+import { tolerateFailedRaises } from './writes/write-probes.js';
 
 /** How writes are guarded. */
 export interface GuardOptions {

@@ -1,22 +1,22 @@
 import type { QueryRunner } from 'typeorm';
 
-import { FencedOutError, isLive } from '../../locks/index.js';
+import { FencedOutError, isLive } from '../../core/index.js';
+import type { StaleSessions } from '../../sql/fence/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
-import type { BuilderGuards } from './builder-guards.js';
 import { Statement } from './connection/statement.js';
 import { bypassesQueue, bypassQueue } from './connection/statement-queue.js';
-import { isAboutToken, isLaxSession, isRefusedNull } from './guard-expression.js';
-import { IdempotentWrites } from './idempotent-writes.js';
-import type { GuardedWrite } from './outer-transactions.js';
-import { PoolWaits } from './pool-waits.js';
-import type { PreparedStatements } from './prepared-statements.js';
-import { Rollbacks } from './rollbacks.js';
-import type { SharedByGuards } from './shared-by-guards.js';
-import type { IdleLimits } from './idle-transactions.js';
-import type { StatementCheck } from './statement-check.js';
-import { TransactionOwners } from './transaction-owners.js';
-import type { Isolation } from './transactions.js';
-import type { StaleSessions } from '../../sql/fence/index.js';
+import { isAboutToken, isLaxSession, isRefusedNull } from './hooks/guard-expression.js';
+import type { PreparedStatements } from './hooks/prepared-statements.js';
+import type { GuardedWrite } from './resume/outer-transactions.js';
+import { IdempotentWrites } from './transactions/idempotent-writes.js';
+import type { IdleLimits } from './transactions/idle-transactions.js';
+import { PoolWaits } from './transactions/pool-waits.js';
+import { Rollbacks } from './transactions/rollbacks.js';
+import { TransactionOwners } from './transactions/transaction-owners.js';
+import type { Isolation } from './transactions/transactions.js';
+import type { BuilderGuards } from './writes/builder-guards.js';
+import type { SharedByGuards } from './writes/guard-dependencies.js';
+import type { StatementCheck } from './writes/statement-check.js';
 
 type Query = (sql: string, ...rest: unknown[]) => Promise<unknown>;
 type Start = (isolation?: Isolation) => Promise<void>;

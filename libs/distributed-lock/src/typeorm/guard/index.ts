@@ -1,4 +1,4 @@
-export { Unfenced, unfenced } from './call-context.js';
+export { Unfenced, unfenced } from './calls/call-context.js';
 export {
   type DataSourceGuard,
   guardDataSource,
@@ -8,6 +8,6 @@ export {
   guardsOfLease,
 } from './guard-data-source.js';
 export { pinnedTransaction } from './pinned-transaction.js';
-export { usualIdleLimitMs } from './idle-transactions.js';
-export type { Isolation } from './transactions.js';
+export { usualIdleLimitMs } from './transactions/idle-transactions.js';
+export type { Isolation } from './transactions/transactions.js';
 export { RolledBackAtCommitError } from '../../sql/fence/index.js';

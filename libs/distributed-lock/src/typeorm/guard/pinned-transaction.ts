@@ -1,9 +1,9 @@
 import type { EntityManager, QueryRunner } from 'typeorm';
 
-import { type Lease } from '../../locks/index.js';
+import { type Lease } from '../../core/index.js';
 import { longestSilenceMs, requireLevel, runPinned } from '../../sql/fence/index.js';
 import type { DataSourceGuard } from './guard-data-source.js';
-import type { Isolation } from './transactions.js';
+import type { Isolation } from './transactions/transactions.js';
 
 export interface PinnedTransactionOptions {
   /** The locks whose fence is pinned. */

@@ -2,7 +2,7 @@ import { createHash } from 'node:crypto';
 
 import type { QueryRunner } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import { type Dialect } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 

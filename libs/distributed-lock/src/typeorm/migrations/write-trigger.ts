@@ -1,6 +1,6 @@
 import type { DataSource, QueryRunner } from 'typeorm';
 
-import { escapePattern } from '../../locks/index.js';
+import { escapePattern } from '../../core/index.js';
 import { type Dialect } from '../../sql/index.js';
 import { dialectOf, MethodLayer, dataSourceOf } from '../database/index.js';
 import { derivedName, quoteName, runStatements, tableName, type TableName, tableOf } from './token-column.js';

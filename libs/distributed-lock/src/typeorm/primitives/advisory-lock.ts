@@ -11,7 +11,7 @@ import {
   LockConfigInvalidError,
   LockTimeoutError,
   StoreUnavailableError,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import {
   countdown,
   type Dialect,

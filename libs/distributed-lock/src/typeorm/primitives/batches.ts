@@ -8,10 +8,9 @@ import {
   type Repository,
 } from 'typeorm';
 
-import { LeaseLostError, LockConfigInvalidError, newOwnerId, requireDurationMs } from '../../locks/index.js';
+import { LeaseLostError, LockConfigInvalidError, newOwnerId, requireDurationMs } from '../../core/index.js';
 import { NOW_MS } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
-import { affectedRows, type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
 import {
   boundedWrite,
   requireRowLocks,
@@ -20,6 +19,7 @@ import {
   transactionWithin,
   withLockLimit,
 } from './bounded.js';
+import { affectedRows, type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
 
 /** Which rows a batch takes. */
 export interface BatchChoice<E extends ObjectLiteral> extends TimeoutOption, DataSourceChoice {

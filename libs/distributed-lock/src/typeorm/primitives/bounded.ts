@@ -6,7 +6,7 @@ import {
   LockTimeoutError,
   numberRules,
   unlessAnswered,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import { countdown, driverCode, retryTransient, withMysqlLockLimit } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 import { guardOf } from '../guard/index.js';

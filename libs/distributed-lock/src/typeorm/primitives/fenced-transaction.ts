@@ -1,13 +1,13 @@
 import type { DataSource, EntityManager } from 'typeorm';
 
-import { dataSourceOf } from '../database/index.js';
 import {
   convertOptions,
   type OptionRules,
   type Lease,
   LockConfigInvalidError,
   requireLease,
-} from '../../locks/index.js';
+} from '../../core/index.js';
+import { dataSourceOf } from '../database/index.js';
 import {
   type DataSourceGuard,
   guardOf,

@@ -1,6 +1,6 @@
 import type { DataSource, ObjectLiteral, Repository } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import { guardOf } from '../guard/index.js';
 
 /** What {@link fenced} returns: four methods of a repository. */

@@ -1,6 +1,6 @@
 import type { DeepPartial, FindOneOptions, FindOptionsWhere, ObjectLiteral, Repository } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import { driverCode } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 import { guardOf } from '../guard/index.js';

@@ -1,6 +1,6 @@
 import type { EntityManager } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import type { Attempt } from '../../idempotency/index.js';
 
 /**

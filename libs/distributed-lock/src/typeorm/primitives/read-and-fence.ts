@@ -1,6 +1,5 @@
 import type { DataSource, EntityManager, EntityTarget, ObjectLiteral } from 'typeorm';
 
-import { dataSourceOf } from '../database/index.js';
 import {
   convertOptions,
   type OptionRules,
@@ -8,7 +7,8 @@ import {
   type Lease,
   LockConfigInvalidError,
   LockNotHeldError,
-} from '../../locks/index.js';
+} from '../../core/index.js';
+import { dataSourceOf } from '../database/index.js';
 import { type DataSourceGuard, guardOf, guardsOfLease } from '../guard/index.js';
 
 /** Options of {@link readAndFence}. */

@@ -6,7 +6,8 @@ import {
   type Repository,
 } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
+import { dialectOf, dataSourceOf } from '../database/index.js';
 import {
   busyError,
   isBusy,
@@ -16,7 +17,6 @@ import {
   transactionWithin,
   withLockLimit,
 } from './bounded.js';
-import { dialectOf, dataSourceOf } from '../database/index.js';
 import { type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
 
 /** Options of {@link withRowLock}. */

@@ -1,6 +1,6 @@
 import type { DataSource, EntityTarget, ObjectLiteral, Repository } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import { guardedDataSources } from '../guard/index.js';
 
 /**

@@ -1,9 +1,9 @@
 import { In, IsNull, type FindOptionsWhere, type ObjectLiteral, type Repository } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../locks/index.js';
-import { affectedRows, type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import { boundedWrite, timeoutOf, type TimeoutOption } from './bounded.js';
 import { idOf } from './row-lock.js';
+import { affectedRows, type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
 
 /** Options of {@link transition}. */
 export interface TransitionOptions<P extends string = string> extends TimeoutOption, DataSourceChoice {

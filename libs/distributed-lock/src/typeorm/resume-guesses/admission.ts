@@ -15,7 +15,7 @@ import {
   resume,
   RetainedLocks,
   type Timer,
-} from '../../locks/index.js';
+} from '../../core/index.js';
 import { warnOfGuess } from './guess-warnings.js';
 import { watchedBy, type WatchedTransaction } from './watched-transaction.js';
 

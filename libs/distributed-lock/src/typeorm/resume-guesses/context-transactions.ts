@@ -1,7 +1,7 @@
 /* Guesses from the async context and the HTTP request which transactions the running code belongs to. `ResumeGuesses` calls it. */
 import type { QueryRunner } from 'typeorm';
 
-import { currentRequest, type RequestScope } from '../../locks/index.js';
+import { currentRequest, type RequestScope } from '../../core/index.js';
 import type { GuardPort, OpenTransaction } from './guard-port.js';
 
 const MOST_RUNNERS = 4;

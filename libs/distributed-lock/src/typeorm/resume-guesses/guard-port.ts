@@ -1,7 +1,7 @@
 /* What this folder needs from the guard. `guard/resume-rules.ts` provides it. */
 import type { QueryRunner } from 'typeorm';
 
-import type { Lease, RetainedLocks } from '../../locks/index.js';
+import type { Lease, RetainedLocks } from '../../core/index.js';
 import type { FencedEntity } from '../fence/index.js';
 import type { RowChange } from './row-changes.js';
 

@@ -8,7 +8,7 @@
  *
  * No statement shows which read its values come from. A write after a new read passes, because correct programs send just that.
  */
-import { type Hold, nextMoment } from '../../locks/index.js';
+import { type Hold, nextMoment } from '../../core/index.js';
 import type { GuardPort, ObservedStatement, OpenTransaction } from './guard-port.js';
 import { overwrites, type RowChange } from './row-changes.js';
 import { tablesNamedIn } from './table-names.js';

@@ -1,5 +1,5 @@
 /* The guesses for one DataSource. The guard creates it unless `resume` is `explicit`, and reports its calls and statements to it. */
-import type { Candidate, Hold } from '../../locks/index.js';
+import type { Candidate, Hold } from '../../core/index.js';
 import { takeOnGuess } from './admission.js';
 import { ContextTransactions } from './context-transactions.js';
 import type { GuardPort, OpenTransaction } from './guard-port.js';

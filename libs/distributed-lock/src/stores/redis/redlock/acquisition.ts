@@ -7,7 +7,7 @@ import {
   type Claim,
   type Grant,
   type BackoffPolicy,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import { Ballot } from './ballot.js';
 import { majorityOf, poll } from './poll.js';
 import type { GrantAnswer, RedlockNode } from './redlock-node.js';

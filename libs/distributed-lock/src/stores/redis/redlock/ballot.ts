@@ -1,4 +1,4 @@
-import type { Busy } from '../../../locks/index.js';
+import type { Busy } from '../../../core/index.js';
 import { majorityOf } from './poll.js';
 import type { Granted, GrantAnswer, RedlockNode, Taken } from './redlock-node.js';
 

@@ -3,7 +3,7 @@ import {
   LockConfigInvalidError,
   rootCauseMessage,
   StoreUnavailableError,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import { readInfo, requireUsable, type ServerInfo } from '../server/index.js';
 import { majorityOf } from './poll.js';
 import type { RedlockNode } from './redlock-node.js';

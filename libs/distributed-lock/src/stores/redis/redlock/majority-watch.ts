@@ -1,4 +1,4 @@
-import type { KeyWatch } from '../../../locks/index.js';
+import type { KeyWatch } from '../../../core/index.js';
 import { majorityOf } from './poll.js';
 import type { RedlockNode } from './redlock-node.js';
 

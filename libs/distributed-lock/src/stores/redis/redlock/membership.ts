@@ -1,10 +1,10 @@
 import { randomBytes } from 'node:crypto';
 
-import { jittered, LockConfigInvalidError, systemClock } from '../../../locks/index.js';
+import { jittered, LockConfigInvalidError, systemClock } from '../../../core/index.js';
 import { LONGEST_ACQUISITION_MS } from './acquisition.js';
 import { majorityOf, poll } from './poll.js';
-import { tooFewVotes, type Said } from './too-few-votes.js';
 import { wrongSize, type LookAnswer, type RedlockNode } from './redlock-node.js';
+import { tooFewVotes, type Said } from './too-few-votes.js';
 
 type Member = Extract<LookAnswer, { kind: 'member' }>;
 type Joining = Extract<LookAnswer, { kind: 'joining' }>;

@@ -7,7 +7,7 @@ import {
   type Claim,
   type KeyWatch,
   type ReleaseRequest,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import {
   messageOf,
   redisKeys,

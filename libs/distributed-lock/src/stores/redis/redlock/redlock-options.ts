@@ -1,6 +1,6 @@
 import type { ConnectionOptions } from 'node:tls';
 
-import { LockConfigInvalidError } from '../../../locks/index.js';
+import { LockConfigInvalidError } from '../../../core/index.js';
 import {
   connectToServer,
   requireKeyPrefix,

@@ -15,12 +15,12 @@ import {
   type ReleaseAnswer,
   type ReleaseRequest,
   type RenewalAnswer,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import { messageOf, RedisProcessRegistry, requireAccepted } from '../server/index.js';
 import { Acquisition } from './acquisition.js';
 import { checkServers } from './boot-check.js';
-import { Membership } from './membership.js';
 import { watchMajority } from './majority-watch.js';
+import { Membership } from './membership.js';
 import { majorityOf, poll } from './poll.js';
 import {
   RedlockNode,

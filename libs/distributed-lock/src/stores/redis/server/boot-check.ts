@@ -9,7 +9,7 @@ import {
   StoreUnavailableError,
   systemClock,
   withinTime,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import { messageOf, type RedisConnection } from './connection.js';
 import { script, ScriptRunner } from './scripts.js';
 

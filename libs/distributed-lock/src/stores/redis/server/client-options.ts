@@ -4,7 +4,7 @@ import type { ConnectionOptions } from 'node:tls';
 import type { RedisOptions } from 'ioredis';
 
 import { mergeTls, normalizeRedisUrl, takeTlsParameters } from '../../../addresses/index.js';
-import type { OptionRules } from '../../../locks/index.js';
+import type { OptionRules } from '../../../core/index.js';
 
 /** Login and TLS for Sentinel and Cluster. For a single server, put the login in the URL. */
 export interface RedisAccess {

@@ -10,7 +10,7 @@ import {
   sanitizedError,
   unlessAnswered,
   type BackoffPolicy,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import { serverOptions, sharesLoginWithSentinels, type RedisAccess } from './client-options.js';
 
 export type { RedisAccess };

@@ -1,4 +1,4 @@
-import { LockConfigInvalidError } from '../../../locks/index.js';
+import { LockConfigInvalidError } from '../../../core/index.js';
 
 /** The Redis keys of one lock. */
 export interface RedisKeys {

@@ -1,4 +1,4 @@
-import type { ProcessRegistry, PostedReport, ProcessReport } from '../../../locks/index.js';
+import type { ProcessRegistry, PostedReport, ProcessReport } from '../../../core/index.js';
 import { type RedisConnection } from './connection.js';
 import { script, ScriptRunner, wholeMs } from './scripts.js';
 

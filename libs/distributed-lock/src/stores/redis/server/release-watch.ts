@@ -5,7 +5,7 @@ import {
   type BackoffPolicy,
   type KeyWatch,
   type SubscriberConnection,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import type { RedisConnection, RedisSubscriber } from './connection.js';
 
 const RECONNECTS: BackoffPolicy = { firstMs: 200, factor: 1 };

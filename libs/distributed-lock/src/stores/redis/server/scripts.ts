@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto';
 
-import { markUnsent, nextTurn } from '../../../locks/index.js';
+import { markUnsent, nextTurn } from '../../../core/index.js';
 import { messageOf, type RedisClient, type RedisConnection } from './connection.js';
 
 /** A script with its digest, so that only the digest travels. */

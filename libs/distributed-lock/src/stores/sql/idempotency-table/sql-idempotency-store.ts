@@ -1,4 +1,4 @@
-import { LockConfigInvalidError, type LockStore, remakable } from '../../../locks/index.js';
+import { LockConfigInvalidError, type LockStore, remakable } from '../../../core/index.js';
 import type {
   ClaimAnswer,
   FinalAnswer,
@@ -25,7 +25,6 @@ import {
 } from '../../../sql/index.js';
 import { LeaseTableStore } from '../lease-table/index.js';
 import { mysqlRecords } from './mysql-records.js';
-import { postgresRecords, sqliteRecords } from './standard-records.js';
 import {
   answerOf,
   LONGEST_BATCHED_BODY,
@@ -33,6 +32,7 @@ import {
   type RecordStatements,
   type Session,
 } from './records.js';
+import { postgresRecords, sqliteRecords } from './standard-records.js';
 
 const DEFAULT_POOL_SIZE = 4;
 /** Shorter leases would be over before a busy database has answered. */

@@ -1,4 +1,4 @@
-import { newOwnerId, runOutside } from '../../../locks/index.js';
+import { newOwnerId, runOutside } from '../../../core/index.js';
 import { countdown, OwnConnections, removeOldRows, type SqlDatabase } from '../../../sql/index.js';
 import type { LeaseStatements } from './lease-statements.js';
 

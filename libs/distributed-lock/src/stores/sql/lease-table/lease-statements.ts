@@ -7,7 +7,7 @@ import {
   type ReleaseRequest,
   type WaitQueueChange,
   type WaitQueueState,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import { type Dialect, NOW_MICROS, type OldRows, type Step } from '../../../sql/index.js';
 
 /** One connection of our own: every statement commits by itself. */

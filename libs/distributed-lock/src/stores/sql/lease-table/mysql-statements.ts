@@ -1,4 +1,4 @@
-import type { Claim, ReleaseRequest } from '../../../locks/index.js';
+import type { Claim, ReleaseRequest } from '../../../core/index.js';
 import { type MysqlOperation, NOW_MICROS, stepsOf } from '../../../sql/index.js';
 import {
   acquireResponseOf,

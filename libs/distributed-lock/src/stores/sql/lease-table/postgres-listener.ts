@@ -12,7 +12,7 @@ import {
   type SubscriberConnection,
   systemClock,
   withinTime,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import {
   cut,
   isBehindPooler,

@@ -3,7 +3,7 @@ import {
   LockConfigInvalidError,
   type PostedReport,
   type ProcessReport,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import { type Dialect, isRefused, NOW_MICROS, tableIn, type TablePlace } from '../../../sql/index.js';
 import { rowsOf, type Session } from './lease-statements.js';
 

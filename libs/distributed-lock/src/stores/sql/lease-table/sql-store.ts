@@ -15,7 +15,7 @@ import {
   type RenewalAnswer,
   type WaitQueueChange,
   type WaitQueueState,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import {
   type BatchCall,
   Batcher,
@@ -30,12 +30,12 @@ import {
   type TablePlace,
   type SqlDatabase,
 } from '../../../sql/index.js';
-import { PostgresListener } from './postgres-listener.js';
 import { LeasePurge } from './lease-purge.js';
 import { acquireResponseOf, grantName, type LeaseStatements, type Session } from './lease-statements.js';
 import { mysqlStatements } from './mysql-statements.js';
-import { processTableSql, ProcessTable } from './process-table.js';
+import { PostgresListener } from './postgres-listener.js';
 import { postgresStatements } from './postgres-statements.js';
+import { processTableSql, ProcessTable } from './process-table.js';
 import { sqliteStatements } from './sqlite-statements.js';
 
 const DEFAULT_POOL_SIZE = 4;

@@ -1,4 +1,4 @@
-import type { WaitQueueChange, WaitQueueState } from '../../../locks/index.js';
+import type { WaitQueueChange, WaitQueueState } from '../../../core/index.js';
 import { type Dialect, NOW_MICROS, NOW_MS } from '../../../sql/index.js';
 import { rowsOf, type Session } from './lease-statements.js';
 

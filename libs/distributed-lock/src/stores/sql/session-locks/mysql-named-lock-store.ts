@@ -8,7 +8,7 @@ import {
   type LockStore,
   remakable,
   Waiters,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import {
   driverCode,
   NOW_MICROS,

@@ -1,4 +1,4 @@
-import { type Claim, type KeyWatch, unlessAnswered } from '../../../locks/index.js';
+import { type Claim, type KeyWatch, unlessAnswered } from '../../../core/index.js';
 import {
   countdown,
   cut,

@@ -7,11 +7,11 @@ import {
   type LockStore,
   remakable,
   Waiters,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
+import { isBehindPooler, tableIn, type SqlDatabase } from '../../../sql/index.js';
 import { DEFAULT_LEASE_TABLE, leaseStatements, rowsOf } from '../lease-table/index.js';
 import type { LockSession, Look, SessionLocks } from './pinned-session.js';
 import { SessionLockStore } from './session-lock-store.js';
-import { isBehindPooler, tableIn, type SqlDatabase } from '../../../sql/index.js';
 
 export function advisoryLockStore(database: SqlDatabase, table = DEFAULT_LEASE_TABLE): LockStore {
   return remakable(

@@ -11,7 +11,7 @@ import type {
   RenewalAnswer,
   WaitQueueChange,
   WaitQueueState,
-} from '../../../locks/index.js';
+} from '../../../core/index.js';
 import { OwnConnections, retryTransient, storedKey, type SqlDatabase } from '../../../sql/index.js';
 import {
   busyFor,

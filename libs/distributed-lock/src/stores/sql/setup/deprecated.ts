@@ -1,4 +1,4 @@
-import { warnDeprecated } from '../../../locks/index.js';
+import { warnDeprecated } from '../../../core/index.js';
 
 /** @deprecated `createLockTables()` creates all tables. */
 export interface LockTablesOptions {

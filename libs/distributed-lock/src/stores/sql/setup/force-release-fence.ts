@@ -4,9 +4,9 @@ import {
   LockConfigInvalidError,
   StoreUnavailableError,
   type TokenCheck,
-} from '../../../locks/index.js';
-import { OwnConnections, type SqlDatabase, type SqlSession } from '../../../sql/index.js';
+} from '../../../core/index.js';
 import { FenceRows } from '../../../sql/fence/index.js';
+import { OwnConnections, type SqlDatabase, type SqlSession } from '../../../sql/index.js';
 
 /** Of the time that the lock service waits. So we can still say why it failed. */
 const SHARE = 0.9;

@@ -1,5 +1,6 @@
 import type { InspectionTerms, ServerReport } from '../../../addresses/index.js';
-import { systemClock } from '../../../locks/index.js';
+import { systemClock } from '../../../core/index.js';
+import { FENCE_TABLE } from '../../../sql/fence/index.js';
 import {
   type Dialect,
   isRefused,
@@ -9,7 +10,6 @@ import {
   type OwnSession,
   type SqlDatabase,
 } from '../../../sql/index.js';
-import { FENCE_TABLE } from '../../../sql/fence/index.js';
 import { DEFAULT_IDEMPOTENCY_TABLE } from '../idempotency-table/index.js';
 import { PROCESS_TABLE } from '../lease-table/index.js';
 

@@ -1,5 +1,5 @@
+import { LockConfigInvalidError, type LockStore, readOptions } from '../../../core/index.js';
 import type { IdempotencyStore } from '../../../idempotency/index.js';
-import { LockConfigInvalidError, type LockStore, readOptions } from '../../../locks/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSource } from '../../../sql/index.js';
 import { recordTableStore } from '../idempotency-table/index.js';
 import { leaseTableStore } from '../lease-table/index.js';

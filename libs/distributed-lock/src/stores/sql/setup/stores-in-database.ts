@@ -1,12 +1,12 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { StoresAt, StoresAtOptions } from '../../../addresses/index.js';
-import { hasCode } from '../../../locks/index.js';
+import { hasCode } from '../../../core/index.js';
+import { type DatabaseAddress, databaseAt } from '../../../sql/drivers/index.js';
 import { countdown } from '../../../sql/index.js';
+import { recordTableStore } from '../idempotency-table/index.js';
 import { ForceReleaseFence } from './force-release-fence.js';
 import { inspectDatabase } from './inspect-database.js';
-import { recordTableStore } from '../idempotency-table/index.js';
-import { type DatabaseAddress, databaseAt } from '../../../sql/drivers/index.js';
 import { lockStoreIn } from './sql-stores.js';
 
 /**

@@ -1,7 +1,7 @@
 /* All that the guard stores about one query runner. `Transactions.connectionOf()` creates it, and each `Statement` refers to it. */
 import type { QueryRunner } from 'typeorm';
 
-import type { Lease } from '../../../locks/index.js';
+import type { Lease } from '../../../core/index.js';
 import { StatementQueue } from './statement-queue.js';
 import type { GuardedTransaction as Transaction } from './transaction.js';
 

@@ -4,7 +4,7 @@
  */
 import type { QueryRunner } from 'typeorm';
 
-import { ContextSlot } from '../context-slot.js';
+import { ContextSlot } from '../hooks/context-slot.js';
 
 /**
  * A first-in, first-out lock. A turn ends when TypeORM has the statement, not when the server responds: a query subscriber may await a

@@ -1,9 +1,9 @@
 /* The facts about one SQL statement, each derived once. `RunnerGuard` builds it, and passes it to every check. */
 import type { QueryRunner } from 'typeorm';
 
-import { contextLeases, type Lease } from '../../../locks/index.js';
+import { contextLeases, type Lease } from '../../../core/index.js';
 import { type Control, controlOf, type Dialect, type SqlWrite, writesOf } from '../../../sql/index.js';
-import { isUnfenced } from '../call-context.js';
+import { isUnfenced } from '../calls/call-context.js';
 import type { ConnectionState } from './connection-state.js';
 import { bypassesQueue } from './statement-queue.js';
 import type { GuardedTransaction as Transaction } from './transaction.js';

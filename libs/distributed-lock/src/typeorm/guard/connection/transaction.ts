@@ -1,7 +1,7 @@
 /* What the guard knows about one transaction of a DataSource, beyond the shared rules. `Transactions` creates it and drives its transitions. */
 import type { QueryRunner } from 'typeorm';
 
-import type { FencedOutError, Lease, LocksTogether } from '../../../locks/index.js';
+import type { FencedOutError, Lease, LocksTogether } from '../../../core/index.js';
 import { driverCode } from '../../../sql/index.js';
 import { type SessionEndedError, Transaction } from '../../../sql/transaction/index.js';
 

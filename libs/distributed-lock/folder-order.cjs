@@ -1,0 +1,49 @@
+/**
+ * The order of the inner folders of the larger layers. `.dependency-cruiser.cjs` enforces it.
+ *
+ * A file may import only from its own folder and from those listed before it. The files that stand directly in a layer come last.
+ */
+module.exports = {
+  core: [
+    'runtime',
+    'keys',
+    'context',
+    'store',
+    'options',
+    'leases',
+    'activity',
+    'holds',
+    'acquisition',
+    'locks',
+    'scheduling',
+    'compatibility',
+  ],
+  idempotency: ['result-classes', 'serialization', 'records', 'claims', 'compatibility', 'attempts'],
+  nest: [
+    'framework',
+    'errors',
+    'transports',
+    'providers',
+    'methods',
+    'locked',
+    'requests',
+    'compatibility',
+    'idempotent',
+    'filters',
+    'injection',
+    'diagnostics',
+    'boot',
+  ],
+  'typeorm/guard': [
+    'hooks',
+    'presumed-rows',
+    'calls',
+    'connection',
+    'policy',
+    'transactions',
+    'resume',
+    'fence',
+    'reads',
+    'writes',
+  ],
+};

@@ -1,0 +1,197 @@
+import { describeDuration, describeHolder, shellCommand } from '../activity/format.js';
+import { longHoldMs } from '../activity/holders.js';
+import { shuttingDown } from '../context/lifecycle.js';
+import type { HoldOptions } from '../holds/hold-options.js';
+import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
+import type { Clock } from '../runtime/clock.js';
+import { LockTimeoutError, StoreUnavailableError, type LockHolder } from '../runtime/errors.js';
+import { isSilent, NoAnswer, retryBusyAfterMs, Wait, type WaitLimit } from '../runtime/wait.js';
+import type { Busy, KeyWatch, LockStore } from '../store/store.js';
+
+/*
+ * The timeout, backoff and final error of one caller. `acquiring.ts` decides which caller goes next.
+ */
+
+/** A lock request with validated, complete options. */
+export interface LockRequest extends HoldOptions {
+  /** Monotonic time from which `waitMs` counts. */
+  readonly requestedAtMs: number;
+  readonly signal: AbortSignal | undefined;
+  /** Aborts when the process stops and has no more time for this call. */
+  readonly closing: AbortSignal;
+}
+
+/** What a `LOCK_TIMEOUT` tells the caller to change. A function is called when the time is over. */
+export type TimeoutAdvice = string | (() => string | undefined);
+
+/** The store failed or timed out. */
+export interface Unanswered {
+  readonly kind: 'unanswered';
+  readonly cause: unknown;
+}
+
+/** The timeout of an attempt at the very end of `waitMs`. */
+const SHORTEST_TRY_MS = 250;
+/** With `waitMs: 0` there is only one try. */
+const SINGLE_TRY_MS = 1_000;
+/** If a try takes longer, it is better to send another one, perhaps on a new connection. */
+const LONGEST_TRY_MS = 2_000;
+
+/** How long one caller waits, and which error it gets in the end. */
+export class AcquirePolicy {
+  tries = 0;
+
+  constructor(
+    private readonly clock: Clock,
+    readonly request: LockRequest,
+    private readonly advice: TimeoutAdvice | undefined,
+  ) {}
+
+  get waitedMs(): number {
+    return this.clock.monotonicMs() - this.request.requestedAtMs;
+  }
+
+  get remainingMs(): number {
+    return Math.max(0, this.request.timing.waitMs - this.waitedMs);
+  }
+
+  get limit(): WaitLimit {
+    const { signal, closing } = this.request;
+    return { timeoutMs: this.remainingMs, signals: signal ? [signal, closing] : [closing] };
+  }
+
+  /** The timeout of one attempt. */
+  get attemptTimeoutMs(): number {
+    const { waitMs, ttlMs } = this.request.timing;
+    const budgetMs = waitMs === 0 ? SINGLE_TRY_MS : Math.max(this.remainingMs, SHORTEST_TRY_MS);
+    return Math.min(budgetMs, ttlMs / 2, LONGEST_TRY_MS);
+  }
+
+  /** The final error if the last attempt failed or timed out. */
+  unavailable({ cause }: Unanswered): StoreUnavailableError {
+    const { key, store } = this.request;
+    const problem =
+      cause instanceof Error && !(cause instanceof NoAnswer)
+        ? `failed: ${cause.message.slice(0, 300)}`
+        : 'did not respond';
+    return new StoreUnavailableError(
+      `Lock "${key}" was not taken within ${this.#waited}, because store "${store}" ${problem}. The lock may well be free. ` +
+        'The work did not start. Check the server, then try again.',
+      { key, store, waitedMs: this.waitedMs, cause },
+    );
+  }
+
+  /**
+   * The error when the time is over, and the key is still busy.
+   *
+   * @param namespace of the application, or nothing
+   */
+  timedOut(last: Busy, holder: LockHolder | null, namespace: string): LockTimeoutError {
+    const { key, store, permits, timing } = this.request;
+    const { waitedMs } = this;
+    const advice = (typeof this.advice === 'function' ? this.advice() : this.advice) ?? 'Try again later.';
+    const isLock = permits === undefined;
+    const busy = isLock ? `Lock "${key}" was still held` : `No permit of "${key}" was free`;
+    const who = holder?.token ? `: ${describeHolder(holder, isLock ? 'it' : 'one')}` : '';
+    return new LockTimeoutError(`${busy} after ${this.#waited}${who}. The work did not start. ${advice}`, {
+      key,
+      store,
+      waitedMs,
+      retryAfterMs: retryBusyAfterMs(last.retryAfterMs, timing.ttlMs),
+      holder,
+      help: (holder?.heldMs ?? 0) >= longHoldMs() ? this.#help(last, namespace) : null,
+    });
+  }
+
+  /** Assumes that the holder has our ttl, which saves a round trip. */
+  #help({ retryAfterMs: remainingMs }: Busy, namespace: string): string {
+    const { key, tenant, timing } = this.request;
+    let state = 'Its holder may hang.';
+    if (remainingMs !== null)
+      state = isSilent(remainingMs, timing.ttlMs)
+        ? `Its holder may be dead. Then the lock is free in ${describeDuration(remainingMs)}.`
+        : 'Its holder is alive, but its work may hang.';
+    const command = shellCommand('show', key, { namespace, tenant });
+    return `${state} Who waits, and how to free the lock (set LOCK_STORE, or add --store): ${command}`;
+  }
+
+  get #waited(): string {
+    return `${Math.round(this.waitedMs)} ms (${this.tries} tries)`;
+  }
+}
+
+export function isAborted({ signal, closing }: LockRequest): boolean {
+  return closing.aborted || signal?.aborted === true;
+}
+
+/** @throws the reason of the caller's signal, or {@link ShuttingDownError} */
+export function throwIfAborted({ signal, closing, key, store }: LockRequest): void {
+  signal?.throwIfAborted();
+  if (closing.aborted) throw shuttingDown(`The work under lock "${key}"`, { key, store });
+}
+
+const LONGEST_PAUSE_MS = 250;
+const POLLS: BackoffPolicy = { firstMs: 8, maxMs: LONGEST_PAUSE_MS };
+const SHORTEST_PAUSE_MS = 4;
+/** The poll interval while release notifications work. It bounds the delay if one is lost. */
+const WATCHED_PAUSE_MS = 2_000;
+/** The same for a wait without a time limit, such as a leader candidate's, which may last for months. */
+const STANDBY_PAUSE_MS = 10_000;
+
+/** How a caller in a wait queue polls. */
+export interface Polling {
+  readonly intervalMs: number;
+  /** False while the key is free for another replica. No notification would report that it has missed its turn. */
+  readonly awaitsRelease: boolean;
+}
+
+/** The pauses of one caller between its tries. The store may end a pause when the key may have become free. */
+export class AttemptPauses {
+  readonly #watch: KeyWatch | undefined;
+  #wait: Wait | undefined;
+  #pauses = 0;
+  /** A notification arrived during an attempt, whose response may be older. The next pause is skipped. */
+  #wasWoken = false;
+
+  constructor(
+    private readonly clock: Clock,
+    store: LockStore,
+    key: string,
+  ) {
+    try {
+      this.#watch = store.watch?.(key, () => this.#wake());
+    } catch {
+      // Fall back to polling.
+    }
+  }
+
+  /** Resolves when the next attempt is due, at the latest when the holder's lease expires. */
+  async after(
+    response: Busy | Unanswered,
+    { timeoutMs, signals }: WaitLimit,
+    polling?: Polling,
+  ): Promise<void> {
+    const isWatched = response.kind === 'busy' && this.#watch?.hears && polling?.awaitsRelease !== false;
+    const watchedMs = timeoutMs === Infinity ? STANDBY_PAUSE_MS : WATCHED_PAUSE_MS;
+    const nextMs = backoffMs(POLLS, this.#pauses++);
+    const pauseMs = jittered(
+      isWatched ? watchedMs : Math.min(polling?.intervalMs ?? nextMs, LONGEST_PAUSE_MS),
+    );
+    const holderEndsMs = response.kind === 'busy' ? (response.retryAfterMs ?? Infinity) + 1 : Infinity;
+    const delayMs = Math.min(pauseMs, Math.max(SHORTEST_PAUSE_MS, holderEndsMs), timeoutMs);
+    if (!this.#wasWoken)
+      await new Promise((resolve) => {
+        this.#wait = new Wait(this.clock, { timeoutMs: delayMs, signals }, resolve);
+      });
+    this.#wait = undefined;
+    this.#wasWoken = false;
+  }
+
+  stop(): void {
+    this.#watch?.stop();
+  }
+
+  #wake(): void {
+    if (this.#wait?.wake() !== true) this.#wasWoken = true;
+  }
+}

@@ -1,0 +1,46 @@
+import type { Releases } from '../leases/releases.js';
+import type { Clock } from '../runtime/clock.js';
+import { withinTime } from '../runtime/wait.js';
+import type { LockStore } from '../store/store.js';
+import type { AcquirePolicy, Unanswered } from './acquire-policy.js';
+
+/**
+ * The keys whose attempt was sent ahead of its call and is now being released. That call has yet to make its own attempt. It must not
+ * take the discarded grant for another holder: with `onBusy: 'skip'`, it would drop its work.
+ */
+export class DiscardedAttempts {
+  readonly #keys = new Set<string>();
+
+  constructor(
+    private readonly clock: Clock,
+    private readonly store: LockStore,
+    private readonly releases: Releases,
+  ) {}
+
+  /** Call it after the release has been queued. */
+  add(key: string): void {
+    const served = this.releases.served(this.store, key);
+    if (!served) return;
+    this.#keys.add(key);
+    void served.then(() => this.#keys.delete(key));
+  }
+
+  has(key: string): boolean {
+    return this.#keys.size > 0 && this.#keys.has(key);
+  }
+
+  /** Resolves with undefined once the store has confirmed the release. */
+  released({
+    request,
+    attemptTimeoutMs,
+    limit: { signals },
+  }: AcquirePolicy): Promise<Unanswered | undefined> {
+    const served = async (): Promise<undefined> =>
+      void (await this.releases.served(this.store, request.qualifiedKey));
+    const recover = (cause: unknown): Unanswered => ({ kind: 'unanswered', cause });
+    return withinTime<undefined, Unanswered | undefined>(this.clock, attemptTimeoutMs, served, {
+      signals,
+      recover,
+    });
+  }
+}

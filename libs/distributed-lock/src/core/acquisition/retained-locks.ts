@@ -1,0 +1,194 @@
+/* Locks that outlast their call because a transaction has used them, and how a later call of that transaction resumes one. See ADR 28. */
+import type { Hold } from '../holds/lease.js';
+import { isLive } from '../leases/lease-monitor.js';
+import { type Clock, nextMoment } from '../runtime/clock.js';
+import type { LockRequest, TimeoutAdvice } from './acquire-policy.js';
+
+/** Ends the wait of a call that may now resume the lock. */
+export const RESUMABLE = new Error('The transaction of this call retains the lock.');
+
+/** An open transaction that a call may belong to. */
+export interface Candidate {
+  readonly locks: RetainedLocks;
+  /**
+   * - `passed`: the call shows the transaction's manager.
+   * - `provisional`: it may resume the lock, and the guard verifies its statements.
+   * - `none`: it must not resume the lock.
+   */
+  readonly evidence: 'passed' | 'provisional' | 'none';
+}
+
+/** A call that needs a lock, in a process whose transactions may retain it. */
+export interface PendingCall {
+  readonly clock: Clock;
+  readonly request: LockRequest;
+  readonly candidates: readonly Candidate[];
+  /** Undefined unless this process holds the key or waits for it. */
+  readonly local: { readonly hold: Hold | undefined } | undefined;
+  /** Waits for the lock like any other caller. */
+  readonly acquire: (request: LockRequest) => Promise<Hold>;
+}
+
+export type RunInContext = <T>(call: () => Promise<T>) => Promise<T>;
+
+/** Decides which calls resume the locks that the transactions of one database retain. */
+export interface ResumeRules {
+  /** @param hint the `transaction` option, or the arguments of a locked method */
+  candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[];
+  /** Set if a call for `keys` has to run in the async context of the transaction that `hint` shows, and does not yet. */
+  contextFor?(hint: unknown, keys: () => readonly string[]): RunInContext | undefined;
+  /** What to change, if transactions may be why the call has timed out. */
+  timeoutAdvice(call: PendingCall): string | undefined;
+  /** Replaces {@link RetainedLocks.take}. */
+  readonly take?: ((call: PendingCall) => Promise<Hold>) | undefined;
+}
+
+interface NewCall extends Pick<PendingCall, 'clock' | 'request' | 'local'> {
+  /** See {@link ResumeRules.candidates}. */
+  readonly hint: unknown;
+  readonly acquire: (request: LockRequest, advice: TimeoutAdvice) => Promise<Hold>;
+}
+
+/** Takes a lock under the rules of all databases whose transactions may retain it. */
+export function acquireOrResume(
+  rules: readonly ResumeRules[],
+  { clock, request, hint, local, acquire }: NewCall,
+): Promise<Hold> {
+  const candidates = rules.flatMap((each) => each.candidates(hint, request.releasedBy));
+  const advice = (): string | undefined => rules.map((each) => each.timeoutAdvice(call)).find(Boolean);
+  const call: PendingCall = {
+    clock,
+    request,
+    candidates,
+    local,
+    acquire: (waiting) => acquire(waiting, advice),
+  };
+  const take = rules.find((each) => each.take)?.take;
+  if (take) return take(call);
+  return candidates.length > 0 ? RetainedLocks.take(call) : call.acquire(request);
+}
+
+/** The locks that a transaction keeps until it ends, because locked bodies have used it. */
+export class RetainedLocks {
+  /** The locks that `withLock()` has requested while the transaction was open, even if they were granted later. */
+  readonly requested = new WeakSet<Hold>();
+  /** When it first retained a lock. */
+  since = Infinity;
+  readonly #holds = new Map<string, Hold>();
+  /** Calls of this transaction that wait for a lock, oldest first. */
+  readonly #waiting = new Map<string, Set<AbortController>>();
+  /** When the last two calls under each lock ended. */
+  readonly #callEnds = new Map<Hold, readonly number[]>();
+  /** The locks whose last call is in `callEnds`. */
+  readonly #idle = new Set<Hold>();
+
+  /** Resumes the lock if a candidate retains it and no body runs under it. Otherwise waits in `acquire`, like any other caller. */
+  static async take(call: PendingCall): Promise<Hold> {
+    const { request, candidates, acquire } = call;
+    const transactions = candidates.flatMap(({ locks, evidence }) => (evidence === 'none' ? [] : locks));
+    const name = nameOf(request);
+    const { signal } = request;
+    for (;;) {
+      const aborter = new AbortController();
+      const abort = (): void => aborter.abort(signal?.reason);
+      const lines = transactions.map((transaction) => transaction.#lineFor(name).add(aborter));
+      signal?.addEventListener('abort', abort);
+      let isWoken = false;
+      try {
+        signal?.throwIfAborted();
+        for (const transaction of transactions) {
+          const hold = transaction.#idleHold(name);
+          if (hold) return resume(hold, call);
+        }
+        const acquired = await acquire({ ...request, signal: aborter.signal });
+        if (request.releasedBy === 'library')
+          for (const { locks } of candidates) locks.requested.add(acquired);
+        return acquired;
+      } catch (error) {
+        // If the request's own signal says so, the rules that called this method resume the lock.
+        isWoken = error === RESUMABLE && signal?.reason !== RESUMABLE;
+        if (!isWoken) throw error;
+      } finally {
+        signal?.removeEventListener('abort', abort);
+        for (const line of lines) line.delete(aborter);
+        // A call that fails just as it is woken must not leave the others waiting.
+        if (!isWoken) for (const transaction of transactions) transaction.wakeNext(request);
+      }
+    }
+  }
+
+  noteResumed(hold: Hold): void {
+    this.#idle.delete(hold);
+  }
+
+  retain(hold: Hold): void {
+    if (this.since === Infinity) this.since = nextMoment();
+    this.#holds.set(nameOf(hold), hold);
+    (hold.retainedBy ??= new Set()).add(this);
+  }
+
+  /** Lets the oldest waiting call resume the lock, if no body runs under it. */
+  wakeNext(lock: LockName): void {
+    const name = nameOf(lock);
+    const [next] = this.#waiting.get(name) ?? [];
+    const hold = this.#idleHold(name);
+    if (!hold) return;
+    if (!this.#idle.has(hold))
+      this.#callEnds.set(hold, [this.#callEnds.get(hold)?.at(-1) ?? 0, nextMoment()]);
+    this.#idle.add(hold);
+    next?.abort(RESUMABLE);
+  }
+
+  /** Counts up to two. */
+  callsEndedSince(hold: Hold, moment: number): number {
+    return this.#callEnds.get(hold)?.filter((end) => end > moment).length ?? 0;
+  }
+
+  /** The transaction has ended. Never rejects. */
+  async release(): Promise<void> {
+    const holds = [...this.#holds.values()];
+    this.#holds.clear();
+    for (const hold of holds) hold.retainedBy?.delete(this);
+    await Promise.all(holds.flatMap((hold) => hold.releaseIfUnused() ?? []));
+  }
+
+  get isEmpty(): boolean {
+    return this.#holds.size === 0;
+  }
+
+  #idleHold(name: string): Hold | undefined {
+    const hold = this.#holds.get(name);
+    return hold && isIdle(hold) ? hold : undefined;
+  }
+
+  #lineFor(name: string): Set<AbortController> {
+    const line = this.#waiting.get(name) ?? new Set();
+    this.#waiting.set(name, line);
+    return line;
+  }
+}
+
+/** Starts the body of `call` under `hold`, which must be idle. */
+export function resume(hold: Hold, { request, candidates }: PendingCall): Hold {
+  const from = [...(hold.retainedBy ?? [])];
+  const unconfirmed = new Set(from);
+  for (const { locks, evidence } of candidates) if (evidence === 'passed') unconfirmed.delete(locks);
+  for (const retainer of from) retainer.noteResumed(hold);
+  return hold.resume({ at: nextMoment(), from, unconfirmed, waitMs: request.timing.waitMs });
+}
+
+/** True if the lock is still held, and no body runs under it. */
+export function isIdle({ lease, state }: Hold): boolean {
+  return !lease.inUse && isLive(state);
+}
+
+/** True while a resumed call has neither passed nor used any of the transactions that retain its lock. */
+export function isProvisional({ from, unconfirmed }: NonNullable<Hold['resumption']>): boolean {
+  return unconfirmed.size === from.length;
+}
+
+type LockName = Pick<LockRequest, 'store' | 'qualifiedKey'>;
+
+function nameOf({ store, qualifiedKey }: LockName): string {
+  return `${store}\n${qualifiedKey}`;
+}

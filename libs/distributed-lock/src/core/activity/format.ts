@@ -1,0 +1,37 @@
+import type { LockHolder } from '../runtime/errors.js';
+import { keyArgument, printable } from '../runtime/printable.js';
+
+/** `billing-7c9f/12 has held it for 48 s`. */
+export function describeHolder({ name, heldMs }: LockHolder, what: 'it' | 'one'): string {
+  const who = name === '' ? 'a process without a name' : name;
+  return heldMs === null ? `${who} holds ${what}` : `${who} has held ${what} for ${describeDuration(heldMs)}`;
+}
+
+const UNITS = [
+  ['days', 86_400_000],
+  ['h', 3_600_000],
+  ['min', 60_000],
+  ['s', 1_000],
+] as const;
+
+export function describeDuration(durationMs: number): string {
+  const [unit, lengthMs] = UNITS.find(([, length]) => durationMs >= 2 * length) ?? ['ms', 1];
+  return `${Math.round(durationMs / lengthMs)} ${unit}`;
+}
+
+/** A command as people copy it into a shell: `npx nestjs-distributed-lock show invoice:42 --namespace shop`. */
+export function shellCommand(
+  command: string,
+  key: string,
+  options: Readonly<Record<string, string | null | undefined>>,
+): string {
+  const given = Object.entries(options).flatMap(([name, value]) =>
+    value ? [`--${name} ${quoted(printable(value))}`] : [],
+  );
+  return ['npx nestjs-distributed-lock', command, quoted(keyArgument(key)), ...given].join(' ');
+}
+
+/** Keys come from requests, and must not be run. */
+function quoted(value: string): string {
+  return /^[\w:./@%+,=-]+$/.test(value) ? value : `'${value.replaceAll("'", `'\\''`)}'`;
+}

@@ -1,0 +1,11 @@
+/*
+ * Displays stored keys with the ids that operators know, for the command line and the dashboard.
+ * A key template percent-encodes its values, so the invoice `GTC/2025/0003` is stored as `invoice:GTC%2F2025%2F0003`.
+ */
+import { unescapeValue } from '../keys/key-text.js';
+import { printable } from '../runtime/printable.js';
+
+/** The key with its values decoded. Control characters stay escaped. */
+export function readableKey(key: string): string {
+  return printable(key.replace(/(?:%[\dA-F]{2})+/g, (escaped) => unescapeValue(escaped) ?? escaped));
+}

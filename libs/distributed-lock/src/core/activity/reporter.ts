@@ -1,0 +1,123 @@
+import { backoffMs } from '../runtime/backoff.js';
+import type { Clock, Timer } from '../runtime/clock.js';
+import { hasCode } from '../runtime/errors.js';
+import { withinTime } from '../runtime/wait.js';
+import type { LockStore } from '../store/store.js';
+import type { LockOverview } from './lock-views.js';
+import { ACTIVITY_RETENTION_MS, type ActivityLog } from './recent-activity.js';
+import { LEAST_KEPT_MS, type Report } from './reports.js';
+
+/*
+ * The store knows the holder of a key. It does not know the waiters, and listing keys takes a full scan. So
+ * each process publishes its holds and waits to the `ProcessRegistry` once a second.
+ */
+
+const REPORT_EVERY_MS = 1_000;
+
+/** The interval while a process only waits and nothing changes, as a leader candidate does. */
+const STANDBY_REPORT_MS = 10_000;
+const POST_TIMEOUT_MS = 2_000;
+/** While the store cannot take reports at all: its table for them may be missing. */
+const LONGEST_PAUSE_MS = 300_000;
+/** Of each process. */
+const MOST_LISTED = 200;
+
+/**
+ * Publishes recent activity, and holds and waits older than a second. An idle process sends nothing.
+ */
+export class Reporter {
+  #timer: Timer | undefined;
+  /** Others may see locks of this process. */
+  #isListed = false;
+  /** Reports in a row that failed because the store has no table for them. */
+  #failures = 0;
+  /** The last report, if it listed only long waits. */
+  #standby: { readonly waits: string; readonly dueAtMs: number } | undefined;
+
+  /** @param locks the current state; `busy` includes acquires in flight */
+  constructor(
+    private readonly clock: Clock,
+    private readonly store: LockStore,
+    private readonly process: { readonly processId: string; readonly space: string },
+    private readonly past: ActivityLog,
+    private readonly locks: { readonly overview: LockOverview; readonly busy: boolean },
+  ) {}
+
+  /** Called when the process begins to use locks, and when something has happened. */
+  begin(): void {
+    if (this.#timer || !this.store.board) return;
+    const pauseMs = backoffMs({ firstMs: REPORT_EVERY_MS, maxMs: LONGEST_PAUSE_MS }, this.#failures);
+    this.#timer = this.clock.schedule(pauseMs, () => void this.#report());
+    this.#timer.unref?.();
+  }
+
+  end(): void {
+    this.#timer?.cancel();
+  }
+
+  /** Does not wait for the next report. Never rejects. */
+  async flush(): Promise<void> {
+    this.#timer?.cancel();
+    await this.#report();
+  }
+
+  async #report(): Promise<void> {
+    const overview = lasting(this.locks.overview);
+    this.#isListed ||= !isEmpty(overview);
+    const last = this.#standby;
+    const isCurrent =
+      last && last.waits === standbyWaits(overview) && this.clock.monotonicMs() < last.dueAtMs;
+    if ((this.#isListed && !isCurrent) || this.past.isDirty) await this.#post(overview);
+    this.#timer = undefined;
+    if (this.#isListed || this.locks.busy || this.past.isDirty) this.begin();
+  }
+
+  /** If it fails, the next report makes up for it. */
+  async #post(overview: Report): Promise<void> {
+    const { processId: id, space } = this.process;
+    const past = this.past.recent;
+    const { isDirty } = this.past;
+    this.past.isDirty = false;
+    const longestMs = Math.max(0, ...overview.held.map(({ remainingMs }) => remainingMs));
+    const waits = standbyWaits(overview);
+    const validMs = waits === undefined ? undefined : STANDBY_REPORT_MS + LEAST_KEPT_MS;
+    this.#standby = undefined;
+    const report = { id, text: JSON.stringify({ ...overview, validMs, ...(past && { past, space }) }) };
+    const keepForMs = Math.max(validMs ?? LEAST_KEPT_MS, longestMs, past ? ACTIVITY_RETENTION_MS : 0);
+    try {
+      await withinTime(this.clock, POST_TIMEOUT_MS, async () =>
+        this.store.board?.post({ ...report, keepForMs }, POST_TIMEOUT_MS),
+      );
+      this.#isListed = !isEmpty(overview);
+      if (waits) this.#standby = { waits, dueAtMs: this.clock.monotonicMs() + STANDBY_REPORT_MS };
+      this.#failures = 0;
+    } catch (error) {
+      this.past.isDirty ||= isDirty;
+      this.#failures = hasCode(error, 'LOCK_CONFIG_INVALID') ? this.#failures + 1 : 0;
+    }
+  }
+}
+
+/** Identifies the waits of a process that holds nothing and has only long waits. Otherwise undefined. */
+function standbyWaits({ held, waiting }: LockOverview): string | undefined {
+  if (held.length > 0 || waiting.some(({ waitedMs }) => waitedMs < LEAST_KEPT_MS)) return undefined;
+  return (
+    waiting
+      .map(({ qualifiedKey, calls }) => `${calls} ${qualifiedKey}`)
+      .sort()
+      .join('\n') || undefined
+  );
+}
+
+function isEmpty({ held, waiting }: LockOverview): boolean {
+  return held.length + waiting.length === 0;
+}
+
+function lasting({ held, waiting }: LockOverview): Report {
+  const long = held.filter(({ holder }) => (holder.heldMs ?? 0) >= REPORT_EVERY_MS);
+  return {
+    held: long.slice(0, MOST_LISTED),
+    ...(long.length > MOST_LISTED ? { unlisted: long.length - MOST_LISTED } : {}),
+    waiting: waiting.filter(({ waitedMs }) => waitedMs >= REPORT_EVERY_MS).slice(0, MOST_LISTED),
+  };
+}

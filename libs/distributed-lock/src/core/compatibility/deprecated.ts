@@ -1,0 +1,20 @@
+import type { TokenCheck } from '../acquisition/fence.js';
+import type { LockLocation } from '../activity/lock-views.js';
+import type { UncertaintyReason } from '../runtime/errors.js';
+import type { LockEventDetails } from '../runtime/events.js';
+import type { ProcessRegistry } from '../store/store.js';
+
+/** @deprecated Use {@link UncertaintyReason}. */
+export type Doubt = UncertaintyReason;
+
+/** @deprecated Use {@link LockEventDetails}. */
+export type LockHappening = LockEventDetails;
+
+/** @deprecated Use {@link TokenCheck}. */
+export type TokenInQuestion = TokenCheck;
+
+/** @deprecated Use {@link LockLocation}. */
+export type LockPlace = LockLocation;
+
+/** @deprecated Use {@link ProcessRegistry}. */
+export type LockBoard = ProcessRegistry;

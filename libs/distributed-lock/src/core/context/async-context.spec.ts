@@ -1,0 +1,46 @@
+import { settled } from '../../../test/lock-bench.js';
+import { AsyncContext } from './async-context.js';
+
+interface Part {
+  readonly name: string;
+  over: boolean;
+}
+
+const part = (name: string): Part => ({ name, over: false });
+
+describe('a call chain', () => {
+  const chain = new AsyncContext<Part>();
+  const names = (): string => chain.parts.map(({ name }) => name).join(' ');
+
+  it('shows what code is inside of, innermost first, also after an await', async () => {
+    await chain.run(part('outer'), () =>
+      chain.run(part('inner'), async () => {
+        await settled();
+        expect(names()).toBe('inner outer');
+      }),
+    );
+    expect(names()).toBe('');
+  });
+
+  it('leaves out what was over when the next part began', () => {
+    const [first, second] = [part('first'), part('second')];
+    chain.run(first, () =>
+      chain.run(second, () => {
+        second.over = true;
+        expect(names()).toBe('second first');
+        chain.run(part('third'), () => expect(names()).toBe('third first'));
+      }),
+    );
+  });
+
+  it('goes on from a place that was kept', () => {
+    const kept = chain.run(part('caller'), () => chain.current);
+    chain.run(part('somebody else'), () =>
+      chain.runFrom(kept, part('work'), () => expect(names()).toBe('work caller')),
+    );
+  });
+
+  it('is nowhere outside', () => {
+    chain.run(part('outer'), () => chain.runOutside(() => expect(names()).toBe('')));
+  });
+});

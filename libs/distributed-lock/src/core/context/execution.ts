@@ -1,0 +1,150 @@
+import type { Clock } from '../runtime/clock.js';
+import type { LeaseLostError } from '../runtime/errors.js';
+import { nextTurn } from '../runtime/platform.js';
+import { promiseOf } from '../runtime/wait.js';
+import { contextChain } from './async-context.js';
+
+type TerminationListener = (error: LeaseLostError) => void;
+
+interface OwnLease {
+  readonly clock: Clock;
+  readonly ttlMs: number;
+}
+
+/** An entry of the async context that belongs to an execution: the execution itself, or a lease. */
+interface ContextPart {
+  readonly over: boolean;
+  readonly execution?: Execution;
+}
+
+/**
+ * One piece of admitted work: a held lock, an idempotent call, a scheduled run or a leader's term. Executions nest as their calls do.
+ *
+ * Termination travels inward through this tree. It travels outward as a rejection, so it reaches only callers that await the call.
+ */
+export class Execution {
+  over = false;
+  /** True if the call was made inside another execution. */
+  readonly isNested: boolean;
+  /** True for a scheduled run and the calls in it. No client will retry them. */
+  isScheduled: boolean;
+  #running = 0;
+  #wasCutShort = false;
+  #termination: LeaseLostError | undefined;
+  #listeners: Set<TerminationListener> | undefined;
+  #detach: (() => void) | undefined;
+
+  /**
+   * @param graceOver aborts when a shutdown stops waiting for this work
+   * @param release ends what this work holds, when it is terminated
+   * @param lease given if this work holds a lock or a record of its own
+   */
+  constructor(
+    readonly graceOver: AbortSignal,
+    private readonly release?: TerminationListener,
+    lease?: OwnLease,
+  ) {
+    const parent = currentExecution();
+    this.isNested = parent !== undefined;
+    this.isScheduled = parent?.isScheduled ?? false;
+    this.#detach = parent?.onTerminate(lease ? this.#afterFirstTtl(lease) : (error) => this.terminate(error));
+  }
+
+  /**
+   * A call in its first TTL is not what hangs, and behind a queue it may belong to another caller. Terminating it would let a retry run
+   * concurrently with a healthy payment.
+   */
+  #afterFirstTtl({ clock, ttlMs }: OwnLease): TerminationListener {
+    const untilMs = clock.monotonicMs() + ttlMs;
+    return (error) => {
+      const leftMs = untilMs - clock.monotonicMs();
+      if (leftMs <= 0 || this.over) return this.terminate(error);
+      const timer = clock.schedule(leftMs, () => this.terminate(error));
+      timer.unref?.();
+      this.#detach = () => timer.cancel();
+    };
+  }
+
+  get execution(): this {
+    return this;
+  }
+
+  /** True if the grace period of a shutdown ended before this work did. */
+  get isCutShort(): boolean {
+    return this.over ? this.#wasCutShort : this.graceOver.aborted;
+  }
+
+  get isTerminated(): boolean {
+    return this.#termination !== undefined;
+  }
+
+  /** True while a caller awaits work through {@link run} or {@link unlessTerminated}. */
+  get isAwaited(): boolean {
+    return this.#running > 0;
+  }
+
+  /** Calls made by `work` are nested in this execution. */
+  enter<T>(work: () => T): T {
+    return contextChain.run(this, work);
+  }
+
+  /** As {@link enter}, but rejects on termination even if `work` hangs. */
+  run<T>(work: () => Promise<T> | T): Promise<T> {
+    return this.unlessTerminated(this.enter(() => promiseOf(work)));
+  }
+
+  unlessTerminated<T>(work: Promise<T>): Promise<T> {
+    return new Promise<T>((resolve, reject) => {
+      this.#running += 1;
+      // Work that reacts to its abort signal gets one turn of the event loop to report its own result.
+      const abandon: TerminationListener = (error) => void nextTurn(() => reject(error));
+      if (this.#termination) abandon(this.#termination);
+      const unsubscribe = this.onTerminate(abandon);
+      const settleWith =
+        <V>(settle: (value: V) => void) =>
+        (value: V): void => {
+          this.#running -= 1;
+          unsubscribe();
+          settle(value);
+        };
+      work.then(settleWith(resolve), settleWith(reject));
+    });
+  }
+
+  /** Returns the function that unsubscribes. */
+  onTerminate(listener: TerminationListener): () => void {
+    const listeners = (this.#listeners ??= new Set());
+    listeners.add(listener);
+    return () => void listeners.delete(listener);
+  }
+
+  /** Ends everything that this work and its nested calls hold. JavaScript cannot stop the code itself. */
+  terminate(error: LeaseLostError): void {
+    if (this.over || this.#termination) return;
+    this.#termination = error;
+    const listeners = [...(this.#listeners ?? [])];
+    this.release?.(error);
+    for (const listener of listeners) listener(error);
+  }
+
+  /** Called when the work makes a nested call. Returns a function to call with the error of that call, if the work needs it. */
+  beginNestedCall(): ((error: unknown) => void) | undefined {
+    return undefined;
+  }
+
+  end(): void {
+    this.#wasCutShort = this.isCutShort;
+    this.over = true;
+    this.#detach?.();
+    this.#detach = this.#listeners = undefined;
+  }
+}
+
+/** The innermost execution that has not ended. One that was cut short still counts, so that its code is not admitted as new work. */
+export function currentExecution(): Execution | undefined {
+  for (let frame = contextChain.current; frame; frame = frame.outer) {
+    const { execution } = frame.part as ContextPart;
+    if (execution && (!execution.over || execution.isCutShort)) return execution;
+  }
+  return undefined;
+}

@@ -1,0 +1,138 @@
+import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
+import { contextLeases, currentLease, requireLease } from './context.js';
+
+const KEY = 'invoice:1';
+
+describe('a lease that was handed over', () => {
+  it('is in no context until it is run', async () => {
+    const { locks } = lockBench();
+    const lease = await locks.acquire(KEY);
+    expect(currentLease()).toBeUndefined();
+    await lease.run(() => expect(currentLease()).toBe(lease));
+    expect(currentLease()).toBeUndefined();
+    await lease.release();
+  });
+
+  it('lets a nested lock in when it is passed, and never because it is run', async () => {
+    const { clock, store, locks } = lockBench();
+    const lease = await locks.acquire(KEY);
+    const running = lease.run(async () => {
+      await locks.withLock(KEY, { lease }, ({ token }) => expect(token).toBe(lease.token));
+      return Promise.all([
+        outcomeOf(locks.withLock(KEY, { waitMs: 0 }, () => 'entered')),
+        outcomeOf(locks.acquire(KEY, { waitMs: 0 })),
+        locks.tryAcquire(KEY),
+      ]);
+    });
+    await clock.advance(0);
+    const busy = expect.objectContaining({ code: 'LOCK_TIMEOUT' });
+    expect(await running).toEqual([busy, busy, null]);
+    expect(store.acquires).toHaveLength(1);
+    expect(await store.taken(KEY)).toBe(true);
+    expect(await lease.release()).toBe('released');
+    await expect(lease.run(() => undefined)).rejects.toMatchObject({ code: 'LOCK_NOT_HELD' });
+    expect(locks.busy).toBe(false);
+  });
+
+  it('lets the next caller in when it is released, also while what it runs goes on', async () => {
+    const { store, locks } = lockBench();
+    const pause = gate();
+    const lease = await locks.acquire(KEY);
+    const running = lease.run(() => pause.passed);
+    const next = locks.withLock(KEY, () => 'entered');
+    await settled();
+    expect(store.acquires).toHaveLength(1);
+    await lease.release();
+    expect(await next).toBe('entered');
+    pause.open();
+    await running;
+    expect(locks.busy).toBe(false);
+  });
+});
+
+describe('the body', () => {
+  it('may throw before it returns a promise', async () => {
+    const { store, locks } = lockBench();
+    const call = locks.withLock(KEY, () => {
+      throw new Error('broken');
+    });
+    await expect(call).rejects.toThrow('broken');
+    expect(await store.taken(KEY)).toBe(false);
+    expect(locks.busy).toBe(false);
+  });
+
+  it('may return a thenable that starts its work only when it is awaited, and that work is inside', async () => {
+    const { locks } = lockBench();
+    const query = {
+      then(resolve: (value: unknown) => void) {
+        resolve(currentLease()?.key);
+      },
+    };
+    expect(await locks.withLock(KEY, () => query as Promise<string>)).toBe(KEY);
+    const lease = await locks.acquire(KEY);
+    expect(await lease.run(() => query as Promise<string>)).toBe(KEY);
+    await lease.release();
+  });
+
+  it('of an outer lock makes the refusal of an inner one "unknown", never a 4xx', async () => {
+    const { store, locks } = lockBench();
+    await store.giveToAnother('stock:7');
+    let inner: unknown;
+    const call = locks.withLock(KEY, async () => {
+      const refused = locks.withLock('stock:7', { waitMs: 0 }, () => undefined);
+      await refused.catch((error: unknown) => (inner = { ...(error as object) }));
+      await refused;
+    });
+    const told = await outcomeOf(call);
+    expect(inner).toMatchObject({ outcome: 'not-started' });
+    expect(told).toMatchObject({ code: 'LOCK_TIMEOUT', key: 'stock:7', outcome: 'unknown', statusCode: 503 });
+  });
+});
+
+describe('the context', () => {
+  it('lists the holds of the chain, innermost first and each once', async () => {
+    const { locks } = lockBench();
+    await locks.withLock('a', (a) =>
+      locks.withLock('b', (b) =>
+        locks.withLock('a', { lease: a }, () => expect(contextLeases()).toEqual([a, b])),
+      ),
+    );
+    expect(contextLeases()).toEqual([]);
+  });
+
+  it('gives the innermost lock, as its body got it, or the one that is named', async () => {
+    const { locks } = lockBench();
+    await locks.withLock('a', (a) =>
+      locks.withLock('b', async (b) => {
+        expect([currentLease(), currentLease('a'), requireLease('b')]).toEqual([b, a, b]);
+        await locks.withLock('a', { lease: a }, (own) => {
+          expect(currentLease()).toBe(own);
+          expect(currentLease('a')).toBe(own);
+        });
+        expect(requireLease()).toBe(b);
+      }),
+    );
+  });
+
+  it('never makes one up', async () => {
+    const { locks } = lockBench();
+    expect(currentLease()).toBeUndefined();
+    expect(() => requireLease()).toThrow(expect.objectContaining({ code: 'LOCK_NOT_HELD' }));
+    await locks.withLock('a', () => {
+      expect(currentLease('c')).toBeUndefined();
+      expect(() => requireLease('c')).toThrow(expect.objectContaining({ code: 'LOCK_NOT_HELD', key: 'c' }));
+    });
+  });
+
+  it("never gives the lock around an innermost one that was released: it may be somebody else's", async () => {
+    const { locks } = lockBench();
+    await locks.withLock('a', (a) =>
+      locks.withLock('b', async (b) => {
+        await b.release();
+        expect(currentLease()).toBeUndefined();
+        expect(() => requireLease()).toThrow(/"b" has been released/);
+        expect(currentLease('a')).toBe(a);
+      }),
+    );
+  });
+});

@@ -1,0 +1,178 @@
+import { lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
+import { lockKey } from '../keys/keys.js';
+import { type LockEvent } from '../runtime/events.js';
+
+const KEY = 'invoice:1';
+const A = lockKey('account:<id>');
+const B = lockKey('bill:<id>');
+
+function nested({ locks }: LockBench, outer: string, inner: string): Promise<void> {
+  const label = (key: string): { key: string; template: string } => ({
+    key,
+    template: key.replace(/:.*/, ':<id>'),
+  });
+  return locks.withLock(label(outer), () => locks.withLock(label(inner), () => undefined));
+}
+
+function inversions({ events }: LockBench): unknown[] {
+  return events.filter(({ type }) => type === 'order-inversion');
+}
+
+describe('a nested key that sorts before a held one', () => {
+  it('is reported once per pair of templates, however many keys', async () => {
+    const bench = lockBench();
+    for (let id = 0; id < 20; id++) await nested(bench, B({ id }), A({ id }));
+    expect(inversions(bench)).toEqual([
+      expect.objectContaining({ key: 'account:0', template: 'account:<id>', heldTemplate: 'bill:<id>' }),
+    ]);
+  });
+
+  it('is reported also where both have one template', async () => {
+    const bench = lockBench();
+    await nested(bench, A({ id: 2 }), A({ id: 1 }));
+    expect(inversions(bench)).toHaveLength(1);
+  });
+
+  it('is no news in order, when it is passed the lease, or after the outer hold has ended', async () => {
+    const bench = lockBench();
+    await nested(bench, A({ id: 1 }), B({ id: 1 }));
+    await bench.locks.withLock('b', (lease) =>
+      bench.locks.withLock('c', () => bench.locks.withLock('b', { lease }, () => undefined)),
+    );
+    let late!: Promise<void>;
+    await bench.locks.withLock('z', () => {
+      late = settled().then(() => bench.locks.withLock('a', () => undefined));
+    });
+    await late;
+    expect(inversions(bench)).toEqual([]);
+  });
+
+  it('is waited for no longer than waitMs by two callers that cross', async () => {
+    const { clock, locks } = lockBench();
+    const cross = (outer: string, inner: string): Promise<string> =>
+      locks.withLock(outer, async () => {
+        await settled();
+        return locks.withLock(inner, { waitMs: 500 }, () => 'entered').catch((e: { code: string }) => e.code);
+      });
+    const both = Promise.all([cross('a', 'b'), cross('b', 'a')]);
+    await settled();
+    await clock.advance(2_000);
+    expect(await both).toContain('LOCK_TIMEOUT');
+    expect(locks.busy).toBe(false);
+    expect(clock.armed).toBe(0);
+  });
+
+  it('is not remembered without end', async () => {
+    const bench = lockBench();
+    for (let i = 0; i < 150; i++) await nested(bench, `z${i}`, `a${i}`);
+    expect(inversions(bench)).toHaveLength(100);
+  });
+});
+
+describe('a call that waits for its own chain', () => {
+  function warnings({ events }: LockBench): LockEvent[] {
+    return events.filter(({ type }) => type === 'own-chain-wait');
+  }
+
+  it('waits like everybody else when no lease was passed, is warned of at once, and ends with the advice', async () => {
+    const bench = lockBench();
+    const work = jest.fn();
+    const call = bench.locks.withLock(KEY, () => outcomeOf(bench.locks.withLock(KEY, { waitMs: 800 }, work)));
+    await settled();
+    const [warning, ...more] = warnings(bench);
+    expect(more).toEqual([]);
+    expect(warning).toMatchObject({ key: KEY, template: 'invoice:…', store: 'default' });
+    const { advice } = warning as { advice: string };
+    for (const way of [
+      'withLock(key, { lease }, …)',
+      '@CurrentLease() lease?: Lease',
+      'lease: (command) => command.lease',
+      'keepContext(queue)',
+    ])
+      expect(advice).toContain(way);
+    await bench.clock.advance(800);
+    const refused = await call;
+    expect(refused).toMatchObject({ code: 'LOCK_TIMEOUT', outcome: 'not-started', waitedMs: 800 });
+    expect((refused as unknown as Error).message).toContain(advice);
+    expect(work).not.toHaveBeenCalled();
+    expect(bench.store.acquires).toHaveLength(1);
+    expect(bench.locks.busy).toBe(false);
+  });
+
+  it('is let in like everybody else when the hold around it ends first', async () => {
+    const { store, locks } = lockBench();
+    let inner!: Promise<string>;
+    await locks.withLock(KEY, () => void (inner = locks.withLock(KEY, () => 'entered')));
+    expect(await inner).toBe('entered');
+    expect(store.acquires).toHaveLength(2);
+  });
+
+  it.each([
+    ['after waitMs', 800, 800],
+    ['after a minute at the latest', Infinity, 60_000],
+  ])(
+    'ends %s when it was passed the lease of a body around its own',
+    async (_, waitMs: number, endsAfterMs: number) => {
+      const bench = lockBench();
+      const work = jest.fn();
+      const call = bench.locks.withLock(KEY, (outer) =>
+        bench.locks.withLock(KEY, { lease: outer }, () =>
+          bench.locks.withLock(KEY, { lease: outer, waitMs }, work),
+        ),
+      );
+      const ended = outcomeOf(call);
+      await settled();
+      expect(warnings(bench)).toEqual([
+        expect.objectContaining({
+          key: KEY,
+          advice: expect.stringContaining('Pass on the lease that the caller itself was given.'),
+        }),
+      ]);
+      const { advice } = warnings(bench)[0] as unknown as { advice: string };
+      await bench.clock.advance(endsAfterMs - 1);
+      expect(bench.locks.busy).toBe(true);
+      await bench.clock.advance(1);
+      const refused = await ended;
+      expect(refused).toMatchObject({ code: 'LOCK_TIMEOUT', waitedMs: endsAfterMs });
+      expect((refused as Error).message).toContain(advice);
+      expect(work).not.toHaveBeenCalled();
+      expect(warnings(bench)).toHaveLength(1);
+      expect(bench.locks.busy).toBe(false);
+      expect(bench.clock.armed).toBe(0);
+    },
+  );
+
+  it('is warned of, too, when it was passed the lease of a body that ended beside its own', async () => {
+    const bench = lockBench();
+    const call = bench.locks.withLock(KEY, async (outer) => {
+      const ended = await bench.locks.withLock(KEY, { lease: outer }, (own) => own);
+      await bench.locks.withLock(KEY, { lease: outer }, () =>
+        bench.locks.withLock(KEY, { lease: ended }, () => undefined),
+      );
+    });
+    const refused = outcomeOf(call);
+    await bench.clock.advance(5_000);
+    expect(await refused).toMatchObject({
+      code: 'LOCK_TIMEOUT',
+      message: expect.stringContaining('Pass on the lease that the caller itself was given.'),
+    });
+    expect(warnings(bench)).toHaveLength(1);
+  });
+
+  it('is reported once for each template, and not at all when it was passed the right lease', async () => {
+    const bench = lockBench();
+    const nested = (key: string): Promise<unknown> =>
+      bench.locks.withLock(key, (lease) =>
+        Promise.all([
+          outcomeOf(bench.locks.withLock(key, { waitMs: 0 }, () => undefined)),
+          bench.locks.withLock(key, { lease }, () => undefined),
+        ]),
+      );
+    for (const key of ['invoice:1', 'invoice:2', 'order:1', 'invoice:3']) {
+      const done = nested(key);
+      await bench.clock.advance(1);
+      await done;
+    }
+    expect(warnings(bench).map(({ key }) => key)).toEqual(['invoice:1', 'order:1']);
+  });
+});

@@ -1,0 +1,380 @@
+import { runOutside } from '../context/async-context.js';
+import { currentExecution, Execution } from '../context/execution.js';
+import { resultUnderLock, type WorkResult } from '../context/outcomes.js';
+import { callingRequest } from '../context/request-scope.js';
+import { isLive, LeaseLife, type LeaseOwner, type LeaseState } from '../leases/lease-monitor.js';
+import { nextMoment, type Clock } from '../runtime/clock.js';
+import {
+  leaseLost,
+  leaseReleased,
+  leaseUncertain,
+  releaseUnanswered,
+  type LeaseLostError,
+  type LockNotHeldError,
+  type LossReason,
+} from '../runtime/errors.js';
+import type { LockEventDetails, LockSubject } from '../runtime/events.js';
+import { requireDurationMs } from '../runtime/number-rules.js';
+import type { Claim, LockStore, ReleaseAnswer } from '../store/store.js';
+import type {
+  HoldDependencies,
+  HoldGrant,
+  HoldOptions,
+  LocalTurn,
+  Resumption,
+  Retainer,
+} from './hold-options.js';
+
+/** What {@link Lease.release} found. `already-gone`: the lease had ended before, which is no error. */
+export type ReleaseResult = 'released' | 'already-gone';
+
+/** What a hold needs of its leases. */
+export interface HoldLease {
+  readonly inUse: boolean;
+  readonly hold: { readonly execution: Execution };
+  userEnded(): void;
+  runInContext<T>(work: () => Promise<T> | T): Promise<T>;
+}
+
+/** When a lock has been held for this many ttls, an event says so, once. */
+const LONG_HOLD_TTLS = 10;
+
+/** One grant of the store, with all the work that runs under it in this process. */
+export abstract class BaseHold<L extends HoldLease> implements LockSubject, LeaseOwner {
+  readonly key: string;
+  readonly template: string;
+  readonly store: string;
+  readonly qualifiedKey: string;
+  readonly tenant: string | null | undefined;
+  readonly ownerId: string;
+  /** Identifies an owner of the key. It is a fencing token only for exclusive locks. */
+  readonly token: number;
+  readonly permits: number | undefined;
+  /** See {@link nextMoment}. Shows whether a transaction began before the lock was acquired. */
+  readonly takenAt = nextMoment();
+  /** The lease of the call that acquired the lock. */
+  readonly lease: L;
+  /** Undefined if no other key was locked together with this one. */
+  together: { readonly leases: readonly L[] } | undefined = undefined;
+  /** The open transactions that defer its release. */
+  retainedBy: Set<Retainer<this>> | undefined = undefined;
+  /** Set when the running body did not take the lock, but resumed it from a transaction. */
+  resumption: Resumption<this> | undefined = undefined;
+  /** The decorated method that took the lock, if any. */
+  takenBy: object | undefined = undefined;
+  /** Replaces the store's release while the lease is certainly held. See `PairedLock`. */
+  releaseCommand: LockStore['release'] | undefined = undefined;
+  /** An outermost lock creates it on first use, to save memory while it is held. */
+  #execution: Execution | undefined;
+  readonly #graceOver: AbortSignal;
+  readonly #releasedBy: HoldOptions['releasedBy'];
+  readonly #minHoldMs: number;
+  readonly #life: LeaseLife;
+  #longHoldMs: number;
+  #aborter: AbortController | undefined;
+  #releasing: Promise<ReleaseResult | Error> | undefined;
+  #releaseSettled = false;
+  #isUncertain = false;
+  /** Set when only the release has shown that the lease may have ended before the work. */
+  #lostAtRelease: LossReason | undefined;
+  /** Undefined once it was passed on. */
+  #turn: LocalTurn | undefined;
+
+  constructor(
+    { key, template, store, qualifiedKey, tenant, releasedBy, permits, timing }: HoldOptions,
+    { ownerId, token, sentAt }: HoldGrant,
+    private readonly dependencies: HoldDependencies,
+    turn: LocalTurn,
+  ) {
+    this.key = key;
+    this.template = template;
+    this.store = store;
+    this.qualifiedKey = qualifiedKey;
+    this.tenant = tenant;
+    this.ownerId = ownerId;
+    this.token = token;
+    this.permits = permits;
+    this.#releasedBy = releasedBy;
+    this.#minHoldMs = timing.minHoldMs;
+    this.#longHoldMs = timing.ttlMs * LONG_HOLD_TTLS;
+    this.#turn = turn;
+    this.lease = this.createLease();
+    const { ttlMs, maxHoldMs } = timing;
+    this.#graceOver = dependencies.lifecycle.graceOver;
+    if (currentExecution()) this.#execution = this.#newExecution(ttlMs);
+    this.#life = new LeaseLife(dependencies.renewals, { sentAt, ttlMs, maxHoldMs }, this);
+  }
+
+  protected abstract createLease(): L;
+
+  /** Ends with the release. */
+  get execution(): Execution {
+    return (this.#execution ??= runOutside(() => this.#newExecution(this.ttlMs)));
+  }
+
+  #newExecution(ttlMs: number): Execution {
+    const release = ({ reason }: LeaseLostError): void => {
+      this.lose(reason);
+      void this.release();
+    };
+    return new Execution(this.#graceOver, release, { clock: this.clock, ttlMs });
+  }
+
+  get clock(): Clock {
+    return this.dependencies.renewals.clock;
+  }
+
+  /** The store itself. `store` is only its name. */
+  get lockStore(): LockStore {
+    return this.dependencies.store;
+  }
+
+  /** The claim of the next renewal. */
+  get claim(): Claim {
+    return this.#life.claim;
+  }
+
+  /** After this time the lease is lost in any case. */
+  get maxHoldMs(): number {
+    return this.#life.maxHoldMs;
+  }
+
+  get state(): LeaseState {
+    return this.#life.check();
+  }
+
+  get remainingMs(): number {
+    return this.#life.remainingMs;
+  }
+
+  get heldMs(): number {
+    return this.#life.heldMs;
+  }
+
+  get ttlMs(): number {
+    return this.claim.ttlMs;
+  }
+
+  get signal(): AbortSignal {
+    this.#aborter ??= new AbortController();
+    if (!isLive(this.state)) this.#aborter.abort(this.#endError());
+    return this.#aborter.signal;
+  }
+
+  onStateChange(listener: (state: LeaseState) => void): () => void {
+    return this.#life.listen(listener);
+  }
+
+  assertHeld(): void {
+    let { state } = this;
+    const doubt = state.kind === 'uncertain' ? this.#life.doubt : undefined;
+    if (state.kind === 'uncertain' && !doubt) state = this.state; // it may have ended since the first look at the clocks
+    if (!isLive(state)) throw this.#endError();
+    if (doubt === 'clocks')
+      throw leaseUncertain(this, 'the clocks of this machine disagree about its deadline');
+    if (doubt) throw leaseUncertain(this, 'its last renewals got no response');
+  }
+
+  async extend(ttlMs: number): Promise<void> {
+    const { minTtlMs, maxTtlMs } = this.lockStore;
+    requireDurationMs('ttlMs', ttlMs, { atLeast: Math.max(minTtlMs, this.#minHoldMs), atMost: maxTtlMs });
+    this.assertHeld();
+    await this.#life.extend(ttlMs);
+    this.assertHeld();
+    if (this.state.kind === 'uncertain')
+      throw leaseUncertain(this, 'the store did not confirm the extension');
+  }
+
+  lose(reason: LossReason): void {
+    this.#life.lose(reason);
+  }
+
+  /** After a loss: ends all that the call holds, including its other keys, without waiting for its work. */
+  terminate(): void {
+    const error = this.lossError();
+    if (!error || this.execution.isTerminated) return;
+    for (const { hold } of this.together?.leases ?? [this.lease]) hold.execution.terminate(error);
+  }
+
+  /** Aborts the signal and keeps the lock, so that the work can end in good order. */
+  requestStop(): void {
+    this.#aborter ??= new AbortController();
+    this.#aborter.abort(
+      new DOMException('The work was signalled to stop. It still holds the lock.', 'AbortError'),
+    );
+  }
+
+  lossError(result: { readonly value?: unknown; readonly cause?: unknown } = {}): LeaseLostError | undefined {
+    const { state } = this;
+    return state.kind === 'lease-lost' ? leaseLost(this, state.reason, result) : undefined;
+  }
+
+  /**
+   * Runs `work` under `lease`. `release`: then releases the lock, unless reentrant calls still run.
+   *
+   * @throws {LeaseLostError} the lease ended before the work did; its value or error is attached
+   */
+  run<T>(lease: L, work: () => Promise<T> | T, afterwards: 'release' | 'keep'): Promise<T> {
+    if (!this.#execution?.isNested || callingRequest())
+      this.dependencies.lifecycle.noteEffects('unprotected');
+    const result = this.#run(lease, work, afterwards);
+    // Enclosing calls release what they hold only when this one settles. An outermost call can wait for the result of its work.
+    return this.#execution?.isNested && lease === this.lease
+      ? this.execution.unlessTerminated(result)
+      : result;
+  }
+
+  async #run<T>(lease: L, work: () => Promise<T> | T, afterwards: 'release' | 'keep'): Promise<T> {
+    let result: WorkResult<T>;
+    try {
+      result = { value: await lease.runInContext(work) };
+    } catch (cause) {
+      result = { cause };
+    }
+    if (afterwards === 'release') {
+      lease.userEnded();
+      // An unawaited nested call may still use the lease. The release then comes later, and its result is only an event.
+      await this.releaseIfUnused();
+    }
+    const late = afterwards === 'release' ? this.#lostAtRelease : undefined;
+    const loss = this.lossError(result) ?? (late && leaseLost(this, late, result));
+    return resultUnderLock(result, loss);
+  }
+
+  /** Releases a lock whose work will not run after all. */
+  async abandon(): Promise<void> {
+    if (this.#releasedBy === 'library') this.lease.userEnded();
+    if (!this.#isRetained) await this.release();
+  }
+
+  /** Releases the lock, unless work or a transaction still needs it, or its caller releases it. */
+  releaseIfUnused(): Promise<unknown> | undefined {
+    const isNeeded = this.lease.inUse || this.#isRetained || this.#releasedBy === 'caller';
+    return isNeeded ? undefined : this.release();
+  }
+
+  get #isRetained(): boolean {
+    return Boolean(this.retainedBy?.size) && isLive(this.state);
+  }
+
+  /**
+   * Releases the lock once; later calls get the same result. Never rejects: if the store does not respond, it
+   * resolves with the error and retries in the background.
+   */
+  release(): Promise<ReleaseResult | Error> {
+    if (!this.#releasing && this.permits === undefined) this.dependencies.fences.ambient.onRelease(this.key);
+    // Outside of the call chain, because the promise would keep the chain in memory, with the leases of all its earlier rounds.
+    return (this.#releasing ??= runOutside(() => this.#sendRelease()));
+  }
+
+  #sendRelease(): Promise<ReleaseResult | Error> {
+    const { qualifiedKey: key, ownerId, permits, state } = this;
+    const { longestTtlMs } = this.#life;
+    // A state listener called release() during the release. It gets the same promise.
+    if (state.kind === 'released') return Promise.resolve().then(() => this.release());
+    this.execution.end();
+    this.dependencies.terminations.forget(this);
+    this.#life.release();
+    const keepForMs = this.#minHoldMs && Math.max(0, Math.ceil(this.#minHoldMs - this.heldMs));
+    return this.dependencies.releases.send<ReleaseResult | Error>(
+      this.lockStore,
+      { key, ownerId, keepForMs, permits },
+      longestTtlMs,
+      (response) => this.#onReleaseResponse(response, state),
+      (cause) => this.#onReleaseFailure(cause, state),
+      state.kind === 'acquired' || state.kind === 'renewing' ? this.releaseCommand : undefined,
+    );
+  }
+
+  /** @param state that of the lease before its release */
+  #onReleaseResponse(response: ReleaseAnswer, state: LeaseState): ReleaseResult {
+    const { token, heldMs } = this;
+    this.#releaseSettled = true;
+    this.#passTurn();
+    if (state.kind === 'lease-lost') return 'already-gone';
+    if (response === 'released') {
+      this.dependencies.past.noteHold(this.template, heldMs);
+      this.dependencies.events.tellOften(this, () => ({ type: 'released', token, heldMs }));
+      return 'released';
+    }
+    this.#lostAtRelease = 'taken-over';
+    this.#emit(() => ({ type: 'lease-lost', token, reason: 'taken-over', heldMs }));
+    return 'already-gone';
+  }
+
+  #onReleaseFailure(cause: unknown, state: LeaseState): Error {
+    this.#releaseSettled = true;
+    this.#passTurn();
+    // The machine may have slept past the deadline, and only the store could rule out another owner.
+    if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';
+    this.#emit(() => ({ type: 'release-unanswered', token: this.token, cause }));
+    return releaseUnanswered(this, this.#life.longestTtlMs, cause);
+  }
+
+  /** All work under this lock has ended. */
+  workEnded(): void {
+    this.resumption?.onEnd?.();
+    if (!this.#execution?.isAwaited) this.dependencies.terminations.forget(this);
+    if (this.#releasedBy === 'caller') return this.#passTurn();
+    for (const transaction of this.retainedBy ?? []) transaction.wakeNext(this);
+    void this.releaseIfUnused();
+  }
+
+  /** Lets the next caller of this process in, once, and only if it may enter by now. To be called whenever that may have changed. */
+  #passTurn(): void {
+    const { state } = this;
+    const reason = state.kind === 'lease-lost' ? state.reason : undefined;
+    const mayEnter =
+      this.#releaseSettled ||
+      // Work that hangs must not keep the others out for ever. If the store says that the key is not ours, other processes get in as well.
+      reason === 'max-hold' ||
+      reason === 'taken-over' ||
+      reason === 'released-by-hand' ||
+      // A caller may never release a lost lease.
+      (reason && this.#releasedBy === 'caller' && !this.lease.inUse);
+    if (!mayEnter) return;
+    const turn = this.#turn;
+    this.#turn = undefined;
+    turn?.pass();
+  }
+
+  claimFor(ttlMs: number): Claim {
+    return { key: this.qualifiedKey, ownerId: this.ownerId, ttlMs, permits: this.permits };
+  }
+
+  stateChanged(state: LeaseState): void {
+    const wasUncertain = this.#isUncertain;
+    this.#isUncertain = state.kind === 'uncertain';
+    if (state.kind === 'uncertain' && !wasUncertain)
+      this.#emit(() => ({ type: 'lease-uncertain', token: this.token, doubt: state.doubt }));
+    if (isLive(state)) return;
+    this.#aborter?.abort(this.#endError());
+    if (this.#releasedBy === 'caller') this.lease.userEnded();
+    if (state.kind === 'released') return;
+    this.#emit(() => ({ type: 'lease-lost', token: this.token, reason: state.reason, heldMs: this.heldMs }));
+    if (state.reason === 'max-hold' || state.reason === 'released-by-hand') this.terminate();
+    else if (!this.execution.isTerminated && (this.lease.inUse || this.execution.isAwaited))
+      this.dependencies.terminations.watch(this, state.reason);
+    this.#passTurn();
+  }
+
+  renewed(lateMs: number): void {
+    const { token, heldMs } = this;
+    this.dependencies.events.tellOften(this, () => ({ type: 'renewed', token, lateMs }));
+    if (heldMs < this.#longHoldMs) return;
+    this.#longHoldMs = Infinity; // emitted once
+    this.#emit(() => ({ type: 'held-long', token, heldMs }));
+  }
+
+  renewalUnanswered(cause: unknown): void {
+    this.#emit(() => ({ type: 'renewal-unanswered', token: this.token, cause }));
+  }
+
+  #endError(): LeaseLostError | LockNotHeldError {
+    return this.lossError() ?? leaseReleased(this);
+  }
+
+  #emit(details: () => LockEventDetails): void {
+    this.dependencies.events.tell(this, details);
+  }
+}

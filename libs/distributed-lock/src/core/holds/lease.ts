@@ -1,0 +1,315 @@
+import { contextChain, type Frame } from '../context/async-context.js';
+import type { Execution } from '../context/execution.js';
+import { canonicalText } from '../keys/key-text.js';
+import type { LeaseState } from '../leases/lease-monitor.js';
+import { hasNoToken } from '../options/permits.js';
+import { TurnQueue } from '../runtime/concurrency-limit.js';
+import { warnDeprecated } from '../runtime/deprecation.js';
+import { LockConfigInvalidError, type LeaseLostError, type LossReason } from '../runtime/errors.js';
+import type { WaitEnd, WaitLimit } from '../runtime/wait.js';
+import { BaseHold, type ReleaseResult } from './hold.js';
+import type { Resumption } from './hold-options.js';
+import { leasesOn } from './lease-lists.js';
+
+/*
+ * Three classes, from the outside to the inside:
+ *
+ * - `Lease` is what the user gets. Nested calls that were passed a lease get one each.
+ * - `Hold` is what all these leases share: one grant of the store, with the work that runs under it. See hold.ts.
+ * - `LeaseLife`, in a file of its own, knows whether the grant can still be relied on.
+ */
+
+const BRAND = Symbol.for('nestjs-distributed-lock/lease');
+
+/**
+ * An acquired lock, with its fencing token.
+ *
+ * Pass it on for a reentrant call: `withLock(key, { lease }, …)`, or as the `@CurrentLease()` argument of
+ * another locked method. Calls that were passed one lease are serialized, so two of them in a `Promise.all`
+ * never run concurrently. Each gets a lease of its own to pass on, with the same token.
+ *
+ * Work does not stop when its lease is lost. Use the token to reject stale writes.
+ *
+ * @example
+ * await locks.withLock('invoice:42', (lease) => bank.pay({ id: '42', signal: lease.signal }));
+ */
+export class Lease implements AsyncDisposable {
+  /** True for the leases of another copy of the package as well. */
+  static [Symbol.hasInstance](value: unknown): boolean {
+    return typeof value === 'object' && value !== null && BRAND in value;
+  }
+
+  /** Reference count: the work or `acquire()` caller that got the lease, plus reentrant calls. */
+  #users = 1;
+  /** Made when the lease is passed on for the first time. */
+  #turns: TurnQueue | undefined;
+  /** Where the lease was taken. It is dropped with the last user: a chain that takes locks in rounds would keep all earlier rounds. */
+  #takenIn: Frame<{ readonly over: boolean }> | undefined = contextChain.current;
+
+  /** @internal */
+  constructor(
+    readonly hold: Hold,
+    /** The lease that was passed to this call. Null for the call that acquired the lock. */
+    private readonly parent: Lease | null = null,
+  ) {}
+
+  get [BRAND](): true {
+    return true;
+  }
+
+  get key(): string {
+    return this.hold.key;
+  }
+
+  get template(): string {
+    return this.hold.template;
+  }
+
+  /** Name of the store as configured. */
+  get store(): string {
+    return this.hold.store;
+  }
+
+  /** The key with namespace and tenant. */
+  get qualifiedKey(): string {
+    return this.hold.qualifiedKey;
+  }
+
+  get ownerId(): string {
+    return this.hold.ownerId;
+  }
+
+  /**
+   * Fencing token: larger than that of every earlier owner of this key in this store. Nested calls have the same one.
+   *
+   * @throws {LockConfigInvalidError} it is the lease of one of several `permits`
+   */
+  get token(): number {
+    if (this.hold.permits !== undefined) throw hasNoToken(this.hold);
+    return this.hold.token;
+  }
+
+  /**
+   * The fencing token of one key, for work that holds several.
+   *
+   * @throws {LockConfigInvalidError} this lease is not for `key`
+   */
+  tokenOf(key: string): number {
+    const wanted = canonicalText(key);
+    const [lease] = leasesOn(this.each, wanted);
+    if (lease) return lease.token;
+    throw new LockConfigInvalidError(
+      `This lease is for ${this.key}, and not for ${key}. Name a key that is locked here.`,
+      { key, store: this.store },
+    );
+  }
+
+  /** The lease of each key that was locked. It is one, unless several were locked together. */
+  get each(): readonly Lease[] {
+    return [this];
+  }
+
+  /** The state at this moment, by both clocks. */
+  get state(): LeaseState {
+    return this.hold.state;
+  }
+
+  /** Aborts when the lease is lost or released. */
+  get signal(): AbortSignal {
+    return this.hold.signal;
+  }
+
+  /** How long the lease can be relied on without another renewal. 0 once it has ended. */
+  get remainingMs(): number {
+    return this.hold.remainingMs;
+  }
+
+  get heldMs(): number {
+    return this.hold.heldMs;
+  }
+
+  /** Names the store in fence rows. */
+  get storeId(): string {
+    return `${this.hold.lockStore.kind}:${this.store}`;
+  }
+
+  /** Returns the function that ends the subscription. A listener that throws does no harm. */
+  onStateChange(listener: (state: LeaseState) => void): () => void {
+    return this.hold.onStateChange(listener);
+  }
+
+  /**
+   * Returns only while the lease can be relied on. It reads both clocks, because timers do not fire in a
+   * stopped process.
+   *
+   * @throws {LeaseLostError} the lease is lost
+   * @throws {LeaseUncertainError} renewals get no response and less than a third of the ttl is left, or the
+   *   clocks disagree
+   * @throws {LockNotHeldError} it has been released
+   */
+  assertHeld(): void {
+    this.hold.assertHeld();
+  }
+
+  /**
+   * Renews at once and, from now on, with `ttlMs`.
+   *
+   * @throws {LeaseLostError} the lease is lost
+   * @throws {LeaseUncertainError} the store did not respond; the old deadline still applies
+   */
+  extend(ttlMs: number): Promise<void> {
+    return this.hold.extend(ttlMs);
+  }
+
+  /**
+   * Releases the lock, also for the nested calls that were passed the lease. The next caller gets it at once,
+   * even if your work continues. Later calls of `release()` get the same result. `already-gone`: the lease
+   * had ended before, which is no error here.
+   *
+   * @throws {StoreUnavailableError} the store did not respond in time. The release is retried in the
+   *   background, and the key is free within the ttl in any case.
+   */
+  async release(): Promise<ReleaseResult> {
+    const result = await this.hold.release();
+    if (result instanceof Error) throw result;
+    return result;
+  }
+
+  /**
+   * Releases the lock at the end of the block, if you write
+   * `await using lease = await locks.acquire('invoice:42')`. If the store does not respond then, that is only
+   * an event, because it must not replace the result of the block.
+   */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.hold.release();
+  }
+
+  /**
+   * Runs `work` with the token and the guards of this lease, even if a queue starts it later and in another
+   * call's context: `queue.add(() => lease.run(() => invoices.save(invoice)))`. Nested calls that need this
+   * lock still have to be passed the lease.
+   *
+   * @throws {LeaseLostError} the lease ended before the work did; its value or error is attached
+   * @throws {LockNotHeldError} it has been released; `work` did not run
+   */
+  async run<T>(work: () => Promise<T> | T): Promise<T> {
+    this.assertHeld();
+    const user = this.nearestInUse;
+    user.#users += 1;
+    try {
+      return await this.hold.run(this, work, 'keep');
+    } finally {
+      user.userEnded();
+    }
+  }
+
+  /** Leaves the lease out of logs, jobs and fingerprints: it means nothing outside of this process. */
+  toJSON(): undefined {
+    return undefined;
+  }
+
+  /** Ends the lease for a reason that the store does not know of. Its holder learns of it at once. */
+  lose(reason: LossReason): void {
+    this.hold.lose(reason);
+  }
+
+  /** The error for the holder if the lease has been lost by now. Undefined while it is held, and once it was released. */
+  lossError(result?: { readonly value?: unknown; readonly cause?: unknown }): LeaseLostError | undefined {
+    return this.hold.lossError(result);
+  }
+
+  /** @deprecated Use `qualifiedKey` and `ownerId`. */
+  get claim(): Hold['claim'] {
+    warnDeprecated('Lease.claim', 'Use qualifiedKey and ownerId.');
+    return this.hold.claim;
+  }
+
+  /** @deprecated Use `store`, which is its name. */
+  get lockStore(): Hold['lockStore'] {
+    warnDeprecated('Lease.lockStore', 'Use store, which is its name.');
+    return this.hold.lockStore;
+  }
+
+  // The members from here on, and `hold`, are internal. Releases have shipped them: see scripts/released-internals.json.
+
+  /** @internal */
+  get execution(): Execution {
+    return this.hold.execution;
+  }
+
+  /** True once all work under this lock has ended. */
+  get over(): boolean {
+    return this.parent ? this.parent.over : !this.inUse;
+  }
+
+  /** False once the work that got this lease has ended, with all calls that the lease was passed to. */
+  get inUse(): boolean {
+    return this.#users > 0;
+  }
+
+  /** This lease; or, if its work has ended and left something running, the nearest lease further out that is still in use. */
+  get nearestInUse(): Lease {
+    return !this.inUse && this.parent ? this.parent.nearestInUse : this;
+  }
+
+  /** True if this lease belongs to a call that `outer` was passed to, directly or through other calls. */
+  isInside(outer: Lease): boolean {
+    return this.parent !== null && (this.parent === outer || this.parent.isInside(outer));
+  }
+
+  /** Lets in a call that was passed this lease, when it is its turn. It gets a lease of its own, to be ended with {@link userEnded}. */
+  async join(limit: WaitLimit): Promise<Lease | Exclude<WaitEnd, 'woken'>> {
+    const parent = this.nearestInUse;
+    const turns = (parent.#turns ??= new TurnQueue());
+    parent.#users += 1; // the lock must not be released while the call waits
+    const end = await turns.take(this.hold.clock, limit);
+    if (end === 'woken') return new Lease(this.hold, parent);
+    parent.userEnded();
+    return end;
+  }
+
+  /** One user less. The last one ends the lease, and lets in the next call that waits for its turn. */
+  userEnded(): void {
+    this.#users -= 1;
+    if (this.inUse) return;
+    this.#takenIn = undefined;
+    if (!this.parent) return this.hold.workEnded();
+    this.parent.#turns?.pass();
+    this.parent.userEnded();
+  }
+
+  /** @internal A new body begins under a lock that a transaction has retained. */
+  resume(): void {
+    this.#users += 1;
+    this.#takenIn = contextChain.current;
+  }
+
+  /** Runs `work` so that `currentLease()` finds this lease in it. */
+  runInContext<T>(work: () => Promise<T> | T): Promise<T> {
+    // A queue may run this in another call's async context. The work belongs to the context that acquired the lease.
+    const isHere = contextChain.parts.some(
+      (part) => part instanceof Lease && leasesOn(part.each, this.key).some(({ hold }) => hold === this.hold),
+    );
+    const outer = isHere ? contextChain.current : this.nearestInUse.#takenIn;
+    // A query builder, for example, begins its work only when its then() is called. Promise.resolve() has that happen in the context, too.
+    return contextChain.runFrom(outer, this, () => Promise.resolve(work()));
+  }
+}
+
+/** Locks that were taken together, because what they protect changes together. */
+export interface LocksTogether {
+  readonly leases: readonly Lease[];
+}
+
+/** A hold whose work gets a {@link Lease}. */
+export class Hold extends BaseHold<Lease> {
+  resume(resumption: Resumption<this>): this {
+    this.resumption = resumption;
+    this.lease.resume();
+    return this;
+  }
+
+  protected createLease(): Lease {
+    return new Lease(this);
+  }
+}

@@ -1,0 +1,49 @@
+import { permitsDiffer } from '../options/permits.js';
+import { errorOfUnstartedWork, LockConfigInvalidError } from '../runtime/errors.js';
+import type { LockStore } from '../store/store.js';
+import type { HoldOptions } from './hold-options.js';
+import { Lease } from './lease.js';
+import { leasesOn } from './lease-lists.js';
+
+/**
+ * The lease that a caller has passed on, for the key that is asked for.
+ *
+ * @throws {LockError} it is no lease, or belongs to another lock, or has ended
+ */
+export function requireLeaseOf(
+  { key, store, qualifiedKey, permits }: HoldOptions,
+  passed: unknown,
+  lockStore: LockStore,
+): Lease {
+  if (!(passed instanceof Lease)) {
+    throw new LockConfigInvalidError(
+      `What was passed as the lease of "${key}" is no Lease, but a value of type ${passed === null ? 'null' : typeof passed}. The work ` +
+        'did not run. Pass the Lease itself: it cannot go through JSON, or to another process. Omit it to acquire the lock.',
+      { key, store },
+    );
+  }
+  const lease = leasesOn(passed.each, key).find(
+    (one) => one.hold.lockStore === lockStore && one.qualifiedKey === qualifiedKey,
+  );
+  if (!lease) {
+    throw new LockConfigInvalidError(
+      `The lease that was passed for "${key}" belongs to "${passed.key}" in the store "${passed.store}". ` +
+        'The work did not run. Pass the lease of this key, or omit it to acquire the lock.',
+      { key, store },
+    );
+  }
+  if (lease.hold.permits !== permits) throw permitsDiffer({ key, store, permits }, lease.hold.permits);
+  const ended = whyEnded(lease);
+  if (ended) throw ended;
+  return lease;
+}
+
+/** The error for work that cannot run because its lease has ended. Undefined while the lease can be relied on. */
+export function whyEnded(lease: Lease): Error | undefined {
+  try {
+    lease.assertHeld();
+    return undefined;
+  } catch (error) {
+    return errorOfUnstartedWork(error) as Error;
+  }
+}

@@ -1,0 +1,243 @@
+import { contextChain } from '../context/async-context.js';
+import { isLive, type LeaseState } from '../leases/lease-monitor.js';
+import {
+  LockKeyInvalidError,
+  LockConfigInvalidError,
+  type LeaseLostError,
+  type LossReason,
+} from '../runtime/errors.js';
+import type { ReleaseResult } from './hold.js';
+import { Lease, type Hold } from './lease.js';
+import { MANY_KEYS } from './lease-lists.js';
+
+/*
+ * A transfer needs the locks of two accounts. Each key has a hold of its own: its own token, its own renewals, its own row in the fence. This
+ * file makes one lease of them, which is held while all of them are.
+ */
+
+/** Lists often come from a request, and some stores need a round trip for each key. */
+const MAX_KEYS = 2_000;
+/** How many keys of one call are acquired or released concurrently. */
+const KEYS_AT_ONCE = 128;
+
+/** @throws {LockKeyInvalidError} work cannot run under that many keys */
+export function requireKeyCount(count: number): void {
+  if (count <= MAX_KEYS) return;
+  throw new LockKeyInvalidError(
+    `A call can run under at most ${MAX_KEYS} keys, and this one has ${count}. The work did not start. Split it into batches.`,
+  );
+}
+
+/** @param leases one for each key */
+export function leaseOf(leases: readonly Lease[]): Lease {
+  return leases.length === 1 ? (leases[0] as Lease) : new LeaseOfSeveral(leases);
+}
+
+/**
+ * Acquires the locks in their order. The first few go one by one. Then each batch is as large as the run of free keys before it, so the
+ * attempts that a busy key wastes stay linear.
+ *
+ * @param holds receives the locks, also after a failure
+ * @param acquireFree appends the locks up to the first busy one to `holds`
+ */
+export async function acquireInOrder<Request>(
+  requests: readonly Request[],
+  holds: Hold[],
+  acquire: (request: Request) => Promise<Hold>,
+  acquireFree: ((batch: readonly Request[]) => Promise<void>) | undefined,
+): Promise<void> {
+  for (let runStart = 0; holds.length < requests.length;) {
+    const size = Math.min(holds.length - runStart, KEYS_AT_ONCE);
+    const end = holds.length + size;
+    if (acquireFree && size >= MANY_KEYS) {
+      await acquireFree(requests.slice(holds.length, end));
+      if (holds.length < end) runStart = holds.length;
+    } else holds.push(await acquire(requests[holds.length] as Request));
+  }
+}
+
+/** A run under one lock, which lasts until `end` is called. */
+interface OpenRun<T> {
+  readonly result: Promise<T>;
+  end(outcome: Promise<T>): void;
+}
+
+/**
+ * Runs `work` under all of these. It gets the lease of all. The runs begin in order but are not nested, so the async context stays short.
+ *
+ * @param runUnder runs something under one of them, and gives it the lease
+ */
+export async function runUnderAll<One, T>(
+  all: readonly One[],
+  runUnder: (one: One, work: (lease: Lease) => Promise<T>) => Promise<T>,
+  work: (lease: Lease) => Promise<T> | T,
+): Promise<T> {
+  const leases: Lease[] = [];
+  const runs: OpenRun<T>[] = [];
+  let outcome = new Promise<T>((resolve, reject) => {
+    const enterAll = async (): Promise<T> => {
+      for (const one of all.slice(0, -1)) {
+        const [entered, ended] = [deferred<void>(), deferred<T>()];
+        const result = runUnder(one, (lease) => {
+          leases.push(lease);
+          entered.resolve();
+          return ended.promise;
+        });
+        if (leases.length === runs.length) await Promise.race([entered.promise, result]);
+        runs.push({ result, end: ended.resolve });
+        result.catch(reject); // it was terminated, and the work may hang
+      }
+      return runUnder(all.at(-1) as One, async (last) => {
+        const lease = leaseOf([...leases, last]);
+        return lease === last ? work(lease) : lease.runInContext(() => work(lease));
+      });
+    };
+    enterAll().then(resolve, reject);
+  });
+  do {
+    await Promise.allSettled([outcome]);
+    outcome = endAll(runs.splice(-KEYS_AT_ONCE), outcome);
+  } while (runs.length > 0);
+  return outcome;
+}
+
+/** Settles as `outcome`, unless one of the runs reports that its lock was lost. */
+async function endAll<T>(runs: readonly OpenRun<T>[], outcome: Promise<T>): Promise<T> {
+  for (const run of runs) run.end(outcome);
+  const [given, ...results] = await Promise.allSettled([outcome, ...runs.map(({ result }) => result)]);
+  for (const result of results.reverse())
+    if (result.status === 'rejected' && (given.status !== 'rejected' || given.reason !== result.reason))
+      throw result.reason;
+  return outcome;
+}
+
+function deferred<T>(): { readonly promise: Promise<T>; readonly resolve: (value: T | Promise<T>) => void } {
+  let resolve!: (value: T | Promise<T>) => void;
+  const promise = new Promise<T>((settle) => (resolve = settle));
+  return { promise, resolve };
+}
+
+/** The writes under these locks belong together: each of them needs all of the locks. */
+export function bindTogether(holds: readonly Hold[]): void {
+  if (holds.length < 2) return;
+  const together = { leases: holds.map(({ lease }) => lease) };
+  for (const hold of holds) hold.together = together;
+}
+
+class LeaseOfSeveral extends Lease {
+  #aborter: AbortController | undefined;
+
+  constructor(private readonly leases: readonly Lease[]) {
+    const [first] = leases as readonly [Lease];
+    super(first.hold, first);
+  }
+
+  override get each(): readonly Lease[] {
+    return this.leases;
+  }
+
+  override get key(): string {
+    return this.#joined(({ key }) => key);
+  }
+
+  override get template(): string {
+    return this.#joined(({ template }) => template);
+  }
+
+  override get qualifiedKey(): string {
+    return this.#joined(({ qualifiedKey }) => qualifiedKey);
+  }
+
+  /** @throws {LockConfigInvalidError} each key has a token of its own */
+  override get token(): number {
+    const [{ key }] = this.leases as readonly [Lease];
+    throw new LockConfigInvalidError(
+      `This work holds several locks (${this.key}), and each has a token of its own. Select one: ` +
+        `lease.tokenOf('${key}'), or fencingHeaders('${key}').`,
+      { key, store: this.store },
+    );
+  }
+
+  override get state(): LeaseState {
+    const states = this.leases.map(({ state }) => state);
+    return (
+      states.find((state) => !isLive(state)) ??
+      states.find(({ kind }) => kind === 'uncertain') ??
+      (states[0] as LeaseState)
+    );
+  }
+
+  override get signal(): AbortSignal {
+    if (this.#aborter) return this.#aborter.signal;
+    const aborter = (this.#aborter = new AbortController());
+    for (const { signal } of this.leases) {
+      const abort = (): void => aborter.abort(signal.reason);
+      if (signal.aborted) abort();
+      else signal.addEventListener('abort', abort, { once: true });
+    }
+    return aborter.signal;
+  }
+
+  override get remainingMs(): number {
+    return Math.min(...this.leases.map(({ remainingMs }) => remainingMs));
+  }
+
+  override get heldMs(): number {
+    return Math.min(...this.leases.map(({ heldMs }) => heldMs));
+  }
+
+  override onStateChange(listener: (state: LeaseState) => void): () => void {
+    const ends = this.leases.map((lease) => lease.onStateChange(() => listener(this.state)));
+    return () => ends.forEach((end) => end());
+  }
+
+  override assertHeld(): void {
+    for (const lease of this.leases) lease.assertHeld();
+  }
+
+  override async extend(ttlMs: number): Promise<void> {
+    await Promise.all(this.leases.map((lease) => lease.extend(ttlMs)));
+  }
+
+  override async release(): Promise<ReleaseResult> {
+    const answers = await Promise.all(this.leases.map((lease) => lease.release()));
+    return answers.find((answer) => answer === 'already-gone') ?? 'released';
+  }
+
+  override async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all(this.leases.map((lease) => lease[Symbol.asyncDispose]()));
+  }
+
+  override async run<T>(work: () => Promise<T> | T): Promise<T> {
+    requireKeyCount(this.leases.length);
+    return runUnderAll(
+      this.leases,
+      (lease, inner) => lease.run(() => inner(lease)),
+      () => work(),
+    );
+  }
+
+  override lose(reason: LossReason): void {
+    for (const lease of this.leases) lease.lose(reason);
+  }
+
+  override lossError(): LeaseLostError | undefined {
+    return this.leases.map((lease) => lease.lossError()).find((error) => error !== undefined);
+  }
+
+  override get over(): boolean {
+    return this.leases.every(({ over }) => over);
+  }
+
+  override get inUse(): boolean {
+    return this.leases.some(({ inUse }) => inUse);
+  }
+
+  override runInContext<T>(work: () => Promise<T> | T): Promise<T> {
+    return contextChain.run(this, () => Promise.resolve(work()));
+  }
+
+  #joined(textOf: (lease: Lease) => string): string {
+    return this.leases.map(textOf).join(', ');
+  }
+}

@@ -1,0 +1,209 @@
+export type { AmbientSource, AmbientTransactions } from './context/ambient-transactions.js';
+export { AsyncContext, contextChain, runOutside } from './context/async-context.js';
+export { Backoff, backoffMs, jittered, type BackoffPolicy } from './runtime/backoff.js';
+export {
+  nextMoment,
+  readInstant,
+  systemClock,
+  type Clock,
+  type Instant,
+  type Timer,
+} from './runtime/clock.js';
+export {
+  beginHandOver,
+  contextLeases,
+  currentLease,
+  handedOverToken,
+  handedOverTokens,
+  leasesAround,
+  requireLease,
+  requireToken,
+  withHandedOver,
+  type HandedOverToken,
+  type OpenHandOver,
+} from './holds/context.js';
+export {
+  didNotRun,
+  FencedOutError,
+  hasCode,
+  isLockError,
+  LeaseLostError,
+  LeaseUncertainError,
+  LockConfigInvalidError,
+  LockError,
+  LockInsideTransactionError,
+  LockKeyInvalidError,
+  LockNotHeldError,
+  LockTimeoutError,
+  OutsideTransactionError,
+  ShuttingDownError,
+  StaleTokenError,
+  StoreUnavailableError,
+  TokenInvalidError,
+  TokenRequiredError,
+  UnfencedWriteError,
+  type UncertaintyReason,
+  type LockErrorCode,
+  type LockErrorDetails,
+  type LockHolder,
+  type LossReason,
+  type Outcome,
+} from './runtime/errors.js';
+export {
+  LockEventHub,
+  tellQuietly,
+  type LockEvent,
+  type LockEventListener,
+  type LockEventDetails,
+  type LockSubject,
+} from './runtime/events.js';
+export type { Fence, Fences, TokenCheck, TokenOrigin } from './acquisition/fence.js';
+export { escapePattern } from './runtime/escape-pattern.js';
+export { globalSlot } from './runtime/global-slots.js';
+export { contextWasKept, isContextKept, keepContext } from './context/keep-context.js';
+export { KeySpace, type KeySpaceOptions } from './keys/key-space.js';
+export {
+  keyPartText,
+  matchKey,
+  parseKeyTemplate,
+  renderKey,
+  type KeyPart,
+  type KeyTemplate,
+  type Placeholder,
+} from './keys/key-template.js';
+export { canonicalText, spellingsOf } from './keys/key-text.js';
+export {
+  exactKey,
+  isList,
+  isLockKey,
+  labelledKey,
+  lockKey,
+  property,
+  type KeyInput,
+  type KeysInput,
+  type LabelledKey,
+  type LockKey,
+} from './keys/keys.js';
+export { isLive, LeaseLife, reliableMs, type LeaseOwner, type LeaseState } from './leases/lease-monitor.js';
+export type { ReleaseResult } from './holds/hold.js';
+export { Lease, type LocksTogether } from './holds/lease.js';
+export {
+  LeaderElection,
+  SHORT_TERM_MS,
+  type LeaderOptions,
+  type LeaderStatus,
+  type LeaderWork,
+} from './scheduling/leader-election.js';
+export { LockService, type LockServiceOptions, type WithLockOptions } from './locks/lock-service.js';
+export {
+  LOCK_DEFAULT_RULES,
+  LOCK_RULES,
+  type LockDefaults,
+  type LockOptions,
+  type LockStores,
+  type StoreName,
+} from './options/options.js';
+export { numberRules, requireDurationMs } from './runtime/number-rules.js';
+export { newOwnerId, nextTurn, requireFromApplication, sha256, types } from './runtime/platform.js';
+export { convertOptions, readOptions, unquoted, type OptionRules } from './runtime/read-options.js';
+export { Releases } from './leases/releases.js';
+export { Renewals } from './leases/renewals.js';
+export { leasesOn, MANY_KEYS, oncePerList } from './holds/lease-lists.js';
+export { ByOwner, nameOfOwner, type LockClaimer } from './store/by-owner.js';
+export { heldSince, NativeTokens, requireTokenOffset } from './store/native-tokens.js';
+export { nameIn, ownerName } from './store/owner-name.js';
+export type {
+  Busy,
+  Claim,
+  Grant,
+  Holder,
+  KeyWatch,
+  LockStore,
+  PostedReport,
+  ProcessRegistry,
+  ProcessReport,
+  ReleaseAnswer,
+  ReleaseRequest,
+  RenewalAnswer,
+  WaitQueueChange,
+  WaitQueueState,
+} from './store/store.js';
+export { ownStore, remakable } from './store/store-instances.js';
+export {
+  keepListening,
+  ReleaseSubscription,
+  type SubscriberConnection,
+} from './store/release-subscription.js';
+export { Waiters } from './store/subscribers.js';
+export { isTick, findUnfinishedTicks, runOncePerTick, TickQueue, type Tick } from './scheduling/ticks.js';
+export { ConcurrencyLimit, TurnQueue } from './runtime/concurrency-limit.js';
+export { markUnsent, wasUnsent } from './store/unsent.js';
+export {
+  commandTimeoutMs,
+  isSilent,
+  NoAnswer,
+  pause,
+  retryBusyAfterMs,
+  unlessAnswered,
+  Wait,
+  withDeadline,
+  withinTime,
+  type CommandOptions,
+  type WaitEnd,
+  type WaitLimit,
+} from './runtime/wait.js';
+export { WarnOnce, warnOnce } from './runtime/warn-once.js';
+export { warnDeprecated } from './runtime/deprecation.js';
+export { connectionFailure, rootCauseMessage, sanitizedError } from './store/connection-errors.js';
+export type { CommitHook, OuterTransaction, TransactionOutcome } from './acquisition/fence.js';
+export type { LockRequest } from './acquisition/acquire-policy.js';
+export type { Hold } from './holds/lease.js';
+export {
+  type Candidate,
+  isIdle,
+  isProvisional,
+  type PendingCall,
+  RESUMABLE,
+  resume,
+  type ResumeRules,
+  RetainedLocks,
+} from './acquisition/retained-locks.js';
+export { ERROR_TRAILERS, errorFieldsOf } from './runtime/remote-errors.js';
+export { currentRequest, runInRequest, type RequestScope } from './context/request-scope.js';
+export { currentExecution, Execution } from './context/execution.js';
+export { Lifecycle, shuttingDown } from './context/lifecycle.js';
+export { startsWithOneCall } from './context/delegation.js';
+export { Body, errorOfStartedWork, isCoveredByRecord, markOutcomeUnknown } from './context/outcomes.js';
+export { namedTenant } from './keys/scope.js';
+export { probeLock, tryEachMember } from './store/probe.js';
+export { openStore } from './store/open-store.js';
+export { fromPrintable, printable } from './runtime/printable.js';
+export type {
+  Doubt,
+  LockBoard,
+  LockHappening,
+  LockPlace,
+  TokenInQuestion,
+} from './compatibility/deprecated.js';
+export { findHeld } from './activity/key-lookup.js';
+export { readableKey } from './activity/readable-keys.js';
+export { describeDuration, shellCommand } from './activity/format.js';
+export { heldSeconds, longestHeldFirst, longHoldMs } from './activity/holders.js';
+export type {
+  ForcedRelease,
+  ForcedReleaseAnswer,
+  HeldLock,
+  ListOptions,
+  LockLocation,
+  LockOverview,
+  LockStatus,
+  ClusterSnapshot,
+  WaitingCalls,
+} from './activity/lock-views.js';
+export {
+  grantName,
+  type StaleWrite,
+  type RecentActivity,
+  type RecentSums,
+  type ForceReleasedLock,
+} from './activity/recent-activity.js';

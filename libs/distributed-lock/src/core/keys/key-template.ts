@@ -1,0 +1,155 @@
+import { LockConfigInvalidError, LockKeyInvalidError } from '../runtime/errors.js';
+import { escapePattern } from '../runtime/escape-pattern.js';
+import {
+  canonicalText,
+  describeValue,
+  escapeValue,
+  hasLoneSurrogate,
+  PLAIN,
+  requireKey,
+  unescapeValue,
+} from './key-text.js';
+
+/**
+ * A value for `<name>` in a key. Strings must not be empty, numbers must be finite. 1 and '1' give the same
+ * key.
+ */
+export type KeyPart = string | number | bigint | boolean;
+
+/** `<id>`, `<invoice.id>` or `<0>`: where a value comes from. */
+export interface Placeholder {
+  readonly source: string;
+  /** The parameter's name or position, then the properties that lead to the value. */
+  readonly path: readonly string[];
+}
+
+/** A template in its parts. `a:<b>:<c>` has the literals 'a:', ':' and '': always one more than there are placeholders. */
+export interface KeyTemplate {
+  readonly text: string;
+  readonly literals: readonly string[];
+  readonly placeholders: readonly Placeholder[];
+}
+
+/** @throws {LockConfigInvalidError} see {@link lockKey} */
+export function parseKeyTemplate(text: string): KeyTemplate {
+  const literals: string[] = [];
+  const placeholders: Placeholder[] = [];
+  let rest = text;
+  for (let open = rest.indexOf('<'); open >= 0; open = rest.indexOf('<')) {
+    const close = rest.indexOf('>', open);
+    if (close < 0)
+      rejectTemplate(text, `"${rest.slice(open)}" opens a placeholder that is never closed. Write "<name>"`);
+    literals.push(canonicalText(rest.slice(0, open)));
+    placeholders.push(parsePlaceholder(text, rest.slice(open + 1, close)));
+    rest = rest.slice(close + 1);
+  }
+  literals.push(canonicalText(rest));
+  checkLiterals(text, literals);
+  return { text, literals, placeholders };
+}
+
+const PLACEHOLDER = /^(?:[A-Za-z_$][\w$]*|\d+)(?:\.[A-Za-z_$][\w$]*)*$/;
+
+function parsePlaceholder(text: string, source: string): Placeholder {
+  if (!PLACEHOLDER.test(source)) {
+    rejectTemplate(text, `"<${source}>" is no parameter. Write "<name>", "<name.property>" or "<0>"`);
+  }
+  return { source, path: source.split('.') };
+}
+
+/** Placeholders of other template languages: `{id}`, `${id}`, `#{id}` and `{{ id }}`. */
+const IN_BRACES = /[$#]?\{\{? ?([\w$.]+) ?\}\}?/g;
+
+function checkLiterals(text: string, literals: readonly string[]): void {
+  if (text === '') rejectTemplate(text, 'it is empty');
+  const odd = /[{}#%>\p{Cc}\p{Cs}]/u.exec(literals.join(''));
+  if (odd) {
+    const meant = text.replace(IN_BRACES, '<$1>');
+    rejectTemplate(
+      text,
+      `it may not contain ${JSON.stringify(odd[0])}${meant === text ? '' : `. Write '${meant}'`}`,
+    );
+  }
+  if (literals.slice(1, -1).some((literal) => literal === '' || PLAIN.test(literal))) {
+    rejectTemplate(
+      text,
+      'two placeholders need a separator between them that no value can contain. Write "<a>:<b>"',
+    );
+  }
+}
+
+function rejectTemplate(text: string, why: string): never {
+  throw new LockConfigInvalidError(`The lock key template ${JSON.stringify(text)} is not usable: ${why}.`);
+}
+
+/** @throws {LockKeyInvalidError} a value is not a {@link KeyPart}; nothing was locked */
+export function renderKey(
+  template: KeyTemplate,
+  valueOf: (placeholder: Placeholder) => unknown,
+  spelling?: 'verbatim',
+): string {
+  let key = template.literals[0] as string;
+  template.placeholders.forEach((placeholder, i) => {
+    key += renderValue(template, placeholder, valueOf(placeholder), spelling) + template.literals[i + 1];
+  });
+  return requireKey(key);
+}
+
+function renderValue(
+  template: KeyTemplate,
+  { source }: Placeholder,
+  value: unknown,
+  spelling?: 'verbatim',
+): string {
+  const text = textOf(value);
+  if (text === null || hasLoneSurrogate(text)) {
+    throw new LockKeyInvalidError(
+      `The lock key "${template.text}" needs a value for <${source}>, and got ${describeValue(value)}. ` +
+        'The method did not run. Correct the placeholder, or pass a non-empty string, a finite number, a bigint or a boolean.',
+    );
+  }
+  return escapeValue(spelling && typeof value === 'string' ? value : text);
+}
+
+/** The normalized text of `value`, if `key` contains it other than as part of a longer number. Otherwise null. */
+export function keyPartText(value: unknown, key: string): string | null {
+  const text = typeof value === 'string' && value.length > key.length ? null : textOf(value);
+  if (text === null || hasLoneSurrogate(text)) return null;
+  const part = escapeValue(text);
+  return key.includes(part) && new RegExp(`(?<!\\d)${escapePattern(part)}(?!\\d)`).test(key) ? text : null;
+}
+
+function textOf(value: unknown): string | null {
+  switch (typeof value) {
+    case 'string':
+      return value === '' ? null : canonicalText(value);
+    case 'number':
+      return Number.isFinite(value) ? String(value) : null;
+    case 'bigint':
+    case 'boolean':
+      return String(value);
+    default:
+      return null;
+  }
+}
+
+/** The reverse of {@link renderKey}: the values in `key`, as text and in order. Null if the template cannot make this key. */
+export function matchKey(template: KeyTemplate, key: string): readonly string[] | null {
+  const match = patternOf(template).exec(key);
+  if (!match) return null;
+  const values = match.slice(1).map(unescapeValue);
+  return values.every((value, i) => value !== null && escapeValue(canonicalText(value)) === match[i + 1])
+    ? (values as string[])
+    : null;
+}
+
+/** They are kept, because each guarded statement needs one. */
+const patterns = new WeakMap<KeyTemplate, RegExp>();
+
+function patternOf(template: KeyTemplate): RegExp {
+  const made = patterns.get(template);
+  if (made) return made;
+  const pattern = new RegExp(`^${template.literals.map(escapePattern).join('([A-Za-z0-9_.%-]+)')}$`);
+  patterns.set(template, pattern);
+  return pattern;
+}

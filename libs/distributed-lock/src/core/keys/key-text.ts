@@ -1,0 +1,96 @@
+import { LockKeyInvalidError } from '../runtime/errors.js';
+
+/* The text of a key: validation, escaping and Unicode normalization. */
+
+const LONGEST_KEY = 1_024;
+
+/** @throws {LockKeyInvalidError} the key is empty, too long or not well-formed text */
+export function requireKey(key: unknown): string {
+  if (typeof key !== 'string' || key === '') {
+    throw new LockKeyInvalidError(
+      `A lock key must be a non-empty string, not ${describeValue(key)}. Nothing was locked.`,
+    );
+  }
+  if (key.length > LONGEST_KEY) {
+    throw new LockKeyInvalidError(
+      `A lock key may have ${LONGEST_KEY} characters, this one has ${key.length}. Nothing was locked. Lock a hash of it.`,
+    );
+  }
+  if (hasLoneSurrogate(key)) {
+    throw new LockKeyInvalidError(
+      'A lock key contains a broken character (half of a surrogate pair). Nothing was locked. Pass well-formed text.',
+    );
+  }
+  return key;
+}
+
+export function describeValue(value: unknown): string {
+  if (value === '') return 'an empty string';
+  if (value === null || value === undefined || typeof value === 'number') return String(value);
+  return `a value of type ${typeof value}`;
+}
+
+/** Characters of a value that stay as they are. All others become %XX, so a value never looks like a piece of the template. */
+export const PLAIN = /^[A-Za-z0-9_.-]+$/;
+
+export function escapeValue(text: string): string {
+  if (PLAIN.test(text)) return text;
+  return encodeURIComponent(text).replace(
+    /[!~*'()]/g,
+    (char) => `%${char.charCodeAt(0).toString(16).toUpperCase()}`,
+  );
+}
+
+export function unescapeValue(escaped: string): string | null {
+  try {
+    return decodeURIComponent(escaped);
+  } catch {
+    return null; // not escaped by us, so the key was not made from this template
+  }
+}
+
+const ASCII = /^[\0-\x7f]*$/;
+let lastAscii = '';
+
+/** It remembers the last text, because each key is looked at several times. */
+function isAscii(text: string): boolean {
+  if (text === lastAscii) return true;
+  if (!ASCII.test(text)) return false;
+  lastAscii = text;
+  return true;
+}
+
+const UUID_LENGTH = 36;
+/** A uuid that is not a part of a longer value. */
+const UUID = /(?<![\w.%-])[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?![\w.%-])/gi;
+/** A letter with its accents, or the parts of a Korean syllable. */
+const IN_PARTS = /[^\p{M}\u1161-\u11ff][\p{M}\u1161-\u11ff]+/gu;
+
+/**
+ * One spelling for all that mean the same: uuids in small letters, and "é" as one character. Otherwise two requests for one row would have
+ * two keys, and both would get the lock.
+ */
+export function canonicalText(text: string): string {
+  // Normalising takes quadratic time, and joins at most four characters into one. Longer text is rejected as a key anyway.
+  if (text.length > 4 * LONGEST_KEY) return text;
+  const joined = isAscii(text) ? text : text.replace(IN_PARTS, joinParts);
+  return joined.length < UUID_LENGTH ? joined : joined.replace(UUID, (uuid) => uuid.toLowerCase());
+}
+
+/** NFC, except where that takes a character apart, as it does in Bengali: the row is stored with the whole character. */
+function joinParts(parts: string): string {
+  const joined = parts.normalize('NFC');
+  return joined.length > parts.length ? parts : joined;
+}
+
+/** All spellings of `value` that a row may have. Databases compare bytes, so a query has to name each of them. */
+export function spellingsOf(value: string): readonly string[] {
+  if (value.length < UUID_LENGTH && isAscii(value)) return [value];
+  const others = [value.normalize('NFD'), value.replace(UUID, (uuid) => uuid.toUpperCase())];
+  return [value, ...others.filter((other) => other !== value && canonicalText(other) === value)];
+}
+
+/** True for text with half of a surrogate pair, which no store can keep. */
+export function hasLoneSurrogate(text: string): boolean {
+  return !isAscii(text) && /\p{Surrogate}/u.test(text);
+}

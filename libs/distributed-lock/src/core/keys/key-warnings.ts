@@ -1,0 +1,63 @@
+import { warn } from '../runtime/platform.js';
+import { WarnOnce } from '../runtime/warn-once.js';
+import { matchKey, type KeyTemplate } from './key-template.js';
+import { escapeValue } from './key-text.js';
+
+/** Far more than an application has, unless it makes templates from data. */
+const MOST_TEMPLATES = 1_000;
+/** The templates that `lockKey()` has made in this process, by their text. */
+const knownTemplates = new Map<string, KeyTemplate>();
+/** One warning for each template is enough to find the code. */
+const warned = new WarnOnce();
+
+export function registerTemplate(template: KeyTemplate): void {
+  const { text } = template;
+  if (knownTemplates.size < MOST_TEMPLATES && !knownTemplates.has(text)) knownTemplates.set(text, template);
+}
+
+/**
+ * Warns when one row may have two locks: `slot:10:30` was written by hand, and `lockKey('slot:<time>')` makes `slot:10%3A30` of the same
+ * time. It is no error, because `invoice:42:lines` beside `invoice:<id>` may well be another lock on purpose.
+ */
+export function warnOfTwoKeys(key: string): void {
+  if (knownTemplates.size === 0) return;
+  const lookAlikes = new Map<KeyTemplate, readonly string[]>();
+  for (const template of knownTemplates.values()) {
+    const values = valuesByHand(template, key);
+    if (values && matchKey(template, key)) return;
+    if (values && warned.isDue(template)) lookAlikes.set(template, values);
+  }
+  for (const [template, values] of lookAlikes) {
+    if (warned.isFirst(template)) warn(twoKeys(key, template, values), 'TwoKeys', 'LOCK_KEY_INVALID');
+  }
+}
+
+/** What stands between the literals, whatever it is made of. Null when the key does not look like this template. */
+function valuesByHand({ literals }: KeyTemplate, key: string): readonly string[] | null {
+  if (!key.startsWith(literals[0] as string)) return null;
+  const [first = '', ...others] = literals;
+  let from = first.length;
+  const values = others.map((literal, i) => {
+    const isLast = i === others.length - 1;
+    const to = isLast ? key.length - literal.length : key.indexOf(literal, from + 1);
+    const value = to > from && key.startsWith(literal, to) ? key.slice(from, to) : '';
+    from = to + literal.length;
+    return value;
+  });
+  return from === key.length && !values.includes('') ? values : null;
+}
+
+function twoKeys(
+  key: string,
+  { text, literals, placeholders }: KeyTemplate,
+  values: readonly string[],
+): string {
+  const rendered = literals.reduce(
+    (made, literal, i) => made + escapeValue(values[i - 1] as string) + literal,
+  );
+  const names = [...new Set(placeholders.map(({ path }) => `${path[0]}: …`))].join(', ');
+  return (
+    `The lock key "${key}" was written by hand, and the template "${text}" makes "${rendered}" of the same values. These are two locks, so ` +
+    `two owners may run concurrently. Use lockKey('${text}')({ ${names} }). If you do mean another lock, give it a template of its own.`
+  );
+}

@@ -1,0 +1,227 @@
+import type { Fences } from '../acquisition/fence.js';
+import { holderFrom, ownersIn } from '../activity/holders.js';
+import type {
+  ForcedRelease,
+  ForcedReleaseAnswer,
+  HeldLock,
+  ListOptions,
+  LockLocation,
+  LockOverview,
+  LockStatus,
+  ClusterSnapshot,
+} from '../activity/lock-views.js';
+import {
+  grantName,
+  mergeActivity,
+  type ActivityLog,
+  type RecentActivity,
+} from '../activity/recent-activity.js';
+import type { Reporter } from '../activity/reporter.js';
+import { readReports } from '../activity/reports.js';
+import type { KeySpace } from '../keys/key-space.js';
+import { labelledKey, type KeyInput } from '../keys/keys.js';
+import type { StoreName } from '../options/options.js';
+import type { Clock } from '../runtime/clock.js';
+import {
+  isLockError,
+  LockConfigInvalidError,
+  StoreUnavailableError,
+  type LossReason,
+} from '../runtime/errors.js';
+import type { LockEventHub, LockSubject } from '../runtime/events.js';
+import { withinTime } from '../runtime/wait.js';
+import { probeLock } from '../store/probe.js';
+import type { Holder, LockStore } from '../store/store.js';
+
+/** The timeout of each store command. */
+const COMMAND_TIMEOUT_MS = 5_000;
+
+/** What this process holds in one store, and what it reports there. */
+interface InspectedStore {
+  readonly name: string;
+  readonly store: LockStore;
+  readonly past: ActivityLog;
+  readonly reporter: Reporter;
+  readonly holds: readonly { readonly ownerId: string; lose(reason: LossReason): void }[];
+}
+
+interface InspectedService {
+  readonly clock: Clock;
+  readonly events: LockEventHub;
+  readonly fences: Fences;
+  readonly keys: KeySpace;
+  readonly namespace: string | undefined;
+  locksOf(name?: StoreName): InspectedStore;
+}
+
+interface LocatedKey {
+  readonly store: LockStore;
+  readonly template: string;
+  readonly subject: Pick<LockStatus, 'key' | 'store' | 'qualifiedKey'>;
+}
+
+/** The operator's commands, behind the dashboard, the CLI and health checks. `LockService` documents the public ones. */
+export class Inspector {
+  constructor(private readonly service: InspectedService) {}
+
+  async show(key: KeyInput, options: LockLocation = {}): Promise<LockStatus> {
+    const { store, subject } = this.#locate(key, options);
+    const found = await this.#send(subject, (timeoutMs) =>
+      readHolder(store, timeoutMs, subject.qualifiedKey),
+    );
+    // The list may be missing, and who holds the lock is known without it.
+    const snapshot = await this.#send(subject, (timeoutMs) => readReports(store, timeoutMs)).catch(
+      () => null,
+    );
+    const waiting =
+      snapshot?.waiting.filter(({ qualifiedKey }) => qualifiedKey === subject.qualifiedKey) ?? [];
+    return {
+      ...subject,
+      holder: found && holderFrom(found),
+      others: found?.others?.map(holderFrom) ?? [],
+      permits: found?.permits,
+      remainingMs: found?.remainingMs ?? null,
+      waiting,
+    };
+  }
+
+  async list({ prefix = '', limit = 100, store: name }: ListOptions = {}): Promise<LockOverview> {
+    const { store, name: storeName } = this.service.locksOf(name);
+    const subject = { key: prefix, store: storeName };
+    const snapshot = await this.#send(subject, (timeoutMs) => readReports(store, timeoutMs));
+    if (!snapshot) {
+      throw new LockConfigInvalidError(
+        `A ${store.kind} store keeps no list of its locks. Look up one key: show('invoice:42').`,
+        { store: storeName },
+      );
+    }
+    const matches = ({ key, qualifiedKey }: Pick<HeldLock, 'key' | 'qualifiedKey'>): boolean =>
+      key.startsWith(prefix) && this.service.keys.owns(qualifiedKey);
+    const held = snapshot.held.filter(matches).slice(0, limit);
+    return {
+      held: await this.#send(subject, (timeoutMs) => stillHeld(store, held, timeoutMs)),
+      waiting: snapshot.waiting.filter(matches).slice(0, limit),
+    };
+  }
+
+  /**
+   * As {@link list}, with recent activity, in a single command. A lock released in the last second may still
+   * appear.
+   *
+   * Null if the store has no process registry.
+   *
+   * @throws {StoreUnavailableError} the store did not respond
+   */
+  async snapshot(name?: StoreName): Promise<ClusterSnapshot | null> {
+    const { store, name: storeName, past } = this.service.locksOf(name);
+    const snapshot = await this.#send({ key: '', store: storeName }, (timeoutMs) =>
+      readReports(store, timeoutMs, this.service.namespace),
+    );
+    if (!snapshot) return null;
+    const isOurs = ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>): boolean =>
+      this.service.keys.owns(qualifiedKey);
+    // The holder of a force-released lock reports it until its next renewal.
+    const known = [...snapshot.past.taken, ...(past.recent?.taken ?? [])];
+    const taken = new Set(known.map(grantName));
+    const isTaken = ({ key, holder }: HeldLock): boolean =>
+      taken.has(grantName({ key, token: holder.token }));
+    const held = snapshot.held.filter((lock) => isOurs(lock) && !isTaken(lock));
+    return { ...snapshot, held, waiting: snapshot.waiting.filter(isOurs) };
+  }
+
+  /** The recent activity of this process. */
+  localActivity(name?: StoreName): RecentActivity {
+    const { recent } = this.service.locksOf(name).past;
+    return mergeActivity(recent ? [recent] : []);
+  }
+
+  /** @internal Notes that the idempotency store has lost its records, for the dashboard. */
+  noteRecordLoss(): void {
+    this.service.locksOf(undefined).past.noteRecordLoss();
+  }
+
+  async forceRelease(
+    key: KeyInput,
+    { token, reason, ...location }: ForcedRelease,
+  ): Promise<ForcedReleaseAnswer> {
+    const { store, subject, template } = this.#locate(key, location);
+    const { qualifiedKey } = subject;
+    const look = (): Promise<Holder | null> =>
+      this.#send(subject, (timeoutMs) => readHolder(store, timeoutMs, qualifiedKey));
+    const first = await look();
+    const found = ownersIn(first).find((one) => one.token === token);
+    if (!found) return { released: false, holder: first && holderFrom(first) };
+    const { ownerId, permits } = found;
+    const storeId = `${store.kind}:${subject.store}`;
+    const fence = { ...subject, storeId, token: token + 1, tokenOrder: store.tokenOrder };
+    const isFenced = permits !== undefined || (await this.service.fences.evict(fence));
+    const request = { key: qualifiedKey, ownerId, keepForMs: 0, permits };
+    const response = await this.#send(
+      subject,
+      (timeoutMs) => store.release(request, timeoutMs),
+      'The command may have taken effect. Check the lock again.',
+    );
+    if (response === 'not-owner') {
+      const next = await look();
+      return { released: false, holder: next && holderFrom(next) };
+    }
+    const locks = this.service.locksOf(location.store);
+    locks.holds.find((one) => one.ownerId === ownerId)?.lose('released-by-hand');
+    const holder = holderFrom(found);
+    this.service.events.emit({ ...subject, template, type: 'released-by-hand', token, holder, reason });
+    await locks.reporter.flush(); // the old holder will look for the reason, and this process may end before the next report
+    // The holder rolls back the transaction that blocks the fence as soon as it learns of the release.
+    if (!isFenced) await this.service.fences.evictWithin(fence, found.remainingMs ?? 0);
+    return { released: true, holder };
+  }
+
+  #locate(keyInput: KeyInput, { store, tenant }: LockLocation): LocatedKey {
+    const locks = this.service.locksOf(store);
+    const { key, template } = labelledKey(keyInput);
+    const subject = { key, store: locks.name, qualifiedKey: this.service.keys.qualify(key, tenant) };
+    return { store: locks.store, template, subject };
+  }
+
+  /** @throws {StoreUnavailableError} the store did not respond */
+  #send<T>(
+    { key, store }: Pick<LockSubject, 'key' | 'store'>,
+    command: (timeoutMs: number) => Promise<T>,
+    advice = 'No lock was changed.',
+  ): Promise<T> {
+    const recover = (cause: unknown): never => {
+      if (isLockError(cause)) throw cause;
+      throw new StoreUnavailableError(
+        `Store "${store}" did not respond to a command${key && ` for "${key}"`}. ${advice}`,
+        { key, store, cause },
+      );
+    };
+    return withinTime(this.service.clock, COMMAND_TIMEOUT_MS, () => command(COMMAND_TIMEOUT_MS), { recover });
+  }
+
+  async probe(name?: StoreName): Promise<void> {
+    const { store, subject } = this.#locate('distributed-lock:health', { store: name, tenant: null });
+    await this.#send(subject, (timeoutMs) => probeLock(store, timeoutMs, subject.qualifiedKey));
+  }
+}
+
+/** Checks each reported lock with the store, and drops those that have ended. */
+async function stillHeld(
+  store: LockStore,
+  snapshot: readonly HeldLock[],
+  timeoutMs: number,
+): Promise<readonly HeldLock[]> {
+  const found = await Promise.all(
+    snapshot.map(async ({ qualifiedKey }) => store.look?.(qualifiedKey, timeoutMs)),
+  );
+  return snapshot.flatMap((lock, i) => {
+    const now = ownersIn(found[i]).find(({ token }) => token === lock.holder.token);
+    if (!now) return [];
+    return [{ ...lock, remainingMs: now.remainingMs ?? lock.remainingMs }];
+  });
+}
+
+/** @throws {LockConfigInvalidError} this kind of store does not know it */
+async function readHolder(store: LockStore, timeoutMs: number, qualifiedKey: string): Promise<Holder | null> {
+  if (store.look) return store.look(qualifiedKey, timeoutMs);
+  throw new LockConfigInvalidError(`A ${store.kind} store cannot report who holds a lock.`);
+}

@@ -1,0 +1,584 @@
+import type { LockRequest } from '../acquisition/acquire-policy.js';
+import { StoreLocks, type AcquireCommand } from '../acquisition/acquiring.js';
+import { Fences, foreignStore, type TokenOrigin } from '../acquisition/fence.js';
+import { acquireOrResume, type RunInContext } from '../acquisition/retained-locks.js';
+import { sorted } from '../activity/holders.js';
+import type {
+  ForcedRelease,
+  ForcedReleaseAnswer,
+  ListOptions,
+  LockLocation,
+  LockOverview,
+  LockStatus,
+  ClusterSnapshot,
+} from '../activity/lock-views.js';
+import type { RecentActivity } from '../activity/recent-activity.js';
+import { currentExecution } from '../context/execution.js';
+import { Lifecycle } from '../context/lifecycle.js';
+import { ChainWarnings, type HandedOverToken } from '../holds/context.js';
+import type { HoldOptions } from '../holds/hold-options.js';
+import type { Hold, Lease } from '../holds/lease.js';
+import { requireLeaseOf, whyEnded } from '../holds/passed-leases.js';
+import { leaseFor, leaseForAll } from '../holds/resumed-lease.js';
+import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../holds/several-keys.js';
+import { KeySpace, type KeySpaceOptions } from '../keys/key-space.js';
+import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys.js';
+import { namedTenant } from '../keys/scope.js';
+import { Releases } from '../leases/releases.js';
+import {
+  LOCK_DEFAULT_RULES,
+  LOCK_RULES,
+  resolveTiming,
+  type LockDefaults,
+  type LockOptions,
+  type StoreName,
+} from '../options/options.js';
+import { systemClock, type Clock } from '../runtime/clock.js';
+import { EventLoopPacer } from '../runtime/concurrency-limit.js';
+import {
+  errorOfUnstartedWork,
+  hasCode,
+  LockConfigInvalidError,
+  LockKeyInvalidError,
+  turnTookTooLong,
+} from '../runtime/errors.js';
+import { LockEventHub } from '../runtime/events.js';
+import { requireDurationMs } from '../runtime/number-rules.js';
+import { newOwnerId } from '../runtime/platform.js';
+import { convertOptions, type OptionRules } from '../runtime/read-options.js';
+import { withinTime } from '../runtime/wait.js';
+import { openStore } from '../store/open-store.js';
+import { ownerName } from '../store/owner-name.js';
+import type { LockStore } from '../store/store.js';
+import { Inspector } from './inspector.js';
+
+/** Options for creating a {@link LockService} outside Nest. */
+export interface LockServiceOptions extends KeySpaceOptions {
+  /** The stores by name. `default` is used when a call names none. */
+  readonly stores: Readonly<Record<string, LockStore>>;
+  readonly defaults?: LockDefaults;
+  /** The name under which this process appears as a lock holder. Default: host name and process id. */
+  readonly name?: string;
+  readonly clock?: Clock;
+  readonly events?: LockEventHub;
+}
+
+/** Work to be done under a lock. */
+export type LockedWork<T> = (lease: Lease) => Promise<T> | T;
+
+/** Options of one lock, as `withLock()` takes them. */
+export interface WithLockOptions extends LockOptions {
+  /**
+   * The caller's lease, for a reentrant call with the same lock and token. Calls that share a lease run one
+   * at a time. Each waits up to `waitMs` if given, otherwise one minute.
+   */
+  readonly lease?: Lease | undefined;
+  /**
+   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. If it retains the lock
+   * from an earlier call, this call resumes it. `@Locked` also checks the method's arguments. Without a manager,
+   * the guard's options `currentManager` and `resume` decide. `acquire()` takes this option too.
+   */
+  readonly transaction?: object | undefined;
+}
+
+type AcquireOptions = Omit<WithLockOptions, 'lease'>;
+
+const ACQUIRE_RULES: OptionRules<AcquireOptions> = { ...LOCK_RULES, transaction: 'any' };
+const WITH_LOCK_RULES: OptionRules<WithLockOptions> = { ...ACQUIRE_RULES, lease: 'any' };
+const NO_OPTIONS: WithLockOptions = {};
+/** How long {@link LockService.close} waits for unconfirmed releases. */
+const RELEASE_GRACE_MS = 1_000;
+/** A driver that hangs must not keep the process from ending. */
+const STORE_CLOSE_MS = 5_000;
+/** A call that was passed the wrong lease may wait for itself. This ends the wait. */
+const LONGEST_TURN_WAIT_MS = 60_000;
+
+/**
+ * Acquires locks, runs work under them, and releases them. There is one for each application: inject it.
+ *
+ * @example
+ * class Billing {
+ *   constructor(private readonly locks: LockService) {}
+ *
+ *   async settle(id: string) {
+ *     await this.locks.withLock(`invoice:${id}`, () => bank.pay({ id }));
+ *   }
+ * }
+ */
+export class LockService {
+  /**
+   * This object, even through a proxy: NestJS 12 puts one around each provider if the application has an
+   * `instrument`.
+   */
+  readonly self: LockService = this;
+  readonly events: LockEventHub;
+  readonly clock: Clock;
+  /** The name of this process, as others see it. */
+  readonly name: string;
+  /** The databases that record each new token, so that they reject stale writes. */
+  readonly fences: Fences;
+  /** @internal */
+  readonly lifecycle: Lifecycle;
+  /** @internal */
+  readonly inspector: Inspector;
+  readonly #defaults: LockDefaults;
+  readonly #keys: KeySpace;
+  readonly #locks = new Map<string, StoreLocks>();
+  readonly #releases: Releases;
+  readonly #warnings: ChainWarnings;
+  readonly #pace: EventLoopPacer;
+  #closed: Promise<void> | undefined;
+
+  /** @throws {LockConfigInvalidError} a default makes no sense */
+  constructor(options: LockServiceOptions) {
+    const events = (this.events = options.events ?? new LockEventHub());
+    const clock = (this.clock = options.clock ?? systemClock);
+    const releases = (this.#releases = new Releases(clock));
+    const pace = (this.#pace = new EventLoopPacer(clock));
+    const lifecycle = (this.lifecycle = new Lifecycle(clock));
+    this.name = ownerName(options.name);
+    const process = { ownerName: this.name, processId: newOwnerId(), space: options.namespace ?? '' };
+    this.#defaults = convertOptions(options.defaults ?? {}, LOCK_DEFAULT_RULES, 'Lock defaults');
+    this.#keys = new KeySpace(options);
+    const fences = (this.fences = new Fences(clock));
+    this.inspector = new Inspector({
+      clock,
+      events,
+      fences,
+      keys: this.#keys,
+      namespace: options.namespace,
+      locksOf: (name) => this.#locksOf(name),
+    });
+    this.#warnings = new ChainWarnings(events);
+    for (const [name, store] of Object.entries(options.stores)) {
+      resolveTiming({}, this.#defaults, store);
+      const shared = { ...process, clock, events, fences, releases, pace, lifecycle };
+      this.#locks.set(name, new StoreLocks(name, store, shared));
+    }
+    const [main] = this.#locks.values();
+    events.subscribeToRare((event) => (this.#locks.get(event.store) ?? main)?.past.note(event));
+  }
+
+  /**
+   * Runs `work` while holding `key`, and resolves with its result.
+   *
+   * With several keys, `work` runs when all of them are held: `withLock(['account:1', 'account:2'], …)`. They
+   * are always acquired in the same order, so two transfers never deadlock.
+   *
+   * Nested work on the same key has to be passed the lease: `withLock(key, { lease }, …)`. Otherwise it waits
+   * like any other call.
+   *
+   * Work does not stop when its lease is lost. Pass `lease.signal` to what can be cancelled, and
+   * `lease.token` to what has to reject a stale write.
+   *
+   * @throws {LockTimeoutError} the key was busy for all of `waitMs`; `work` did not run
+   * @throws {StoreUnavailableError} the store did not respond; `work` did not run
+   * @throws {LeaseLostError} the lease ended first; `work` ran, and its effect is unknown
+   * @throws {LockKeyInvalidError | LockConfigInvalidError} the key or an option is wrong; `work` did not run
+   */
+  async withLock<T>(key: KeysInput, work: LockedWork<T>): Promise<T>;
+  async withLock<T>(key: KeysInput, options: WithLockOptions, work: LockedWork<T>): Promise<T>;
+  async withLock<T>(key: KeysInput, ...rest: [LockedWork<T>] | [WithLockOptions, LockedWork<T>]): Promise<T> {
+    const [written = NO_OPTIONS, work] = rest.length === 1 ? [NO_OPTIONS, rest[0]] : rest;
+    const given = convertOptions(written, WITH_LOCK_RULES, 'withLock()');
+    if (typeof work !== 'function') {
+      throw new LockConfigInvalidError('withLock() got no work: pass a function as its last argument.');
+    }
+    const runInContext = this.#contextFor(key, given);
+    if (runInContext) return runInContext(() => this.withLock(key, written, work));
+    const onError = currentExecution()?.beginNestedCall();
+    const onSettled = this.lifecycle.notePending('unprotected');
+    try {
+      if (isList(key)) return await this.#withLocks(key, given, work);
+      // This comes before any wait: if the caller does not await this call, the lock must know of it before the caller ends.
+      if (given.lease !== undefined)
+        return await this.#join(given.lease, this.#requestFor(key, given, 'library'), given.waitMs, work);
+      const backlog = this.#pace.step(queueKeyOf(key));
+      const options = backlog ? { ...given } : given; // while we wait, the caller may use its object for something else
+      if (backlog) await backlog;
+      const hold = await this.#take(this.#requestFor(key, options, 'library'), options);
+      return await hold.run(hold.lease, () => work(hold.lease), 'release');
+    } catch (error) {
+      onError?.(error);
+      throw error;
+    } finally {
+      onSettled?.();
+    }
+  }
+
+  /**
+   * Takes the lock and returns its lease. You have to release it. Code that you call next does not know of the lock, unless it runs in
+   * `lease.run(work)`.
+   *
+   * @example
+   * const lease = await locks.acquire('invoice:42');
+   * try {
+   *   await lease.run(() => invoices.save(invoice));
+   * } finally {
+   *   await lease.release();
+   * }
+   *
+   * @throws as {@link withLock}
+   */
+  async acquire(key: KeysInput, written: AcquireOptions = NO_OPTIONS): Promise<Lease> {
+    const given = convertOptions(written, ACQUIRE_RULES, 'acquire()');
+    const runInContext = this.#contextFor(key, given);
+    if (runInContext) return runInContext(() => this.acquire(key, written));
+    const onError = currentExecution()?.beginNestedCall();
+    try {
+      if (isList(key)) return await leaseForAll(await this.#takeAll(key, given, 'caller'));
+      const backlog = this.#pace.step(queueKeyOf(key));
+      const options = backlog ? { ...given } : given;
+      if (backlog) await backlog;
+      const hold = await this.#take(this.#requestFor(key, options, 'caller'), options);
+      return hold.resumption ? await leaseFor(hold) : hold.lease;
+    } catch (error) {
+      onError?.(error);
+      throw error;
+    }
+  }
+
+  /** @internal See {@link StoreLocks.acquireAhead}. */
+  acquireAhead(
+    key: KeyInput,
+    options: LockOptions,
+    timeoutMs: number,
+    command: AcquireCommand,
+  ): (() => void) | undefined {
+    let request: LockRequest;
+    try {
+      request = this.#requestFor(key, options, 'library');
+    } catch {
+      return undefined; // the call that follows reports it
+    }
+    return this.#locksOf(request.store).acquireAhead(request, timeoutMs, command);
+  }
+
+  /** As {@link acquire}, but resolves with null when the key is busy. It tries once, unless `waitMs` is set. */
+  async tryAcquire(key: KeysInput, options: AcquireOptions = {}): Promise<Lease | null> {
+    try {
+      return await this.acquire(key, { waitMs: 0, ...options });
+    } catch (error) {
+      if (hasCode(error, 'LOCK_TIMEOUT')) return null;
+      throw error;
+    }
+  }
+
+  /**
+   * Checks with all fences that a received token is the newest of its key. If it is newer than what a fence
+   * knows, the fence records it.
+   *
+   * @throws {StaleTokenError} a newer owner is there
+   * @throws {TokenInvalidError} the token is too far ahead of the database's clock
+   * @throws {StoreUnavailableError} a fence did not respond
+   */
+  async acceptToken({ key, token }: HandedOverToken, origin: TokenOrigin = 'default'): Promise<void> {
+    const { name, store } = typeof origin === 'object' ? foreignStore(origin) : this.#locksOf(origin);
+    const where = { qualifiedKey: this.qualify(key), store: name, storeId: `${store.kind}:${name}` };
+    await this.fences.accept({ key, token, tokenOrder: store.tokenOrder, ...where });
+  }
+
+  /**
+   * Validates options at boot, without acquiring a lock.
+   *
+   * @throws {LockConfigInvalidError} names the option, or the stores that there are
+   */
+  checkOptions(options: LockOptions): void {
+    resolveTiming(
+      convertOptions(options, LOCK_RULES, 'Lock options'),
+      this.#defaults,
+      this.#locksOf(options.store).store,
+    );
+  }
+
+  /** @internal By these names, databases know the stores: `redis:default`. */
+  get storeIds(): readonly string[] {
+    return [...this.#locks.values()].map(({ name, store }) => `${store.kind}:${name}`);
+  }
+
+  /** @internal For markers, which are keys without a lease. */
+  storeNamed(name?: StoreName): LockStore {
+    return this.#locksOf(name).store;
+  }
+
+  /** @internal The kind of a store, e.g. `redis`. */
+  kindOf(store?: StoreName): string {
+    return this.#locksOf(store).store.kind;
+  }
+
+  /** True if the application has tenants, so that each key belongs to one of them. */
+  get hasTenants(): boolean {
+    return this.#keys.hasTenants;
+  }
+
+  /**
+   * The key with namespace and tenant, as stores and fences know it.
+   *
+   * @throws {LockKeyInvalidError} it is unknown which tenant the key belongs to
+   */
+  qualify(key: string, tenant?: string | null): string {
+    return this.#keys.qualify(key, tenant);
+  }
+
+  /** True while any key is held, being released or waited for. */
+  get busy(): boolean {
+    return this.#pace.hasBacklog || [...this.#locks.values()].some((locks) => locks.busy);
+  }
+
+  /** @internal The leases of all that is held here. */
+  get leases(): readonly Lease[] {
+    return [...this.#locks.values()].flatMap(({ holds }) => holds.map(({ lease }) => lease));
+  }
+
+  /** What this process holds and waits for, in all stores. It sends no command. */
+  overview(): LockOverview {
+    const all = [...this.#locks.values()].map(({ overview }) => overview);
+    return sorted({ held: all.flatMap(({ held }) => held), waiting: all.flatMap(({ waiting }) => waiting) });
+  }
+
+  /**
+   * Who holds the lock now, and in which processes calls wait for it.
+   *
+   * @example
+   * const { holder } = await locks.show('invoice:42');
+   * console.log(holder ? `${holder.name} has had it for ${holder.heldMs} ms` : 'not held');
+   *
+   * @throws {StoreUnavailableError} the store did not respond
+   */
+  async show(key: KeyInput, options: LockLocation = {}): Promise<LockStatus> {
+    return this.inspector.show(key, options);
+  }
+
+  /**
+   * The locks that all processes have held for more than a second, the longest held first, and the calls that
+   * wait for locks.
+   *
+   * @throws {LockConfigInvalidError} this kind of store keeps no list; look up one key with {@link show}
+   * @throws {StoreUnavailableError} the store did not respond
+   */
+  async list(options: ListOptions = {}): Promise<LockOverview> {
+    return this.inspector.list(options);
+  }
+
+  /** @internal @deprecated Use {@link list}. */
+  async told(name?: StoreName): Promise<ClusterSnapshot | null> {
+    return this.inspector.snapshot(name);
+  }
+
+  /** @internal @deprecated Subscribe to {@link events}. */
+  pastHere(name?: StoreName): RecentActivity {
+    return this.inspector.localActivity(name);
+  }
+
+  /** @internal Counts a replay of an idempotent call, for the dashboard. */
+  noteRepeat(label: string): void {
+    const [main] = this.#locks.values();
+    main?.past.noteRepeat(label);
+  }
+
+  /**
+   * Force-releases a stuck lock.
+   *
+   * First the fences are raised, so that the old holder's writes are rejected. Then the key is free. Pass the
+   * token that {@link show} has shown: if the lock has another holder by now, nothing happens.
+   *
+   * The old holder learns of it at its next renewal. Its work continues until then, so what it does outside
+   * of guarded tables is not undone.
+   *
+   * @throws {StoreUnavailableError} the store or a database did not respond; check again with {@link show}
+   */
+  async forceRelease(key: KeyInput, options: ForcedRelease): Promise<ForcedReleaseAnswer> {
+    return this.inspector.forceRelease(key, options);
+  }
+
+  /**
+   * Acquires, renews and releases a test lock, for health checks. It emits no events and writes no fence.
+   *
+   * @throws {StoreUnavailableError} the store cannot grant locks; the cause says why
+   */
+  async probe(name?: StoreName): Promise<void> {
+    await this.inspector.probe(name);
+  }
+
+  /** Checks that every store is usable. The error explains what to change. */
+  async open(): Promise<void> {
+    for (const { store } of this.#locks.values()) await openStore(store);
+  }
+
+  /**
+   * Shuts the service down. New calls are rejected with `SHUTTING_DOWN`. Running work has `graceMs` to finish, including its nested calls.
+   * Then its locks are released, and the stores close. Calling it twice is harmless.
+   */
+  async close(graceMs = 10_000): Promise<void> {
+    requireDurationMs('graceMs', graceMs, { atLeast: 0 });
+    await this.lifecycle.close(graceMs);
+    await (this.#closed ??= this.#closeStores());
+  }
+
+  async #closeStores(): Promise<void> {
+    const all = [...this.#locks.values()];
+    await this.#releases.close(RELEASE_GRACE_MS);
+    const ends = all.map(({ store }) => withinTime(this.clock, STORE_CLOSE_MS, () => store.close()));
+    await Promise.allSettled(ends);
+  }
+
+  /** Checks key and options, before anything is sent. */
+  #requestFor(keyInput: KeyInput, options: LockOptions, releasedBy: HoldOptions['releasedBy']): LockRequest {
+    const locks = this.#locksOf(options.store);
+    const timing = resolveTiming(options, this.#defaults, locks.store);
+    const { key, template } = labelledKey(keyInput);
+    const tenant = this.#keys.tenantOf(key, namedTenant(options));
+    const qualifiedKey = this.#keys.within(tenant, key);
+    return {
+      key,
+      template,
+      qualifiedKey,
+      store: locks.name,
+      tenant,
+      releasedBy,
+      permits: options.permits,
+      timing,
+      requestedAtMs: this.clock.monotonicMs(),
+      signal: options.signal,
+      closing: this.lifecycle.admission(),
+    };
+  }
+
+  #contextFor(key: KeysInput, { transaction }: WithLockOptions): RunInContext | undefined {
+    if (transaction === undefined) return undefined;
+    return this.fences.contextFor(transaction, () =>
+      (isList(key) ? key : [key]).map((one) => labelledKey(one).key),
+    );
+  }
+
+  /** Once this resolves, the work may begin. */
+  #take(request: LockRequest, { transaction }: WithLockOptions = NO_OPTIONS): Promise<Hold> {
+    const locks = this.#locksOf(request.store);
+    this.fences.beforeAcquire(request);
+    const advice = this.#warnings.beforeTaking(request, locks.store);
+    const rules = this.fences.any && request.permits === undefined ? this.fences.resumeRules : undefined;
+    if (!rules) return locks.acquire(request, advice);
+    return acquireOrResume(rules, {
+      clock: this.clock,
+      request,
+      hint: transaction,
+      local: locks.localKey(request.qualifiedKey),
+      acquire: (waiting, otherAdvice) => locks.acquire(waiting, advice ?? otherAdvice),
+    });
+  }
+
+  async #withLocks<T>(keys: readonly KeyInput[], options: WithLockOptions, work: LockedWork<T>): Promise<T> {
+    const { lease: passed, waitMs } = options;
+    if (passed !== undefined) {
+      const requests = this.#requestsFor(keys, options, 'library');
+      return runUnderAll(requests, (request, inner) => this.#join(passed, request, waitMs, inner), work);
+    }
+    const holds = await this.#takeAll(keys, options, 'library');
+    return runUnderAll(
+      holds,
+      (hold, inner) => hold.run(hold.lease, () => inner(hold.lease), 'release'),
+      work,
+    );
+  }
+
+  /** Takes all of these locks, or none. */
+  async #takeAll(
+    keys: readonly KeyInput[],
+    options: LockOptions,
+    releasedBy: HoldOptions['releasedBy'],
+  ): Promise<readonly Hold[]> {
+    const holds: Hold[] = [];
+    try {
+      const requests = this.#requestsFor(keys, options, releasedBy);
+      if (releasedBy === 'library') requireKeyCount(requests.length);
+      await acquireInOrder(
+        requests,
+        holds,
+        (request) => this.#take(request, options),
+        this.#batchTaker(options, holds),
+      );
+      for (const hold of holds) hold.assertHeld();
+    } catch (error) {
+      await Promise.all(holds.map((hold) => hold.abandon()));
+      throw errorOfUnstartedWork(error);
+    }
+    bindTogether(holds);
+    return holds;
+  }
+
+  /** Undefined if each key needs {@link #take}: an open transaction may retain it, or the store gains nothing from a batch. */
+  #batchTaker(
+    { store, permits, transaction }: WithLockOptions,
+    holds: Hold[],
+  ): ((batch: readonly LockRequest[]) => Promise<void>) | undefined {
+    const locks = this.#locksOf(store);
+    if (
+      !locks.store.batchesAcquires ||
+      permits !== undefined ||
+      this.fences.resumeRules?.some((rules) => rules.candidates(transaction, 'library').length > 0)
+    )
+      return undefined;
+    return (batch) => {
+      for (const request of batch) this.fences.beforeAcquire(request);
+      return locks.acquireFree(batch, holds);
+    };
+  }
+
+  /** One for each key. All callers take the same keys in the same order, so they never wait for each other in a circle. */
+  #requestsFor(
+    keys: readonly KeyInput[],
+    options: LockOptions,
+    releasedBy: HoldOptions['releasedBy'],
+  ): readonly LockRequest[] {
+    const requests = keys.map((key) => this.#requestFor(key, options, releasedBy));
+    if (requests.length === 0)
+      throw new LockKeyInvalidError(
+        'The list of keys is empty. Nothing was locked, and the work did not run.',
+      );
+    const byKey = new Map(requests.map((request) => [request.qualifiedKey, request]));
+    return [...byKey.keys()].sort().map((key) => byKey.get(key) as LockRequest);
+  }
+
+  /** Runs `work` under a lock that its caller holds, and has passed on as `lease`. */
+  async #join<T>(
+    passed: Lease,
+    request: LockRequest,
+    givenWaitMs: number | undefined,
+    work: LockedWork<T>,
+  ): Promise<T> {
+    const lease = requireLeaseOf(request, passed, this.#locksOf(request.store).store);
+    const { signal } = request;
+    signal?.throwIfAborted();
+    const advice = this.#warnings.beforeJoining(request, lease);
+    // The calls before this one do work for the same caller, so it is worth waiting for them. If there is advice, it may wait for itself.
+    const waitMs = givenWaitMs ?? (advice ? request.timing.waitMs : LONGEST_TURN_WAIT_MS);
+    const timeoutMs = Math.min(waitMs, LONGEST_TURN_WAIT_MS);
+    const own = await lease.join({ timeoutMs, signals: signal ? [signal, lease.signal] : [lease.signal] });
+    if (own === 'timed-out') throw turnTookTooLong(request, timeoutMs, advice);
+    if (own === 'aborted') {
+      signal?.throwIfAborted();
+      throw whyEnded(lease) ?? lease.signal.reason;
+    }
+    try {
+      const ended = whyEnded(own);
+      if (ended) throw ended;
+      return await own.hold.run(own, () => work(own), 'keep');
+    } finally {
+      own.userEnded();
+    }
+  }
+
+  #locksOf(name: string = 'default'): StoreLocks {
+    const locks = this.#locks.get(name);
+    if (locks) return locks;
+    const names = [...this.#locks.keys()].map((known) => `"${known}"`).join(', ');
+    throw new LockConfigInvalidError(
+      `There is no lock store "${name}". Configured: ${names}. Add it under "stores", or name one of these.`,
+    );
+  }
+}
+
+/** During a burst, the callers of one key share a queue. */
+function queueKeyOf(key: KeyInput): unknown {
+  return typeof key === 'object' && key !== null ? key.key : key;
+}

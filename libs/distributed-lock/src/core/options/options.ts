@@ -1,0 +1,115 @@
+import { LockConfigInvalidError } from '../runtime/errors.js';
+import { numberRules } from '../runtime/number-rules.js';
+import type { OptionRules } from '../runtime/read-options.js';
+import type { LockStore } from '../store/store.js';
+import { requirePermits } from './permits.js';
+
+/** Options that can be set once for all locks. Durations are milliseconds. */
+export interface LockDefaults {
+  /**
+   * How long the lock outlives a crashed or paused process. It is renewed every third of this time, so work
+   * may run longer. Default 15 000.
+   */
+  readonly ttlMs?: number;
+  /** The acquire timeout. 0 tries once, and `Infinity` has no limit. Default 5 000. */
+  readonly waitMs?: number;
+  /**
+   * The maximum hold time. Then the lock is lost with the reason `max-hold`. `Infinity` has no limit. Default
+   * one hour.
+   */
+  readonly maxHoldMs?: number;
+}
+
+/** Options of one lock. Omitted options come from the module's `defaults`. */
+export interface LockOptions extends LockDefaults {
+  /**
+   * Makes the key a semaphore with this many concurrent holders. All callers must use the same number.
+   * Permits do not fence writes. Redis and memory stores only. Default: one holder.
+   */
+  readonly permits?: number;
+  /**
+   * The minimum hold time, even if the work ends sooner. At most `ttlMs`. `@Cron` does not need it. Some
+   * stores reject it, such as etcd, ZooKeeper and Consul. Default 0.
+   */
+  readonly minHoldMs?: number;
+  /** The name of the store. Default `default`. */
+  readonly store?: StoreName;
+  /** The tenant of the lock key, or null for none. Default: the result of `forRoot({ tenant })`. */
+  readonly tenant?: string | null;
+  /** @deprecated Use `tenant: null`. */
+  readonly scope?: 'global';
+  /** Aborts the wait for the lock, but not the work. */
+  readonly signal?: AbortSignal;
+}
+
+const NUMBERS = numberRules({
+  ttlMs: { type: 'duration', default: 15_000, atLeast: 1 },
+  waitMs: { type: 'duration', default: 5_000, atLeast: 0, infinite: true },
+  minHoldMs: { type: 'duration', default: 0, atLeast: 0 },
+  maxHoldMs: { type: 'duration', default: 3_600_000, atLeast: 1, infinite: true },
+});
+
+export const LOCK_DEFAULT_RULES: OptionRules<LockDefaults> = {
+  ttlMs: NUMBERS.ttlMs,
+  waitMs: NUMBERS.waitMs,
+  maxHoldMs: NUMBERS.maxHoldMs,
+};
+
+export const LOCK_RULES: OptionRules<LockOptions> = {
+  ...LOCK_DEFAULT_RULES,
+  permits: 'number',
+  minHoldMs: NUMBERS.minHoldMs,
+  store: 'any',
+  tenant: 'any',
+  scope: 'any',
+  signal: 'any',
+};
+
+/**
+ * The names of your stores. Fill them in, and a misspelt name does not compile:
+ * `declare module 'nestjs-distributed-lock' { interface LockStores { invoices: true } }`.
+ *
+ * @example
+ * await locks.acquire('invoice:42', { store: 'invoices' });
+ */
+// eslint-disable-next-line @typescript-eslint/no-empty-object-type -- filled by users
+export interface LockStores {}
+
+/** Any text, unless the application has filled in {@link LockStores}. */
+export type StoreName = [keyof LockStores] extends [never] ? string : keyof (LockStores & { default: true });
+
+/** The durations of one lock, complete and checked. */
+export interface LockTiming {
+  readonly ttlMs: number;
+  readonly waitMs: number;
+  readonly minHoldMs: number;
+  readonly maxHoldMs: number;
+}
+
+/**
+ * Fills in defaults, and refuses what makes no sense. Only undefined means "not given": null is refused.
+ *
+ * @throws {LockConfigInvalidError} names the option and what it takes
+ */
+export function resolveTiming(options: LockOptions, defaults: LockDefaults, store: LockStore): LockTiming {
+  if (options.permits !== undefined) requirePermits(options.permits, store);
+  const ttlMs = NUMBERS.ttlMs.resolve(options.ttlMs, defaults.ttlMs, {
+    atLeast: store.minTtlMs,
+    atMost: store.maxTtlMs,
+  });
+  const waitMs = NUMBERS.waitMs.resolve(options.waitMs, defaults.waitMs);
+  const minHoldMs = NUMBERS.minHoldMs.resolve(options.minHoldMs);
+  const maxHoldMs = NUMBERS.maxHoldMs.resolve(options.maxHoldMs, defaults.maxHoldMs);
+  if (minHoldMs > ttlMs) {
+    throw new LockConfigInvalidError(
+      `minHoldMs (${minHoldMs}) is longer than ttlMs (${ttlMs}): a crash would free the key too early. ` +
+        'Raise ttlMs to at least minHoldMs.',
+    );
+  }
+  if (minHoldMs > 0 && !store.keepsReleasedKeys) {
+    throw new LockConfigInvalidError(
+      `A ${store.kind} store cannot keep a key after its release, as minHoldMs requires. Omit minHoldMs, or name another store.`,
+    );
+  }
+  return { ttlMs, waitMs, minHoldMs, maxHoldMs };
+}

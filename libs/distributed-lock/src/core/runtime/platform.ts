@@ -1,0 +1,85 @@
+import crypto, { randomFillSync } from 'node:crypto';
+import Module from 'node:module';
+import { hostname } from 'node:os';
+import { resolve } from 'node:path';
+import { performance } from 'node:perf_hooks';
+
+import { printable } from './printable.js';
+
+/*
+ * All that the core needs from Node, and from chance. The files of `core/`, `idempotency/` and `stores/memory/` import nothing else of
+ * Node. So the core also runs in a simulated world, which has a file of its own in the place of this one: see docs/simulation.md.
+ *
+ * Time is not here: it comes from a `Clock`.
+ */
+
+export { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
+export { EventEmitter } from 'node:events';
+export { types } from 'node:util';
+
+/** From 0 to just below 1. For pauses: nothing that has to be unguessable may come from here. */
+export function random(): number {
+  return Math.random();
+}
+
+const ID_BYTES = 16;
+/** The length of what {@link newOwnerId} returns. */
+export const ID_LENGTH = ID_BYTES * 2;
+/** To ask the system for random bytes costs more than all the rest of a lock. So it is asked for many at once. */
+const pool = Buffer.alloc(ID_BYTES * 256);
+let used = pool.length;
+
+/** 128 random bits in hex. */
+export function newOwnerId(): string {
+  if (used === pool.length) {
+    randomFillSync(pool);
+    used = 0;
+  }
+  const id = pool.toString('hex', used, used + ID_BYTES);
+  for (const end = used + ID_BYTES; used < end; used += 1) pool[used] = 0; // whoever reads the memory later does not find the id here
+  return id;
+}
+
+/** 43 characters of base64url. */
+export function sha256(text: string): string {
+  // hash() exists from Node.js 20.12 on. It creates no native object, which is most of the cost for a short text.
+  return (
+    crypto.hash?.('sha256', text, 'base64url') ?? crypto.createHash('sha256').update(text).digest('base64url')
+  );
+}
+
+/** Host name and process id, which tell replicas apart. */
+export function processName(): string {
+  return `${hostname()}/${process.pid}`;
+}
+
+/**
+ * Loads a package as the application would, from its main script or its working directory. Undefined if that fails.
+ *
+ * @param build `'esm'` loads the `.mjs` file beside the CommonJS one, which needs Node.js 20.19
+ */
+export function requireFromApplication(specifier: string, build: 'cjs' | 'esm'): unknown {
+  for (const base of [process.argv[1], 'package.json']) {
+    try {
+      // webpack would rewrite a named import of createRequire, and warn.
+      const load = Module.createRequire(resolve(base ?? 'package.json'));
+      return load(build === 'cjs' ? specifier : load.resolve(specifier).replace(/\.js$/, '.mjs'));
+    } catch {
+      // It is not installed there. Callers treat its classes as unknown.
+    }
+  }
+  return undefined;
+}
+
+/** Runs `run` in the next turn of the event loop. It is looked up at import, before a test can fake it. Browsers have only timers. */
+export const nextTurn: (run: () => void) => unknown = globalThis.setImmediate ?? globalThis.setTimeout;
+
+/** @param code as in the errors of this library */
+export function warn(message: string, type: string, code: string): void {
+  process.emitWarning(printable(message), { type, code });
+}
+
+/** For how long the event loop has run code or been blocked, rather than waited for events. */
+export function eventLoopBusyMs(): number {
+  return performance.eventLoopUtilization().active;
+}

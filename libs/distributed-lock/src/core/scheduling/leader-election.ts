@@ -1,0 +1,232 @@
+import { runOutside } from '../context/async-context.js';
+import type { Lease } from '../holds/lease.js';
+import { labelledKey } from '../keys/keys.js';
+import type { LockService } from '../locks/lock-service.js';
+import { type LockOptions } from '../options/options.js';
+import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
+import type { Timer } from '../runtime/clock.js';
+import { LockConfigInvalidError } from '../runtime/errors.js';
+import type { LockEventDetails } from '../runtime/events.js';
+import { requireDurationMs } from '../runtime/number-rules.js';
+import { pause, Wait } from '../runtime/wait.js';
+
+/*
+ * A leader is the holder of a lock that does not wait for others: the role. Its work is a promise, and its term lasts as long as that. So
+ * there are no two events, "began" and "ended", of which one could get lost.
+ */
+
+/**
+ * What the leader does. It should run until `lease.signal` aborts. `lease.token` is the number of the term.
+ *
+ * @example
+ * const readPrices: LeaderWork = async ({ signal }) => {
+ *   while (!signal.aborted) await feed.next({ signal });
+ * };
+ */
+export type LeaderWork = (lease: Lease) => Promise<unknown>;
+
+/** Options of a leader election. Durations are milliseconds. */
+export interface LeaderOptions extends Pick<LockOptions, 'ttlMs' | 'store' | 'tenant'> {
+  /**
+   * How long the work may take to stop after `lease.signal` aborts. Then another process may lead, even if it
+   * still runs. Default 10 000.
+   */
+  readonly graceMs?: number;
+}
+
+/**
+ * The status of a process in an election.
+ *
+ * - `campaigning`: it waits until it may lead.
+ * - `leading`: its work runs.
+ * - `ending`: it was signalled to stop, or has lost the role, and its work has not ended yet.
+ * - `overdue`: the grace period has expired, and the work still runs. The process does not campaign before
+ *   that has ended.
+ */
+export interface LeaderStatus {
+  readonly role: string;
+  readonly state: 'campaigning' | 'leading' | 'ending' | 'overdue';
+  /** The token of the term. It is higher than that of every earlier term. Null while the process campaigns. */
+  readonly term: number | null;
+}
+
+/**
+ * Lets one of your processes do some work, until that ends or the process dies. Then another one takes over. `@Leading` does the same for a
+ * method.
+ *
+ * There is one for each application: inject it.
+ *
+ * @example
+ * class Shards {
+ *   constructor(private readonly elections: LeaderElection) {}
+ *
+ *   begin() {
+ *     for (const n of [0, 1, 2]) this.elections.lead(`shard:${n}`, ({ signal }) => feed.read({ signal, shard: n }));
+ *   }
+ * }
+ */
+export class LeaderElection {
+  readonly #candidates = new Map<string, Candidate>();
+
+  constructor(private readonly locks: LockService) {}
+
+  /** All roles that this process has, or waits for. */
+  get roles(): readonly LeaderStatus[] {
+    return [...this.#candidates.values()].map(({ status }) => status);
+  }
+
+  /** Whether this process leads, or waits for the role. Undefined if it does neither. `LockService.show(role)` names the leader. */
+  status(role: string): LeaderStatus | undefined {
+    return this.#candidates.get(role)?.status;
+  }
+
+  /**
+   * Campaigns for the role from now on, and runs `work` whenever this process leads. When that ends, however it does, the next campaign
+   * begins.
+   *
+   * @returns the function that withdraws. It resolves when others may lead
+   * @throws {LockConfigInvalidError} this process is a candidate already, or an option makes no sense
+   */
+  lead(role: string, work: LeaderWork, options: LeaderOptions = {}): () => Promise<void> {
+    if (this.#candidates.has(role)) {
+      throw new LockConfigInvalidError(
+        `This process is a candidate for "${role}" already. Give the second work a role of its own.`,
+      );
+    }
+    const { graceMs = 10_000, ...lock } = options;
+    requireDurationMs('graceMs', graceMs, { atLeast: 0 });
+    this.locks.checkOptions(lock);
+    this.locks.qualify(role, lock.tenant);
+    const candidate = new Candidate(this.locks, role, work, { ...lock, graceMs });
+    this.#candidates.set(role, candidate);
+    return async () => {
+      await candidate.withdraw();
+      if (this.#candidates.get(role) === candidate) this.#candidates.delete(role);
+    };
+  }
+
+  /**
+   * Lets another process lead. The signal of the work aborts. The role is free when the work has ended, or
+   * its grace period has expired. After that, this process campaigns again.
+   *
+   * @returns false if this process did not lead
+   */
+  async stepDown(role: string): Promise<boolean> {
+    return (await this.#candidates.get(role)?.stepDown()) ?? false;
+  }
+
+  /** Withdraws from all roles. Resolves when others may lead. */
+  async close(): Promise<void> {
+    await Promise.all([...this.#candidates.values()].map((candidate) => candidate.withdraw()));
+    this.#candidates.clear();
+  }
+}
+
+/** A term that ends sooner has failed, whatever its work says. */
+export const SHORT_TERM_MS = 1_000;
+/** Between two campaigns, so that others are first. It grows with each short term in a row. */
+const TERM_PAUSES: BackoffPolicy = { firstMs: 1_000, maxMs: 60_000 };
+
+class Candidate {
+  #state: LeaderStatus['state'] = 'campaigning';
+  #lease: Lease | undefined;
+  #wasAskedToEnd = false;
+  #grace: Timer | undefined;
+  /** Aborts when the present term is over for others. */
+  #freed = new AbortController();
+  readonly #withdrawn = new AbortController();
+
+  constructor(
+    private readonly locks: LockService,
+    private readonly role: string,
+    private readonly work: LeaderWork,
+    private readonly options: LeaderOptions & { readonly graceMs: number },
+  ) {
+    void runOutside(() => this.#campaign());
+  }
+
+  get status(): LeaderStatus {
+    return { role: this.role, state: this.#state, term: this.#lease?.token ?? null };
+  }
+
+  async stepDown(): Promise<boolean> {
+    if (!this.#lease) return false;
+    const freed = this.#freed.signal;
+    this.#wasAskedToEnd = true;
+    this.#lease.hold.requestStop();
+    await pause(this.locks.clock, { timeoutMs: Infinity, signals: [freed] });
+    return true;
+  }
+
+  async withdraw(): Promise<void> {
+    this.#withdrawn.abort();
+    await this.stepDown();
+  }
+
+  async #campaign(): Promise<void> {
+    const { signal } = this.#withdrawn;
+    const shutdown = { timeoutMs: Infinity, signals: [this.locks.lifecycle.closing] };
+    const untilShutdown = new Wait(this.locks.clock, shutdown, () => void this.withdraw());
+    for (let shortTerms = 0; !signal.aborted;) {
+      const term = await this.#serve();
+      const requested = this.#wasAskedToEnd;
+      shortTerms = term && !requested && term.ledMs < SHORT_TERM_MS ? shortTerms + 1 : 0;
+      const pauseMs = jittered(backoffMs(TERM_PAUSES, shortTerms));
+      if (term) this.#tell({ type: 'term-ended', ...term, pauseMs, ...(requested && { requested }) });
+      await pause(this.locks.clock, { timeoutMs: pauseMs, signals: [signal] });
+    }
+    untilShutdown.wake();
+  }
+
+  /** Waits for the role, and leads once. Undefined if it came to nothing. */
+  async #serve(): Promise<{ token: number; ledMs: number; cause?: unknown } | undefined> {
+    const { clock } = this.locks;
+    const { ttlMs, store, tenant } = this.options;
+    const { signal } = this.#withdrawn;
+    const terms = { ttlMs, store, tenant, waitMs: Infinity, maxHoldMs: Infinity, signal };
+    let began: { readonly token: number; readonly atMs: number } | undefined;
+    let ending: { readonly cause?: unknown } = {};
+    try {
+      await this.locks.withLock(this.role, terms, (lease) => {
+        began = { token: lease.token, atMs: clock.monotonicMs() };
+        return this.#lead(lease);
+      });
+    } catch (cause) {
+      // Work that passes its signal on ends with an AbortError.
+      if (!this.#wasAskedToEnd || (cause as Error | undefined)?.name !== 'AbortError') ending = { cause };
+    }
+    this.#grace?.cancel();
+    this.#lease = undefined;
+    this.#state = 'campaigning';
+    this.#freed.abort();
+    return began && { token: began.token, ledMs: clock.monotonicMs() - began.atMs, ...ending };
+  }
+
+  #lead(lease: Lease): Promise<unknown> {
+    this.#lease = lease;
+    this.#state = 'leading';
+    this.#wasAskedToEnd = false;
+    this.#freed = new AbortController();
+    lease.signal.addEventListener('abort', () => this.#end(lease), { once: true });
+    this.#tell({ type: 'term-began', token: lease.token });
+    return this.work(lease);
+  }
+
+  /** The work is told by its signal. If it does not listen, the role is freed all the same. */
+  #end(lease: Lease): void {
+    this.#state = 'ending';
+    this.#grace = this.locks.clock.schedule(this.options.graceMs, () => {
+      this.#state = 'overdue';
+      this.#tell({ type: 'term-overdue', token: lease.token });
+      void lease
+        .release()
+        .catch(() => undefined) // it is free when its ttl is over
+        .then(() => this.#freed.abort());
+    });
+  }
+
+  #tell(happening: LockEventDetails): void {
+    const { key, template } = labelledKey(this.role);
+    this.locks.events.emit({ key, template, store: this.options.store ?? 'default', ...happening });
+  }
+}

@@ -1,0 +1,236 @@
+import type { Lease } from '../holds/lease.js';
+import { isLive } from '../leases/lease-monitor.js';
+import type { LockService } from '../locks/lock-service.js';
+import { Backoff, type BackoffPolicy } from '../runtime/backoff.js';
+import { didNotRun, hasCode } from '../runtime/errors.js';
+import type { LockEventDetails } from '../runtime/events.js';
+import { pause } from '../runtime/wait.js';
+import { TickMarkers, type Tick } from './tick-markers.js';
+
+/*
+ * Every replica has the same schedule. The lock of a tick admits one of them, and the others stand by to take over. Markers record that
+ * the tick is due, and that it is done. See docs/adr/0023-ticks-and-terms.md.
+ */
+
+export { isTick, type Tick } from './tick-markers.js';
+
+type Work = () => Promise<unknown>;
+interface Failure {
+  readonly error: unknown;
+}
+
+const COMMAND_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
+const RUN_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 10_000 };
+const MAX_QUEUED = 100;
+/** A job with `maxHoldMs: Infinity` and a key for each run must not block its later runs for ever. */
+const MAX_TURN_MS = 3_600_000;
+/** A late run starts only in the first half of the markers' life. The rest allows for clock skew. */
+const LATE_SHARE = 0.5;
+/** After this share of their life, `done` may have expired before `due`. */
+const RELIABLE_SHARE = 0.9;
+/** Recovery looks past this many ticks that are done, or for which no replica was up. */
+const MAX_PASSED = 10;
+
+/**
+ * Runs `work` once for the tick, across all replicas. Resolves when the tick is done, missed, or left to other replicas.
+ *
+ * A run that fails is done. One that could not start is retried. One that a shutdown cut short is not done.
+ *
+ * @param turn the run waits for this
+ * @throws the error of a run that started
+ */
+export async function runOncePerTick(
+  locks: LockService,
+  tick: Tick,
+  work: Work,
+  turn?: Promise<unknown>,
+): Promise<void> {
+  await new TickRun(locks, tick, work).run(turn);
+}
+
+/** Runs the ticks of one job in order. Without it, late ticks poll the store so often that renewals are delayed. */
+export class TickQueue {
+  #length = 0;
+  /** Aborts when the last queued run has ended. */
+  #lastEnded: AbortSignal | undefined;
+
+  async run(locks: LockService, tick: Tick, work: Work): Promise<void> {
+    if (this.#length >= MAX_QUEUED) return reportMissed(locks, tick, 'backlog');
+    const previous = this.#length > 0 ? this.#lastEnded : undefined;
+    const ended = new AbortController();
+    this.#lastEnded = ended.signal;
+    this.#length += 1;
+    try {
+      const turn =
+        previous &&
+        pause(locks.clock, { timeoutMs: MAX_TURN_MS, signals: [previous, locks.lifecycle.closing] });
+      await runOncePerTick(locks, tick, work, turn);
+    } finally {
+      this.#length -= 1;
+      ended.abort();
+    }
+  }
+}
+
+/**
+ * The ticks that were due on other replicas and are not done, oldest first. Those too old to run are reported as missed.
+ *
+ * @param past the earlier ticks of one job, newest first
+ */
+export async function findUnfinishedTicks<T extends Tick>(
+  locks: LockService,
+  past: Iterable<T>,
+): Promise<T[]> {
+  const unfinished: T[] = [];
+  let passed = 0;
+  for (const tick of past) {
+    const markers = new TickMarkers(locks, tick);
+    const ageShare = (locks.clock.wallMs() - tick.plannedAt.getTime()) / markers.retentionMs;
+    if (ageShare > RELIABLE_SHARE || passed >= MAX_PASSED || unfinished.length >= MAX_QUEUED) break;
+    if (!(await markers.isDue()) || (await markers.state()) !== 'open') passed += 1;
+    else if (ageShare <= LATE_SHARE) unfinished.unshift(tick);
+    else if (!(await markers.isLocked())) reportMissed(locks, tick, 'expired');
+  }
+  return unfinished;
+}
+
+/** One tick on one replica. */
+class TickRun {
+  readonly #markers: TickMarkers;
+  readonly #closing: AbortSignal;
+  readonly #retryUntilMs: number;
+  #isUncountedRecovery: boolean;
+
+  constructor(
+    private readonly locks: LockService,
+    private readonly tick: Tick,
+    private readonly work: Work,
+  ) {
+    this.#markers = new TickMarkers(locks, tick);
+    this.#closing = locks.lifecycle.closing;
+    this.#isUncountedRecovery = tick.origin === 'recovery';
+    const ageMs = tick.origin === 'recovery' ? locks.clock.wallMs() - tick.plannedAt.getTime() : 0;
+    this.#retryUntilMs = locks.clock.monotonicMs() - ageMs + this.#markers.retentionMs * LATE_SHARE;
+  }
+
+  async run(turn: Promise<unknown> | undefined): Promise<void> {
+    const { locks, tick } = this;
+    // If this fails, the replica that gets the tick's lock tries again.
+    const isMarked = tick.origin !== 'timer' || !(await failureOf(this.#markers.markDue()));
+    await turn;
+    const backoff = new Backoff(RUN_RETRIES);
+    while (!this.#closing.aborted) {
+      const notStarted = await this.#attempt(isMarked);
+      if (!notStarted || this.#closing.aborted) return;
+      if (!isTransient(notStarted.error) || locks.clock.monotonicMs() >= this.#retryUntilMs)
+        return reportMissed(locks, tick, 'not-started', notStarted.error);
+      await pause(locks.clock, { timeoutMs: backoff.nextMs(), signals: [this.#closing] });
+    }
+  }
+
+  /** Returns the failure if the work did not start. The locks are released between attempts, so that a healthier replica can try. */
+  async #attempt(isMarked: boolean): Promise<Failure | undefined> {
+    const { store, tenant, ttlMs } = this.tick;
+    const leases: Lease[] = [];
+    try {
+      try {
+        for (const key of this.#markers.lockKeys)
+          leases.push(
+            await this.locks.acquire(key, { store, tenant, ttlMs, waitMs: Infinity, maxHoldMs: Infinity }),
+          );
+        if (!(await this.#isToRun(leases))) return undefined;
+        if (!isMarked) await this.#retryCommand(leases, () => this.#markers.markDue());
+        for (const lease of leases) lease.assertHeld();
+      } catch (error) {
+        return { error };
+      }
+      return await this.#execute(leases);
+    } finally {
+      await Promise.all(leases.map((lease) => failureOf(lease.release()))); // a key that was not released expires
+    }
+  }
+
+  async #isToRun(leases: readonly Lease[]): Promise<boolean> {
+    const { locks, tick } = this;
+    const state = await this.#retryCommand(leases, () => this.#markers.state());
+    if (state === 'done-as-renamed') report(locks, tick, { type: 'tick-shared', plannedAt: tick.plannedAt });
+    if (state !== 'open' || this.#closing.aborted) return false;
+    if (!this.#isUncountedRecovery) return true;
+    const mayRun = await this.#retryCommand(leases, () => this.#markers.countRecovery());
+    this.#isUncountedRecovery = false;
+    if (!mayRun) reportMissed(locks, tick, 'recovery-limit');
+    return mayRun;
+  }
+
+  async #execute(leases: readonly Lease[]): Promise<Failure | undefined> {
+    const { locks, tick } = this;
+    // The work is nested in the tick, but the tick's leases are not in its context: they protect no rows.
+    const { execution } = (leases[0] as Lease).hold;
+    execution.isScheduled = true;
+    const failure = await failureOf(execution.run(this.work));
+    const isShutDown =
+      execution.isCutShort || (failure !== undefined && this.#isShutdownError(failure.error));
+    if (failure && !isShutDown && didNotRun(failure.error)) return failure;
+    if (isShutDown || (failure && leases.some(({ state }) => !isLive(state)))) {
+      report(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: failure?.error });
+      return undefined;
+    }
+    const unmarked = await failureOf(this.#retryCommand(leases, () => this.#markers.markDone()));
+    const first = failure ?? unmarked;
+    if (first) throw first.error;
+    return undefined;
+  }
+
+  #isShutdownError(error: unknown): boolean {
+    return this.#closing.aborted && (error === this.#closing.reason || hasCode(error, 'SHUTTING_DOWN'));
+  }
+
+  /** Retries until a lease has ended. Another replica then owns the tick. */
+  async #retryCommand<T>(leases: readonly Lease[], command: () => Promise<T>): Promise<T> {
+    const backoff = new Backoff(COMMAND_RETRIES);
+    for (;;) {
+      try {
+        return await command();
+      } catch {
+        for (const lease of leases) if (!isLive(lease.state)) lease.assertHeld();
+        await pause(this.locks.clock, {
+          timeoutMs: backoff.nextMs(),
+          signals: leases.map(({ signal }) => signal),
+        });
+      }
+    }
+  }
+}
+
+function failureOf(promise: Promise<unknown>): Promise<Failure | undefined> {
+  return promise.then(
+    () => undefined,
+    (error: unknown) => ({ error }),
+  );
+}
+
+/** `LOCK_TIMEOUT` is final: a job waits without limit unless it has a `waitMs` of its own. */
+function isTransient(error: unknown): boolean {
+  const final = [
+    'LOCK_TIMEOUT',
+    'LOCK_CONFIG_INVALID',
+    'LOCK_KEY_INVALID',
+    'IDEMPOTENCY_KEY_INVALID',
+    'IDEMPOTENCY_KEY_REUSED',
+  ] as const;
+  return !final.some((code) => hasCode(error, code));
+}
+
+type MissReason = Extract<LockEventDetails, { type: 'tick-missed' }>['reason'];
+
+function reportMissed(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): void {
+  report(locks, tick, { type: 'tick-missed', plannedAt: tick.plannedAt, reason, cause });
+}
+
+function report(
+  locks: LockService,
+  { name, store = 'default', tenant }: Tick,
+  happening: LockEventDetails,
+): void {
+  locks.events.tell({ key: name, template: name, store, tenant }, () => happening);
+}

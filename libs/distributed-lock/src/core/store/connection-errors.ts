@@ -1,0 +1,112 @@
+import { StoreUnavailableError } from '../runtime/errors.js';
+
+type Secrets = readonly (string | undefined)[];
+
+interface DriverError {
+  readonly name?: unknown;
+  readonly message?: unknown;
+  readonly code?: unknown;
+  readonly errno?: unknown;
+  readonly cause?: unknown;
+  readonly errors?: readonly unknown[];
+  readonly lastNodeError?: unknown;
+}
+
+/** Causes can form a cycle. */
+const MAX_CAUSES = 8;
+
+/** Patterns match the code and message of the root cause. The first match wins. */
+const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: string])[] = [
+  [/ECONNREFUSED|ENOTFOUND|EAI_AGAIN/, 'is unavailable', 'Check that it is running and the URL is correct'],
+  [
+    /certificate|_CERT\b/i,
+    'failed the TLS certificate check',
+    'Check the host name, the CA (tls.ca) and the client certificate (tls.cert, tls.key). These options take PEM text, not paths',
+  ],
+  [
+    /^ERR_OSSL_/,
+    'cannot be used with these TLS options',
+    'tls.cert and tls.key take the PEM text of a matching pair',
+  ],
+  [
+    /\b(?:SSL|TLS|HTTPS server)\b|EPROTO|no encryption|insecure transport/,
+    'failed the TLS handshake',
+    'Check that both sides use TLS on this port',
+  ],
+  [
+    /NOPERM|permission denied|ER_\w+ACCESS_DENIED/i,
+    'denied a permission',
+    'Grant the permissions listed on its page in docs/store/',
+  ],
+  [
+    /WRONGPASS|NOAUTH|password|authentication|access denied|^28000/i,
+    'rejected the login',
+    'Check the user name and password',
+  ],
+  [
+    /^3D000|ER_BAD_DB_ERROR|DB index|SELECT is not allowed/,
+    'has no such database',
+    'Create it, or correct its name',
+  ],
+  [/no (?:cluster )?leader/i, 'is unavailable', 'Check that its servers have a leader'],
+  [/cluster support disabled/, 'is not in cluster mode', 'Connect with redis:// or rediss://'],
+];
+
+/**
+ * A copy of a driver's error that is safe to log: name, message, code and errno, and the same of its causes. Drivers attach commands and
+ * connection options to their errors, and those contain passwords.
+ */
+export function sanitizedError(error: unknown, secrets: Secrets = []): Error {
+  const copies = causeChain(error).map(({ name, message, code, errno }): Error =>
+    Object.assign(new Error(redact(typeof message === 'string' ? message : '', secrets)), {
+      ...(typeof name === 'string' && name !== 'Error' && { name }),
+      ...(code !== undefined && { code }),
+      ...(errno !== undefined && { errno }),
+    }),
+  );
+  return copies.reduceRight((cause, outer) => Object.assign(outer, { cause }));
+}
+
+/** The message of the innermost cause, in one line and without a final period. */
+export function rootCauseMessage(error: unknown, secrets: Secrets = []): string {
+  const texts = causeChain(error).flatMap(({ code, message }) => [code, message]);
+  const root = texts.filter((text): text is string => typeof text === 'string' && text !== '').at(-1);
+  return redact(root ?? 'unknown error', secrets)
+    .replace(/\s+/g, ' ')
+    .replace(/[. ]+$/, '');
+}
+
+/**
+ * The error for a failed connection. The message names the root cause, because Nest 10 does not print `cause`.
+ *
+ * @param server the subject of the message, e.g. `Redis at redis://cache:6379`
+ */
+export function connectionFailure(
+  server: string,
+  cause: unknown,
+  secrets: Secrets = [],
+): StoreUnavailableError {
+  const evidence = `${String(causeChain(cause).at(-1)?.code)} ${rootCauseMessage(cause)}`;
+  const [
+    ,
+    problem = 'is unavailable',
+    advice = 'Check that it is running, and whether it requires TLS or a client certificate',
+  ] = DIAGNOSES.find(([pattern]) => pattern.test(evidence)) ?? [];
+  return new StoreUnavailableError(`${server} ${problem}: ${rootCauseMessage(cause, secrets)}. ${advice}.`, {
+    cause: sanitizedError(cause, secrets),
+  });
+}
+
+function causeChain(error: unknown, remaining: number = MAX_CAUSES): DriverError[] {
+  if (typeof error !== 'object' || error === null) return [{ message: String(error) }];
+  const { cause, errors, lastNodeError }: DriverError = error;
+  const inner = cause ?? errors?.[0] ?? lastNodeError;
+  return inner == null || remaining === 0 ? [error] : [error, ...causeChain(inner, remaining - 1)];
+}
+
+function redact(message: string, secrets: Secrets): string {
+  // Redis echoes the arguments of an unknown command, which may be AUTH or HELLO.
+  let text = message.replace(/, with args beginning with.*/s, '');
+  for (const secret of secrets) if (secret) text = text.replaceAll(secret, '***');
+  return text;
+}

@@ -1,0 +1,60 @@
+import { LockConfigInvalidError } from '../runtime/errors.js';
+import type { Grant } from './store.js';
+
+/**
+ * Derives tokens from a server counter, e.g. the etcd revision, plus `tokenOffset`. Rejects a counter that
+ * decreased during the life of this process.
+ */
+export class NativeTokens {
+  #newest = 0;
+
+  /** @param counter names the number in errors, e.g. "revision of etcd" */
+  constructor(
+    private readonly counter: string,
+    private readonly tokenOffset: number,
+  ) {}
+
+  /** The highest number so far. Read it before sending a command, and pass it to {@link grant}. */
+  get newest(): number {
+    return this.#newest;
+  }
+
+  tokenOf(counted: number): number {
+    return counted + this.tokenOffset;
+  }
+
+  /** @throws the number has fallen, or the token would be no safe integer */
+  grant(counted: number, newestBefore: number): Grant {
+    const token = this.tokenOf(counted);
+    if (!Number.isSafeInteger(token) || !(counted > 0)) {
+      throw new Error(
+        `The ${this.counter} ${counted} plus tokenOffset is no safe integer. Lower tokenOffset.`,
+      );
+    }
+    if (counted <= newestBefore) {
+      throw new Error(
+        `The ${this.counter} is ${counted} after ${newestBefore}: the server was restored or has lost its data, and ` +
+          `tokens would fall. Set tokenOffset above ${newestBefore + this.tokenOffset} and start again.`,
+      );
+    }
+    this.#newest = Math.max(this.#newest, counted);
+    return { kind: 'granted', token };
+  }
+}
+
+/** @throws {LockConfigInvalidError} unless it is a safe integer from 0 */
+export function requireTokenOffset(tokenOffset: number): number {
+  if (Number.isSafeInteger(tokenOffset) && tokenOffset >= 0) return tokenOffset;
+  throw new LockConfigInvalidError(
+    `tokenOffset is ${JSON.stringify(tokenOffset)}. Write the largest token of the store before, a whole number from 0 to ` +
+      '2^53 - 1.',
+  );
+}
+
+/**
+ * How long a key has been held, where tokens are times in microseconds. Null when the token is ahead of the time: then the clock of the
+ * store was set back.
+ */
+export function heldSince(token: number, nowMicros: number): number | null {
+  return nowMicros >= token ? (nowMicros - token) / 1_000 : null;
+}

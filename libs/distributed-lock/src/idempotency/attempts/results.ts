@@ -1,0 +1,159 @@
+import { systemClock, withinTime, type Clock } from '../../core/index.js';
+import type { RunOnceCall } from '../claims/owned-record.js';
+import { resultOmitted } from '../records/idempotency-errors.js';
+import {
+  resolveDefaults,
+  type Attempt,
+  type IdempotencyDefaults,
+  type ResultEncryption,
+} from '../records/idempotency-options.js';
+import type { IdempotencyStore, RecordOwner, StoredResult } from '../records/idempotency-store.js';
+import { knownClassesOf } from '../result-classes/known-classes.js';
+import { fromTypedJson, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
+
+/** Returned in the place of a result that must not be kept. Later callers learn that the work was done, and not what it returned. */
+export class UnkeptResult {
+  constructor(readonly why: string) {}
+}
+
+/** The part of a call that matters for its result. */
+interface ResultRules {
+  readonly options: { readonly classes?: ResultClasses | undefined; readonly maxResultBytes: number };
+  readonly encryption?: ResultEncryption | undefined;
+  readonly tell?: RunOnceCall['tell'];
+  /** They identify the application. Without them, only registered classes are stored. */
+  readonly lifecycle?: RunOnceCall['lifecycle'];
+  readonly fences?: RunOnceCall['fences'];
+}
+
+const PLAIN = 'typed-json/1';
+const ENCRYPTED = 'typed-json/1+encrypted';
+
+/**
+ * Makes what the record keeps of a result, or says why that is impossible.
+ *
+ * Never rejects: the work is done, and its call must not fail because the result cannot be kept.
+ */
+export async function keepResult(
+  recordId: string,
+  outcome: 'value' | 'error',
+  value: unknown,
+  { options: { classes = {}, maxResultBytes }, encryption, tell, lifecycle, fences }: ResultRules,
+): Promise<{ readonly result: StoredResult; readonly omittedBecause?: unknown }> {
+  try {
+    if (value instanceof UnkeptResult) throw new TypeError(value.why);
+    const onPlain = (className: string): void => tell?.({ type: 'class-not-registered', className });
+    const toReturn = outcome === 'value';
+    const known = toReturn && lifecycle ? knownClassesOf({ lifecycle, fences }) : undefined;
+    const text = toTypedJson(value, { classes, known, onPlain, toReturn });
+    const body = encryption ? await encryption.encrypt(text, recordId) : text;
+    requireStorable(body, maxResultBytes);
+    return { result: { outcome, codec: encryption ? ENCRYPTED : PLAIN, body } };
+  } catch (cause) {
+    return { result: { outcome: 'omitted', codec: PLAIN, body: '' }, omittedBecause: cause };
+  }
+}
+
+function requireStorable(body: string, maxBytes: number): void {
+  const bytes = Buffer.byteLength(body);
+  if (bytes > maxBytes) throw new RangeError(`It has ${bytes} bytes, and maxResultBytes is ${maxBytes}.`);
+  if (body.includes('\0'))
+    throw new TypeError('encrypt() returned text with a NUL character. Return base64.');
+}
+
+/**
+ * Answers a repetition: returns the stored value, or throws the stored error.
+ *
+ * It returns a promise only if the result is encrypted. A repetition is so short that each promise counts.
+ *
+ * @throws {IdempotencyResultOmittedError} it was not kept, or cannot be read here: another version, another encryption key, an unknown
+ * class
+ */
+export function replay<T>(call: RunOnceCall<T>, stored: StoredResult): T | Promise<T> {
+  const omit = (cause: unknown): never => {
+    throw resultOmitted(call, cause);
+  };
+  const give = (answer: unknown): T => {
+    if (stored.outcome !== 'error') return answer as T;
+    const error = call.options.finalErrors?.revive(answer);
+    if (error !== undefined) throw error as Error;
+    return omit(new TypeError('it is a failure, and finalErrors does not say what to throw'));
+  };
+  let answer: unknown;
+  try {
+    answer = read(call, stored);
+  } catch (cause) {
+    return omit(cause);
+  }
+  return answer instanceof Promise ? answer.then(give, omit) : give(answer);
+}
+
+function read(
+  { identity, options: { classes }, encryption, lifecycle, fences }: RunOnceCall,
+  { outcome, codec, body }: StoredResult,
+): unknown {
+  if (identity.shared?.withholdsResult) throw new TypeError('an earlier version stored it without its user');
+  if (outcome === 'omitted') throw new TypeError('the result was not stored');
+  const parse = (text: string): unknown =>
+    fromTypedJson(text, classes, knownClassesOf({ lifecycle, fences }));
+  if (codec === PLAIN) return parse(body);
+  if (codec !== ENCRYPTED)
+    throw new TypeError(`it was written as "${codec}", which this version cannot read`);
+  if (!encryption) throw new TypeError('it is encrypted, and no encryption is configured here');
+  return decrypted(encryption, body, identity.id).then(parse);
+}
+
+/** Async, because decrypt() may also return or throw without a promise. */
+async function decrypted(encryption: ResultEncryption, body: string, recordId: string): Promise<string> {
+  return encryption.decrypt(body, recordId);
+}
+
+/** The client waits meanwhile. If the store takes longer, the record stays as it is. */
+const PATIENCE_MS = 2_000;
+
+/**
+ * Replaces the result in a record that is done with the answer that the client got.
+ *
+ * Over HTTP that is known only when interceptors and serializers have run. The record was completed before, so that a crash in between does
+ * not run the work again.
+ */
+export class FinalAnswers {
+  readonly #defaults: Required<IdempotencyDefaults>;
+
+  constructor(
+    private readonly options: {
+      readonly store: IdempotencyStore;
+      readonly defaults?: IdempotencyDefaults;
+      readonly encryption?: ResultEncryption;
+      readonly clock?: Clock;
+    },
+  ) {
+    this.#defaults = resolveDefaults(options.defaults);
+  }
+
+  /** The option `maxResultBytes`, or its default. */
+  maxBytes({ maxResultBytes = this.#defaults.maxResultBytes }: IdempotencyDefaults): number {
+    return maxResultBytes;
+  }
+
+  /**
+   * Puts `answer` into the record. Its size is not checked. If it cannot be kept, the record says so.
+   *
+   * Rejects when the store does not take it.
+   */
+  async put(
+    attempt: Attempt | Pick<RecordOwner, 'id' | 'ownerId'>,
+    outcome: 'value' | 'error',
+    answer: unknown,
+    classes?: ResultClasses,
+  ): Promise<void> {
+    const { store, encryption, clock = systemClock } = this.options;
+    const { id, ownerId } = attempt as RecordOwner; // Every attempt has both. The public type does not show them.
+    const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
+    const { result } = await keepResult(id, outcome, answer, rules);
+    const told = await withinTime(clock, PATIENCE_MS, () =>
+      store.settle(id, ownerId, { kind: 'answered', result }, PATIENCE_MS),
+    );
+    if (told !== 'settled') throw new Error('the record of this call is not complete yet, or is gone');
+  }
+}

@@ -1,0 +1,48 @@
+/* Limits how many claims are in flight, as `StoreLocks` does for locks. `Claiming` sends each claim through it. */
+import { ConcurrencyLimit, NoAnswer, withinTime, type Clock, type CommandOptions } from '../../core/index.js';
+
+/**
+ * A claim waits here for as long as the store makes progress, and its timeout starts when it is sent. A claim that fails in the queue
+ * has never reached the store.
+ */
+export class ClaimQueue {
+  readonly #limit: ConcurrencyLimit | undefined;
+  /** The last command of each record. Duplicates wait for it, so that one hot or blocked key occupies one slot. */
+  readonly #lastByRecord = new Map<string, Promise<unknown>>();
+
+  /** @param claimsAtOnce undefined: each command is sent at once */
+  constructor(
+    private readonly clock: Clock,
+    claimsAtOnce: number | undefined,
+  ) {
+    if (claimsAtOnce !== undefined) this.#limit = new ConcurrencyLimit(clock, claimsAtOnce);
+  }
+
+  /** @param options `signals` end only the wait for a slot */
+  run<Response>(
+    id: string,
+    timeoutMs: number,
+    command: () => Promise<Response>,
+    { signals, recover }: Required<Pick<CommandOptions<Response>, 'signals' | 'recover'>>,
+  ): Promise<Response> {
+    const limit = this.#limit;
+    if (!limit) return withinTime(this.clock, timeoutMs, command, { recover });
+    const send = (): Promise<Response> => limit.run(timeoutMs, command, { signals });
+    // Otherwise each duplicate would wait for a stalled store for a whole timeout, one after the other.
+    const unlessStalled = (cause: unknown): Promise<Response> =>
+      cause instanceof NoAnswer ? Promise.reject(cause) : send();
+    const sent = this.#lastByRecord.get(id)?.then(send, unlessStalled) ?? send();
+    this.#lastByRecord.set(id, sent);
+    const leave = (): void => void (this.#lastByRecord.get(id) === sent && this.#lastByRecord.delete(id));
+    return sent.then(
+      (response) => {
+        leave();
+        return response;
+      },
+      (cause: unknown) => {
+        leave();
+        return recover(cause);
+      },
+    );
+  }
+}

@@ -1,0 +1,43 @@
+import { Wait, type Clock, type WaitEnd, type WaitLimit } from '../../core/index.js';
+import type { RecordIdentity } from '../records/record-identity.js';
+
+/** The unfinished calls of this process, by record. A duplicate is woken when the owner finishes, so it needs no timer to fire. */
+export class LocalCalls {
+  readonly #byRecord = new Map<string, Set<LocalCall>>();
+
+  get keys(): readonly string[] {
+    return [...this.#byRecord.values()].flatMap((calls) => [...calls].map(({ identity }) => identity.key));
+  }
+
+  add(call: LocalCall): void {
+    const { id } = call.identity;
+    this.#byRecord.set(id, (this.#byRecord.get(id) ?? new Set<LocalCall>()).add(call));
+  }
+
+  delete(call: LocalCall): void {
+    const calls = this.#byRecord.get(call.identity.id);
+    calls?.delete(call);
+    if (!calls?.size) this.#byRecord.delete(call.identity.id);
+    else if (call.hasClaimed) for (const duplicate of calls) duplicate.wake();
+  }
+}
+
+export class LocalCall {
+  hasClaimed = false;
+  #wait: Wait | undefined;
+  /** The owner finished while this call was querying the store, so the next pause is skipped. */
+  #wasWoken = false;
+
+  constructor(readonly identity: RecordIdentity) {}
+
+  pause(clock: Clock, limit: WaitLimit): Promise<WaitEnd> {
+    return new Promise((resolve) => {
+      this.#wait = new Wait(clock, limit, resolve);
+      if (this.#wasWoken) this.wake();
+    });
+  }
+
+  wake(): void {
+    this.#wasWoken = this.#wait?.wake() !== true;
+  }
+}

@@ -1,0 +1,73 @@
+import { commandTimeoutMs } from '../../core/index.js';
+import type { RunOnceCall } from '../claims/owned-record.js';
+import { claimUnanswered } from '../records/idempotency-errors.js';
+import type { StoredRecord } from '../records/idempotency-store.js';
+import {
+  fingerprintOfRequest,
+  isVersionedFingerprint,
+  NO_FINGERPRINT,
+  OF_DATA,
+  type RecordIdentity,
+} from '../records/record-identity.js';
+
+/*
+ * Finds and compares the records that versions 0.1 and 0.2 stored, for `IdempotencyService` and record-matching.ts. The Nest layer has a
+ * file of the same name, which computes the keys and fingerprints that those versions gave a decorated call.
+ */
+
+/**
+ * Directs the call to the record of a released version, if that had another id for it and the current id has no record.
+ *
+ * @throws {StoreUnavailableError}
+ */
+export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOnceCall<T>> {
+  const { former, ...current } = call.identity;
+  if (!former) return call;
+  const identities = [current, ...former];
+  const timeoutMs = commandTimeoutMs(call.options.leaseMs);
+  const readAll = (): Promise<(StoredRecord | null)[]> =>
+    Promise.all(identities.map(({ id }) => call.store.read(id, timeoutMs)));
+  const recover = (cause: unknown): never => {
+    throw claimUnanswered(call, cause);
+  };
+  const records = await call.leases.claimQueue.run(current.id, timeoutMs, readAll, { signals: [], recover });
+  // A failed attempt keeps its record, so that the retry sends the same key to other services. But not where providers shared the record.
+  for (const [i, identity] of identities.entries()) {
+    const record = records[i];
+    if (!record || (identity.label !== current.label && record.state === 'absent')) continue;
+    const redirected = identity.shared ? withSharedRecord(call, identity, record) : { ...call, identity };
+    if (redirected) return redirected;
+  }
+  return { ...call, identity: current };
+}
+
+/**
+ * Directs a call to a record that released versions shared among calls. They stored no fingerprint there, and this version always does.
+ * Undefined if the record belongs to another call of this version.
+ */
+function withSharedRecord<T>(
+  call: RunOnceCall<T>,
+  identity: RecordIdentity,
+  record: StoredRecord,
+): RunOnceCall<T> | undefined {
+  // After a failed attempt, the first call to come takes the record for itself, and so keeps the key for other services.
+  const mark = fingerprintOfRequest(call.identity.id);
+  const isOwn = record.fingerprint === mark;
+  if (!isOwn && record.fingerprint !== NO_FINGERPRINT) return undefined;
+  const fingerprint = isOwn || record.state === 'absent' ? mark : NO_FINGERPRINT;
+  return {
+    ...call,
+    identity: isOwn ? { ...identity, shared: undefined } : identity,
+    options: { ...call.options, fingerprint, givenFingerprint: fingerprint },
+  };
+}
+
+export function mayBeFrom01(fingerprint: string): boolean {
+  return fingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(fingerprint);
+}
+
+/** Stores accept any fingerprint of another version, so they cannot compare this call with a record of 0.1. */
+export function hadOtherVersionIn01({ givenFingerprint }: RunOnceCall['options']): boolean {
+  if (givenFingerprint === NO_FINGERPRINT) return false;
+  return !givenFingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(givenFingerprint);
+}

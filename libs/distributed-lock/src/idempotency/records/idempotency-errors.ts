@@ -1,0 +1,225 @@
+import {
+  LockError,
+  retryBusyAfterMs,
+  shuttingDown,
+  StoreUnavailableError,
+  type LockErrorCode,
+  type LockErrorDetails,
+  type LossReason,
+  type Outcome,
+  type ShuttingDownError,
+} from '../../core/index.js';
+import type { IdempotencyHappening } from './idempotency-events.js';
+
+type IdempotencyErrorCode = Exclude<Extract<LockErrorCode, `IDEMPOTENCY_${string}`>, 'IDEMPOTENCY_REENTRANT'>;
+
+/**
+ * For each code: what is known of the work, the HTTP status, and the HTTP status if the request had already done something before this
+ * call. The last one is never 4xx, which payment clients read as "nothing was done".
+ */
+const MEANINGS: Readonly<Record<IdempotencyErrorCode, readonly [Outcome, status: number, later: number]>> = {
+  IDEMPOTENCY_IN_PROGRESS: ['not-started', 409, 503],
+  IDEMPOTENCY_KEY_REUSED: ['not-started', 422, 500],
+  IDEMPOTENCY_KEY_INVALID: ['not-started', 400, 500],
+  IDEMPOTENCY_OUTCOME_UNKNOWN: ['unknown', 503, 503],
+  IDEMPOTENCY_LEASE_LOST: ['unknown', 503, 503],
+  IDEMPOTENCY_RESULT_OMITTED: ['committed', 500, 500],
+};
+
+abstract class IdempotencyError<Code extends IdempotencyErrorCode> extends LockError {
+  constructor(
+    readonly code: Code,
+    message: string,
+    details: LockErrorDetails,
+  ) {
+    super(message, details, MEANINGS[code][0]);
+  }
+
+  get statusCode(): number {
+    const [, status, later] = MEANINGS[this.code];
+    return this.outcome === 'not-started' ? status : later;
+  }
+}
+
+/**
+ * A concurrent call with the same key ran for all of `waitMs`. This call did nothing. Retry to get the
+ * result.
+ *
+ * @example
+ * if (error instanceof IdempotencyInProgressError) console.log(`Ask again in ${error.retryAfterMs} ms.`);
+ */
+export class IdempotencyInProgressError extends IdempotencyError<'IDEMPOTENCY_IN_PROGRESS'> {
+  /** When to send the call again, in milliseconds. */
+  readonly retryAfterMs: number | null;
+
+  constructor(message: string, details: LockErrorDetails & { readonly retryAfterMs: number | null }) {
+    super('IDEMPOTENCY_IN_PROGRESS', message, details);
+    this.retryAfterMs = details.retryAfterMs;
+  }
+}
+
+/**
+ * The key was used before, for another request. This one did nothing. Give it a key of its own.
+ *
+ * @example
+ * await idempotency.runOnce('payout:42', { fingerprint: '100 EUR' }, () => bank.pay({ id: '42' }));
+ * await idempotency.runOnce('payout:42', { fingerprint: '999 EUR' }, () => bank.pay({ id: '42' })); // throws it
+ */
+export class IdempotencyKeyReusedError extends IdempotencyError<'IDEMPOTENCY_KEY_REUSED'> {
+  constructor(message: string, details: LockErrorDetails) {
+    super('IDEMPOTENCY_KEY_REUSED', message, details);
+  }
+}
+
+/**
+ * The client sent no valid key. Or, if there is a `cause`, the arguments cannot be compared, and the method
+ * needs a `fingerprint`. In both cases nothing was done.
+ *
+ * @example
+ * fingerprintOf({ amount: () => 100 }); // throws it, because a function is no data
+ */
+export class IdempotencyKeyInvalidError extends IdempotencyError<'IDEMPOTENCY_KEY_INVALID'> {
+  constructor(message: string, details: LockErrorDetails = {}) {
+    super('IDEMPOTENCY_KEY_INVALID', message, details);
+  }
+
+  override get statusCode(): number {
+    return this.cause === undefined ? super.statusCode : 500;
+  }
+}
+
+/**
+ * An earlier attempt crashed, and may not be repeated until its outcome is known. This call did nothing.
+ * Until then, every call gets this error.
+ *
+ * Find out what the earlier attempt did. Then call `resolve()` with its result, or `forget()` to run it
+ * again.
+ *
+ * @example
+ * const receipt = await bank.find('payout:42');
+ * if (receipt) await idempotency.resolve('payout:42', receipt);
+ * else await idempotency.forget('payout:42');
+ */
+export class IdempotencyOutcomeUnknownError extends IdempotencyError<'IDEMPOTENCY_OUTCOME_UNKNOWN'> {
+  constructor(message: string, details: LockErrorDetails) {
+    super('IDEMPOTENCY_OUTCOME_UNKNOWN', message, details);
+  }
+}
+
+/**
+ * The record was lost while the work was running, so another attempt may have begun. Its outcome is unknown.
+ *
+ * If the work ended anyway, `value` is its result, or `cause` its error.
+ *
+ * @example
+ * if (error instanceof IdempotencyLeaseLostError) console.error(error.reason, error.value, error.cause);
+ */
+export class IdempotencyLeaseLostError extends IdempotencyError<'IDEMPOTENCY_LEASE_LOST'> {
+  readonly reason: LossReason;
+  readonly value: unknown;
+
+  constructor(
+    message: string,
+    details: LockErrorDetails & { readonly reason: LossReason; readonly value?: unknown },
+  ) {
+    super('IDEMPOTENCY_LEASE_LOST', message, details);
+    this.reason = details.reason;
+    this.value = details.value;
+  }
+}
+
+/**
+ * An earlier call did the work, and its result could not be kept. This one did nothing. Read the result where the earlier one left it.
+ *
+ * @example
+ * if (hasCode(error, 'IDEMPOTENCY_RESULT_OMITTED')) console.log(await invoices.findOneBy({ id: '42' }));
+ */
+export class IdempotencyResultOmittedError extends IdempotencyError<'IDEMPOTENCY_RESULT_OMITTED'> {
+  constructor(message: string, details: LockErrorDetails) {
+    super('IDEMPOTENCY_RESULT_OMITTED', message, details);
+  }
+}
+
+/** What the functions below have to know of a call. */
+interface FailedCall {
+  readonly identity: { readonly key: string };
+  readonly options: { readonly leaseMs: number };
+  readonly store: { readonly kind: string };
+  readonly tell: (happening: IdempotencyHappening) => void;
+}
+
+/** @param remainingMs when the lease of the other call ends; null when the store cannot tell */
+export function inProgress(
+  call: FailedCall,
+  waitedMs: number,
+  remainingMs: number | null,
+): IdempotencyInProgressError {
+  const retryAfterMs = retryBusyAfterMs(remainingMs, call.options.leaseMs);
+  call.tell({ type: 'in-progress', waitedMs, retryAfterMs });
+  return new IdempotencyInProgressError(
+    `The same call for "${call.identity.key}" is in progress, and did not end within the ${Math.round(waitedMs)} ms that this one waited. ` +
+      'This one did nothing. Retry to get the result. If the method has called itself, give the inner call a key of its own.',
+    { ...subjectOf(call), waitedMs, retryAfterMs },
+  );
+}
+
+export function keyReused(call: FailedCall): IdempotencyKeyReusedError {
+  call.tell({ type: 'key-reused' });
+  return new IdempotencyKeyReusedError(
+    `"${call.identity.key}" was used before for another request. This one did nothing. Give it a key of its own.`,
+    subjectOf(call),
+  );
+}
+
+export function outcomeUnknown(call: FailedCall): IdempotencyOutcomeUnknownError {
+  call.tell({ type: 'outcome-unknown' });
+  return new IdempotencyOutcomeUnknownError(
+    `An earlier attempt at "${call.identity.key}" did not end, and may not be repeated until its outcome is known. This call did nothing. ` +
+      'Find out what that attempt did. Then call resolve() with its result, or forget() to run it again.',
+    subjectOf(call),
+  );
+}
+
+export function leaseLost(
+  call: FailedCall,
+  attempt: number,
+  details: { readonly reason: LossReason; readonly value?: unknown; readonly cause?: unknown },
+): IdempotencyLeaseLostError {
+  return new IdempotencyLeaseLostError(
+    `Attempt ${attempt} at "${call.identity.key}" lost its record while it ran (${details.reason}), so another one may be running. ` +
+      'Its outcome is unknown. Retry with the same key to get the result.',
+    { ...details, ...subjectOf(call) },
+  );
+}
+
+export function resultOmitted(call: FailedCall, cause: unknown): IdempotencyResultOmittedError {
+  return new IdempotencyResultOmittedError(
+    `"${call.identity.key}" was done earlier, and its result cannot be replayed: ${(cause as Error).message}. ` +
+      'This call did nothing. Read the result where the earlier one left it.',
+    { ...subjectOf(call), cause },
+  );
+}
+
+/** The store did not answer the claim, so the work did not begin. */
+export function claimUnanswered(call: FailedCall, cause: unknown): StoreUnavailableError {
+  return new StoreUnavailableError(
+    `The idempotency store did not respond, so it is unknown whether "${call.identity.key}" was done before. ` +
+      'The work did not start. Try again.',
+    { ...subjectOf(call), cause },
+  );
+}
+
+/** The COMMIT got no answer, and the record cannot be read either. */
+export function commitUnanswered(call: FailedCall, cause: unknown): StoreUnavailableError {
+  return new StoreUnavailableError(
+    `The database did not confirm whether the transaction of "${call.identity.key}" was committed. Either everything is written or nothing. ` +
+      'Retry with the same key to get the result.',
+    { ...subjectOf(call), outcome: 'unknown', cause },
+  );
+}
+
+export function notAdmitted(call: FailedCall): ShuttingDownError {
+  return shuttingDown(`The call "${call.identity.key}"`, subjectOf(call));
+}
+
+const subjectOf = ({ identity, store }: FailedCall) => ({ key: identity.key, store: store.kind });

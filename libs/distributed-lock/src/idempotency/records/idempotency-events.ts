@@ -1,0 +1,88 @@
+import { tellQuietly, type LockSubject, type LossReason } from '../../core/index.js';
+
+/** Something that has happened to an idempotent call. Label metrics with `label`, never with `key`. */
+export type IdempotencyEvent = { readonly key: string; readonly label: string } & IdempotencyHappening;
+
+/** What has happened, without the key. All times are durations in milliseconds. */
+export type IdempotencyHappening =
+  | {
+      readonly type: 'claimed';
+      readonly attempt: number;
+      readonly fence: number;
+      readonly takenOver: boolean;
+      /** The lost attempt had other data, e.g. because the sender of a webhook has changed it since. */
+      readonly changedRequest?: true;
+    }
+  /** A repetition got the stored answer. */
+  | { readonly type: 'replayed'; readonly waitedMs: number }
+  | { readonly type: 'in-progress'; readonly waitedMs: number; readonly retryAfterMs: number | null }
+  | { readonly type: 'key-reused' }
+  | { readonly type: 'outcome-unknown' }
+  | { readonly type: 'completed'; readonly attempt: number; readonly ranForMs: number }
+  | {
+      readonly type: 'failed';
+      readonly attempt: number;
+      readonly ending: 'freed' | 'lapsed' | 'done';
+      readonly cause: unknown;
+    }
+  | { readonly type: 'lease-lost'; readonly attempt: number; readonly reason: LossReason }
+  /** The work was done, and its result cannot be kept. Repetitions get `IDEMPOTENCY_RESULT_OMITTED`. */
+  | { readonly type: 'result-omitted'; readonly cause: unknown }
+  /** An error that `finalErrors` keeps contains an instance of this class, which will come back as a plain object. */
+  | { readonly type: 'class-not-registered'; readonly className: string }
+  | {
+      readonly type: 'store-unanswered';
+      readonly step: 'claim' | 'renew' | 'settle';
+      readonly cause: unknown;
+    }
+  /**
+   * The store has lost its records, so a retry of a completed call runs again. That happened within the last `intactAgoMs`.
+   * `key` and `label` are `idempotency-store`.
+   */
+  | { readonly type: 'records-lost'; readonly intactAgoMs: number }
+  /** Somebody has called `resolve()` or `forget()`, and the record was changed. */
+  | { readonly type: 'repaired'; readonly by: 'resolve' | 'forget' }
+  /** Expired records were deleted. `key` and `label` are `idempotency-purge`. */
+  | { readonly type: 'purged'; readonly records: number }
+  | { readonly type: 'purge-failed'; readonly cause: unknown };
+
+/** Gets each event of the idempotent calls. Errors that it throws are ignored. */
+export type IdempotencyListener = (event: IdempotencyEvent) => void;
+
+type Prefixed<H> = H extends { readonly type: infer Type extends string }
+  ? { readonly type: `idempotency-${Type}` } & Omit<H, 'type'>
+  : never;
+
+/**
+ * An {@link IdempotencyEvent} as `LockEvents` emits it, shaped like a lock event:
+ * `{ type: 'idempotency-claimed', template: 'payout:<id>', store: 'redis', … }`.
+ *
+ * Label metrics with `template` and `store`, as for locks.
+ */
+export type IdempotentCallEvent = LockSubject & Prefixed<IdempotencyHappening>;
+
+/** @param store the kind of store */
+export function besideLockEvents(event: IdempotencyEvent, store: string): IdempotentCallEvent {
+  const { label, type, ...more } = event;
+  return { ...more, type: `idempotency-${type}`, template: label, store } as IdempotentCallEvent;
+}
+
+/** The subject of events that concern no single call. */
+export const STORE_SUBJECT = { key: 'idempotency-store', label: 'idempotency-store' };
+
+/** If a listener throws or rejects, neither the call nor the other listeners notice. */
+export class IdempotencyListeners {
+  readonly #listeners = new Set<IdempotencyListener>();
+
+  /** Returns the function that ends the subscription. */
+  subscribe(listener: IdempotencyListener): () => void {
+    this.#listeners.add(listener);
+    return () => void this.#listeners.delete(listener);
+  }
+
+  tell({ key, label }: Pick<IdempotencyEvent, 'key' | 'label'>, happening: IdempotencyHappening): void {
+    if (this.#listeners.size === 0) return;
+    const event = { key, label, ...happening };
+    for (const listener of [...this.#listeners]) tellQuietly(listener, event);
+  }
+}

@@ -1,0 +1,333 @@
+import { convertOptions, type OptionRules, LockConfigInvalidError, numberRules } from '../../core/index.js';
+import type { ResultClasses } from '../serialization/typed-json.js';
+import type { IdempotencyStore, IsolationLevel } from './idempotency-store.js';
+import type { PairedLock } from './paired-lock.js';
+import { asFingerprint, NO_FINGERPRINT } from './record-identity.js';
+
+/** What `runOnce()` runs once for each key. */
+export type IdempotentWork<T> = (attempt: Attempt) => Promise<T> | T;
+
+/** One run of the work, as the work sees it. Another attempt follows only when this one fails or crashes. */
+export interface Attempt {
+  /** As it was given to `runOnce()`. */
+  readonly key: string;
+  /**
+   * The key to forward to downstream services, such as a payment provider. It is the same in every attempt,
+   * and contains namespace and tenant. For a second request add a suffix: `${attempt.idempotencyKey}:mail`.
+   *
+   * @throws {IdempotencyLeaseLostError} another attempt may be running by now
+   */
+  readonly idempotencyKey: string;
+  /** @deprecated Append `#` and the URL-encoded label to `idempotencyKey`. */
+  idempotencyKeyFor(label: string): string;
+  /** The entity manager of a `transactional` call. `managerOf(attempt)` returns it with its type. */
+  readonly manager: unknown;
+  /** The number of this attempt; 1 for the first. An attempt that failed counts, unless the work had not begun. */
+  readonly attempt: number;
+  /** A fencing token for this key: a safe integer, larger than that of every earlier attempt. */
+  readonly fence: number;
+  /** True if an earlier attempt crashed with an unknown outcome. */
+  readonly takenOver: boolean;
+  /** Aborts when the record is lost. That does not stop the work: pass the signal on to what can be cancelled. */
+  readonly signal: AbortSignal;
+  /** @throws {IdempotencyLeaseLostError} another attempt may be running by now */
+  assertOwned(): void;
+}
+
+/** Options of one call of `runOnce()`. */
+export interface RunOnceOptions<T> extends IdempotencyDefaults {
+  /** @internal The lock that `around` acquires. */
+  readonly pairedLock?: PairedLock | undefined;
+  /**
+   * Identifies the payload: `fingerprintOf(data)`, or any string. A retry with a different fingerprint is
+   * rejected. Default: no comparison.
+   */
+  readonly fingerprint?: string;
+  /** @internal A failed claim is retried for at least this long, even if `waitMs` is shorter. */
+  readonly minRetryMs?: number;
+  /** @internal Other fingerprints of the same request. Called only if the stored one differs. */
+  readonly equivalentFingerprints?: () => Iterable<string | undefined>;
+  /** @internal A fingerprint of another version is a mismatch, unless it is equivalent. It costs a replay one read. */
+  readonly comparesAllVersions?: boolean;
+  /**
+   * What to do if an earlier attempt has an unknown outcome: it crashed, lost its lock, or failed halfway
+   * with an error of this library.
+   *
+   * - `'rerun'` (default): run again. This is safe if you forward the idempotency key to every service that
+   *   the work calls.
+   * - `'reject'`: throw `IDEMPOTENCY_OUTCOME_UNKNOWN` until you call `resolve()` or `forget()`.
+   * - A function that determines the outcome.
+   */
+  readonly onCrash?: 'rerun' | 'reject' | CrashHook<T>;
+  /**
+   * `true` declares that the work has no effects of its own: it only reads, and makes locked or idempotent
+   * calls. If none of those has started, a busy lock keeps the outcome `not-started` (HTTP 423), and the key
+   * stays free. `false`: the outcome is always `unknown`. Default: true only if the source shows that the
+   * work begins with that one call.
+   */
+  readonly onlyDelegates?: boolean;
+  /**
+   * The errors that are stored and replayed. After any other, a retry runs the work again. Default: on an
+   * HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. Under a written key, a 404
+   * is stored only with `onCrash: 'reject'`.
+   */
+  readonly finalErrors?: FinalErrors;
+  /**
+   * The classes allowed in the result, besides TypeORM entities and the `Decimal` of Prisma or decimal.js. A
+   * result with instances of other classes is not stored. Not needed over HTTP.
+   */
+  readonly classes?: ResultClasses;
+  /**
+   * Wraps the work: `(work) => locks.withLock(key, work)`. If it never calls `work`, the attempt does not
+   * count.
+   */
+  readonly around?: (work: () => Promise<T>) => Promise<T>;
+  /**
+   * Commits the work and its result in one transaction, so its writes happen exactly once. Write through
+   * `@CurrentManager()` or `managerOf(attempt)`. `true` means `{ claim: 'first' }`. Default false.
+   */
+  readonly transactional?: boolean | TransactionalOptions;
+  /** Aborts the wait for a concurrent call, but not the work. */
+  readonly signal?: AbortSignal;
+}
+
+/** Options that can be set once for all idempotent calls. Durations are milliseconds. */
+export interface IdempotencyDefaults {
+  /**
+   * How long retries are blocked if this process crashes. The lease is renewed every third of this time.
+   * Default 30 000.
+   */
+  readonly leaseMs?: number;
+  /** How long the result is replayed after the work ends. Default 24 hours. */
+  readonly retentionMs?: number;
+  /** How long a record with an unknown outcome is kept. Default 30 days. */
+  readonly unknownRetentionMs?: number;
+  /**
+   * How long to wait for a concurrent call with the same key, or for an unavailable store. Default 10 000. A
+   * request with a client's key, such as `Idempotency-Key`, does not wait for a concurrent call unless its
+   * `@Idempotent` sets `waitMs`.
+   */
+  readonly waitMs?: number;
+  /** After this many attempts, a crashed call is not run again and its outcome stays unknown. Default 5. */
+  readonly maxAttempts?: number;
+  /** A larger result is not stored, and retries get `IDEMPOTENCY_RESULT_OMITTED`. Default 262 144. */
+  readonly maxResultBytes?: number;
+}
+
+/** How the work and its record share one transaction. */
+export interface TransactionalOptions {
+  /**
+   * When the record is claimed.
+   *
+   * - `'first'` (default): before the transaction. Duplicates see the claim at once and hold no connection.
+   *   After a crash, the lease must expire.
+   * - `'inside'`: in the transaction. A crash rolls back everything at once. The claim is invisible until the
+   *   commit, so keep the work short.
+   */
+  readonly claim?: 'first' | 'inside';
+  /** The isolation level. Default: that of the DataSource or database. */
+  readonly isolation?: IsolationLevel;
+}
+
+/**
+ * Finds out what an attempt did before it crashed. The `idempotencyKey` is that of the crashed attempt.
+ *
+ * @example
+ * const askBank: CrashHook<string> = async ({ idempotencyKey }) => {
+ *   const receipt = await bank.find(idempotencyKey);
+ *   return receipt ? { completed: receipt } : 'rerun';
+ * };
+ * await idempotency.runOnce('payout:42', { onCrash: askBank }, ({ idempotencyKey }) => bank.pay({ id: '42', idempotencyKey }));
+ */
+export type CrashHook<T> = (attempt: Attempt) => CrashVerdict<T> | Promise<CrashVerdict<T>>;
+
+/** `'rerun'`: run the work again. `'reject'`: leave it to an operator. `completed`: it was done, and this is its result. */
+export type CrashVerdict<T> = 'rerun' | 'reject' | { readonly completed: T };
+
+/**
+ * Errors that are replayed to retries, such as "card declined".
+ *
+ * @example
+ * class CardDeclined extends Error {}
+ * const finalErrors: FinalErrors = {
+ *   describe: (error) => (error instanceof CardDeclined ? error.message : undefined),
+ *   revive: (message) => new CardDeclined(String(message)),
+ * };
+ * await idempotency.runOnce('payout:42', { finalErrors }, () => bank.pay({ id: '42' }));
+ */
+export interface FinalErrors {
+  /** What to store of an error. Undefined if it is not final: a retry then runs the work again. */
+  describe(error: unknown): unknown;
+  /** Makes the error to throw of what `describe` has returned. */
+  revive(description: unknown): unknown;
+}
+
+/**
+ * Encrypts stored results.
+ *
+ * @example
+ * const encryption: ResultEncryption = {
+ *   encrypt: (text, recordId) => vault.encrypt(text, recordId),
+ *   decrypt: (text, recordId) => vault.decrypt(text, recordId),
+ * };
+ * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, idempotency: { encryption } });
+ */
+export interface ResultEncryption {
+  /** Returns text without NUL characters, e.g. base64. `recordId` may be authenticated with it. */
+  encrypt(text: string, recordId: string): string | Promise<string>;
+  decrypt(text: string, recordId: string): string | Promise<string>;
+}
+
+/** All options of one call, checked and with defaults. */
+export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
+  readonly fingerprint: string;
+  /** Before it was hashed. */
+  readonly givenFingerprint: string;
+  readonly comparesAllVersions?: boolean | undefined;
+  readonly equivalentFingerprints: (() => Iterable<string | undefined>) | undefined;
+  readonly onCrash: 'rerun' | 'reject' | CrashHook<T>;
+  readonly onlyDelegates: boolean | undefined;
+  readonly finalErrors: FinalErrors | undefined;
+  readonly classes: ResultClasses | undefined;
+  readonly transactional: TransactionalOptions | undefined;
+  readonly signal: AbortSignal | undefined;
+  readonly pairedLock: PairedLock | undefined;
+  /** How long the store keeps a record without a result after its lease has ended. */
+  readonly keepMs: number;
+  /** The option `around`, or a function that only calls the work. */
+  runAround(work: () => Promise<T>): Promise<T>;
+}
+
+const DAY_MS = 24 * 60 * 60 * 1_000;
+
+export const IDEMPOTENCY_DEFAULT_RULES = numberRules<keyof IdempotencyDefaults>({
+  leaseMs: { type: 'duration', default: 30_000, atLeast: 1 },
+  retentionMs: { type: 'duration', default: DAY_MS, atLeast: 1 },
+  unknownRetentionMs: { type: 'duration', default: 30 * DAY_MS, atLeast: 1 },
+  waitMs: { type: 'duration', default: 10_000, atLeast: 0, infinite: true },
+  maxAttempts: { type: 'count', default: 5 },
+  maxResultBytes: { type: 'count', default: 256 * 1_024 },
+});
+
+const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
+  ...IDEMPOTENCY_DEFAULT_RULES,
+  fingerprint: 'any',
+  minRetryMs: 'any',
+  pairedLock: 'any',
+  equivalentFingerprints: 'any',
+  comparesAllVersions: 'any',
+  onCrash: 'any',
+  onlyDelegates: 'flag',
+  finalErrors: 'any',
+  classes: 'any',
+  around: 'any',
+  signal: 'any',
+  transactional: 'flag',
+};
+const TRANSACTIONAL_RULES: OptionRules<TransactionalOptions> = { claim: 'any', isolation: 'any' };
+
+/** Only `@Idempotent` sets `minRetryMs`. It has further options, which were checked when it was declared. */
+export function readCallOptions<T>(options: RunOnceOptions<T>): RunOnceOptions<T> {
+  return options.minRetryMs === undefined ? convertOptions(options, CALL_RULES, 'runOnce()') : options;
+}
+
+/**
+ * Fills in defaults, and refuses what makes no sense.
+ *
+ * @throws {LockConfigInvalidError} names the option and what it takes
+ */
+export function resolveOptions<T>(
+  options: RunOnceOptions<T>,
+  defaults: Required<IdempotencyDefaults>,
+  store: IdempotencyStore,
+): ResolvedOptions<T> {
+  const rules = IDEMPOTENCY_DEFAULT_RULES;
+  const given = convertOptions(options, rules);
+  const leaseMs = rules.leaseMs.resolve(given.leaseMs, defaults.leaseMs, { atLeast: store.minLeaseMs });
+  const retentionMs = rules.retentionMs.resolve(given.retentionMs, defaults.retentionMs);
+  const unknownRetentionMs = rules.unknownRetentionMs.resolve(
+    given.unknownRetentionMs,
+    defaults.unknownRetentionMs,
+  );
+  const waitMs = rules.waitMs.resolve(given.waitMs, defaults.waitMs);
+  const maxAttempts = rules.maxAttempts.resolve(given.maxAttempts, defaults.maxAttempts);
+  const maxResultBytes = rules.maxResultBytes.resolve(given.maxResultBytes, defaults.maxResultBytes);
+  const { fingerprint = NO_FINGERPRINT, onCrash = 'rerun' } = options;
+  requireCrashRule(onCrash);
+  const keepMs = Math.max(retentionMs, unknownRetentionMs);
+  // Written out: objects that are spread together are slow to make and to read, and this runs for every call.
+  return {
+    leaseMs,
+    retentionMs,
+    unknownRetentionMs,
+    waitMs,
+    maxAttempts,
+    maxResultBytes,
+    fingerprint: asFingerprint(fingerprint),
+    givenFingerprint: fingerprint,
+    comparesAllVersions: options.comparesAllVersions,
+    equivalentFingerprints: options.equivalentFingerprints,
+    onCrash,
+    keepMs,
+    onlyDelegates: onlyDelegatesOf(options),
+    finalErrors: options.finalErrors,
+    classes: options.classes,
+    transactional: transactionalOf(options, store),
+    signal: options.signal,
+    pairedLock: options.pairedLock,
+    runAround: options.around ?? withNothingAround,
+  };
+}
+
+function withNothingAround<T>(work: () => Promise<T>): Promise<T> {
+  return work();
+}
+
+/** The defaults of an application, and those of the library where it has none. */
+export function resolveDefaults(defaults: IdempotencyDefaults = {}): Required<IdempotencyDefaults> {
+  const given = convertOptions(defaults, IDEMPOTENCY_DEFAULT_RULES);
+  const values = Object.entries(IDEMPOTENCY_DEFAULT_RULES).map(([name, rule]) => [
+    name,
+    rule.orDefault(given[name as keyof IdempotencyDefaults]),
+  ]);
+  return Object.fromEntries(values) as Required<IdempotencyDefaults>;
+}
+
+export const ISOLATION_LEVELS: readonly unknown[] = [
+  'READ UNCOMMITTED',
+  'READ COMMITTED',
+  'REPEATABLE READ',
+  'SERIALIZABLE',
+];
+
+function transactionalOf<T>(
+  { transactional }: RunOnceOptions<T>,
+  store: IdempotencyStore,
+): TransactionalOptions | undefined {
+  if (transactional === undefined || transactional === false) return undefined;
+  const options =
+    transactional === true ? {} : convertOptions(transactional, TRANSACTIONAL_RULES, 'transactional');
+  const { claim = 'first', isolation } = options;
+  if (claim !== 'first' && claim !== 'inside')
+    throw new LockConfigInvalidError(`transactional.claim is ${String(claim)}. Write 'first' or 'inside'.`);
+  if (isolation !== undefined && !ISOLATION_LEVELS.includes(isolation))
+    throw new LockConfigInvalidError(
+      `transactional.isolation is ${String(isolation)}. Write one of ${ISOLATION_LEVELS.join(', ')}.`,
+    );
+  if (store.transactions) return { ...options, claim };
+  throw new LockConfigInvalidError(
+    `transactional needs records in the database that the method writes to, and the store is "${store.kind}". Set ` +
+      'idempotency: { store: typeormIdempotencyStore({ dataSource }) }, or omit transactional. Without TypeORM, use a SQL ' +
+      'store, and pass the IdempotencyService to your FencedDatabase.',
+  );
+}
+
+function onlyDelegatesOf<T>({ onlyDelegates }: RunOnceOptions<T>): boolean | undefined {
+  if (onlyDelegates === undefined || typeof onlyDelegates === 'boolean') return onlyDelegates;
+  throw new LockConfigInvalidError(`onlyDelegates is ${String(onlyDelegates)}. Write true or false.`);
+}
+
+function requireCrashRule(onCrash: unknown): void {
+  if (onCrash === 'rerun' || onCrash === 'reject' || typeof onCrash === 'function') return;
+  throw new LockConfigInvalidError(`onCrash is ${String(onCrash)}. Write 'rerun', 'reject' or a function.`);
+}

@@ -1,0 +1,110 @@
+import {
+  nextTurn,
+  types,
+  type KeyInput,
+  type Lease,
+  type LockOptions,
+  type LockService,
+  type LockStore,
+} from '../../core/index.js';
+import type { ClaimAnswer, IdempotencyStore, RecordClaim } from './idempotency-store.js';
+import type { PairableStore, PairedStores, RecordCompletion } from './paired-stores.js';
+
+/** A completion that may be sent with the release. */
+export interface PendingCompletion extends RecordCompletion {
+  readonly onSend: () => void;
+  response?: 'settled' | 'refused' | undefined;
+}
+
+/**
+ * The lock of an idempotent call, when both use one server. The acquisition travels with the claim, and the completion with the release.
+ * No user code may run between the record and the lock. See docs/adr/0035-paired-operations.md.
+ */
+export class PairedLock {
+  /** Set while the work may complete its record with the release. */
+  prepareCompletion: ((value: unknown) => Promise<PendingCompletion> | undefined) | undefined;
+  #hasSentClaim = false;
+  /** The timeout of the record's commands. Its lease outlasts a pause of the renewals that is this long. */
+  #recordTimeoutMs = 0;
+  #cancelAcquisition: (() => void) | undefined;
+  #lease: Lease | undefined;
+
+  constructor(
+    private readonly stores: PairedStores,
+    private readonly locks: LockService,
+    readonly key: KeyInput,
+    private readonly options: LockOptions,
+  ) {}
+
+  /** Only the first claim of a call is paired. Later ones follow a duplicate or a failure. */
+  claim(store: IdempotencyStore, claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {
+    const send = this.#hasSentClaim ? undefined : this.stores.claimAndAcquire?.bind(this.stores);
+    this.#hasSentClaim = true;
+    this.#recordTimeoutMs = timeoutMs;
+    if (!send) return store.claim(claim, timeoutMs);
+    let record: Promise<ClaimAnswer> | undefined;
+    let earlierCall: Promise<void> | undefined;
+    this.#cancelAcquisition = this.locks.acquireAhead(this.key, this.options, timeoutMs, {
+      send: (lock) => {
+        const both = send(claim, lock, timeoutMs);
+        record = both.then((response) => {
+          if (response.lock?.kind !== 'granted') this.cancel();
+          return response.record;
+        });
+        return both.then((response) => response.lock ?? { kind: 'busy', retryAfterMs: null });
+      },
+      // The earlier call queues for the lock in the event-loop turn of its response.
+      follow: (response) => {
+        earlierCall = response.then(() => new Promise<void>((resolve) => nextTurn(resolve)));
+      },
+    });
+    return record ?? store.claim(claim, timeoutMs).then((response) => inOrder(response, earlierCall));
+  }
+
+  /** Call it with the result of the work, as the last step under the lock. */
+  beforeRelease<T>(lease: Lease, value: T): Promise<T> | T {
+    const send = this.stores.releaseAndSettle?.bind(this.stores);
+    const preparing = send && this.prepareCompletion?.(value);
+    if (!preparing) return value;
+    return preparing.then((completion) => {
+      if (!this.prepareCompletion) return value; // the call was terminated meanwhile
+      this.#lease = lease;
+      lease.hold.releaseCommand = (request, timeoutMs) => {
+        // The record is not renewed while the pair is in flight. If it lapsed, a retry would repeat the work.
+        if (timeoutMs > this.#recordTimeoutMs) return lease.hold.lockStore.release(request, timeoutMs);
+        completion.onSend();
+        return send(request, completion, timeoutMs).then(({ lock, record }) => {
+          completion.response = record;
+          return lock;
+        });
+      };
+      return value;
+    });
+  }
+
+  /** Releases a grant that no call has adopted. A release that is still to come no longer touches the record. */
+  cancel(): void {
+    this.#cancelAcquisition?.();
+    if (this.#lease) this.#lease.hold.releaseCommand = undefined;
+    this.#cancelAcquisition = this.#lease = this.prepareCompletion = undefined;
+  }
+}
+
+/** A separate claim can return before the paired one of an earlier call. It must not take that call's grant, and so run first. */
+async function inOrder(response: ClaimAnswer, earlierCall: Promise<void> | undefined): Promise<ClaimAnswer> {
+  if (response.kind === 'claimed') await earlierCall;
+  return response;
+}
+
+/** Paired operations bypass the methods of both stores, so a store that the application has wrapped is never paired. */
+export function pairStores(records: PairableStore, locks: LockStore): PairedStores | undefined {
+  const mayPair =
+    records.pairWith &&
+    isUnwrapped(records, 'claim', 'settle') &&
+    isUnwrapped(locks, 'tryAcquire', 'release');
+  return mayPair ? records.pairWith?.(locks) : undefined;
+}
+
+function isUnwrapped<Store extends object>(store: Store, ...methods: (keyof Store)[]): boolean {
+  return !types.isProxy(store) && !methods.some((name) => Object.hasOwn(store, name));
+}

@@ -1,0 +1,186 @@
+import {
+  warnOnce,
+  exactKey,
+  namedTenant,
+  sha256,
+  type KeyInput,
+  type KeySpace,
+  type LabelledKey,
+} from '../../core/index.js';
+import { writeJson } from '../serialization/fold-tree.js';
+import { isUndefined, markedJson, UnstorableError, type ResultClasses } from '../serialization/typed-json.js';
+import { IdempotencyKeyInvalidError } from './idempotency-errors.js';
+
+/* Which record a call belongs to, and whether it asks for the same as the call that made the record. */
+
+/** The identity of an idempotent call. A second call with the same identity gets the result of the first. */
+export interface IdempotentCall {
+  /** E.g. `'payout:42'`, `PayoutKey({ id: 42 })`, or what a client sent in a header. */
+  readonly key: KeyInput;
+  /**
+   * The operation name, such as `'payments.create'`, if the key does not contain it. Records under another
+   * name are not found.
+   */
+  readonly operation?: string;
+  /** The only caller that may see the result, such as a user id. */
+  readonly caller?: string;
+  /** The tenant that the key belongs to. Default: that of the present call. Null: none. */
+  readonly tenant?: string | null;
+  /** @deprecated Use `tenant: null`. */
+  readonly scope?: 'global';
+  /** @internal The key that version 0.1 gave this call, where it differs. */
+  readonly formerKey?: KeyInput | undefined;
+  /** @internal The operation that released versions gave this call, where it differs. */
+  readonly formerOperation?: string | undefined;
+  /** @internal */
+  readonly formerlyShared?: FormerlyShared | undefined;
+  /** @internal Only the fingerprint identifies the user, so the result of a record without one is not replayed. */
+  readonly needsFingerprint?: boolean;
+}
+
+/** Released versions gave this call one record with others that are now separate: those of other users, or with other client keys. */
+interface FormerlyShared {
+  /** The caller under which they stored it. */
+  readonly caller: string | undefined;
+  /** Whether its result may belong to another user. */
+  readonly withholdsResult: boolean;
+}
+
+export interface RecordIdentity {
+  /** The name of the record in the store: a digest of everything in {@link IdempotentCall}. */
+  readonly id: string;
+  readonly key: string;
+  /** For events and metrics, and for people who look at the store. It contains no values, so it is never personal. */
+  readonly label: string;
+  /** What the work tells others: see `Attempt.idempotencyKey`. */
+  readonly idempotencyKey: string;
+  /** Other records in which released versions stored this call. Undefined for almost all calls. */
+  readonly former?: readonly RecordIdentity[];
+  readonly needsFingerprint?: boolean | undefined;
+  /** Set on a former record. */
+  readonly shared?: FormerlyShared | undefined;
+}
+
+/** Payment providers take 255 characters. The rest is for a word behind the key, such as `:mail`. */
+const LONGEST_READABLE = 200;
+
+const MAX_ARGUMENTS_LENGTH = 10_000_000;
+const TOO_LARGE =
+  `Idempotent arguments have more than ${MAX_ARGUMENTS_LENGTH} characters as JSON. Hashing them blocks the event loop, and delays ` +
+  'renewals. Select what identifies the call with the option fingerprint.';
+
+/**
+ * @throws {LockKeyInvalidError} the key is empty or too long, or a tenant is configured and gave nothing
+ */
+export function identify(call: string | IdempotentCall, keys: KeySpace): RecordIdentity {
+  const given: IdempotentCall = typeof call === 'string' ? { key: call } : call;
+  const { operation, caller, formerKey, formerOperation = operation, needsFingerprint } = given;
+  const labelled = exactKey(given.key);
+  const tenant = keys.tenantOf(labelled.key, namedTenant(given));
+  const qualified = keys.within(tenant, labelled.key);
+  // The spread comes last: V8 makes a new hidden class for each object that gets a property after a leading spread.
+  const identity = { needsFingerprint, ...identityOf(labelled, qualified, operation, caller) };
+  const verbatim = keys.withinVerbatim(tenant, formerKey ? exactKey(formerKey).key : labelled.key);
+  const shared = given.formerlyShared;
+  const formerCaller = shared ? shared.caller : caller;
+  if (verbatim === qualified && formerOperation === operation && formerCaller === caller) return identity;
+  const former = [...new Set([qualified, verbatim])].map((one) => ({
+    ...identityOf(labelled, one, formerOperation, formerCaller),
+    shared,
+    needsFingerprint,
+  }));
+  return { ...identity, former: former.filter(({ id }) => id !== identity.id) };
+}
+
+function identityOf(
+  { key, template }: LabelledKey,
+  qualified: string,
+  operation: string | undefined,
+  caller: string | undefined,
+): RecordIdentity {
+  // Quotes keep the parts apart, so 'a' and 'bc' never look like 'ab' and 'c'.
+  const parts = `[${[qualified, operation ?? null, caller ?? null].map(quoted).join()}]`;
+  const id = sha256(parts);
+  // The key of a client may be personal, and two clients may send the same one. Others are told the digest instead.
+  const readable = operation === undefined && caller === undefined && qualified.length <= LONGEST_READABLE;
+  return { id, key, label: operation ?? template, idempotencyKey: readable ? qualified : id };
+}
+
+/** One part at a time: JSON.stringify() is several times as fast for a text as for a list of it. */
+function quoted(part: string | null): string {
+  return JSON.stringify(part);
+}
+
+/** Requests are not compared: every request with the key counts as the same. */
+export const NO_FINGERPRINT = '';
+/** The first two characters name the algorithm. Stores compare only within one algorithm; record-matching.ts does the rest. */
+export const OF_DATA = '1:';
+/** Version 0.1 hashed the arguments of a handler instead of its request. */
+const OF_REQUEST = '2:';
+const OURS = /^[12]:[\w-]{43}$/;
+
+/**
+ * Returns a short digest of `data`, which is the same for equal data.
+ *
+ * `{ a: 1, b: 2 }`, `{ b: 2, a: 1 }` and `{ a: 1, b: 2, c: undefined }` are equal. 1 and '1', null and
+ * undefined, a Date and its text are not.
+ *
+ * An instance counts by its `toJSON()`, or as `classes` say, or by its properties. It is rejected if it may have private state and
+ * neither of the first two: `Money` with a private `#cents` would look the same for 10 € and 99 €. Functions, streams and circular data are
+ * rejected as well.
+ *
+ * @example
+ * const fingerprint = fingerprintOf({ amount: 100, currency: 'EUR' });
+ * await idempotency.runOnce('payout:42', { fingerprint }, () => bank.pay({ id: '42' }));
+ *
+ * @throws {IdempotencyKeyInvalidError} says which part is no data
+ */
+export function fingerprintOf(
+  data: unknown,
+  { classes }: { readonly classes?: ResultClasses | undefined } = {},
+): string {
+  try {
+    const json = canonicalJson(markedJson(data, { ...(classes && { classes }), toCompare: true }));
+    if (json.length > MAX_ARGUMENTS_LENGTH) warnOnce(TOO_LARGE, 'LockLimit');
+    return OF_DATA + sha256(json);
+  } catch (error) {
+    if (!(error instanceof UnstorableError) && !(error instanceof RangeError)) throw error;
+    throw new IdempotencyKeyInvalidError(
+      `These arguments cannot be compared: ${error.message} The work did not start. ` +
+        'Specify what identifies the call, e.g. fingerprint: (job) => job.data, or compare nothing with fingerprint: false. Or give ' +
+        'your class a toJSON(), or list it in classes: { Money: { type: Money, store: (money) => money.cents } }.',
+      { cause: error },
+    );
+  }
+}
+
+/**
+ * As {@link fingerprintOf}, for the data of a whole HTTP request.
+ *
+ * @throws {IdempotencyKeyInvalidError} as there
+ */
+export function fingerprintOfRequest(data: unknown): string {
+  return OF_REQUEST + fingerprintOf(data).slice(OF_DATA.length);
+}
+
+/**
+ * The option `fingerprint` may be any text. One that we did not make is hashed. Otherwise its first two characters would count as the name
+ * of an algorithm, and different requests as the same.
+ */
+export function asFingerprint(given: string): string {
+  return given === NO_FINGERPRINT || OURS.test(given) ? given : fingerprintOf(given);
+}
+
+/** Whether this library has computed the fingerprint, in this version or another. */
+export function isVersionedFingerprint(fingerprint: string): boolean {
+  return /^\d:[\w-]{43}$/.test(fingerprint);
+}
+
+/** JSON after RFC 8785: properties sorted by UTF-16 units, numbers as ECMAScript writes them, no spaces. */
+export function canonicalJson(json: unknown): string {
+  return writeJson(json, (object) =>
+    Object.keys(object)
+      .filter((key) => !isUndefined(object[key]))
+      .sort(),
+  );
+}

@@ -1,0 +1,178 @@
+import type { AnyNode } from 'acorn';
+
+import { matchKey, renderKey, type LockService } from '../../core/index.js';
+import { missedPlaceholder } from '../diagnostics/likely-mistakes.js';
+import { changesData, isCronJob, isHttpHandler } from '../framework/nest-internals.js';
+import { isLocked, type LockedMethod } from '../locked/locked-call.js';
+import { filledParametersOf } from '../methods/filled-parameters.js';
+import { readMethodSource } from '../methods/method-source.js';
+import { decoratedMethodsOf } from '../methods/wrap-method.js';
+import { isIdempotent } from '../requests/idempotent-method.js';
+import { memberCall, nodesIn, pathOf, REPOSITORY_WRITES } from './method-syntax.js';
+import type { UnguardedEntity } from './unguarded-entities.js';
+
+/** Under this name, an application has its {@link LockAudit}. There may be two copies of this package, so it is no class. */
+export const AUDIT = Symbol.for('nestjs-distributed-lock/audit');
+
+export interface LockAudit {
+  readonly audit: readonly AuditedMethod[];
+  /** Mistakes of the application as a whole. Absent in 0.3. */
+  readonly applicationWarnings?: readonly string[];
+}
+
+/** One method with `@Locked`, and what keeps its data right. */
+export interface AuditedMethod {
+  /** E.g. `Billing.settle`. */
+  readonly method: string;
+  /** The templates of its keys. Empty if a function makes them. */
+  readonly keys: readonly string[];
+  readonly store: string;
+  /** The entities whose tables refuse its late writes. */
+  readonly guards: readonly string[];
+  /** The entities that are `@FencedBy` one of its keys, and whose DataSource has no guard yet. */
+  readonly unguarded: readonly string[];
+  readonly isIdempotent: boolean;
+  /** What may go wrong, and what to write. */
+  readonly warnings: readonly string[];
+}
+
+/** Where docs/choose.md explains each warning. */
+const EXPLAINED = 'See docs/choose.md';
+
+/** Looks at the locked methods of `owners`, each a prototype or a class. It calls none of them. */
+export function auditOf(
+  owners: Iterable<object>,
+  locks: LockService,
+  unguardedEntities: readonly UnguardedEntity[],
+): readonly AuditedMethod[] {
+  const methods = [...owners].flatMap((owner) => decoratedMethodsOf(owner)).filter(isLocked);
+  return methods.map((method) => audited(method, locks, unguardedEntities));
+}
+
+function audited(
+  method: LockedMethod,
+  locks: LockService,
+  unguardedEntities: readonly UnguardedEntity[],
+): AuditedMethod {
+  const { label, templates, options } = method;
+  const keys = templates.map(({ text }) => text);
+  const samples = templates.map((template) => renderKey(template, () => 1));
+  const guards = samples.flatMap((key) =>
+    locks.fences.guardedBy({ key, qualifiedKey: locks.qualify(key, locks.hasTenants ? null : undefined) }),
+  );
+  const unguarded = unguardedEntities
+    .filter(({ template }) => samples.some((key) => matchKey(template, key)))
+    .map(({ name }) => name);
+  const beside = decoratedMethodsOf(method.owner, method.name);
+  const facts: Facts = {
+    method,
+    guards,
+    unguarded,
+    isIdempotent: beside.some(isIdempotent),
+    nodes: bodyOf(method),
+    filled: filledParametersOf(method.owner).get(method.name) ?? [],
+  };
+  const warnings = RULES.flatMap((rule) => rule(facts) ?? []).map((text) => `${label}: ${text}`);
+  return {
+    method: label,
+    keys,
+    store: options.store ?? 'default',
+    guards,
+    unguarded,
+    isIdempotent: facts.isIdempotent,
+    warnings,
+  };
+}
+
+interface Facts {
+  readonly method: LockedMethod;
+  readonly guards: readonly string[];
+  readonly unguarded: readonly string[];
+  readonly isIdempotent: boolean;
+  /** All parts of its body. Empty if that cannot be read. */
+  readonly nodes: readonly AnyNode[];
+  /** Parameters that the library fills, such as `@CurrentLease()`. */
+  readonly filled: readonly { readonly index: number; readonly filling: string }[];
+}
+
+type Rule = (facts: Facts) => string | undefined;
+
+/** A mistake each. They warn only of what can be seen in the code, and say nothing when they are not sure. */
+const RULES: readonly Rule[] = [oneLockForAll, noEnd, noFence, permitsForRows, notIdempotent];
+
+function oneLockForAll({ method, filled }: Facts): string | undefined {
+  const { templates } = method;
+  const own = (readMethodSource(method)?.parameters.length ?? 0) - filled.length;
+  const { permits } = method.options;
+  const isSame =
+    permits === undefined &&
+    templates.length > 0 &&
+    templates.every(({ placeholders }) => placeholders.length === 0);
+  if (!isSame || own <= 0 || isCronJob(method)) return undefined;
+  // That mistake has its own warning, with better advice.
+  if (templates.some((template) => missedPlaceholder(template, method))) return undefined;
+  return (
+    `all calls wait for each other, because the key "${templates[0]?.text}" is the same for all of them. Put into the key what the call is ` +
+    `about: '${templates[0]?.text}:<id>'. ${EXPLAINED}#one-lock-for-everything`
+  );
+}
+
+/** `fetch()` waits for minutes if the other side is silent. */
+function noEnd({ nodes }: Facts): string | undefined {
+  const endless = nodes.some((node) => {
+    if (node.type !== 'CallExpression' || pathOf(node.callee)?.join('.') !== 'fetch') return false;
+    const [, init] = node.arguments;
+    if (!init) return true;
+    return init.type === 'ObjectExpression' && !init.properties.some(isSignalOrSpread);
+  });
+  if (!endless) return undefined;
+  return `it calls fetch() without a timeout, so one unresponsive server keeps the lock for an hour. Write fetch(url, { signal: lease.signal }). ${EXPLAINED}#a-lock-without-an-end`;
+}
+
+function isSignalOrSpread(property: AnyNode): boolean {
+  return (
+    property.type !== 'Property' || (property.key.type === 'Identifier' && property.key.name === 'signal')
+  );
+}
+
+const FENCED_CALLS = new Set(['fencingHeaders', 'fencedTransaction', 'tokenFor', 'tokenOf']);
+
+/** It writes with a repository, and no guard or token is in sight. An idempotency key is no fence. */
+function noFence({ guards, unguarded, filled, nodes, method }: Facts): string | undefined {
+  if (unguarded.length > 0) return undefined; // the entity is right, and the missing guard has a warning of its own
+  const calls = nodes.flatMap((node) => {
+    const name = memberCall(node)?.name ?? (node.type === 'CallExpression' && pathOf(node.callee)?.at(-1));
+    return name ? [name] : [];
+  });
+  const isWriting = calls.some((name) => REPOSITORY_WRITES.has(name));
+  const hasToken = filled.some(({ filling }) => filling !== '@IdempotencyKey');
+  const isFenced = guards.length > 0 || hasToken || calls.some((name) => FENCED_CALLS.has(name));
+  const isLock = method.options.permits === undefined && method.templates.length > 0;
+  if (!isWriting || isFenced || !isLock) return undefined;
+  return (
+    'it writes, and nothing rejects its stale writes after its lock is lost. Put ' +
+    `@FencedBy('${method.templates[0]?.text.replace(/<[^>]*\./g, '<')}') on the entity, with its columns as placeholders. ${EXPLAINED}#an-end-without-a-fence`
+  );
+}
+
+function permitsForRows({ method, guards }: Facts): string | undefined {
+  const { options, templates } = method;
+  if (options.permits === undefined || guards.length === 0) return undefined;
+  return (
+    `it has permits, and the key "${templates[0]?.text}" protects ${guards.join(' and ')}. Concurrent holders cannot protect a row, so ` +
+    'its writes there are rejected. Give the permits a key of their own. See docs/semaphores.md'
+  );
+}
+
+function notIdempotent({ method, isIdempotent: isRepeatable }: Facts): string | undefined {
+  if (isRepeatable || !isHttpHandler(method) || !changesData(method)) return undefined;
+  return (
+    'a client that got no response retries its request, and the lock lets the second one in after the first. Add @Idempotent(). ' +
+    `${EXPLAINED}#trust-in-the-lock-instead-of-idempotency`
+  );
+}
+
+function bodyOf(method: LockedMethod): readonly AnyNode[] {
+  const source = readMethodSource(method);
+  return source ? nodesIn(source.body) : [];
+}

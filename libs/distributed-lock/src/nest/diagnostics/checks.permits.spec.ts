@@ -1,0 +1,59 @@
+import type { Type } from '@nestjs/common';
+import { Test } from '@nestjs/testing';
+
+import { ScriptedStore } from '../../../test/scripted-store.js';
+import { LockService, systemClock, type LockStore } from '../../core/index.js';
+import { memoryStore } from '../../stores/memory/index.js';
+import { DecoratedProviders } from '../boot/providers.js';
+import { DistributedLockModule, Locked } from '../index.js';
+
+class Jobs {
+  @Locked('tenant:<id>', { permits: 5 })
+  async run(id: string): Promise<string> {
+    return id;
+  }
+}
+
+class OtherJobs {
+  @Locked('tenant:<tenant>', { permits: 4 })
+  async run(tenant: string): Promise<string> {
+    return tenant;
+  }
+}
+
+async function boot(providers: readonly Type[], store: LockStore = memoryStore()) {
+  const module = Test.createTestingModule({
+    imports: [DistributedLockModule.forRoot({ store })],
+    providers: [...providers],
+  });
+  return (await module.compile()).init();
+}
+
+describe('methods with permits', () => {
+  it('run, and say in the audit that their key must protect no rows', async () => {
+    const app = await boot([Jobs]);
+    expect(await app.get(Jobs).run('7')).toBe('7');
+    const warnings = (): unknown => app.get(DecoratedProviders).audit.flatMap((method) => method.warnings);
+    expect(warnings()).toEqual([]);
+    app
+      .get(LockService)
+      .fences.add({ raise: () => Promise.reject(new Error('told')), guards: () => ['Tenant'] });
+    expect(warnings()).toEqual([
+      expect.stringMatching(/^Jobs\.run: it has permits, and the key "tenant:<id>" protects Tenant/),
+    ]);
+    expect(await app.get(Jobs).run('7')).toBe('7'); // no fence is told of it
+    await app.close();
+  });
+
+  it('are refused at boot where the store has no permits', async () => {
+    await expect(boot([Jobs], new ScriptedStore(systemClock))).rejects.toThrow(
+      '@Locked on Jobs.run: A scripted store has no permits: it allows one call at a time.',
+    );
+  });
+
+  it('are refused at boot when two of them share a key, and not the number', async () => {
+    await expect(boot([Jobs, OtherJobs])).rejects.toThrow(
+      "@Locked on OtherJobs.run has 4 permits, and on Jobs.run 5, for the same key 'tenant:<tenant>'.",
+    );
+  });
+});

@@ -1,0 +1,189 @@
+import { Logger } from '@nestjs/common';
+
+import { LockConfigInvalidError, type LockService } from '../../core/index.js';
+import { warnOfMethod } from '../diagnostics/likely-mistakes.js';
+import {
+  answersItself,
+  isGraphQlMethod,
+  isGuarded,
+  isHttpHandler,
+  isMutation,
+  isQuery,
+  sendsEvents,
+} from '../framework/nest-internals.js';
+import { notConfigured } from '../idempotent/idempotent-call.js';
+import { describeRoutes } from '../idempotent/openapi.js';
+import { isAccepting, type AcceptingMethod } from '../locked/accept-fencing-token.js';
+import { leadingMethodsOf } from '../locked/leading.js';
+import { isLocked, type LockedMethod } from '../locked/locked-call.js';
+import { idempotencyOf, type AppIdempotency } from '../methods/app-services.js';
+import { FILLED_BY, filledParametersOf, positionsOf } from '../methods/filled-parameters.js';
+import type { DecoratedMethod } from '../methods/method-source.js';
+import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
+import { CALLER_ADVICE } from '../requests/callers.js';
+import { addExchangeParameters } from '../requests/http-request.js';
+import { isIdempotent, type IdempotentMethod } from '../requests/idempotent-method.js';
+import { provideRequestContext } from '../transports/request-context.js';
+
+const logger = new Logger('DistributedLock');
+
+/**
+ * Checks the decorated methods of one prototype or class. It runs at boot, because by then all decorators have run.
+ *
+ * @throws {LockConfigInvalidError} a method can never work: e.g. an option does not fit the store, or nothing fills a parameter
+ */
+export function checkOwner(owner: object, locks: LockService): void {
+  const methods = decoratedMethodsOf(owner);
+  for (const method of methods) checkMethod(method, locks);
+  for (const method of methods) warnOfMethod(method);
+  for (const outermost of lastByName(methods)) warnIfReplaced(outermost);
+  checkFilledParameters(owner, methods);
+  provideRequestContext(owner);
+  describeRoutes(owner);
+}
+
+/** The outermost decorator of each method. */
+function lastByName<M extends DecoratedMethod>(methods: readonly M[]): Iterable<M> {
+  return new Map(methods.map((method) => [method.name, method])).values();
+}
+
+function checkMethod(method: DecoratedMethod, locks: LockService): void {
+  naming(method, () => {
+    if (isLocked(method)) locks.checkOptions(method.options);
+    if (isAccepting(method)) checkAccepting(method, locks);
+    if (isIdempotent(method)) checkIdempotent(method, locks);
+  });
+}
+
+/** Must wait until all providers exist, because one of them may supply the transactions. */
+export function checkTransactional(owner: object, locks: LockService): void {
+  for (const method of decoratedMethodsOf(owner).filter(isIdempotent))
+    naming(method, () => {
+      idempotencyOf(locks)?.service.checkOptions({ ...method.options, fingerprint: undefined });
+      if (!locks.fences.ambient.sharesRecordTransactions) requireManager(method);
+    });
+}
+
+function naming(method: DecoratedMethod, check: () => void): void {
+  try {
+    check();
+  } catch (cause) {
+    const { message } = cause as Error;
+    throw new LockConfigInvalidError(`${method.decorator} on ${method.label}: ${message}`, { cause });
+  }
+}
+
+/**
+ * Two methods may share a key. With different numbers of permits, one of them would be refused whenever the other one runs.
+ *
+ * @throws {LockConfigInvalidError} there are two such methods
+ */
+export function requireSamePermits(methods: readonly LockedMethod[]): void {
+  const known = new Map<string, LockedMethod>();
+  for (const method of methods) {
+    const { store = 'default', tenant, permits } = method.options;
+    for (const { text, literals } of method.templates) {
+      const place = JSON.stringify([store, tenant, literals]);
+      const other = known.get(place) ?? method;
+      known.set(place, other);
+      if (other.options.permits === permits) continue;
+      throw new LockConfigInvalidError(
+        `@Locked on ${method.label} has ${permits ?? 'no'} permits, and on ${other.label} ${other.options.permits ?? 'none'}, for the same key ` +
+          `'${text}'. Calls of one would reject those of the other. Use the same number, or give one of them another key.`,
+      );
+    }
+  }
+}
+
+function checkAccepting(method: AcceptingMethod, locks: LockService): void {
+  if (typeof method.store === 'string') locks.checkOptions({ store: method.store });
+  if (method.from || isHttpHandler(method)) return;
+  refuse(
+    'it is no HTTP handler, so the token cannot come in a header. Specify where it is: { from: (data) => data.fencingToken }.',
+  );
+}
+
+function checkIdempotent(method: IdempotentMethod, locks: LockService): void {
+  const app = idempotencyOf(locks);
+  if (!app) throw notConfigured(method);
+  // These stores may get their transactions later: see checkTransactional().
+  const transactional =
+    !['postgres', 'mysql'].includes(app.service.storeKind) && method.options.transactional;
+  app.service.checkOptions({ ...method.options, fingerprint: undefined, transactional });
+  if (transactional) requireManager(method);
+  if (takesManager(method) && !method.options.transactional) {
+    refuse(
+      'it has a @CurrentManager() parameter and no transaction to fill it from. Write { transactional: true }.',
+    );
+  }
+  if (isHttpHandler(method)) return checkHttpHandler(method, app);
+  if (!method.keyOf && isGraphQlMethod(method) && !isMutation(method) && !isQuery(method)) {
+    refuse(
+      "only a mutation or a query takes its key from a header. Write a key: @Idempotent('payment:<input.id>').",
+    );
+  }
+}
+
+/** A transactional method needs the manager of its transaction, because only what it writes through that is a part of it. */
+function requireManager(method: IdempotentMethod): void {
+  if (method.options.transactional && !takesManager(method)) {
+    refuse(
+      'it is transactional and takes no manager, so its writes would not be in the transaction. Add a parameter, ' +
+        '`@CurrentManager() manager?: EntityManager`, and write through it: manager.withRepository(this.payments).insert(…).',
+    );
+  }
+}
+
+function takesManager({ owner, name }: IdempotentMethod): boolean {
+  return positionsOf(owner, name, '@CurrentManager').length > 0;
+}
+
+/** Checks the handler, and then has Nest pass the request to it. */
+function checkHttpHandler(method: IdempotentMethod, app: AppIdempotency): void {
+  if (sendsEvents(method)) refuse('a stream of events cannot be stored and replayed. Remove @Idempotent.');
+  if (answersItself(method)) {
+    refuse(
+      'a handler with @Res() or @Next() sends its response itself, so there is none to store. Return it, and write ' +
+        '@Res({ passthrough: true }) for headers and status.',
+    );
+  }
+  // Guards of the whole application do not count, since a throttler is one, too. There a request of an unknown sender is refused later.
+  const saysWho = method.keyOf || method.options.caller !== undefined || app.caller;
+  if (isGuarded(method) && !saysWho) {
+    refuse(`it has guards, and nothing identifies the caller. Write ${CALLER_ADVICE}`);
+  }
+  addExchangeParameters(method);
+}
+
+function refuse(why: string): never {
+  throw new LockConfigInvalidError(why);
+}
+
+function checkFilledParameters(owner: object, methods: readonly DecoratedMethod[]): void {
+  for (const [name, parameters] of filledParametersOf(owner)) {
+    const decorators = methods.filter((method) => method.name === name).map(({ decorator }) => decorator);
+    const isLeading = leadingMethodsOf(owner).some((method) => method.name === name);
+    for (const { filling } of parameters) {
+      if (isLeading && filling === '@CurrentLease') continue; // it gets the lease of its term
+      const needed = FILLED_BY[filling];
+      if (decorators.includes(needed)) continue;
+      throw new LockConfigInvalidError(
+        `${labelOf(owner, name)} has a ${filling}() parameter and no ${needed}, so nothing would fill it. Add ${needed}.`,
+      );
+    }
+  }
+}
+
+/** How a wrapper, such as a tracing decorator, calls the method that it found. A proxy shows no source. */
+const FORWARDS = /\.(?:apply|call|bind)\(|\[native code\]/;
+
+/** Warns if another decorator has replaced the method with a function that does not seem to call it. */
+function warnIfReplaced({ owner, name, wrapper, label, decorator }: DecoratedMethod): void {
+  const present: unknown = Object.getOwnPropertyDescriptor(owner, name)?.value;
+  if (present === wrapper || (typeof present === 'function' && FORWARDS.test(String(present)))) return;
+  logger.warn(
+    `${label} has ${decorator}, and another decorator has replaced the method. ` +
+      `If that one does not call the method it found, ${decorator} does nothing. Put ${decorator} above it. A decorator of the whole ` +
+      'class always comes last, so check what it does.',
+  );
+}

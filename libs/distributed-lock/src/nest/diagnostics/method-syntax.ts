@@ -1,0 +1,193 @@
+import type { AnyNode, ArrowFunctionExpression, CallExpression, Expression, Super } from 'acorn';
+
+import { isLocked } from '../locked/locked-call.js';
+import { chainOf, type DecoratedMethod, type MethodSource } from '../methods/method-source.js';
+import { decoratedMethodsOf } from '../methods/wrap-method.js';
+
+/* What audit.ts, nested-calls.ts and queued-functions.ts need to find decorated methods and to read their syntax trees. */
+
+/** The methods of a TypeORM repository that write. */
+export const REPOSITORY_WRITES = new Set([
+  'save',
+  'insert',
+  'update',
+  'upsert',
+  'remove',
+  'delete',
+  'softDelete',
+  'softRemove',
+  'restore',
+  'recover',
+  'increment',
+  'decrement',
+]);
+
+/** All decorated methods of `start`, each as {@link methodInUse} returns it. */
+export function methodsInUse(start: object): (readonly DecoratedMethod[])[] {
+  const names = chainOf(start).flatMap((owner) => decoratedMethodsOf(owner).map(({ name }) => name));
+  return [...new Set(names)].map((name) => methodInUse(start, name));
+}
+
+/**
+ * The method that `start[name]()` runs: once for each of our decorators, from the bottom up.
+ *
+ * Empty if another decorator has put a function of its own there. That may do anything.
+ */
+export function methodInUse(start: unknown, name: string | symbol): readonly DecoratedMethod[] {
+  const owner = chainOf(start).find((link) => Object.hasOwn(link, name));
+  const decorated = owner ? decoratedMethodsOf(owner, name) : [];
+  return decorated.at(-1)?.wrapper === fieldOf(owner, name) ? decorated : [];
+}
+
+/** The name of the method's `@CurrentLease()` parameter, for messages. */
+export function leaseName(method: DecoratedMethod, { parameters }: MethodSource): string {
+  const [index = -1] = isLocked(method) ? method.leaseParameters : [];
+  return parameters[index]?.name ?? 'lease';
+}
+
+/** Reads a property, but calls no getter, since that may need a request. */
+export function fieldOf(holder: unknown, name: string | symbol): unknown {
+  const owner = chainOf(holder).find((link) => Object.hasOwn(link, name));
+  return owner && Object.getOwnPropertyDescriptor(owner, name)?.value;
+}
+
+/** Some proxies throw outside of a request. */
+export function unlessItThrows<T>(look: () => T): T | undefined {
+  try {
+    return look();
+  } catch {
+    return undefined; // What cannot be read counts as right.
+  }
+}
+
+export interface MemberCall {
+  readonly object: Expression | Super;
+  readonly name: string;
+  readonly args: CallExpression['arguments'];
+}
+
+/** `object.name(…args)` */
+export function memberCall(node: AnyNode): MemberCall | undefined {
+  if (node.type !== 'CallExpression' || node.callee.type !== 'MemberExpression') return undefined;
+  const { object, property, computed } = node.callee;
+  if (computed || property.type !== 'Identifier') return undefined;
+  return { object, name: property.name, args: node.arguments };
+}
+
+/** `['this', 'invoice', 'id']` for `this.invoice.id`. Undefined for anything but names and dots. */
+export function pathOf(node: AnyNode): readonly string[] | undefined {
+  switch (node.type) {
+    case 'Identifier':
+      return [node.name];
+    case 'ThisExpression':
+      return ['this'];
+    case 'Super':
+      return ['super'];
+    case 'ChainExpression':
+      return pathOf(node.expression);
+    case 'SequenceExpression':
+      return pathOf(node.expressions.at(-1) as Expression); // Compilers write (0, imported.name)().
+    case 'MemberExpression': {
+      const holder = node.computed ? undefined : pathOf(node.object);
+      return holder && node.property.type === 'Identifier' ? [...holder, node.property.name] : undefined;
+    }
+    default:
+      return undefined;
+  }
+}
+
+/** The code of an argument, for messages. */
+export function textOf(node: AnyNode | undefined): string {
+  if (!node || (node.type === 'UnaryExpression' && node.operator === 'void')) return 'undefined';
+  if (node.type === 'Literal') return node.raw ?? '…';
+  const path = pathOf(node)?.join('.') ?? '…';
+  return path.replace(/^\w+_\d+\./, ''); // Compilers put billing_1. before an import.
+}
+
+/** Other functions have a `this` of their own. */
+export function isArrow(node: AnyNode): node is ArrowFunctionExpression {
+  return node.type === 'ArrowFunctionExpression';
+}
+
+/**
+ * The nodes directly below this one.
+ *
+ * It is called for every node of every decorated method. With lists in between it was six times as slow.
+ */
+export function partsOf(node: AnyNode): AnyNode[] {
+  const parts: AnyNode[] = [];
+  for (const name in node) {
+    const value = (node as unknown as Readonly<Record<string, unknown>>)[name];
+    if (isNode(value)) parts.push(value);
+    else if (Array.isArray(value)) for (const one of value as unknown[]) if (isNode(one)) parts.push(one);
+  }
+  return parts;
+}
+
+function isNode(value: unknown): value is AnyNode {
+  return typeof value === 'object' && value !== null && 'type' in value;
+}
+
+/** All nodes below this one, and itself. */
+export function nodesIn(node: AnyNode): readonly AnyNode[] {
+  const nodes = [node];
+  for (const one of nodes) nodes.push(...partsOf(one));
+  return nodes;
+}
+
+/** The values of variables, by name. Only of those that are declared once and never changed. */
+export type Variables = ReadonlyMap<string, AnyNode>;
+
+export function variablesOf(body: AnyNode): Variables {
+  const names = assignedNames(body);
+  const isFixed = (name: string): boolean => names.indexOf(name) === names.lastIndexOf(name);
+  return new Map(
+    nodesIn(body).flatMap((node) =>
+      node.type === 'VariableDeclarator' &&
+      node.id.type === 'Identifier' &&
+      node.init &&
+      isFixed(node.id.name)
+        ? [[node.id.name, node.init]]
+        : [],
+    ),
+  );
+}
+
+/** For each kind of node, the parts that declare or change a variable. */
+const ASSIGNED_PARTS: Readonly<Record<string, readonly string[]>> = {
+  ArrowFunctionExpression: ['params'],
+  AssignmentExpression: ['left'],
+  CatchClause: ['param'],
+  ClassDeclaration: ['id'],
+  ForInStatement: ['left'],
+  ForOfStatement: ['left'],
+  FunctionDeclaration: ['id', 'params'],
+  FunctionExpression: ['id', 'params'],
+  UpdateExpression: ['argument'],
+  VariableDeclarator: ['id'],
+};
+
+/** Every name that is declared or changed, as often as that happens. `invoice.id = 1` changes `invoice`. */
+export function assignedNames(body: AnyNode): readonly string[] {
+  return nodesIn(body).flatMap((node) =>
+    (ASSIGNED_PARTS[node.type] ?? [])
+      .flatMap((part) => (node as unknown as Record<string, unknown>)[part])
+      .filter(isNode)
+      .flatMap(namesIn),
+  );
+}
+
+function namesIn(pattern: AnyNode): readonly string[] {
+  switch (pattern.type) {
+    case 'Identifier':
+      return [pattern.name];
+    case 'MemberExpression':
+      return namesIn(pattern.object);
+    case 'Property':
+      return namesIn(pattern.value);
+    case 'AssignmentPattern':
+      return namesIn(pattern.left);
+    default:
+      return partsOf(pattern).flatMap(namesIn);
+  }
+}

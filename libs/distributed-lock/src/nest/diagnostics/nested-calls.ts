@@ -1,0 +1,219 @@
+import type { AnyNode, CallExpression } from 'acorn';
+
+import { LockConfigInvalidError, renderKey } from '../../core/index.js';
+import { isLocked, type LockedMethod } from '../locked/locked-call.js';
+import { readMethodSource, type DecoratedMethod, type MethodSource } from '../methods/method-source.js';
+import {
+  assignedNames,
+  isArrow,
+  leaseName,
+  memberCall,
+  methodInUse,
+  methodsInUse,
+  nodesIn,
+  partsOf,
+  pathOf,
+  textOf,
+  unlessItThrows,
+  variablesOf,
+  type Variables,
+} from './method-syntax.js';
+
+/**
+ * Refuses a method that would wait for itself:
+ *
+ * ```ts
+ * @Locked('invoice:<id>')
+ * async settle(id: string) {
+ *   await this.book(id); // locks 'invoice:<id>' as well, and gets no lease
+ * }
+ * ```
+ *
+ * It refuses only what is certain. Anything else shows at run time, when the inner call waits for the lock.
+ *
+ * @param target the prototype of a class that has objects, or the class itself for its static methods; not what these inherit from, because
+ * a subclass may have replaced a method that its parent calls
+ * @throws {LockConfigInvalidError} says what to write instead
+ */
+export function refuseNestedCalls(target: object): void {
+  if (accepted.has(target)) return;
+  const methods = new Set(methodsInUse(target).map(innermostLock));
+  for (const caller of methods) {
+    for (const call of caller ? ownCalls(caller) : []) {
+      const start: unknown = call.on === 'this' ? target : Object.getPrototypeOf(call.caller.owner);
+      const callee = innermostLock(methodInUse(start, call.name));
+      if (callee && !passesLease(call, callee) && isSameKey(call, callee) && isAwaited(call))
+        throw waitsForItself(call, callee);
+      // The parent's method runs on the same object, so this loop comes to it as well.
+      if (call.on === 'super') methods.add(callee);
+    }
+  }
+  accepted.add(target);
+}
+
+const accepted = new WeakSet<object>();
+
+/** The `@Locked` to which the method's `@CurrentLease()` belongs. */
+function innermostLock(decorated: readonly DecoratedMethod[]): LockedMethod | undefined {
+  return decorated.find(isLocked);
+}
+
+/** `this.book(id)` or `super.book(id)` in a locked method. */
+interface OwnCall {
+  readonly caller: LockedMethod;
+  readonly source: MethodSource;
+  readonly node: CallExpression;
+  readonly on: 'this' | 'super';
+  readonly name: string;
+}
+
+function ownCalls(caller: LockedMethod): readonly OwnCall[] {
+  const source = readMethodSource(caller);
+  if (!source) return [];
+  return nodesIn(source.body).flatMap((node) => {
+    const [on, name, more] = node.type === 'CallExpression' ? (pathOf(node.callee) ?? []) : [];
+    const isOwn = (on === 'this' || on === 'super') && name !== undefined && more === undefined;
+    return isOwn ? [{ caller, source, node: node as CallExpression, on, name }] : [];
+  });
+}
+
+/** Whether the method waits for the call while it holds its lock. If it does not, the call gets the lock afterwards. */
+function isAwaited({ caller, source, node }: OwnCall): boolean {
+  if (nodesIn(source.body).some((one) => isRelease(one, caller, source))) return false;
+  return callsDuring(source.body, variablesOf(source.body)).includes(node);
+}
+
+/** `lease.release()`: after it, the lock is free for others. */
+function isRelease(node: AnyNode, caller: LockedMethod, { parameters }: MethodSource): boolean {
+  const call = memberCall(node);
+  if (call?.name !== 'release') return false;
+  const leases = caller.leaseParameters.map((index) => parameters[index]?.name);
+  return nodesIn(call.object).some(
+    (one) => one.type === 'Identifier' && (/lease/i.test(one.name) || leases.includes(one.name)),
+  );
+}
+
+/** These call the functions that they get, and are not done before. */
+const RUNS_WITHIN = new Set(['map', 'flatMap', 'filter', 'reduce', 'then', 'catch', 'finally']);
+const WAITS_FOR_ALL = new Set(['Promise.all', 'Promise.allSettled']);
+/** The value of such a node is that of one of its parts. */
+const PASSES_ON = new Set([
+  'ChainExpression',
+  'ConditionalExpression',
+  'LogicalExpression',
+  'SequenceExpression',
+  'SpreadElement',
+]);
+
+/** The calls that `node` waits for while it runs. */
+function callsDuring(node: AnyNode, variables: Variables): readonly CallExpression[] {
+  switch (node.type) {
+    case 'ArrowFunctionExpression':
+    case 'FunctionExpression':
+    case 'FunctionDeclaration':
+      return []; // It may run after the method.
+    case 'AwaitExpression':
+    case 'ReturnStatement':
+    case 'YieldExpression':
+      return node.argument ? callsBehind(node.argument, variables) : [];
+  }
+  const calls = partsOf(node).flatMap((part) => callsDuring(part, variables));
+  if (node.type === 'ForOfStatement' && node.await) calls.push(...callsBehind(node.right, variables));
+  const call = memberCall(node);
+  // Nobody can wait for what forEach() returns, so an "await" inside is meant for the method.
+  if (call?.name === 'forEach') calls.push(...call.args.flatMap((one) => callsInside(one, variables)));
+  return calls;
+}
+
+/** The calls that have to end before the value of `node` is known. */
+function callsBehind(node: AnyNode, variables: Variables): readonly CallExpression[] {
+  const behind = (part: AnyNode): readonly CallExpression[] => callsBehind(part, variables);
+  if (PASSES_ON.has(node.type)) return partsOf(node).flatMap(behind);
+  if (node.type === 'Identifier') {
+    const value = variables.get(node.name);
+    return value && value.end < node.start ? behind(value) : [];
+  }
+  if (node.type !== 'CallExpression') return callsDuring(node, variables);
+  if (WAITS_FOR_ALL.has(pathOf(node.callee)?.join('.') ?? '')) {
+    return node.arguments
+      .flatMap((all) => (all.type === 'ArrayExpression' ? partsOf(all) : all))
+      .flatMap(behind);
+  }
+  const call = memberCall(node);
+  if (!call || !RUNS_WITHIN.has(call.name)) return [node, ...callsDuring(node, variables)];
+  return [...behind(call.object), ...call.args.flatMap((one) => callsInside(one, variables))];
+}
+
+/** As {@link callsDuring}, for an argument that is called at once when it is a function. */
+function callsInside(argument: AnyNode, variables: Variables): readonly CallExpression[] {
+  if (!isArrow(argument)) return callsDuring(argument, variables);
+  const { body } = argument;
+  return body.type === 'BlockStatement' ? callsDuring(body, variables) : callsBehind(body, variables);
+}
+
+/** Any argument may be a lease, apart from the words `undefined` and `null`. */
+function passesLease({ node }: OwnCall, callee: LockedMethod): boolean {
+  const args = node.arguments;
+  if (callee.leaseOf || args.some(({ type }) => type === 'SpreadElement')) return true;
+  return callee.leaseParameters.some((index) => !['undefined', 'null'].includes(textOf(args[index])));
+}
+
+function isSameKey(call: OwnCall, callee: LockedMethod): boolean {
+  const [held, wanted] = [call.caller.options, callee.options];
+  if ((held.store ?? 'default') !== (wanted.store ?? 'default') || held.tenant !== wanted.tenant)
+    return false;
+  const keys = visibleKeys(call.caller, placeholder);
+  return visibleKeys(callee, (index, path) => valueOfArgument(call, index, path)).some((key) =>
+    keys.includes(key),
+  );
+}
+
+/** The keys, with `<0.id>` for a value that only a call knows. Without those of which a part cannot be read from the source. */
+function visibleKeys(
+  method: LockedMethod,
+  valueOf: (index: number, path: readonly string[]) => unknown,
+): readonly string[] {
+  const names = readMethodSource(method)?.parameters.map(({ name }) => name) ?? [];
+  const valueAt = ([head = '', ...path]: readonly string[]): unknown =>
+    valueOf(/^\d+$/.test(head) ? Number(head) : names.indexOf(head), path);
+  // If a value is undefined, renderKey() throws.
+  return method.templates.flatMap(
+    (template) => unlessItThrows(() => renderKey(template, ({ path }) => valueAt(path))) ?? [],
+  );
+}
+
+function placeholder(index: number, path: readonly string[]): string {
+  return `<${[index, ...path].join('.')}>`;
+}
+
+/** The value of an argument, if it is a literal, or one of the caller's own parameters that never changes. */
+function valueOfArgument({ node, source }: OwnCall, index: number, path: readonly string[]): unknown {
+  const argument = node.arguments[index];
+  if (argument?.type === 'Literal' && path.length === 0) return argument.value;
+  const [root, ...rest] = (argument && pathOf(argument)) ?? [];
+  const parameter = source.parameters.findIndex((one) => one.name === root && !one.rest);
+  if (root === undefined || parameter < 0 || assignedNames(source.body).includes(root)) return undefined;
+  return placeholder(parameter, [...rest, ...path]);
+}
+
+function waitsForItself(call: OwnCall, callee: LockedMethod): LockConfigInvalidError {
+  const { caller } = call;
+  const method = `${call.on}.${call.name}`;
+  const given = call.node.arguments.map(textOf);
+  const index = callee.leaseParameters[0] ?? readMethodSource(callee)?.parameters.length ?? given.length;
+  const withLease = Array.from(
+    { length: Math.max(given.length, index + 1) },
+    (_, i) => given[i] ?? 'undefined',
+  );
+  withLease[index] = leaseName(caller, call.source);
+  const lacking = [...new Set([caller, callee])].filter(
+    ({ leaseParameters }) => leaseParameters.length === 0,
+  );
+  const labels = lacking.map(({ label }) => label).join(' and ');
+  const outcome = callee.onBusy === 'throw' ? 'It would wait for itself' : 'It would always find it busy';
+  return new LockConfigInvalidError(
+    `${caller.label} holds "${caller.templates.map(({ text }) => text).join('", "')}" and calls ${method}(${given.join(', ')}), which takes the same lock. ` +
+      `${outcome}. Pass the lease on: ${method}(${withLease.join(', ')}).` +
+      (labels && ` Add the parameter "@CurrentLease() lease?: Lease" to ${labels}.`),
+  );
+}

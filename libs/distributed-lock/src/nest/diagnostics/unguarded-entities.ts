@@ -1,0 +1,129 @@
+/*
+ * Finds `@FencedBy` entities whose DataSource has no guard, for the audit and for the log of a running application. It must work when
+ * `DistributedLockTypeOrmModule` was forgotten, and this folder imports no TypeORM, so it reads the marks that the TypeORM entry point leaves.
+ */
+import { Inject, Injectable, Logger, type OnApplicationShutdown, type OnModuleInit } from '@nestjs/common';
+import { ModulesContainer } from '@nestjs/core';
+
+import { type KeyTemplate, LockService, matchKey } from '../../core/index.js';
+import { providersOf } from '../framework/nest-internals.js';
+
+/** Set in typeorm/fence/fenced-by.ts. */
+const FENCED_BY = Symbol.for('nestjs-distributed-lock/fenced-by');
+const HAS_GUARD = Symbol.for('nestjs-distributed-lock/has-guard');
+
+/** An application that calls `guardDataSource()` itself has this long after its boot. */
+const GRACE_MS = 60_000;
+
+const logger = new Logger('DistributedLock');
+
+export interface UnguardedEntity {
+  readonly name: string;
+  readonly template: KeyTemplate;
+}
+
+/** The parts of TypeORM's DataSource that are read here. */
+interface DataSourceLike {
+  readonly isInitialized: boolean;
+  readonly entityMetadatas: readonly {
+    readonly name: string;
+    readonly target: unknown;
+    readonly columns: readonly { readonly transformer?: unknown }[];
+  }[];
+  readonly [HAS_GUARD]?: true;
+}
+
+/**
+ * Logs an error for each DataSource whose fencing is off. At boot that is not certain, because `guardDataSource()` may still be called.
+ * It is when a lock of a fenced entity is acquired, or when the grace period ends.
+ */
+@Injectable()
+export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
+  #stopWatching: (() => void) | undefined;
+
+  constructor(
+    @Inject(ModulesContainer) private readonly modules: ModulesContainer,
+    @Inject(LockService) private readonly locks: LockService,
+  ) {}
+
+  onModuleInit(): void {
+    const watched = new Set(dataSourcesOf(this.modules).filter(mayBeUnguarded));
+    if (watched.size === 0) return;
+    const check = (isDue: (entity: UnguardedEntity) => boolean): void => {
+      for (const dataSource of watched) {
+        const entities = unguardedEntitiesOf(dataSource);
+        const isOff = entities.some(isDue);
+        if (isOff) logger.error(unguardedMessage(entities));
+        if (isOff || !mayBeUnguarded(dataSource)) watched.delete(dataSource);
+      }
+      if (watched.size === 0) this.#stopWatching?.();
+    };
+    const timer = setTimeout(() => check(() => true), GRACE_MS).unref();
+    const unsubscribe = this.locks.events.subscribe(({ type, key }) => {
+      if (type === 'acquired') check(({ template }) => matchKey(template, key) !== null);
+    });
+    this.#stopWatching = () => {
+      clearTimeout(timer);
+      unsubscribe();
+    };
+  }
+
+  onApplicationShutdown(): void {
+    this.#stopWatching?.();
+  }
+}
+
+/** The fenced entities of the application's DataSources that have no guard now. */
+export function unguardedEntitiesIn(modules: ModulesContainer): readonly UnguardedEntity[] {
+  return dataSourcesOf(modules).flatMap(unguardedEntitiesOf);
+}
+
+/** The audit runs no lifecycle hook, so it cannot wait for a provider or module that guards a DataSource there. */
+export function callsGuardDataSource(modules: ModulesContainer): boolean {
+  return providersOf(modules).some(
+    ({ metatype }) =>
+      typeof metatype === 'function' &&
+      /\bguardDataSource\)?\(/.test(Function.prototype.toString.call(metatype)),
+  );
+}
+
+export function unguardedMessage(entities: readonly UnguardedEntity[]): string {
+  const names = entities.map(({ name }) => name).join(', ');
+  return (
+    `Fencing is off for ${names}: @FencedBy needs a guard on the DataSource, so stale writes are not rejected. Write ` +
+    'DistributedLockTypeOrmModule.forRoot() in the imports of the root module, or call guardDataSource() in a provider. See docs/fencing-tokens.md#a-missing-guard'
+  );
+}
+
+function dataSourcesOf(modules: ModulesContainer): readonly DataSourceLike[] {
+  const instances = new Set(providersOf(modules).map(({ instance }) => instance));
+  return [...instances].filter(isDataSource);
+}
+
+/** Runs no getter: `instance` may be any provider, also a mock that has every property. */
+function isDataSource(instance: unknown): instance is DataSourceLike {
+  if (typeof instance !== 'object' || instance === null) return false;
+  const kind: unknown = Object.getOwnPropertyDescriptor(instance, '@instanceof')?.value;
+  return kind === Symbol.for('DataSource') && Array.isArray((instance as DataSourceLike).entityMetadatas);
+}
+
+export function hasGuard(dataSource: object | undefined): boolean {
+  return (dataSource as DataSourceLike | undefined)?.[HAS_GUARD] === true;
+}
+
+/** A DataSource knows its entities only once it is initialised. */
+function mayBeUnguarded(dataSource: DataSourceLike): boolean {
+  return dataSource.isInitialized ? unguardedEntitiesOf(dataSource).length > 0 : !dataSource[HAS_GUARD];
+}
+
+function unguardedEntitiesOf(dataSource: DataSourceLike): readonly UnguardedEntity[] {
+  if (dataSource[HAS_GUARD]) return [];
+  return dataSource.entityMetadatas.flatMap(({ name, target, columns }) => {
+    // An EntitySchema has its mark on the transformer of the token column.
+    const [template] = [target, ...columns.map(({ transformer }) => transformer)].flatMap(
+      (marked) =>
+        (marked as { [FENCED_BY]?: { template: KeyTemplate } } | undefined)?.[FENCED_BY]?.template ?? [],
+    );
+    return template ? { name, template } : [];
+  });
+}

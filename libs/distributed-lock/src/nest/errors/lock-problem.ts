@@ -1,0 +1,183 @@
+import { STATUS_CODES } from 'node:http';
+
+import { HttpException } from '@nestjs/common';
+
+import {
+  errorFieldsOf,
+  isLockError,
+  type LockError,
+  type LockErrorCode,
+  type Outcome,
+} from '../../core/index.js';
+
+/** The body of an HTTP error response: RFC 9457 problem details. */
+export interface LockProblem {
+  readonly type: 'about:blank';
+  /** The name of the status, e.g. `Locked`. */
+  readonly title: string;
+  readonly status: number;
+  /** A sentence for people. It names no key and no store. */
+  readonly detail: string;
+  readonly code: LockErrorCode;
+  readonly outcome: Outcome;
+}
+
+/** What the caller of a message handler gets, or the client of a socket. `didNotRun()` understands it. */
+export interface LockMessageProblem {
+  readonly status: 'error';
+  /** A sentence for people. It names no key and no store. */
+  readonly message: string;
+  readonly code: LockErrorCode;
+  readonly outcome: Outcome;
+  /** When to send the same call again, in milliseconds. Null if it would fail again, or could do harm. */
+  readonly retryAfterMs: number | null;
+}
+
+/**
+ * An error of this library as an HTTP exception. `toHttpException()` makes it. If your filter sends it, set the `headers` as well.
+ *
+ * @example
+ * const isBusy = (error: unknown) => error instanceof LockHttpException && error.problem.code === 'LOCK_TIMEOUT';
+ */
+export class LockHttpException extends HttpException {
+  constructor(
+    readonly problem: LockProblem,
+    readonly headers: Readonly<Record<string, string>>,
+    cause: LockError,
+  ) {
+    super({ ...problem }, problem.status, { cause });
+    this.message = problem.detail;
+  }
+}
+
+/**
+ * Converts an error of this library to an HTTP exception, for your own filters. Undefined for any other
+ * error.
+ *
+ * - 423: the lock is busy. With `Retry-After`.
+ * - 503: a store is unavailable. With `Retry-After` if nothing was done. It is also 503 if the outcome is
+ *   unknown, because payment clients read 4xx as "nothing was done".
+ * - 500: a mistake in the code, such as a forgotten `@Locked`.
+ *
+ * @example
+ * class CatchAll extends BaseExceptionFilter {
+ *   override catch(error: unknown, host: ArgumentsHost): void {
+ *     super.catch(toHttpException(error) ?? error, host);
+ *   }
+ * }
+ */
+export function toHttpException(error: unknown): LockHttpException | undefined {
+  if (!isLockError(error)) return undefined;
+  const { code, outcome } = error;
+  const status = statusOf(error);
+  const title = STATUS_CODES[status] ?? 'Error';
+  const problem = { type: 'about:blank', title, status, detail: detailOf(error), code, outcome } as const;
+  const headers = { 'Content-Type': 'application/problem+json; charset=utf-8', ...retryAfter(error) };
+  return new LockHttpException(problem, headers, error);
+}
+
+/** As {@link toHttpException}, for callers that do not use HTTP. */
+export function toMessageProblem(error: LockError): LockMessageProblem {
+  const { code, outcome } = error;
+  return { status: 'error', message: detailOf(error), code, outcome, retryAfterMs: retryDelayMs(error) };
+}
+
+export function statusOf({ code, outcome, statusCode }: LockError): number {
+  return outcome === 'unknown' && !MISTAKES.has(code) ? 503 : statusCode;
+}
+
+/** Mistakes in the code. The same request would fail again. */
+const MISTAKES: ReadonlySet<LockErrorCode> = new Set([
+  'UNFENCED_WRITE',
+  'OUTSIDE_TRANSACTION',
+  'LOCK_INSIDE_TRANSACTION',
+  'LOCK_NOT_HELD',
+  'LOCK_CONFIG_INVALID',
+]);
+
+/** What to tell the caller, where the status alone does not say it. */
+const DETAILS: { readonly [C in LockErrorCode]?: { readonly [O in Outcome]?: string } } = {
+  FENCED_OUT: {
+    'not-started': 'A newer owner has taken over. Nothing was done. Do not send this again.',
+    unknown:
+      'A newer owner has taken over, and a write of this request was rejected. Its earlier effects remain. Do not retry.',
+  },
+  IDEMPOTENCY_IN_PROGRESS: {
+    'not-started':
+      'A request with this key is in progress. This one did nothing. Retry later to get the response.',
+  },
+  IDEMPOTENCY_KEY_REUSED: {
+    'not-started':
+      'The key was used before, with other data or credentials. This request did not run. Use a new key for a new operation, never for a retry.',
+  },
+  IDEMPOTENCY_RESULT_OMITTED: {
+    committed:
+      'This was done by an earlier request with the same key, and its response was not stored. Nothing was repeated.',
+  },
+  FENCING_TOKEN_REQUIRED: { 'not-started': 'This request needs a Fencing-Token header. Nothing was done.' },
+  FENCING_TOKEN_INVALID: {
+    'not-started':
+      'The Fencing-Token of this request has to be one number, as a lock has given it out. Nothing was done.',
+  },
+};
+
+/** The message of the error names keys and methods, so it is for the log only. */
+function detailOf(error: LockError): string {
+  const { code, outcome } = error;
+  const status = statusOf(error);
+  if (status === 500 && outcome === 'not-started') return 'This request was not carried out.';
+  if (code === 'IDEMPOTENCY_KEY_INVALID' && outcome === 'not-started') {
+    const { keyPlace = 'Idempotency-Key header' } = error as { readonly keyPlace?: string };
+    return `This request needs one ${keyPlace}: 1 to 255 printable ASCII characters, such as a UUID. Nothing was done.`;
+  }
+  return DETAILS[code]?.[outcome] ?? detailOfStatus(status, outcome);
+}
+
+function detailOfStatus(status: number, outcome: Outcome): string {
+  if (status === 500 && outcome === 'unknown')
+    return 'This request failed because of a mistake in the service. Do not send it again: it would fail in the same way.';
+  if (outcome === 'unknown') return 'The outcome of this request is unknown. Check it before you retry.';
+  if (outcome === 'committed') return 'This request has done its work, and could not finish in order.';
+  if (status === 423) return 'Another request is using the same resource. Nothing was done. Retry later.';
+  if (status === 400) return 'This request does not identify its resource. Nothing was done.';
+  if (status === 503)
+    return 'The service cannot do this at the moment. Nothing was done. Send this again later.';
+  return 'This request was not carried out.';
+}
+
+/** In whole seconds, and at least one. */
+function retryAfter(error: LockError): Record<string, string> {
+  const inMs = retryDelayMs(error);
+  if (inMs === null) return {};
+  return { 'Retry-After': String(Math.max(1, Math.ceil(inMs / 1_000))) };
+}
+
+/** If nobody knows when the lock or the store will be free again. */
+const COME_BACK_MS = 2_000;
+
+/**
+ * The delay before a safe retry, in milliseconds. Null if a retry would fail again or could do harm, and for
+ * errors of the work itself.
+ *
+ * @example
+ * const inMs = retryDelayMs(error);
+ * if (inMs === null) throw error;
+ * setTimeout(() => bank.pay(invoice), inMs);
+ */
+export function retryDelayMs(error: unknown): number | null {
+  const { code, outcome, retryAfterMs } = errorFieldsOf(error);
+  if (outcome !== 'not-started') return null;
+  switch (code) {
+    case 'LOCK_TIMEOUT':
+    case 'IDEMPOTENCY_IN_PROGRESS':
+      return retryAfterMs ?? COME_BACK_MS;
+    case 'STORE_UNAVAILABLE':
+    case 'SHUTTING_DOWN':
+      return COME_BACK_MS;
+    default:
+      return null;
+  }
+}
+
+/** @deprecated Use {@link retryDelayMs}. */
+export const comeBackInMs: (error: unknown) => number | null = retryDelayMs;

@@ -1,0 +1,38 @@
+import { inspect } from 'node:util';
+
+import type { LockError } from '../../core/index.js';
+import { toMessageProblem } from './lock-problem.js';
+
+const ORIGINAL = Symbol.for('nestjs-distributed-lock/original-error');
+
+/**
+ * The error as an application's filter gets it. Many filters send the message, the stack or the JSON of an error to the client, so these
+ * name no key, host or process. It inherits its class and all other properties from the original.
+ */
+export function redacted(error: LockError): LockError {
+  const original = unredacted(error);
+  const { message, code } = toMessageProblem(original);
+  const copy = Object.setPrototypeOf(
+    new Error(message, { cause: original.cause ?? original }),
+    original,
+  ) as LockError;
+  const frames = (original.stack ?? '').split('\n').filter((line) => /^\s+at /.test(line));
+  copy.stack = [`${original.name}: ${message}`, ...frames].join('\n');
+  return Object.defineProperties(Object.assign(copy, { code }), {
+    [ORIGINAL]: { value: original },
+    // Loggers that inspect the error print all of it.
+    [inspect.custom]: { value: () => original },
+    predates: { value: (moment: number) => original.predates(moment) },
+    statusCode: { get: () => original.statusCode },
+    // A caller of the handler that holds a lock may still correct the outcome.
+    outcome: {
+      enumerable: true,
+      get: () => original.outcome,
+      set: (outcome: unknown) => Object.assign(original, { outcome }),
+    },
+  });
+}
+
+export function unredacted(error: LockError): LockError {
+  return (error as { readonly [ORIGINAL]?: LockError })[ORIGINAL] ?? error;
+}

@@ -1,0 +1,166 @@
+import { Inject, Module, type ArgumentsHost, type ExceptionFilter, type NestModule } from '@nestjs/common';
+import { ApplicationConfig, BaseExceptionFilter, HttpAdapterHost, type ModulesContainer } from '@nestjs/core';
+import type { Observable } from 'rxjs';
+
+import { isLockError, type LockError } from '../../core/index.js';
+import { logFault } from '../errors/error-log.js';
+import { statusOf } from '../errors/lock-problem.js';
+import { redacted, unredacted } from '../errors/redacted-error.js';
+import {
+  catches,
+  caughtTypesOf,
+  filtersOf,
+  isGateway,
+  isMessageHandler,
+  setFilters,
+} from '../framework/nest-internals.js';
+import { chainOf } from '../methods/method-source.js';
+import { transportOf } from '../transports/select-transport.js';
+import { errorForFilter } from './catch-all-filters.js';
+import { LockExceptionFilter } from './lock-exception.filter.js';
+
+/*
+ * Nest gives an error to one filter only: the last registered one that catches it. That filter still decides the response. But if it is
+ * ours, the application's filter must see server errors. And if it is the application's, it must not send an internal message.
+ */
+
+/** The module's global filter. It sends the response, and shows 5xx errors to the filter that it has taken them from. */
+class ReportingFilter extends LockExceptionFilter {
+  /** Not enumerable: it refers back to this filter, and tools serialize the metadata of handlers. */
+  readonly #config: ApplicationConfig;
+
+  constructor(adapterHost: HttpAdapterHost, config: ApplicationConfig) {
+    super(adapterHost);
+    this.#config = config;
+  }
+
+  override catch(error: LockError, host: ArgumentsHost): Observable<never> | void {
+    if (statusOf(error) >= 500) void this.#report(unredacted(error), host);
+    return super.catch(error, host);
+  }
+
+  async #report(error: LockError, host: ArgumentsHost): Promise<void> {
+    const filter = this.#config
+      .getGlobalFilters()
+      .findLast((one) => !(one instanceof LockExceptionFilter) && catches(one, error));
+    try {
+      await filter?.catch(error, withoutClient(host));
+    } catch {
+      // Throwing is how a GraphQL filter responds, and this filter's response is not used.
+    }
+  }
+}
+
+/** Accepts any chain of calls, such as `response.status(500).json(body)`, and does nothing. */
+const discard: unknown = new Proxy(() => undefined, {
+  get: (_, name) => {
+    if (name === Symbol.toPrimitive) return () => '';
+    return name === 'then' || name === 'headersSent' || name === 'sent' ? undefined : discard;
+  },
+  set: () => true,
+  apply: () => discard,
+});
+
+/** The same host, but what a filter sends to the response or the socket is discarded. */
+function withoutClient(host: ArgumentsHost): ArgumentsHost {
+  const type = host.getType();
+  const isClient = (index: number): boolean => (type === 'http' ? index > 0 : type === 'ws' && index !== 1);
+  const args = host
+    .getArgs<unknown[]>()
+    .map((one, index) => (isClient(index) && Object(one) === one ? discard : one));
+  return Object.assign(Object.create(host) as ArgumentsHost, {
+    getArgs: () => args,
+    getArgByIndex: (index: number) => args[index],
+  });
+}
+
+/** Precedes all global filters, and passes the error, redacted, to the one that Nest would have chosen. */
+class RedactingFilter extends LockExceptionFilter {
+  constructor(
+    private readonly http: HttpAdapterHost,
+    private readonly filters: readonly ExceptionFilter[],
+  ) {
+    super(http);
+  }
+
+  override catch(error: LockError, host: ArgumentsHost): Observable<never> | void {
+    const filter = this.filters.findLast((one) => catches(one, error));
+    if (filter instanceof BaseExceptionFilter) this.#adapt(filter);
+    if (!(filter instanceof LockExceptionFilter)) logFault(unredacted(error));
+    return filter?.catch(
+      errorForFilter(redacted(error), host, caughtTypesOf(filter)),
+      host,
+    ) as Observable<never> | void;
+  }
+
+  /** A filter that leaves the response to Nest, as Sentry's does, would send no status, code or `Retry-After` of ours. */
+  #adapt(filter: BaseExceptionFilter): void {
+    if (filter.handleUnknownError !== BaseExceptionFilter.prototype.handleUnknownError) return;
+    const handleOthers = filter.handleUnknownError.bind(filter);
+    filter.handleUnknownError = (error: unknown, host, adapter) => {
+      if (!isLockError(error) || host.getType() !== 'http') return handleOthers(error, host, adapter);
+      transportOf(host)?.sendError(error, host, this.http.httpAdapter);
+    };
+  }
+}
+
+/** A module, because `configure()` is the only hook between `useGlobalFilters()` and the registration of routes. */
+@Module({})
+export class FilterOrderModule implements NestModule {
+  constructor(
+    @Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost,
+    @Inject(ApplicationConfig) private readonly config: ApplicationConfig,
+  ) {}
+
+  configure(): void {
+    const filters = [...this.config.getGlobalFilters()];
+    const isShadowed = filters.slice(0, -1).some((one) => one instanceof ReportingFilter);
+    if (isShadowed) this.config.addGlobalFilter(new RedactingFilter(this.adapterHost, filters));
+  }
+}
+
+/**
+ * Makes the filter of an application, and also puts it where Nest does not use such a filter: on gateways, and on the message handlers of a
+ * microservice that was connected without `inheritAppConfig`. Their callers would get "Internal server error".
+ */
+export function filterFor(
+  adapterHost: HttpAdapterHost,
+  modules: ModulesContainer,
+  config: ApplicationConfig,
+): LockExceptionFilter {
+  const filter = new ReportingFilter(adapterHost, config);
+  const isMicroservice = adapterHost.httpAdapter === null; // Then its message handlers have the filters of the application.
+  for (const { controllers, providers } of modules.values()) {
+    for (const { metatype } of providers.values())
+      if (isClass(metatype) && isGateway(metatype)) addFilter(filter, metatype);
+    if (isMicroservice) continue;
+    for (const { metatype } of controllers.values())
+      if (isClass(metatype)) addToMessageHandlers(filter, metatype.prototype as object);
+  }
+  return filter;
+}
+
+function isClass(type: unknown): type is { readonly prototype: object } {
+  return typeof type === 'function';
+}
+
+/** On each handler and not on the class. There it would also come before the application's filters for HTTP routes. */
+function addToMessageHandlers(filter: LockExceptionFilter, prototype: object): void {
+  for (const owner of chainOf(prototype)) {
+    for (const name of Reflect.ownKeys(owner)) {
+      const handler: unknown = Object.getOwnPropertyDescriptor(owner, name)?.value;
+      if (isMessageHandler({ owner, name }))
+        addFilter(filter, handler as object, filtersOf(owner.constructor));
+    }
+  }
+}
+
+/**
+ * Puts our filter first in the list. Nest asks the last one first, so the target's own filters and those of its class come before ours.
+ *
+ * An application that ran earlier in this process may have left its filter there. That is removed.
+ */
+function addFilter(filter: LockExceptionFilter, target: object, ofClass: readonly unknown[] = []): void {
+  const others = [...ofClass, ...filtersOf(target)].filter((one) => !(one instanceof LockExceptionFilter));
+  setFilters(target, [filter, ...new Set(others)]);
+}

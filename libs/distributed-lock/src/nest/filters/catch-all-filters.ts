@@ -1,0 +1,78 @@
+/*
+ * Gives 4xx errors to the application's catch-all filters as an `HttpException`. Such a filter usually responds with 500 to anything else.
+ * The module installs this at boot.
+ *
+ * The error is converted after Nest has chosen the filter. So the choice, the interceptors and the idempotency record see the original.
+ */
+
+import { HttpException, type ArgumentsHost, type HttpServer } from '@nestjs/common';
+import { BaseExceptionFilter } from '@nestjs/core';
+
+import { isLockError, type LockError } from '../../core/index.js';
+import { logFault } from '../errors/error-log.js';
+import { statusOf, toHttpException, type LockHttpException } from '../errors/lock-problem.js';
+import { redacted, unredacted } from '../errors/redacted-error.js';
+import { wrapBaseFilter, wrapHttpFilters } from '../framework/nest-patches.js';
+import { transportOf } from '../transports/select-transport.js';
+
+/** It is safe to call twice. */
+export function adaptCatchAllFilters(): void {
+  wrapHttpFilters((error, host, caughtTypes) => {
+    const given = errorForFilter(error, host, caughtTypes);
+    if (given !== error) logFault(unredacted(error as LockError));
+    return given;
+  });
+  // A filter that leaves the response to Nest still sends our problem document.
+  wrapBaseFilter((filter, error, host, catchInBase) => {
+    if (!(error instanceof HttpException) || !isLockError(error)) return catchInBase(error);
+    const isCustomized = filter.handleUnknownError !== BaseExceptionFilter.prototype.handleUnknownError;
+    const adapter = adapterOf(filter);
+    if (isCustomized || !adapter) return catchInBase(redacted(error));
+    transportOf(host)?.sendError(unredacted(error), host, adapter as never);
+  });
+}
+
+function adapterOf(filter: BaseExceptionFilter): HttpServer | undefined {
+  const adapterHost = Reflect.get(filter, 'httpAdapterHost') as
+    { readonly httpAdapter?: HttpServer } | undefined;
+  return (Reflect.get(filter, 'applicationRef') as HttpServer | undefined) ?? adapterHost?.httpAdapter;
+}
+
+/**
+ * What a filter with `@Catch(...caughtTypes)` receives. When it converts the error, it also sets `Retry-After`, which the filter would not.
+ */
+export function errorForFilter(
+  error: unknown,
+  host: ArgumentsHost,
+  caughtTypes: readonly unknown[],
+): unknown {
+  const catchesAll = caughtTypes.length === 0 || caughtTypes.includes(Error);
+  if (!catchesAll || !isLockError(error) || statusOf(error) >= 500 || host.getType() !== 'http') return error;
+  const { problem, headers } = toHttpException(error) as LockHttpException;
+  const response = host.switchToHttp().getResponse<HttpResponse | undefined>();
+  const retryAfter = headers['Retry-After'];
+  if (retryAfter && !response?.headersSent && !response?.sent) response?.header?.('Retry-After', retryAfter);
+  // Filters that are written for Nest's exceptions read these two fields.
+  const body = { ...problem, statusCode: problem.status, message: problem.detail };
+  return withMembersOf(redacted(error), new HttpException(body, problem.status));
+}
+
+/** Of Express or Fastify. */
+interface HttpResponse {
+  readonly headersSent?: boolean;
+  readonly sent?: boolean;
+  header?(name: string, value: string): unknown;
+}
+
+/** Filters that check for our classes keep working. The members are not enumerable, so the JSON of the exception names no key or host. */
+function withMembersOf(error: LockError, exception: HttpException): HttpException {
+  const { name, stack, code, outcome } = error;
+  const own = new Set<PropertyKey>(['constructor', 'message', 'name', 'stack', 'code', 'outcome']);
+  for (let link: unknown = error; Object.getPrototypeOf(link) !== null; link = Object.getPrototypeOf(link)) {
+    for (const key of Reflect.ownKeys(link as object).filter((one) => !own.has(one))) {
+      const value: unknown = Reflect.get(error, key);
+      Object.defineProperty(exception, key, { value, enumerable: false, writable: true, configurable: true });
+    }
+  }
+  return Object.assign(exception, { name, stack, code, outcome });
+}

@@ -1,0 +1,30 @@
+import { isList, type LockService } from '../../core/index.js';
+import { PairedLock, pairStores, type IdempotencyService } from '../../idempotency/index.js';
+import { isLocked, passedLease, type LockedMethod } from '../locked/locked-call.js';
+import type { MethodCall } from '../methods/method-plan.js';
+import type { IdempotentMethod } from '../requests/idempotent-method.js';
+
+/** The lock of this call, if it can share its round trips with the record. */
+export function pairedLockOf(
+  call: MethodCall<IdempotentMethod>,
+  args: readonly unknown[],
+  locks: LockService,
+  service: IdempotencyService,
+): PairedLock | undefined {
+  const locked = adjacentLock(call);
+  if (!locked) return undefined;
+  try {
+    const stores = pairStores(service.store, locks.storeNamed(locked.options.store));
+    if (!stores || passedLease(locked, args)) return undefined;
+    const key = locked.keysOf(args);
+    return isList(key) ? undefined : new PairedLock(stores, locks, key, locked.options);
+  } catch {
+    return undefined; // `@Locked` reports an invalid key or store, unless the call is replayed
+  }
+}
+
+/** Another decorator between the two could change the arguments or the result, or commit a transaction after the release. */
+function adjacentLock({ plan, method }: MethodCall<IdempotentMethod>): LockedMethod | undefined {
+  const locked = method.options.transactional ? undefined : plan.adjacentPair?.find(isLocked);
+  return locked?.kind === 'promise' && locked.options.permits === undefined ? locked : undefined;
+}

@@ -1,0 +1,321 @@
+import { randomUUID } from 'node:crypto';
+
+import type { ExecutionContext } from '@nestjs/common';
+
+import { LockConfigInvalidError } from '../../core/index.js';
+import { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from '../../idempotency/index.js';
+import {
+  argumentsIdentifyUser,
+  fingerprintIn01,
+  formerAddress,
+  keyIn01,
+  type CallFacts,
+} from '../compatibility/legacy-records.js';
+import { isContextOfNest, isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
+import { TokenHeader } from '../locked/accept-fencing-token.js';
+import { standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
+import type { KeyOf } from '../methods/method-key.js';
+import { storedNameOf } from '../methods/provider-identity.js';
+import {
+  anyUserIdOf,
+  credentialsOf,
+  requireName,
+  requireSender,
+  senderOf,
+  userIdOf,
+} from '../requests/callers.js';
+import { clientKeyOf } from '../requests/client-key.js';
+import { equivalentFingerprints, ifComparable, type CallData } from '../requests/equivalent-calls.js';
+import { fingerprintOfHttpRequest, type FileHashes } from '../requests/http-payload.js';
+import { routeOf, type HttpExchange } from '../requests/http-request.js';
+import type { IdempotentMethod } from '../requests/idempotent-method.js';
+import { incomingHttpCall } from '../transports/http.js';
+import { currentExecutionContext } from '../transports/request-context.js';
+import { transportOf } from '../transports/select-transport.js';
+import type { CallerRequest, IncomingCall } from '../transports/transport.js';
+
+/** Which record a call belongs to, and what must be equal for a replay. */
+export interface RecordAddress {
+  readonly call: IdempotentCall;
+  readonly fingerprint?: string | undefined;
+  readonly equivalentFingerprints?: () => Iterable<string | undefined>;
+  /** The sender has no name, so only the same credentials get a replay. */
+  readonly isBoundToCredentials?: boolean;
+}
+
+/** Marks an argument record that has no request. Its version differs from that of requests, so a job matches all their records. */
+const OF_JOB = fingerprintOf(null);
+
+/**
+ * Identifies one call of an `@Idempotent` method, by one of three kinds of key:
+ *
+ * - A business key is written in the decorator. All callers share its record.
+ * - A client key comes with the request. Each caller has a separate record.
+ * - Otherwise the arguments are the key. Each user has a separate record.
+ */
+export class CallIdentity {
+  /** The request that the call runs for, also if the method belongs to a provider. */
+  readonly #incoming: IncomingCall | undefined;
+  /** The same request, if the method is its handler. */
+  readonly handled: IncomingCall | undefined;
+  readonly #clientKey: string | undefined;
+  /** Routes and resolvers never use their arguments as the key. */
+  readonly #isHttpOrGraphQl: boolean;
+  /** A test has called the method outside any request, so it cannot have a client key. */
+  readonly #isDirectTestCall: boolean;
+  readonly #data: CallData;
+
+  /** @throws {IdempotencyKeyInvalidError | LockConfigInvalidError} the call needs a client key, and has no valid one */
+  constructor(
+    private readonly method: IdempotentMethod,
+    private readonly app: AppIdempotency,
+    private readonly self: unknown,
+    private readonly args: readonly unknown[],
+    private readonly exchange: HttpExchange | undefined,
+  ) {
+    const context = currentExecutionContext();
+    this.#incoming = exchange
+      ? incomingHttpCall(exchange.request)
+      : context
+        ? transportOf(context)?.read(context)
+        : requestAmong(args);
+    this.handled = exchange || (context && isHandlerOf(context, method, self)) ? this.#incoming : undefined;
+    this.#isHttpOrGraphQl = isHttpHandler(method) || isGraphQlMethod(method);
+    this.#isDirectTestCall =
+      !exchange && !context && (app.allowsDirectCalls === true || standaloneLocks() !== undefined);
+    this.#data = { args, request: exchange?.request };
+    this.#clientKey = this.#readClientKey();
+  }
+
+  /** The key is optional, and there is none. */
+  get isUnkeyed(): boolean {
+    if (this.method.keyOf || this.#clientKey !== undefined) return false;
+    return this.method.options.required === false || (this.#isDirectTestCall && this.#expectsClientKey);
+  }
+
+  /** Whether the sender is told at once of a concurrent duplicate. A consumer waits by default, since an event may have no one to retry it. */
+  get failsFast(): boolean {
+    return this.#clientKey !== undefined && this.#expectsClientKey;
+  }
+
+  get #expectsClientKey(): boolean {
+    const { required, header } = this.method.options;
+    return this.#isHttpOrGraphQl || required !== undefined || header !== undefined;
+  }
+
+  #readClientKey(): string | undefined {
+    const { keyOf, options, label } = this.method;
+    // On a message handler, `fingerprint` alone defines the key.
+    if (keyOf || (options.fingerprint && !this.#expectsClientKey)) return undefined;
+    const isRequired = options.required ?? this.#expectsClientKey;
+    if (this.handled) return clientKeyOf(this.method, this.handled, isRequired);
+    if (!isRequired || this.#isDirectTestCall) return undefined;
+    throw new LockConfigInvalidError(
+      `${label} takes its idempotency key from a header, and was called without a request. It did not run. Write a key, ` +
+        "@Idempotent('payment:<id>'), or move the work into a service that both can call. In tests, call LockTesting.setup().",
+    );
+  }
+
+  address(hashes?: FileHashes): RecordAddress {
+    const { method } = this;
+    if (this.isUnkeyed)
+      return { call: { tenant: method.options.tenant, key: randomUUID(), operation: this.#operation } };
+    if (method.keyOf) return this.#byBusinessKey(method.keyOf, hashes);
+    return this.#clientKey === undefined ? this.#byArguments() : this.#byClientKey(this.#clientKey, hashes);
+  }
+
+  #byBusinessKey(keyOf: KeyOf, hashes: FileHashes | undefined): RecordAddress {
+    const { method, args } = this;
+    const { tenant, name: operation } = method.options;
+    const key = keyOf(args);
+    const owner = this.#resultOwner();
+    const current = (data: CallData): string | undefined =>
+      owner
+        ? boundTo(owner, this.#fingerprint({ ...data, args: this.#withUserId(data.args) }, hashes))
+        : this.#fingerprint(data, hashes);
+    return {
+      call: {
+        tenant,
+        caller: this.#declaredCaller(args),
+        key,
+        formerKey: keyIn01(method, args, key),
+        operation,
+      },
+      fingerprint: current(this.#data),
+      equivalentFingerprints: () => this.#equivalents(current),
+      isBoundToCredentials: Array.isArray(owner),
+    };
+  }
+
+  /** A handler that reads the user may return that user's data. Then the user is a part of what is compared. */
+  #resultOwner(): string | readonly unknown[] | null {
+    const { options, nestParameters, requestIndex } = this.method;
+    const request = this.handled?.request;
+    if (!request || options.caller !== undefined || options.fingerprint !== undefined) return null;
+    const declared = this.args.slice(0, requestIndex - 1);
+    const readsRequest = declared.some(
+      (one, index) => one !== this.exchange?.response && this.#isOfTransport(one, index),
+    );
+    const credentials = readsRequest || nestParameters.hasCustomDecorator ? credentialsOf(request) : null;
+    if (!credentials) return null;
+    const sender = senderOf(this.app, request) ?? userIdOf(request);
+    if (sender === undefined) return request.user ? credentials : null;
+    const isInFingerprint =
+      this.exchange && nestParameters.hasCustomDecorator && sender === userIdOf(request);
+    return isInFingerprint ? null : sender;
+  }
+
+  #byClientKey(clientKey: string, hashes: FileHashes | undefined): RecordAddress {
+    const { method, app, args } = this;
+    const { request, alias } = this.handled as IncomingCall;
+    const caller = this.#isHttpOrGraphQl
+      ? method.options.caller
+        ? this.#declaredCaller([request])
+        : requireSender(method, app, request)
+      : (this.#declaredCaller(args) ?? this.#sender());
+    const key = alias === undefined ? clientKey : fingerprintOf([clientKey, alias]);
+    const former = this.#expectsClientKey ? undefined : formerAddress(this.#facts, caller, key);
+    const call = { ...former, tenant: method.options.tenant, caller, key, operation: this.#operation };
+    const fingerprint = this.#fingerprint(this.#data, hashes);
+    const address = { call, fingerprint, equivalentFingerprints: () => this.#equivalents(() => fingerprint) };
+    const credentials = credentialsOf(request);
+    if (caller !== undefined || method.options.caller || (fingerprint && !credentials)) return address;
+    // Senders without a name share one record, so that a changed cookie cannot repeat the work. Their credentials are compared instead. An
+    // anonymous request needs a fingerprint too, because having none matches every record.
+    return {
+      ...address,
+      fingerprint: boundTo(credentials, fingerprint),
+      isBoundToCredentials: credentials !== null,
+    };
+  }
+
+  #byArguments(): RecordAddress {
+    const { options } = this.method;
+    const sender = this.#sender();
+    const caller = this.#declaredCaller(this.args) ?? sender;
+    const key = this.#keyOfArguments(sender === undefined ? this.args : this.#withUserId(this.args));
+    const former = formerAddress(this.#facts, caller, key);
+    const call = { ...former, tenant: options.tenant, caller, key, operation: this.#operation };
+    if (caller !== undefined || options.caller) return { call };
+    const request = this.#incoming?.request;
+    if (!request) return { call, fingerprint: OF_JOB };
+    const credentials = request.user ? credentialsOf(request) : null;
+    return {
+      call: {
+        ...call,
+        needsFingerprint: credentials !== null && !argumentsIdentifyUser(this.#facts, undefined),
+      },
+      fingerprint: fingerprintOfRequest(credentials),
+      equivalentFingerprints: () => [OF_JOB, fingerprintOfRequest(null)],
+      isBoundToCredentials: credentials !== null,
+    };
+  }
+
+  get #facts(): CallFacts {
+    const { method, args } = this;
+    return {
+      method,
+      args,
+      user: this.#incoming?.request.user,
+      hasClientKey: this.#clientKey !== undefined,
+      ownArguments: () => this.#ownArguments(args),
+      keyOfArguments: () => this.#keyOfArguments(args),
+    };
+  }
+
+  *#equivalents(current: (data: CallData) => string | undefined): Iterable<string | undefined> {
+    yield ifComparable(() => this.#fingerprint(this.#data)); // without a sender, as an anonymous request stores it
+    if (this.#clientKey !== undefined) yield boundTo(null, undefined); // an anonymous call that compared no data
+    yield fingerprintIn01(this.method, this.#data);
+    yield* equivalentFingerprints(this.method, this.#data, current);
+  }
+
+  get #operation(): string {
+    const { method, exchange } = this;
+    return (
+      method.options.name ??
+      (exchange ? (routeOf(exchange.request) ?? method.label) : storedNameOf(method, this.self))
+    );
+  }
+
+  /** What the method's `caller` option says. */
+  #declaredCaller(args: readonly unknown[]): string | undefined {
+    const { caller } = this.method.options;
+    return typeof caller === 'function' ? requireName(this.method, caller(...(args as never[]))) : undefined;
+  }
+
+  /** Who sent the current request, unless the method has a `caller` option. */
+  #sender(): string | undefined {
+    const request = this.#incoming?.request;
+    return request && !this.method.options.caller
+      ? (senderOf(this.app, request) ?? anyUserIdOf(request))
+      : undefined;
+  }
+
+  /** A refreshed token changes the user object. The sender is compared separately, so its id is enough here. */
+  #withUserId(args: readonly unknown[]): readonly unknown[] {
+    const request = this.#incoming?.request;
+    if (!request?.user || typeof request.user !== 'object' || this.method.options.fingerprint) return args;
+    return args.map((one) => (one === request.user ? { user: userIdOf(request) } : one));
+  }
+
+  #fingerprint({ args, request }: CallData, hashes?: FileHashes): string | undefined {
+    const { fingerprint, classes } = this.method.options;
+    if (fingerprint === false) return undefined;
+    if (fingerprint) return fingerprintOf(fingerprint(...(args as never[])), { classes });
+    if (request) return fingerprintOfHttpRequest(this.method, request, hashes);
+    return fingerprintOf(this.#clientKey === undefined ? this.#ownArguments(args) : this.handled?.payload, {
+      classes,
+    });
+  }
+
+  /** @throws {LockConfigInvalidError} all arguments are from the transport, so the method would run once and never again */
+  #keyOfArguments(args: readonly unknown[]): string {
+    const { label, options } = this.method;
+    if (options.fingerprint !== undefined) return this.#fingerprint({ args, request: undefined }) ?? label;
+    const own = this.#ownArguments(args);
+    if (own.length > 0 || !args.some((one, index) => this.#isOfTransport(one, index)))
+      return fingerprintOf(own, { classes: options.classes });
+    throw new LockConfigInvalidError(
+      `${label} gets nothing but a context of Nest, so all calls would be the same one. It did not run. Specify ` +
+        'what distinguishes them: @Idempotent({ fingerprint: (context: RmqContext) => ' +
+        'context.getMessage().properties.messageId }).',
+    );
+  }
+
+  /** Without what Nest or this library has added. `f(1)` and `f(1, undefined)` are the same call. */
+  #ownArguments(args: readonly unknown[]): unknown[] {
+    const { filledParameters } = this.method;
+    const own = args.map((one, index) =>
+      filledParameters.includes(index) || one instanceof TokenHeader || this.#isOfTransport(one, index)
+        ? undefined
+        : one,
+    );
+    return own.slice(0, own.findLastIndex((one) => one !== undefined) + 1);
+  }
+
+  #isOfTransport(argument: unknown, index: number): boolean {
+    if (this.method.nestParameters.besideData.includes(index) || isContextOfNest(argument)) return true;
+    return argument !== undefined && this.#incoming?.transportObjects.includes(argument) === true;
+  }
+}
+
+/** Guards, interceptors and middleware run outside the request context, but may pass on their own. */
+function requestAmong(args: readonly unknown[]): IncomingCall | undefined {
+  const given = args.find(isContextOfNest) as ExecutionContext | CallerRequest | undefined;
+  if (given && 'getType' in given) return transportOf(given)?.read(given);
+  return given?.headers && incomingHttpCall(given);
+}
+
+/** An HTTP handler is recognized by the request among its arguments instead. Instrumentation may wrap a handler, but keeps its name. */
+function isHandlerOf(context: ExecutionContext, { name }: IdempotentMethod, self: unknown): boolean {
+  if (context.getType() === 'http' || !(self instanceof context.getClass())) return false;
+  const handler = context.getHandler();
+  return handler === Reflect.get(self as object, name) || handler.name === name;
+}
+
+/** Keeps the version prefix, because stores treat fingerprints of different versions as equal. */
+function boundTo(sender: unknown, fingerprint: string | undefined): string {
+  const bound = fingerprintOf({ sender, fingerprint });
+  return (fingerprint ?? bound).slice(0, 2) + bound.slice(2);
+}

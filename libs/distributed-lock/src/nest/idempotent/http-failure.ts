@@ -1,0 +1,105 @@
+import { STATUS_CODES } from 'node:http';
+
+import {
+  ConflictException,
+  GoneException,
+  HttpException,
+  NotFoundException,
+  UnprocessableEntityException,
+} from '@nestjs/common';
+
+import { WarnOnce } from '../../core/index.js';
+import type { FinalErrors } from '../../idempotency/index.js';
+import { LockHttpException } from '../errors/lock-problem.js';
+import { EscapingLogger } from '../framework/escaping-logger.js';
+import type { IdempotentMethod } from '../requests/idempotent-method.js';
+import type { Headers, SentAnswer } from './response-capture.js';
+
+/** A stored exception of a handler. */
+export interface HttpFailure {
+  readonly status: number;
+  readonly response: string | object;
+  readonly message: string;
+  readonly headers: Headers;
+  /** Whether it was an instance of Nest's class for this status, by which filters select it. Missing in records of 0.2. */
+  readonly isStandard?: boolean;
+  /** The exception itself. Only 0.1 stored it, for registered classes. */
+  readonly instance?: unknown;
+  /** What the client got, if an interceptor or a filter changed it. */
+  readonly sent?: SentAnswer;
+  /** The same, for one reader only. It is a separate field because 0.2 gives `sent` to every reader. */
+  readonly sentTo?: { readonly reader: string; readonly sent: SentAnswer };
+}
+
+/** These statuses are business decisions. After any other, a retry runs the handler again. */
+const FINAL_STATUSES = new Map<number, (new (response: object) => HttpException) | undefined>([
+  [402, undefined],
+  [404, NotFoundException],
+  [409, ConflictException],
+  [410, GoneException],
+  [422, UnprocessableEntityException],
+]);
+
+/** Undefined if the error is not final. Lock errors never are: a busy lock may be free next time. */
+export function failureOf(error: unknown, headers: Headers): HttpFailure | undefined {
+  if (!(error instanceof HttpException) || error instanceof LockHttpException) return undefined;
+  const status = error.getStatus();
+  if (!FINAL_STATUSES.has(status)) return undefined;
+  const [type, response] = [FINAL_STATUSES.get(status), bodyOf(error)];
+  const isStandard =
+    type !== undefined && error instanceof type && typeof response === 'object' && !Array.isArray(response);
+  return { status, response, message: error.message, headers, isStandard };
+}
+
+/**
+ * The errors that a route stores.
+ *
+ * After a stored error, a client can choose a new key. The caller of a written key cannot, so a 404 is not stored there: the resource may
+ * exist by the next retry. With `onCrash: 'reject'` it is, because the handler may have had effects that must not be repeated.
+ *
+ * @param byStatus stores every final status, and replays what is stored
+ */
+export function finalErrorsOfRoute(method: IdempotentMethod, byStatus: FinalErrors): FinalErrors {
+  const { finalErrors, onCrash } = method.options;
+  if (finalErrors || !method.keyOf) return finalErrors ?? byStatus;
+  return {
+    describe: (error) => {
+      if (error instanceof HttpException && error.getStatus() === 404 && onCrash !== 'reject')
+        return undefined;
+      const failure = byStatus.describe(error) as HttpFailure | undefined;
+      if (failure) warnOfStoredError(method, failure.status);
+      return failure;
+    },
+    revive: (stored) => byStatus.revive(stored),
+  };
+}
+
+const logger = new EscapingLogger('DistributedLock');
+const warned = new WarnOnce();
+
+function warnOfStoredError(method: IdempotentMethod, status: number): void {
+  if (!warned.isFirst(method)) return;
+  logger.warn(
+    `${method.label} failed with status ${status}, which is stored under its written key. Every call with that key gets this error until ` +
+      'retentionMs has passed, even if its cause is gone. Set finalErrors to choose the errors that are stored, or throw a 503 for a ' +
+      'failure that may pass.',
+  );
+}
+
+export function exceptionFrom({ status, response, message, isStandard, instance }: HttpFailure): unknown {
+  if (instance !== undefined) return instance;
+  const hasStandardBody = (response as { readonly statusCode?: unknown } | null)?.statusCode === status;
+  const type = (isStandard ?? hasStandardBody) ? FINAL_STATUSES.get(status) : undefined;
+  return Object.assign(type ? new type(response as object) : new HttpException(response, status), {
+    message,
+  });
+}
+
+/** If the body is an Error, which may contain secrets, Nest sends only the status and its name. So does this. */
+function bodyOf(exception: HttpException): string | object {
+  const response = exception.getResponse();
+  if (typeof response === 'string') return response;
+  if (!(response instanceof Error)) return JSON.parse(JSON.stringify(response)) as object;
+  const statusCode = exception.getStatus();
+  return { statusCode, message: STATUS_CODES[statusCode] };
+}

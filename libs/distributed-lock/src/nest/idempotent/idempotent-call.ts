@@ -1,0 +1,229 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { isObservable, lastValueFrom } from 'rxjs';
+
+import { Body, currentExecution, isLockError, LockConfigInvalidError, WarnOnce } from '../../core/index.js';
+import {
+  knownClassesOf,
+  type Attempt,
+  type FinalErrors,
+  type PairedLock,
+  type RunOnceOptions,
+} from '../../idempotency/index.js';
+import { EscapingLogger } from '../framework/escaping-logger.js';
+import { isGraphQlMethod } from '../framework/nest-internals.js';
+import { idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
+import type { Claim, MethodCall } from '../methods/method-plan.js';
+import { readerOf } from '../requests/callers.js';
+import { inspectUploads, mayHaveUploads } from '../requests/http-payload.js';
+import { splitExchange, type HttpExchange } from '../requests/http-request.js';
+import type { IdempotentMethod } from '../requests/idempotent-method.js';
+import { UnparsedBody } from '../requests/unparsed-body.js';
+import { objectTypesOf } from '../transports/graphql.js';
+import { pairedLockOf } from './adjacent-lock.js';
+import { CallIdentity } from './call-identity.js';
+import { finalErrorsOfRoute } from './http-failure.js';
+import { LateResultCodec } from './late-result.js';
+import { AnswerKeeper } from './stored-response.js';
+
+type Options = RunOnceOptions<unknown>;
+
+/** A request does not wait for its duplicate, but it survives a dropped connection. */
+const REQUEST_RETRY_MS = 1_000;
+
+/** One call of an `@Idempotent` method: finds its key, claims the record, and lets the method run or answers without it. */
+export class IdempotentMethodCall {
+  readonly #args: readonly unknown[];
+  readonly #exchange: HttpExchange | undefined;
+  /** Set when the call has reached the method, with every lock held. */
+  #runMethod: (attempt: Attempt) => unknown = () => undefined;
+  /** A lock stayed busy, and its `onBusy` has answered the call. */
+  #wasSkipped = false;
+  /** Set if the request has a body that is missing from its fingerprint. */
+  #unparsedBody: UnparsedBody | undefined;
+
+  constructor(private readonly call: MethodCall<IdempotentMethod>) {
+    [this.#args, this.#exchange] = splitExchange(call.method, call.args);
+  }
+
+  async run(): Promise<unknown> {
+    const { method, self } = this.call;
+    const app = idempotencyFor(method, self);
+    const identity = new CallIdentity(method, app, self, this.#args, this.#exchange);
+    const { isUnkeyed, failsFast } = identity;
+    if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
+    const compared =
+      isUnkeyed || method.options.fingerprint !== undefined ? undefined : this.#exchange?.request;
+    this.#unparsedBody = compared && UnparsedBody.of(compared, method.label);
+    this.#unparsedBody?.requireUnread();
+    const inspection = compared && inspectUploads(compared, method.label);
+    const { call, isBoundToCredentials, fingerprint, equivalentFingerprints } = identity.address(
+      inspection && (await inspection),
+    );
+    if (isBoundToCredentials) warnOfUnnamedCaller(method);
+    const pairedLock = pairedLockOf(this.call, this.#args, locksFor(method, self), app.service);
+    // Object.assign(), because V8 is several times slower at a spread that further properties follow.
+    const optionsWith = (classes: Options['classes'], finalErrors: FinalErrors): Options =>
+      Object.assign<Options, object, Options>({}, method.options, {
+        classes,
+        finalErrors,
+        waitMs: method.options.waitMs ?? (failsFast ? 0 : undefined),
+        minRetryMs: failsFast && method.options.waitMs === undefined ? REQUEST_RETRY_MS : 0,
+        fingerprint,
+        equivalentFingerprints,
+        comparesAllVersions: this.#exchange && mayHaveUploads(method, this.#exchange.request, this.#args),
+        around: (work) => this.#proceed(work, pairedLock),
+        pairedLock,
+      });
+    if (!this.#exchange) {
+      const finalErrors = withRefusedStreams(method.options.finalErrors);
+      const classes = isGraphQlMethod(method)
+        ? objectTypesOf(app, method.options.classes)
+        : method.options.classes;
+      const toStorable = identity.handled?.toStorable;
+      return app.service.runOnce<unknown>(call, optionsWith(classes, finalErrors), (attempt) =>
+        toStorable ? this.#work(attempt).then(toStorable) : this.#work(attempt),
+      );
+    }
+    const { request, response } = this.#exchange;
+    const keeper = new AnswerKeeper(response, method, app.answers, {
+      reader: readerOf(method, app, request),
+      takesResponse: this.#args.includes(response),
+      late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locksFor(method, self))),
+    });
+    const { classes } = keeper;
+    const finalErrors = withRefusedStreams(finalErrorsOfRoute(method, keeper.finalErrors));
+    const ask = (): Promise<unknown> =>
+      app.service.runOnce<unknown>(call, optionsWith(classes, finalErrors), (attempt) => {
+        const handle = (): Promise<unknown> => keeper.keep(attempt, this.#work(attempt));
+        return this.#unparsedBody ? this.#unparsedBody.withheldFrom(handle) : handle();
+      });
+    const answer = await untilKnown(ask, keeper);
+    return this.#wasSkipped ? answer : keeper.give(answer);
+  }
+
+  /** The record is claimed. The later steps, such as a lock, follow. `work` runs when they reach the body. */
+  #proceed(work: () => Promise<unknown>, pairedLock: PairedLock | undefined): Promise<unknown> {
+    this.#wasSkipped = true;
+    const guardedWork = guardsRetries(this.call) ? untilOutcomeIsUnknown(work) : work;
+    const runBody: Claim['runBody'] = (runMethod) => {
+      this.#wasSkipped = false;
+      this.#runMethod = runMethod;
+      this.#unparsedBody?.requireUnread(); // it may have arrived while the call waited
+      return guardedWork();
+    };
+    return Promise.resolve(this.call.proceed(this.#args, { runBody, pairedLock }));
+  }
+
+  async #work(attempt: Attempt): Promise<unknown> {
+    const body = currentExecution();
+    if (body instanceof Body) body.startsWithOneCall = () => this.call.method.startsWithOneCall;
+    return oneValueOf(await this.#runMethod(attempt), this.call.method.label, this.#exchange !== undefined);
+  }
+}
+
+/** A retry decorator above `@Idempotent` that runs after the claim repeats the method under that claim, where the store cannot apply `onCrash`. */
+function guardsRetries({ plan, method }: MethodCall<IdempotentMethod>): boolean {
+  return plan.hasForeignAboveIdempotent && (method.options.onCrash ?? 'rerun') !== 'rerun';
+}
+
+/** Once `work` has failed with an unknown outcome, further calls get that error instead of running it. */
+function untilOutcomeIsUnknown(work: () => Promise<unknown>): () => Promise<unknown> {
+  let unknown: Error | undefined;
+  return async () => {
+    if (unknown) throw unknown;
+    try {
+      return await work();
+    } catch (error) {
+      if (isLockError(error) && error.outcome === 'unknown') unknown = error;
+      throw error;
+    }
+  };
+}
+
+/** A call without its optional key still needs a record for these parameters. It gets a random key. */
+function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
+  return Boolean(method.options.transactional) || plan.keyParameters.length > 0;
+}
+
+const WITHOUT_RECORD: Claim = { runBody: (body) => body() };
+
+const logger = new EscapingLogger('DistributedLock');
+const warned = new WarnOnce();
+
+function warnOfUnnamedCaller(method: IdempotentMethod): void {
+  if (!warned.isFirst(method)) return;
+  logger.warn(
+    `${method.label} was called with credentials that identify no caller. A retry with a new cookie or token will be rejected instead of ` +
+      "replayed. Set forRoot({ idempotency: { caller: (request) => request.user.id } }), or @Idempotent({ caller: 'anybody' }).",
+  );
+}
+
+/** How long a repetition waits if the work is done and its answer has not been sent yet. */
+const LONGEST_SENDING_MS = 2_000;
+const LOOK_EVERY_MS = 50;
+
+async function untilKnown(ask: () => Promise<unknown>, keeper: AnswerKeeper): Promise<unknown> {
+  for (let waitedMs = 0; ; waitedMs += LOOK_EVERY_MS) {
+    const answer = await ask();
+    if (!keeper.isToFollow(answer) || waitedMs >= LONGEST_SENDING_MS) return answer;
+    await sleep(LOOK_EVERY_MS);
+  }
+}
+
+function idempotencyFor(method: IdempotentMethod, self: unknown): AppIdempotency {
+  const app = idempotencyOf(locksFor(method, self));
+  if (app) return app;
+  throw notConfigured(method);
+}
+
+export function notConfigured({ label }: IdempotentMethod): LockConfigInvalidError {
+  return new LockConfigInvalidError(
+    `${label} has @Idempotent, and the application has no store for its results. Set the URL of Redis or of a database, ` +
+      "DistributedLockModule.forRoot({ store: 'redis://localhost:6379' }), or name a store for them beside that of the locks: " +
+      'idempotency: { store: redisIdempotencyStore({ url }) }.',
+  );
+}
+
+/**
+ * Returns what the method returned, unless that is a stream. A stream begins its work only when it is read, and the record would say before
+ * that everything is done.
+ *
+ * Over HTTP an Observable becomes its last value, because that is what Nest sends. Files and streams of bytes are allowed.
+ *
+ * @throws {StreamRefusedError} says what to return instead; the method has run
+ */
+function oneValueOf(value: unknown, label: string, isHttp: boolean): unknown {
+  if (typeof value !== 'object' || value === null) return value;
+  if (isHttp && isObservable(value)) return lastValueFrom(value, { defaultValue: undefined });
+  const isOfBytes = 'pipe' in value || 'getReader' in value;
+  if (!isObservable(value) && (!(Symbol.asyncIterator in value) || isOfBytes)) return value;
+  throw new StreamRefusedError(
+    `@Idempotent on ${label}: it returned a stream, which cannot be stored and replayed. The method has run, what it ` +
+      'returned was dropped, and it does not run again for this key. Return one value, e.g. await lastValueFrom(…).',
+  );
+}
+
+/** The method has run, and returned a stream that cannot be kept. */
+class StreamRefusedError extends LockConfigInvalidError {
+  constructor(message: string) {
+    super(message, { outcome: 'unknown' });
+    this.name = LockConfigInvalidError.name;
+  }
+}
+
+const REFUSED = 'returnedStream';
+
+/**
+ * Adds the refusal of a stream to the errors that are kept. Otherwise each repetition would run the method, and refuse its result again.
+ */
+function withRefusedStreams(others: FinalErrors | undefined): FinalErrors {
+  return {
+    describe: (error) =>
+      error instanceof StreamRefusedError ? { [REFUSED]: error.message } : others?.describe(error),
+    revive: (kept) =>
+      typeof kept === 'object' && kept !== null && REFUSED in kept
+        ? new StreamRefusedError(String(kept[REFUSED]))
+        : others?.revive(kept),
+  };
+}

@@ -1,0 +1,133 @@
+import { LockConfigInvalidError, readOptions, type OptionRules } from '../../core/index.js';
+import { IDEMPOTENCY_DEFAULT_RULES } from '../../idempotency/index.js';
+import type { FitsKey, IsAny } from '../locked/method-types.js';
+import type { KeySource } from '../methods/method-key.js';
+import type { DecoratedMethod, Method } from '../methods/method-source.js';
+import { wrapMethod } from '../methods/wrap-method.js';
+import {
+  idempotentMethod,
+  type IdempotentMethod,
+  type IdempotentOptions,
+} from '../requests/idempotent-method.js';
+import { IdempotentMethodCall } from './idempotent-call.js';
+import { decorateUnsafeMethods } from './idempotent-class.js';
+
+/** What `@Idempotent(…)` returns. It checks the method against the key. */
+export type IdempotentDecorator<K> = <M extends Method>(
+  target: object,
+  name: string | symbol,
+  descriptor?: TypedPropertyDescriptor<M> & FitsKey<M, K> & FitsPromise<ReturnType<M>>,
+) => void;
+
+type FitsPromise<R> =
+  IsAny<R> extends true
+    ? unknown
+    : [R] extends [Promise<infer T>]
+      ? [Promise<T>] extends [R]
+        ? unknown
+        : NoPromise
+      : NoPromise;
+
+interface NoPromise {
+  readonly '@Idempotent needs a method that returns a Promise': never;
+}
+
+/**
+ * Runs the method once for each key. A retry gets the stored result. On a class, it covers all mutations and all POST, PUT, PATCH and
+ * DELETE routes.
+ *
+ * After a crash the method runs again, unless `onCrash` says otherwise. So pass the key on to the services that it calls: see
+ * `@IdempotencyKey()`.
+ *
+ * With `@Locked` on the same method, in either order, a retry is replayed even while the lock is busy.
+ *
+ * When a call rejects with one of the errors below, the method did not run.
+ *
+ * @example
+ * class Payouts {
+ *   @ Idempotent('payout:<id>')
+ *   async pay(id: string): Promise<string> {
+ *     return `receipt of ${id}`; // runs once; a second call gets the same receipt
+ *   }
+ *
+ *   @ Post('payouts/:id')
+ *   @ Idempotent() // the client sends the key in the header Idempotency-Key
+ *   async create(@Param('id') id: string): Promise<string> {
+ *     return this.pay(id);
+ *   }
+ * }
+ *
+ * @param key as for `@Locked`: a template, a `lockKey()`, or a function of the method's parameters. Without a key, a handler takes
+ * it from the request's headers or metadata, and for any other method the arguments and the current user are the key
+ * @param options who may see the result, what to do after a crash, and so on
+ * @throws {IdempotencyInProgressError} from a call (HTTP 409): the same call runs elsewhere, and did not end within `waitMs`. That is
+ * 10 000 by default, and 0 if the key comes in a header
+ * @throws {IdempotencyKeyReusedError} from a call (422): the key came before, with other data
+ * @throws {IdempotencyKeyInvalidError} from a call (400): the client sent no valid key
+ * @throws {IdempotencyOutcomeUnknownError} from a call (503): an earlier one crashed, and may not be repeated
+ * @throws {IdempotencyResultOmittedError} from a call (500): an earlier one did the work, and its result was not stored
+ * @throws {StoreUnavailableError | ShuttingDownError} from a call (503): it can be sent again later
+ * @throws {LockConfigInvalidError} when the class is loaded: the key names no parameter, or the method returns a stream
+ */
+export function Idempotent(options?: IdempotentOptions): IdempotentDecorator<string> & ClassDecorator;
+export function Idempotent<K extends KeySource>(key: K, options?: IdempotentOptions): IdempotentDecorator<K>;
+export function Idempotent(
+  keyOrOptions: KeySource | IdempotentOptions = {},
+  more: IdempotentOptions = {},
+): IdempotentDecorator<KeySource> & ClassDecorator {
+  const hasKey = typeof keyOrOptions === 'string' || typeof keyOrOptions === 'function';
+  const [key, options] = hasKey ? [keyOrOptions, more] : [undefined, keyOrOptions as IdempotentOptions];
+  checkKeyOptions(hasKey, options);
+  const decorate = (
+    target: readonly [object, string | symbol, PropertyDescriptor?],
+    declaredIn?: object,
+  ): void => {
+    const describe = (decorated: DecoratedMethod): IdempotentMethod =>
+      idempotentMethod(
+        decorated,
+        key,
+        readOptions(`@Idempotent on ${decorated.label}`, options, RULES),
+        declaredIn,
+      );
+    wrapMethod('@Idempotent', target, describe, (call) => new IdempotentMethodCall(call).run());
+  };
+  return (owner: object, name?: string | symbol, descriptor?: PropertyDescriptor): void => {
+    if (name !== undefined) return decorate([owner, name, descriptor]);
+    const type = owner as { readonly prototype: object; readonly name: string };
+    if (hasKey || options.name !== undefined) {
+      throw new LockConfigInvalidError(
+        `@Idempotent on ${type.name}: with a key or a name, all methods of the class would share their records. Put it on a method.`,
+      );
+    }
+    decorateUnsafeMethods(type, decorate);
+  };
+}
+
+const HEADER_NAME = /^[\w!#$%&'*+.^`|~-]+$/;
+
+function checkKeyOptions(hasKey: boolean, { required, header }: IdempotentOptions): void {
+  if (hasKey && (required ?? header) !== undefined)
+    throw new LockConfigInvalidError(
+      '@Idempotent: required and header apply only to a key that the client sends. Remove them, or the written key.',
+    );
+  if (header !== undefined && (typeof header !== 'string' || !HEADER_NAME.test(header)))
+    throw new LockConfigInvalidError(
+      `@Idempotent: header is ${JSON.stringify(header)}. Write a header name, such as 'X-Request-Key'.`,
+    );
+}
+
+const RULES: OptionRules<IdempotentOptions> = {
+  ...IDEMPOTENCY_DEFAULT_RULES,
+  caller: ['anybody'],
+  fingerprint: 'function',
+  transactional: 'flag',
+  required: 'flag',
+  header: 'any',
+  name: 'any',
+  tenant: 'any',
+  scope: 'any',
+  onCrash: 'any',
+  onlyDelegates: 'flag',
+  finalErrors: 'any',
+  classes: 'any',
+};

@@ -1,3 +1,0 @@
-export { explainMissingModule } from './missing-module.js';
-export { SERVICE_PROVIDERS, SERVICE_TOKENS } from './service-providers.js';
-export { serveTestingModules } from './testing-modules.js';

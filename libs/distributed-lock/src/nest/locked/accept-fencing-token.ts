@@ -1,0 +1,280 @@
+import { createParamDecorator, type ExecutionContext } from '@nestjs/common';
+import { defer, isObservable, Observable, of } from 'rxjs';
+import { mergeMap } from 'rxjs/operators';
+
+import {
+  beginHandOver,
+  globalSlot,
+  labelledKey,
+  LockConfigInvalidError,
+  readOptions,
+  TokenInvalidError,
+  TokenRequiredError,
+  type OpenHandOver,
+  type TokenOrigin,
+} from '../../core/index.js';
+import { locksFor, standaloneLocks } from '../methods/app-services.js';
+import { keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
+import type { MethodCall } from '../methods/method-plan.js';
+import {
+  isStaticOwner,
+  readMethodSource,
+  resultKindOf,
+  type DecoratedMethod,
+  type Method,
+} from '../methods/method-source.js';
+import { wrapMethod } from '../methods/wrap-method.js';
+import { FENCING_TOKEN_HEADER } from '../providers/lock-context.js';
+import { currentExecutionContext } from '../transports/request-context.js';
+import type { Fits } from './method-types.js';
+
+/** Where a call carries its fencing token, and which store issued it. */
+export interface AcceptFencingTokenOptions<From extends TokenSource = TokenSource> {
+  /**
+   * The store that issued the token: its name, or `{ elsewhere: 'billing' }` if only the callers use it.
+   * Tokens of different stores are not comparable. Default `default`.
+   */
+  readonly store?: TokenOrigin;
+  /** `false` accepts calls without a token. Their guarded writes then need their own lock. Default true. */
+  readonly required?: boolean;
+  /**
+   * Reads the token, a number or its digits, from the arguments: `(job) => job.data.fencingToken`. Default:
+   * the `Fencing-Token` HTTP header.
+   */
+  readonly from?: From;
+}
+
+/** Finds the token among the arguments of the handler. Undefined or null: there is none. */
+export type TokenSource = (...args: never[]) => number | string | null | undefined;
+
+/** What `@AcceptFencingToken(…)` returns. It checks the handler against the key and `from`. */
+export type AcceptingDecorator<K, From extends TokenSource> = <M extends Method>(
+  target: object,
+  name: string | symbol,
+  descriptor?: TypedPropertyDescriptor<M> & Fits<M, K, 'throw'> & FitsSource<M, From>,
+) => void;
+
+/** Without the option `from`, the compiler takes all of {@link TokenSource} for its type. */
+type FitsSource<M extends Method, From> = [TokenSource] extends [From] ? unknown : Fits<M, From, 'throw'>;
+
+/**
+ * Lets a handler write under a lock that its caller holds. The caller sends the fencing token of that lock,
+ * e.g. with `fencingHeaders()`.
+ *
+ * The handler takes no lock. Its guarded writes pass until a newer token arrives. So several calls with one
+ * token may run concurrently.
+ *
+ * A newer token is trusted, and from then on every older one is rejected. So only callers that you trust may
+ * reach the handler.
+ *
+ * @example
+ * class Ledger {
+ *   @ Post('invoices/:id/booking')
+ *   @ AcceptFencingToken('invoice:<id>')
+ *   async book(@Param('id') id: string): Promise<void> {}
+ *
+ *   @ MessagePattern('book')
+ *   @ AcceptFencingToken('invoice:<order.id>', { from: (order: { fencingToken: number }) => order.fencingToken })
+ *   async onMessage(order: { id: string; fencingToken: number }): Promise<void> {}
+ * }
+ *
+ * @param key the lock that the caller holds, made of the handler's own parameters as for `@Locked`. If no database of this application
+ * guards rows of this key, the token is only passed on to other services
+ * @param options where the token is, if it does not come in a header
+ * @throws {TokenRequiredError} from a call (HTTP 428): it came without a token. The handler did not run
+ * @throws {TokenInvalidError} from a call (400): the token is no number, there are two, or it is more than a minute ahead of the clock of
+ * the database. The handler did not run
+ * @throws {FencedOutError} from a call: a newer token has arrived. Either the handler did not run (409), or its next write was
+ * rejected (503)
+ * @throws {StoreUnavailableError} from a call (503): the database did not respond. The handler did not run
+ * @throws {LockKeyInvalidError} from a call (400): a value in the key is missing. The handler did not run
+ * @throws {LockConfigInvalidError} when the class is loaded: the key names no parameter, or this is no handler
+ */
+export function AcceptFencingToken<K extends KeySource, From extends TokenSource = TokenSource>(
+  key: K,
+  given: AcceptFencingTokenOptions<From> = {},
+): AcceptingDecorator<K, From> {
+  const options = readOptions('@AcceptFencingToken', given, {
+    store: 'any',
+    required: 'flag',
+    from: 'function',
+  });
+  return (...target) => {
+    const describe = (decorated: DecoratedMethod): AcceptingMethod =>
+      acceptingMethod(decorated, key, options);
+    const { owner, name, from, headerIndex } = wrapMethod('@AcceptFencingToken', target, describe, accept);
+    if (!from) TokenHeaderParameter()(owner, name, headerIndex);
+  };
+}
+
+/** A method with `@AcceptFencingToken`. */
+export interface AcceptingMethod extends DecoratedMethod {
+  readonly keyOf: KeyOf;
+  readonly returnsObservable: boolean;
+  readonly store: TokenOrigin | undefined;
+  readonly required: boolean;
+  readonly from: TokenSource | undefined;
+  /** Where Nest puts a {@link TokenHeader}: behind the method's own parameters. */
+  readonly headerIndex: number;
+}
+
+export function isAccepting(method: DecoratedMethod): method is AcceptingMethod {
+  return method.decorator === '@AcceptFencingToken';
+}
+
+function acceptingMethod(
+  decorated: DecoratedMethod,
+  key: KeySource,
+  { store, required = true, from }: AcceptFencingTokenOptions,
+): AcceptingMethod {
+  const source = readMethodSource(decorated);
+  const kind = resultKindOf(decorated, source);
+  if (kind === 'async-iterable')
+    throw refusal(decorated, 'an async generator runs when it is read, not when it is called');
+  if (isStaticOwner(decorated.owner) && !from)
+    throw refusal(decorated, 'a static method is no handler. Write { from }');
+  return {
+    ...decorated,
+    keyOf: keyOfMethod(key, { ...decorated, parameters: source?.parameters }),
+    returnsObservable: kind === 'observable',
+    store,
+    required,
+    from,
+    headerIndex: source?.parameters.length ?? decorated.method.length,
+  };
+}
+
+function refusal({ label }: DecoratedMethod, why: string): LockConfigInvalidError {
+  return new LockConfigInvalidError(`@AcceptFencingToken on ${label}: ${why}.`);
+}
+
+type AcceptingCall = MethodCall<AcceptingMethod>;
+
+function accept(call: AcceptingCall): Promise<unknown> | Observable<unknown> {
+  if (!call.method.returnsObservable) return runWithToken(call);
+  return defer(() => runWithToken(call)).pipe(
+    mergeMap((result) => (isObservable(result) ? result : of(result))),
+  );
+}
+
+/** Checks the token with the fences, and runs the handler under it. */
+async function runWithToken(call: AcceptingCall): Promise<unknown> {
+  const { method, self } = call;
+  const locks = locksFor(method, self);
+  const [args, header] = splitHeader(call);
+  if (!header && !method.from && isDirectTestCall()) return call.proceed(args);
+  const token = tokenOf(method, args, header);
+  if (token === undefined) return call.proceed(args);
+  const handedOver = { key: labelledKey(method.keyOf(args)).key, token };
+  await locks.acceptToken(handedOver, method.store);
+  return runHandedOver(beginHandOver([handedOver]), () => call.proceed(args));
+}
+
+const isWaived = globalSlot<true>('tokenHeaderWaived');
+
+/** For `LockTesting.setup()`: a test may call a route directly, and then has no header for the token. */
+export function waiveTokenHeader(): void {
+  isWaived.value = true;
+}
+
+function isDirectTestCall(): boolean {
+  return isWaived.value === true && standaloneLocks() !== undefined && !currentExecutionContext();
+}
+
+/** Undefined when there is none, and none is needed. */
+function tokenOf(
+  method: AcceptingMethod,
+  args: readonly unknown[],
+  header: TokenHeader | undefined,
+): number | undefined {
+  const { label, required, from } = method;
+  const given = from ? from(...(args as never[])) : valueOf(header, label);
+  if (given !== undefined && given !== null) return readToken(given, label);
+  if (!required) return undefined;
+  throw new TokenRequiredError(
+    `${label} was called without a fencing token, and did not run. Send the token of your lock with the call: in the header ` +
+      `${FENCING_TOKEN_HEADER}, which fencingHeaders() makes, or where its option "from" looks.`,
+  );
+}
+
+function valueOf(header: TokenHeader | undefined, label: string): unknown {
+  if (!header || header.transport === 'http') return header?.value;
+  throw new LockConfigInvalidError(
+    `${label} takes its fencing token from an HTTP header, and was called by "${header.transport}". It did not run. ` +
+      'Specify where the token is: @AcceptFencingToken(key, { from: (data) => data.fencingToken }).',
+  );
+}
+
+/** If the handler returns an Observable, that runs under the token as well. */
+async function runHandedOver(handOver: OpenHandOver, handler: () => unknown): Promise<unknown> {
+  try {
+    const result = await handOver.run(handler);
+    if (isObservable(result)) return observeHandedOver(handOver, result);
+    handOver.end();
+    return result;
+  } catch (error) {
+    handOver.end();
+    throw error;
+  }
+}
+
+function observeHandedOver(handOver: OpenHandOver, source: Observable<unknown>): Observable<unknown> {
+  return new Observable((subscriber) => {
+    subscriber.add(() => handOver.end());
+    const inner = handOver.run(() =>
+      source.subscribe({
+        next: (value) => subscriber.next(value),
+        error: (error: unknown) => subscriber.error(error),
+        complete: () => subscriber.complete(),
+      }),
+    );
+    subscriber.add(inner);
+  });
+}
+
+/** A whole number as JavaScript prints it: no sign, no leading zero, no fraction. */
+const WRITTEN_TOKEN = /^(?:0|[1-9]\d{0,15})$/;
+
+/**
+ * @param given a number, or its digits
+ * @throws {TokenInvalidError} it is something else, e.g. two tokens
+ */
+function readToken(given: unknown, label: string): number {
+  const token = typeof given === 'string' && WRITTEN_TOKEN.test(given) ? Number(given) : given;
+  if (Number.isSafeInteger(token) && (token as number) >= 0) return token as number;
+  throw new TokenInvalidError(
+    `${label} was sent ${describe(given)} as fencing token, and did not run. A token is one safe integer; HTTP libraries ` +
+      'join a header that was sent twice with a comma.',
+  );
+}
+
+/** The header `Fencing-Token` of a request. Nest passes it behind the handler's own arguments, and the handler never sees it. */
+export class TokenHeader {
+  constructor(
+    /** `http`, `rpc` or whatever else has called the handler. Only `http` has headers. */
+    readonly transport: string,
+    /** Undefined when the request has no such header. */
+    readonly value: unknown,
+  ) {}
+}
+
+/** Has Nest pass a {@link TokenHeader}. */
+const TokenHeaderParameter = createParamDecorator((_data: unknown, context: ExecutionContext) => {
+  const transport = context.getType<string>();
+  if (transport !== 'http') return new TokenHeader(transport, undefined);
+  const request = context.switchToHttp().getRequest<{ readonly headers?: Record<string, unknown> }>();
+  return new TokenHeader(transport, request.headers?.[FENCING_TOKEN_HEADER.toLowerCase()]);
+});
+
+function splitHeader({ args, method }: AcceptingCall): [args: readonly unknown[], header?: TokenHeader] {
+  const last = args[method.headerIndex];
+  return last instanceof TokenHeader ? [args.filter((one) => one !== last), last] : [args];
+}
+
+/** A caller may send anything. No more than this gets into messages and logs. */
+const LONGEST_SHOWN = 40;
+
+function describe(given: unknown): string {
+  if (typeof given === 'string') return JSON.stringify(given.slice(0, LONGEST_SHOWN));
+  return typeof given === 'number' ? String(given) : `a value of type ${typeof given}`;
+}

@@ -1,0 +1,65 @@
+import 'reflect-metadata';
+
+import { readOptions, LockConfigInvalidError, type LeaderOptions, type Lease } from '../../core/index.js';
+import { injectLocks } from '../methods/app-services.js';
+import { isStaticOwner } from '../methods/method-source.js';
+
+/** What `@Leading(…)` returns. The method gets the lease of its term, and returns a promise that lasts as long as the term should. */
+export type LeadingDecorator = <M extends (lease: Lease) => Promise<unknown>>(
+  target: object,
+  name: string | symbol,
+  descriptor?: TypedPropertyDescriptor<M>,
+) => void;
+
+/**
+ * Runs the method on one process at a time, from boot on. The term lasts as long as the method. When it ends,
+ * the next process leads, or this one again.
+ *
+ * `lease.signal` aborts when the method should end: another process has to lead, or the application stops. If
+ * it continues, its writes to guarded tables are rejected from the next term on. `lease.token` is the number
+ * of the term.
+ *
+ * If you call the method yourself, it just runs.
+ *
+ * @example
+ * class Prices {
+ *   @ Leading('price-feed')
+ *   async read({ signal }: Lease): Promise<void> {
+ *     while (!signal.aborted) await feed.next({ signal });
+ *   }
+ * }
+ *
+ * @param role the key of the lock that the leader holds
+ * @throws {LockConfigInvalidError} at boot: two methods have the same role, or the object is made for each request
+ */
+export function Leading(role: string, given: LeaderOptions = {}): LeadingDecorator {
+  const options = readOptions(`@Leading('${role}')`, given, {
+    ttlMs: 'duration',
+    graceMs: 'duration',
+    store: 'any',
+    tenant: 'any',
+  });
+  return (owner, name) => {
+    if (isStaticOwner(owner)) {
+      throw new LockConfigInvalidError(
+        `@Leading on ${owner.name}.${String(name)}: it is static, so it would never be called. Make it a method of a provider.`,
+      );
+    }
+    const method: LeadingMethod = { name, role, options };
+    Reflect.defineMetadata(LEADING_METHODS, [...leadingMethodsOf(owner), method], owner);
+    injectLocks(owner); // so the boot fails if the application has no locks
+  };
+}
+
+export interface LeadingMethod {
+  readonly name: string | symbol;
+  readonly role: string;
+  readonly options: LeaderOptions;
+}
+
+const LEADING_METHODS = Symbol.for('nestjs-distributed-lock/leading-methods');
+
+/** Those of this prototype, without inherited ones. */
+export function leadingMethodsOf(owner: object): readonly LeadingMethod[] {
+  return (Reflect.getOwnMetadata(LEADING_METHODS, owner) as readonly LeadingMethod[] | undefined) ?? [];
+}

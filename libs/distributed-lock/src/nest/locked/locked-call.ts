@@ -1,0 +1,218 @@
+import { isObservable } from 'rxjs';
+
+import {
+  hasCode,
+  isList,
+  isLockKey,
+  labelledKey,
+  Lease,
+  LockConfigInvalidError,
+  namedTenant,
+  parseKeyTemplate,
+  type KeysInput,
+  type KeyTemplate,
+  type LockOptions,
+  type LockService,
+  type LockTimeoutError,
+} from '../../core/index.js';
+import { locksFor } from '../methods/app-services.js';
+import { positionsOf } from '../methods/filled-parameters.js';
+import { keysOfMethod, type KeyOf, type KeysSource } from '../methods/method-key.js';
+import type { MethodCall } from '../methods/method-plan.js';
+import {
+  readMethodSource,
+  resultKindOf,
+  type DecoratedMethod,
+  type ResultKind,
+} from '../methods/method-source.js';
+
+/** Options of `@Locked`. Durations are milliseconds. Omitted options come from the module's `defaults`. */
+export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOptions, 'signal'> {
+  /**
+   * What to do when the lock stays busy. Default `'throw'`. With `'skip'` the call does not wait, unless you
+   * set `waitMs`.
+   */
+  readonly onBusy?: Busy;
+  /**
+   * Reads the caller's lease for a reentrant call where `@CurrentLease()` cannot, as on a command bus:
+   * `(command) => command.lease`.
+   */
+  readonly lease?: LeaseSource;
+  /**
+   * The kind of return value. Set it for an Observable without return type metadata, or for an async iterable
+   * from a method that is not `async *`.
+   */
+  readonly returns?: ResultKind;
+}
+
+/**
+ * What to do when the lock stays busy for all of `waitMs`. The method does not run.
+ *
+ * - `'throw'`: the call rejects with `LOCK_TIMEOUT`.
+ * - `'skip'`: the call resolves with undefined, or the stream ends empty. `LockEvents` emits `skipped`.
+ * - A function: the call gets what it returns or throws.
+ */
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- the arguments of whatever method is decorated; LockedDecorator checks them
+export type OnBusy = 'throw' | 'skip' | ((busy: BusyLock, ...args: any[]) => unknown);
+
+/** Identifies the busy lock. It is an error, so `onBusy` may throw it. */
+export type BusyLock = LockTimeoutError & { readonly key: string; readonly store: string };
+
+/** Finds a lease among the arguments of the method. If there is none, the call takes the lock. */
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- the arguments of whatever method is decorated
+export type LeaseSource = (...args: any[]) => Lease | undefined;
+
+/** A method with `@Locked`. */
+export interface LockedMethod extends DecoratedMethod {
+  readonly keysOf: KeyOf<KeysInput>;
+  /** Of each key. Empty when a function makes them. */
+  readonly templates: readonly KeyTemplate[];
+  readonly kind: ResultKind;
+  readonly options: LockOptions;
+  readonly onBusy: OnBusy;
+  /** Positions of `@CurrentLease()`. */
+  readonly leaseParameters: readonly number[];
+  readonly leaseOf: LeaseSource | undefined;
+}
+
+export type LockedCall = MethodCall<LockedMethod>;
+
+export function isLocked(method: DecoratedMethod): method is LockedMethod {
+  return method.decorator === '@Locked';
+}
+
+/** @throws {LockConfigInvalidError} the template does not fit the method, or the method cannot be locked */
+export function lockedMethod(
+  decorated: DecoratedMethod,
+  keys: KeysSource,
+  { onBusy = 'throw', returns, lease, ...given }: LockedOptions,
+): LockedMethod {
+  const options = 'scope' in given ? { ...given, tenant: namedTenant(given) } : given;
+  const source = readMethodSource(decorated);
+  return {
+    ...decorated,
+    keysOf: keysOfMethod(keys, { ...decorated, parameters: source?.parameters }),
+    templates: templatesOf(keys),
+    kind: returns ?? resultKindOf(decorated, source),
+    options: onBusy === 'skip' ? { waitMs: 0, ...options } : options,
+    onBusy,
+    leaseParameters: positionsOf(decorated.owner, decorated.name, '@CurrentLease'),
+    leaseOf: lease,
+  };
+}
+
+function templatesOf(keys: KeysSource): readonly KeyTemplate[] {
+  if (isList(keys)) return keys.flatMap(templatesOf);
+  if (typeof keys === 'string') return [parseKeyTemplate(keys)];
+  return typeof keys === 'function' && !isLockKey(keys) ? [] : [keys.template];
+}
+
+/** A call of a method that returns a promise. Streams are in locked-streams.ts. */
+export function lockedPromise(call: LockedCall): Promise<unknown> {
+  const work = async (lease: Lease): Promise<unknown> => {
+    const value = refuseStream(await runMethod(call, lease), call.method.label);
+    return call.pairedLock ? await call.pairedLock.beforeRelease(lease, value) : value;
+  };
+  return underLock(call, work, (answer) => answer);
+}
+
+/**
+ * Runs `work` under the lock of a call.
+ *
+ * @param resultOf makes the result of the call when the lock stayed busy, from what `onBusy` returned
+ */
+export async function underLock<T>(
+  { method, self, args, isTick, pairedLock }: LockedCall,
+  work: (lease: Lease) => Promise<T> | T,
+  resultOf: (answer: unknown) => T | Promise<T>,
+  signal?: AbortSignal,
+): Promise<T> {
+  const locks = locksFor(method, self);
+  const keys = pairedLock?.key ?? method.keysOf(args);
+  const passed = pairedLock ? undefined : passedLease(method, args);
+  const isPlain = passed === undefined && signal === undefined && !isTick && !locks.fences.any;
+  // A scheduled run waits without limit. At shutdown it stops waiting, and is left to another replica.
+  const wait = isTick ? { waitMs: Infinity, signal: signal ?? locks.lifecycle.closing } : { signal };
+  const options = isPlain ? method.options : { lease: passed, ...wait, transaction: args, ...method.options };
+  let hasLock = false;
+  try {
+    return await locks.withLock(keys, options, (lease) => {
+      hasLock = true;
+      for (const { hold } of lease.each) hold.takenBy ??= method;
+      return work(lease);
+    });
+  } catch (error) {
+    // With the lock in hand, the busy one is another lock that the method wanted.
+    if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
+    return resultOf(answerBusy(method, args, locks, keys, error as BusyLock));
+  }
+}
+
+/** Only a real lease counts, because Nest, queues and schedulers may pass something else in its place. */
+export function passedLease(
+  { leaseParameters, leaseOf }: LockedMethod,
+  args: readonly unknown[],
+): Lease | undefined {
+  const index = leaseParameters.find((one) => args[one] instanceof Lease);
+  return index === undefined ? leaseOf?.(...args) : (args[index] as Lease);
+}
+
+function answerBusy(
+  { onBusy }: LockedMethod,
+  args: readonly unknown[],
+  locks: LockService,
+  keys: KeysInput,
+  busy: BusyLock,
+): unknown {
+  if (onBusy === 'throw') throw busy;
+  if (typeof onBusy === 'function') return onBusy(busy, ...args);
+  const { key, retryAfterMs, store } = busy;
+  const labelled = [keys].flat().map((one) => labelledKey(one));
+  const { template = key } = labelled.find((one) => one.key === key) ?? {};
+  locks.events.emit({ type: 'skipped', key, template, store, retryAfterMs });
+  return undefined;
+}
+
+/** Calls the method, with the lease in its `@CurrentLease()` parameter. */
+export function runMethod(call: LockedCall, lease: Lease): unknown {
+  const { leaseParameters } = call.method;
+  if (leaseParameters.length === 0) return call.proceed();
+  const args = [...call.args];
+  for (const index of leaseParameters) args[index] = lease;
+  return call.proceed(args);
+}
+
+/** Refuses a result whose work begins only when somebody reads it. The lock has been given back by then. */
+function refuseStream(value: unknown, label: string): unknown {
+  if (typeof value !== 'object' || value === null) return value;
+  if (isObservable(value)) {
+    throw runsTooLate(
+      label,
+      'an Observable',
+      'Give the method the return type Observable<…>, imported without "type" so that Nest\'s metadata has it. Or write ' +
+        "@Locked(key, { returns: 'observable' }).",
+    );
+  }
+  if (Symbol.asyncIterator in value) {
+    throw runsTooLate(
+      label,
+      'an async iterable',
+      "Make the method an async generator: async *. Or write @Locked(key, { returns: 'async-iterable' }).",
+    );
+  }
+  if ('getStream' in value && typeof value.getStream === 'function') {
+    throw runsTooLate(
+      label,
+      'a StreamableFile',
+      'Return the content, and make the StreamableFile of it outside.',
+    );
+  }
+  return value;
+}
+
+function runsTooLate(label: string, what: string, advice: string): LockConfigInvalidError {
+  return new LockConfigInvalidError(
+    `@Locked on ${label}: it returned ${what}, which would run after the lock has been released. ${advice}`,
+    { outcome: 'unknown' },
+  );
+}

@@ -1,0 +1,290 @@
+import 'reflect-metadata';
+
+import { Inject } from '@nestjs/common';
+
+import type { StoreUrl } from '../../addresses/index.js';
+import {
+  globalSlot,
+  LockConfigInvalidError,
+  ownStore,
+  requireDurationMs,
+  type Clock,
+  type LockService,
+} from '../../core/index.js';
+import {
+  FinalAnswers,
+  IdempotencyService,
+  type IdempotencyDefaults,
+  type IdempotencyEvent,
+  type IdempotencyListener,
+  type IdempotencyStore,
+  type ResultEncryption,
+} from '../../idempotency/index.js';
+import { EscapingLogger } from '../framework/escaping-logger.js';
+import { isStaticOwner, type DecoratedMethod } from './method-source.js';
+
+/*
+ * A decorated method has to find the `LockService` and the `IdempotencyService` of its application. A process may run several.
+ *
+ * So the `LockService` is a property of each object, and the `IdempotencyService` is found by that. Nest injects the property into every
+ * object whose class has one of our decorators. Nest injects nothing into a `useValue` or a class with static methods. There the module
+ * sets the property at boot.
+ */
+
+/** The name by which Nest injects the `LockService`. Nest prints it if no module provides one, so it says what to write. */
+export const LOCKS = Symbol.for(
+  'the LockService of @Locked: add DistributedLockModule.forRoot({ store }) to the imports of your root module, ' +
+    'or LockTesting.module() to those of a test',
+);
+
+/** The property that holds the service of an object, or of a class with static methods. */
+const LOCKS_PROPERTY = Symbol.for('nestjs-distributed-lock/locks');
+
+/** The services of an object that several applications share, such as a `useValue`. */
+class SharedBetween {
+  constructor(readonly services: readonly LockService[]) {}
+}
+
+interface WithLocks {
+  [LOCKS_PROPERTY]?: LockService | SharedBetween;
+}
+
+const standalone = globalSlot<LockService>('standaloneLocks');
+/** Services of applications that have stopped. */
+const retired = new WeakSet<LockService>();
+
+/** Has Nest inject the service into all objects of a class, like any other dependency. So the boot fails if there is none. */
+export function injectLocks(prototype: object): void {
+  // The setter hides the property: it does not show when an object is printed or compared.
+  Object.defineProperty(prototype, LOCKS_PROPERTY, {
+    configurable: true,
+    set(this: object, locks: LockService) {
+      putLocks(this, locks.self);
+    },
+  });
+  Inject(LOCKS)(prototype, LOCKS_PROPERTY);
+}
+
+/**
+ * Gives the service to an object or a class into which Nest injects nothing.
+ *
+ * @throws {LockConfigInvalidError} the object is frozen
+ */
+export function bindLocks(target: object, locks: LockService, label: string): void {
+  const present = servicesOf(target);
+  if (present.includes(locks)) return;
+  if (!Object.isExtensible(target)) {
+    throw new LockConfigInvalidError(
+      `${label} is locked, and its object is frozen, so the LockService cannot be put there. ` +
+        'Provide it with useClass, or do not freeze it.',
+    );
+  }
+  const others = present.filter((other) => !retired.has(other));
+  putLocks(target, others.length > 0 ? new SharedBetween([...others, locks]) : locks);
+}
+
+/** Called when an application has stopped: an object that it shared with others now belongs to the others alone. */
+export function retireLocks(locks: LockService): void {
+  retired.add(locks.self);
+}
+
+/** For `LockTesting`: the service of all objects that Nest did not make. Undefined: they have none. */
+export function serveStandalone(locks: LockService | undefined): void {
+  standalone.value = locks;
+}
+
+export function standaloneLocks(): LockService | undefined {
+  return standalone.value;
+}
+
+/** For `LockTesting`: a test may call the handlers of this application without a request. */
+export function allowDirectCalls(locks: LockService): void {
+  const app = idempotencyOf(locks);
+  if (app) app.allowsDirectCalls = true;
+}
+
+/**
+ * The service of the application that `self` belongs to. `self` is what the method was called on.
+ *
+ * @throws {LockConfigInvalidError} there is none, or more than one
+ */
+export function locksFor(method: DecoratedMethod, self: unknown): LockService {
+  const locks = isObject(self) ? (self as WithLocks)[LOCKS_PROPERTY] : undefined;
+  if (locks instanceof SharedBetween) return theRunningOne(method, locks);
+  if (locks) return locks;
+  if (!isInstanceOf(self, method.owner)) throw calledWithoutObject(method);
+  if (standalone.value) return standalone.value;
+  throw madeOutsideNest(method);
+}
+
+function theRunningOne({ label }: DecoratedMethod, { services }: SharedBetween): LockService {
+  const running = services.filter((locks) => !retired.has(locks));
+  const [only = services.at(-1)] = running;
+  if (only && running.length < 2) return only;
+  throw new LockConfigInvalidError(
+    `${label} belongs to ${running.length} running applications of this process, so it is not clear whose lock to ` +
+      'take. It did not run. Make it a method of a provider, since each application has providers of its own.',
+  );
+}
+
+function putLocks(target: object, value: LockService | SharedBetween): void {
+  Object.defineProperty(target, LOCKS_PROPERTY, { value, configurable: true, writable: true });
+}
+
+/** Without those that `target` inherits. */
+function servicesOf(target: object): readonly LockService[] {
+  const locks = Object.getOwnPropertyDescriptor(target, LOCKS_PROPERTY)
+    ?.value as WithLocks[typeof LOCKS_PROPERTY];
+  if (locks === undefined) return [];
+  return locks instanceof SharedBetween ? locks.services : [locks];
+}
+
+function isObject(value: unknown): value is object {
+  return (typeof value === 'object' && value !== null) || typeof value === 'function';
+}
+
+function isInstanceOf(self: unknown, owner: object): boolean {
+  return self === owner || (isObject(self) && Object.prototype.isPrototypeOf.call(owner, self));
+}
+
+function calledWithoutObject({ decorator, label, name }: DecoratedMethod): LockConfigInvalidError {
+  return new LockConfigInvalidError(
+    `${label} was called without its object, which ${decorator} needs. It did not run. ` +
+      `Pass () => this.${String(name)}(…) instead of this.${String(name)}.`,
+  );
+}
+
+function madeOutsideNest({ decorator, label, owner }: DecoratedMethod): LockConfigInvalidError {
+  const missing = isStaticOwner(owner)
+    ? 'its class is no provider of a running Nest application. List the class under "providers"'
+    : 'its object was made with "new" outside Nest, or calls it in its own constructor. Let Nest make the object, ' +
+      'and call it after construction';
+  return new LockConfigInvalidError(
+    `${label} has ${decorator}, and there is no LockService for it. It did not run, because ${missing}. In a test, write LockTesting.install().`,
+  );
+}
+
+/** Options of `forRoot({ idempotency })`. */
+export interface IdempotencyModuleOptions {
+  /** A URL, a URL with options, or a store such as `redisIdempotencyStore({ client })`. Default: the URL of the lock store. */
+  readonly store?: string | StoreUrl | IdempotencyStore | (() => IdempotencyStore) | undefined;
+  /** Default options for all idempotent calls. */
+  readonly defaults?: IdempotencyDefaults;
+  /** Your `encrypt` and `decrypt` functions for stored results. */
+  readonly encryption?: ResultEncryption;
+  /**
+   * Identifies the caller for methods without their own `caller`. It gets the HTTP request, also in GraphQL,
+   * or `{ headers, user, context, data }` on other transports.
+   */
+  readonly caller?: CallerOfRequest;
+  /** Receives idempotency events, as `LockEvents` does. Errors that it throws are ignored. */
+  readonly onEvent?: IdempotencyListener;
+  /**
+   * How often one process deletes expired records, if the store does not expire them. `Infinity` disables it.
+   * Default one hour.
+   */
+  readonly purgeEveryMs?: number;
+}
+
+/** Identifies the sender of a request. */
+export type CallerOfRequest = (request: never) => string | undefined;
+
+/** The part of the module's options that matters for `@Idempotent`. */
+interface IdempotencySetting {
+  readonly idempotency?: IdempotencyModuleOptions;
+  readonly namespace?: string;
+  readonly tenant?: () => string | undefined;
+  readonly scope?: () => string | undefined;
+  readonly clock?: Clock;
+}
+
+/** What an application has for its `@Idempotent` methods. */
+export interface AppIdempotency {
+  readonly service: IdempotencyService;
+  readonly answers: FinalAnswers;
+  readonly caller: CallerOfRequest | undefined;
+  /** See {@link allowDirectCalls}. */
+  allowsDirectCalls?: boolean;
+}
+
+const logger = new EscapingLogger('DistributedLock');
+const HOUR_MS = 60 * 60 * 1_000;
+
+/** By the `LockService` of the application. */
+const idempotencies = (globalSlot<WeakMap<LockService, AppIdempotency>>('idempotency').value ??=
+  new WeakMap());
+
+/** Undefined if the application has no option `idempotency`. */
+export function idempotencyOf(locks: LockService): AppIdempotency | undefined {
+  return idempotencies.get(locks.self);
+}
+
+/**
+ * Opens the store of the option `idempotency`, and plans its purges. Without the option it does nothing.
+ *
+ * @throws {LockConfigInvalidError} an option makes no sense
+ */
+export async function openIdempotency(locks: LockService, setting: IdempotencySetting): Promise<void> {
+  if (!setting.idempotency) return;
+  const { purgeEveryMs = HOUR_MS } = setting.idempotency;
+  requireDurationMs('idempotency.purgeEveryMs', purgeEveryMs, { atLeast: 1, infinite: true });
+  const service = provideIdempotency(locks, setting, setting.idempotency);
+  await service.open().catch(async (error: unknown) => {
+    await service.close({ graceMs: 0 });
+    throw error;
+  });
+  service.purgeEvery(purgeEveryMs, locks);
+}
+
+/** Makes the service, and does not open its store. `LockTesting` uses it as well. */
+export function provideIdempotency(
+  locks: LockService,
+  { namespace, tenant, scope, clock }: IdempotencySetting,
+  { store, defaults, encryption, caller, onEvent }: IdempotencyModuleOptions,
+): IdempotencyService {
+  const keeping = { store: storeOf(store), defaults, encryption, clock };
+  const service = new IdempotencyService({
+    ...keeping,
+    fences: locks.fences,
+    locks,
+    onEvent,
+    namespace,
+    tenant,
+    scope,
+  });
+  service.subscribe(warnOfUnkept);
+  service.subscribe(({ type, label }) => type === 'replayed' && locks.noteRepeat(label));
+  service.subscribe((event) => reportRecordLoss(event, locks));
+  idempotencies.set(locks, { service, answers: new FinalAnswers(keeping), caller });
+  return service;
+}
+
+/** For log lines about a call whose answer is not kept. */
+export const UNKEPT = 'A retry runs nothing, and gets IDEMPOTENCY_RESULT_OMITTED.';
+
+/** Warns at the first call, and not only at the first repetition. */
+function warnOfUnkept(event: IdempotencyEvent): void {
+  if (event.type !== 'result-omitted') return;
+  const why = event.cause instanceof Error ? event.cause.message : String(event.cause);
+  logger.warn(`${event.label} is done, and its result cannot be kept: ${why} ${UNKEPT}`);
+}
+
+function reportRecordLoss(event: IdempotencyEvent, locks: LockService): void {
+  if (event.type !== 'records-lost') return;
+  locks.inspector.noteRecordLoss();
+  logger.error(
+    `The idempotency store has lost its records within the last ${Math.ceil(event.intactAgoMs / 1_000)} s. ` +
+      'It was flushed, or restarted without persistence. A retry of a call that completed before then runs again, so check for duplicates. ' +
+      'To prevent this, give the records a Redis database of their own with "appendonly yes", or store them in SQL.',
+  );
+}
+
+function storeOf(source: IdempotencyModuleOptions['store'] | undefined): IdempotencyStore {
+  const store: unknown = typeof source === 'function' ? source() : source;
+  if (typeof store === 'object' && store !== null && 'claim' in store)
+    return ownStore(store as IdempotencyStore);
+  throw new LockConfigInvalidError(
+    'DistributedLockModule: idempotency.store is no idempotency store. Write what memoryIdempotencyStore(), ' +
+      'redisIdempotencyStore({ url }) or typeormIdempotencyStore({ dataSource }) returns. A lock store is another thing.',
+  );
+}

@@ -1,0 +1,112 @@
+import 'reflect-metadata';
+
+import { LockConfigInvalidError } from '../../core/index.js';
+
+/**
+ * Gives a `@Locked` method the lease of its call. Pass it on to another method with the same key, and that one does not wait for the lock.
+ *
+ * Other callers leave the parameter out. Anything that is no `Lease` is overwritten, since Nest, queues and schedulers pass arguments of
+ * their own.
+ *
+ * @example
+ * class Billing {
+ *   @ Locked('invoice:<id>')
+ *   async settle(id: string, @ CurrentLease() lease?: Lease): Promise<void> {
+ *     await this.book(id, lease); // runs under the same lock, with the same fencing token
+ *   }
+ *
+ *   @ Locked('invoice:<id>')
+ *   async book(id: string, @ CurrentLease() lease?: Lease): Promise<void> {}
+ * }
+ *
+ * @throws {LockConfigInvalidError} at boot: the method has no `@Locked`
+ */
+export function CurrentLease(): ParameterDecorator {
+  return filledWith('@CurrentLease');
+}
+
+/**
+ * Gives an `@Idempotent` method the key to forward to downstream services, such as a payment provider.
+ *
+ * If the method runs again after a crash, the key is still the same. Two tenants never have the same one. The
+ * library always fills the parameter, even if a caller passes something.
+ *
+ * @example
+ * class Payouts {
+ *   @ Idempotent('payout:<id>')
+ *   async pay(id: string, @ IdempotencyKey() key?: string): Promise<void> {
+ *     await fetch('https://psp.example/charges', { method: 'POST', headers: { 'Idempotency-Key': `${key}` } });
+ *     await fetch('https://mail.example/mails', { method: 'POST', headers: { 'Idempotency-Key': `${key}:mail` } }); // add a word
+ *   }
+ * }
+ *
+ * @throws {LockConfigInvalidError} at boot: the method has no `@Idempotent`
+ */
+export function IdempotencyKey(): ParameterDecorator {
+  return filledWith('@IdempotencyKey');
+}
+
+/**
+ * Gives a method with `@Idempotent({ transactional: true })` the entity manager of its transaction.
+ *
+ * What you write through it is committed together with the result, exactly once.
+ *
+ * @example
+ * class Payments {
+ *   @ Idempotent('payment:<id>', { transactional: true })
+ *   async book(id: string, @ CurrentManager() manager?: EntityManager): Promise<void> {
+ *     await manager!.insert('payment', { id });
+ *   }
+ * }
+ *
+ * @throws {LockConfigInvalidError} at boot: the method is not transactional
+ */
+export function CurrentManager(): ParameterDecorator {
+  return filledWith('@CurrentManager');
+}
+
+/** What the library puts into a parameter, by the name of the decorator. */
+export type Filling = '@CurrentLease' | '@IdempotencyKey' | '@CurrentManager';
+
+/** The decorator that the method needs for it. */
+export const FILLED_BY = {
+  '@CurrentLease': '@Locked',
+  '@IdempotencyKey': '@Idempotent',
+  '@CurrentManager': '@Idempotent',
+} as const satisfies Record<Filling, string>;
+
+interface FilledParameter {
+  readonly index: number;
+  readonly filling: Filling;
+}
+
+/** The metadata of a prototype or class that lists these parameters by method. */
+const FILLED_PARAMETERS = Symbol.for('nestjs-distributed-lock/filled-parameters');
+
+function filledWith(filling: Filling): ParameterDecorator {
+  return (target, name, index) => {
+    if (name === undefined) {
+      throw new LockConfigInvalidError(
+        `${filling}() cannot fill a parameter of a constructor. Write it before a parameter of a method with ${FILLED_BY[filling]}.`,
+      );
+    }
+    const known = filledParametersOf(target);
+    const extended = new Map(known).set(name, [...(known.get(name) ?? []), { index, filling }]);
+    Reflect.defineMetadata(FILLED_PARAMETERS, extended, target);
+  };
+}
+
+/** By method. They are known when the decorators of the method run, since those of parameters run first. */
+export function filledParametersOf(owner: object): ReadonlyMap<string | symbol, readonly FilledParameter[]> {
+  return (
+    (Reflect.getOwnMetadata(FILLED_PARAMETERS, owner) as
+      ReadonlyMap<string | symbol, readonly FilledParameter[]> | undefined) ?? new Map()
+  );
+}
+
+/** The positions of one kind in one method. */
+export function positionsOf(owner: object, name: string | symbol, filling: Filling): readonly number[] {
+  return (filledParametersOf(owner).get(name) ?? [])
+    .filter((parameter) => parameter.filling === filling)
+    .map(({ index }) => index);
+}

@@ -1,0 +1,87 @@
+/* Runs one call of a decorated method along its `MethodPlan`. The wrappers that `wrapMethod()` installs call `enter()`. */
+import { LockConfigInvalidError } from '../../core/index.js';
+import type { Attempt } from '../../idempotency/index.js';
+import type { Claim, MethodPlan, Step } from './method-plan.js';
+import type { DecoratedMethod } from './method-source.js';
+import { ScheduledCall } from './scheduled-call.js';
+
+/**
+ * What the earlier steps of a call have established. It passes through foreign decorators as a hidden last argument.
+ *
+ * An async context would not do: a queue may start the call in the context of another one.
+ */
+class Progress {
+  constructor(
+    readonly isTick: boolean,
+    readonly claim?: Claim,
+  ) {}
+}
+
+const DIRECT_CALL = new Progress(false);
+const TICK = new Progress(true);
+
+/** A call has arrived at the wrapper of `method`: from its caller, from a schedule, or from a foreign decorator above. */
+export function enter(
+  plan: MethodPlan,
+  method: DecoratedMethod,
+  self: unknown,
+  args: readonly unknown[],
+): unknown {
+  const position = plan.entries.get(method) as number;
+  const start = (own: readonly unknown[], progress: Progress): unknown =>
+    plan.claim && position > plan.claim.position && !progress.claim
+      ? Promise.reject(claimWasDropped(method, plan.claim.at))
+      : invoke(plan, position, self, own, progress);
+  const last = args.at(-1);
+  if (last instanceof Progress) return start(args.slice(0, -1), last);
+  if (last instanceof ScheduledCall) return last.run(args.slice(0, -1), (own) => start(own, TICK));
+  return start(args, DIRECT_CALL);
+}
+
+/** Runs the steps from `position` on. Each surrounds the later ones: locks are released after the body, and then the record is completed. */
+function invoke(
+  plan: MethodPlan,
+  position: number,
+  self: unknown,
+  args: readonly unknown[],
+  progress: Progress,
+): unknown {
+  const step = plan.steps[position] as Step;
+  const { isTick, claim } = progress;
+  const proceed = (nextArgs = args, newClaim?: Claim): unknown =>
+    invoke(plan, position + 1, self, nextArgs, newClaim ? new Progress(isTick, newClaim) : progress);
+  // A foreign decorator has called the method again, with the hidden argument.
+  if (step.kind === 'claim' && claim) return proceed();
+  switch (step.kind) {
+    case 'token':
+    case 'claim':
+    case 'lock': {
+      const { method } = step;
+      return method.run({ plan, method, self, args, isTick, pairedLock: claim?.pairedLock, proceed });
+    }
+    case 'foreign':
+      return Reflect.apply(step.target, self, progress === DIRECT_CALL ? args : [...args, progress]);
+    case 'body':
+      if (!claim) return Reflect.apply(step.target, self, args);
+      return claim.runBody((attempt) =>
+        Reflect.apply(step.target, self, attempt ? withFilledParameters(plan, args, attempt) : args),
+      );
+  }
+}
+
+function withFilledParameters(plan: MethodPlan, args: readonly unknown[], attempt: Attempt): unknown[] {
+  const all = [...args];
+  for (const index of plan.keyParameters) all[index] = attempt.idempotencyKey;
+  for (const index of plan.managerParameters) all[index] = attempt.manager;
+  return all;
+}
+
+function claimWasDropped(
+  { label, decorator }: DecoratedMethod,
+  { decorator: above }: DecoratedMethod,
+): LockConfigInvalidError {
+  return new LockConfigInvalidError(
+    `${label} did not run. Between ${above} and ${decorator} it has another decorator, which does not forward all arguments. Let that one ` +
+      'call original.apply(this, args), or put it above both.',
+  );
+}

@@ -1,0 +1,179 @@
+import {
+  isList,
+  isLockKey,
+  LockConfigInvalidError,
+  lockKey,
+  LockKeyInvalidError,
+  parseKeyTemplate,
+  property,
+  renderKey,
+  type KeyInput,
+  type KeysInput,
+  type KeyTemplate,
+  type LabelledKey,
+  type Placeholder,
+} from '../../core/index.js';
+import type { DecoratedMethod, Parameter } from './method-source.js';
+
+/**
+ * The key of a decorator: a template such as `'invoice:<id>'`, a `lockKey()`, or a function of the method's
+ * arguments.
+ */
+export type KeySource = string | { readonly template: KeyTemplate } | KeyFunction;
+
+/** The key of `@Locked`, or a list of keys that are locked together. */
+export type KeysSource =
+  | KeySource
+  | readonly (string | { readonly template: KeyTemplate })[]
+  | ((...args: never[]) => readonly (string | LabelledKey)[]);
+
+/** Makes the key of a call from the arguments of the method. */
+export type KeyFunction = (...args: never[]) => string | LabelledKey;
+
+/** Makes the key of a call. `'verbatim'` does not normalize the values of a template. */
+export interface KeyOf<Keys extends KeysInput = KeyInput> {
+  (args: readonly unknown[], spelling?: 'verbatim'): Keys;
+  /** Absent if a function or a list makes the key. */
+  readonly parsedTemplate?: KeyTemplate;
+}
+
+export interface KeyedMethod extends Pick<DecoratedMethod, 'decorator' | 'label'> {
+  /** Undefined when the source of the method cannot be read. */
+  readonly parameters: readonly Parameter[] | undefined;
+}
+
+/**
+ * Connects the placeholders of a key with the parameters of the method.
+ *
+ * @throws {LockConfigInvalidError} the template names no parameter of the method, or cannot be read
+ */
+export function keyOfMethod(source: KeySource, method: KeyedMethod): KeyOf {
+  if (typeof source === 'function' && !isLockKey(source)) {
+    const keyOf = keysOfFunction(source, method);
+    return (args) => requireOne(keyOf(args), method);
+  }
+  const template = typeof source === 'string' ? parseFor(method, source) : source.template;
+  const indexes = new Map(template.placeholders.map((one) => [one, argumentIndex(one, template, method)]));
+  const keyOf: KeyOf = (args, spelling) => ({
+    key: renderKey(
+      template,
+      (one) => valueAt(args[indexes.get(one) as number], one, template, method),
+      spelling,
+    ),
+    template: template.text,
+  });
+  return Object.assign(keyOf, { parsedTemplate: template });
+}
+
+/** @throws {LockKeyInvalidError} the value is unusable, and a nearby property was probably meant */
+function valueAt(
+  argument: unknown,
+  { path, source }: Placeholder,
+  { text }: KeyTemplate,
+  method: KeyedMethod,
+): unknown {
+  const value = path.slice(1).reduce(property, argument);
+  if (value !== undefined && (typeof value !== 'object' || value === null)) return value;
+  const meant = likelyPath(argument, path);
+  if (!meant) return value;
+  throw new LockKeyInvalidError(
+    `${method.decorator} on ${method.label}: <${source}> is ${value === undefined ? 'undefined' : 'an object'}, so the method did not run. ` +
+      `The argument has <${meant}>. If that is the value, write '${text.replaceAll(`<${source}>`, () => `<${meant}>`)}'.`,
+  );
+}
+
+/** The path with names that differ only in case or underscores corrected, and with `id` appended if it leads to an entity. */
+function likelyPath(argument: unknown, [head = '', ...names]: readonly string[]): string | undefined {
+  const simplified = (name: string): string => name.replaceAll('_', '').toLowerCase();
+  const path = [head];
+  let value = argument;
+  for (const name of names) {
+    const isSimilar = (one: string): boolean =>
+      /^\w{1,64}$/.test(one) && simplified(one) === simplified(name);
+    const found = property(value, name) === undefined ? namesOf(value).find(isSimilar) : name;
+    if (found === undefined) return undefined;
+    path.push(found);
+    value = property(value, found);
+  }
+  if (typeof value === 'object') {
+    path.push('id');
+    value = property(value, 'id');
+  }
+  return ['string', 'number', 'bigint'].includes(typeof value) ? path.join('.') : undefined;
+}
+
+/** As {@link keyOfMethod}, for a method that may lock several keys. */
+export function keysOfMethod(source: KeysSource, method: KeyedMethod): KeyOf<KeysInput> {
+  if (typeof source === 'function' && !isLockKey(source)) return keysOfFunction(source, method);
+  if (!isList(source)) return keyOfMethod(source, method);
+  const each = source.map((one) => keyOfMethod(one, method));
+  return (args) => each.map((keyOf) => keyOf(args));
+}
+
+function keysOfFunction(source: (...args: never[]) => unknown, { label }: KeyedMethod): KeyOf<KeysInput> {
+  return (args) => {
+    const keys = source(...(args as never[]));
+    for (const key of [keys].flat()) {
+      if (typeof key === 'string' || isLabelled(key)) continue;
+      throw new LockKeyInvalidError(
+        `The key function of ${label} returned a value of type ${typeof key}. It has to return a key, as text. Nothing was locked, and the ` +
+          'method did not run.',
+      );
+    }
+    return keys as KeysInput;
+  };
+}
+
+function requireOne(key: KeysInput, { decorator, label }: KeyedMethod): KeyInput {
+  if (!isList(key)) return key;
+  throw new LockKeyInvalidError(
+    `The key function of ${label} returned a list. ${decorator} needs one key, as text. The method did not run.`,
+  );
+}
+
+function isLabelled(key: unknown): key is LabelledKey {
+  return typeof key === 'object' && key !== null && 'key' in key && 'template' in key;
+}
+
+function parseFor({ decorator, label }: KeyedMethod, text: string): KeyTemplate {
+  try {
+    // lockKey() also remembers the template, to warn of keys that are written by hand. That is for locks only.
+    return decorator === '@Idempotent' ? parseKeyTemplate(text) : lockKey(text).template;
+  } catch (cause) {
+    throw new LockConfigInvalidError(`${decorator} on ${label}: ${(cause as Error).message}`, { cause });
+  }
+}
+
+function argumentIndex({ path, source }: Placeholder, template: KeyTemplate, method: KeyedMethod): number {
+  const [head = ''] = path;
+  const { parameters } = method;
+  const refuse = (why: string): never => {
+    throw new LockConfigInvalidError(
+      `${method.decorator} on ${method.label}: "${template.text}" names <${source}>, ${why}`,
+    );
+  };
+  const index = /^\d+$/.test(head) ? Number(head) : (parameters ?? []).findIndex(({ name }) => name === head);
+  if (index < 0) return refuse(unknownName(head, parameters));
+  if (!parameters) return index;
+  const rest = parameters.at(-1)?.rest === true;
+  if (parameters[index]?.rest && head === parameters[index].name)
+    return refuse('which collects several arguments. Write <0>, <1> … for one of them, or a function.');
+  if (!rest && index >= parameters.length)
+    return refuse(`but the method has ${parameters.length} parameters. The first one is <0>.`);
+  return index;
+}
+
+function unknownName(name: string, parameters: readonly Parameter[] | undefined): string {
+  if (!parameters) {
+    return `but the source of the method cannot be read. Write its position, e.g. <0>, or a function.`;
+  }
+  const known = parameters.map((parameter, i) => `<${parameter.name ?? i}>`).join(', ') || 'none';
+  return (
+    `which is no parameter of it. There are: ${known}. Write one of these, a position such as <0>, or a function. ` +
+    'A minifier renames parameters: under one, only positions and functions work.'
+  );
+}
+
+function namesOf(value: unknown): string[] {
+  return typeof value === 'object' && value !== null && !ArrayBuffer.isView(value) ? Object.keys(value) : [];
+}

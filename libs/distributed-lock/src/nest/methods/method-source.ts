@@ -1,0 +1,204 @@
+import {
+  parse,
+  type AnyNode,
+  type Class,
+  type Expression,
+  type Function as AcornFunction,
+  type MethodDefinition,
+  type Pattern,
+} from 'acorn';
+
+import { LockConfigInvalidError } from '../../core/index.js';
+
+/** A method of a class, and where it stands. */
+export interface MethodPlace {
+  /** The prototype, or the class itself for a static method. */
+  readonly owner: object;
+  readonly name: string | symbol;
+  readonly method: (...args: never[]) => unknown;
+}
+
+/**
+ * A method with one of our decorators. With two of them on a method, there are two of these.
+ *
+ * It contains nothing that belongs to a call or to an application.
+ */
+export interface DecoratedMethod extends MethodPlace {
+  readonly decorator: '@Locked' | '@AcceptFencingToken' | '@Idempotent';
+  /** What the decorator has wrapped: the method itself, or the function of the decorator below. */
+  readonly method: Method;
+  /** The function that the decorator has put in its place. */
+  readonly wrapper: Method;
+  /** `BillingService.settle`, for messages. */
+  readonly label: string;
+}
+
+/** What the source text of a method says about it. */
+export interface MethodSource {
+  readonly parameters: readonly Parameter[];
+  readonly async: boolean;
+  readonly generator: boolean;
+  /** What stands between its braces, as acorn parsed it. */
+  readonly body: AnyNode;
+}
+
+export interface Parameter {
+  /** Null when it is destructured. */
+  readonly name: string | null;
+  readonly rest: boolean;
+}
+
+/** Any method. A decorator with a narrower type would refuse some methods, since the type parameter of a descriptor is invariant. */
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- the one place: the decorator has to accept every method
+export type Method = (...args: any[]) => unknown;
+
+/**
+ * What a method returns, and so how long its call lasts:
+ *
+ * - `promise`: until it settles
+ * - `observable`: from subscribe to complete, error or unsubscribe
+ * - `async-iterable`: from the first `next()` to the end, `return()` or `throw()`
+ */
+export type ResultKind = 'promise' | 'observable' | 'async-iterable';
+
+type FunctionParts = Pick<AcornFunction, 'params' | 'async' | 'generator' | 'body'>;
+type ClassConstructor = abstract new (...args: never[]) => unknown;
+
+/**
+ * Parses the source text of a method.
+ *
+ * It looks into the class first, because another decorator may have wrapped the function already. Undefined if neither can be read.
+ */
+export function readMethodSource(place: MethodPlace): MethodSource | undefined {
+  const found = methodInClass(place) ?? ownSource(place.method);
+  if (!found) return undefined;
+  const { params, async, generator, body } = found;
+  return { parameters: params.map(parameterOf), async, generator, body };
+}
+
+/**
+ * The parameters and body of a method, as its class declares them. Undefined if the class does not: the function in its place may then be
+ * the wrapper of another decorator.
+ */
+export function declaredSourceOf(place: MethodPlace): string | undefined {
+  const declared = methodInClass(place);
+  if (!declared) return undefined;
+  // The positions include the parenthesis that parseExpression() puts in front.
+  return Function.prototype.toString.call(classOf(place.owner)).slice(declared.start - 1, declared.end - 1);
+}
+
+/**
+ * What a method returns. This has to be known before it runs, because an Observable must not be made before the lock is held.
+ *
+ * `async` and `async *` say it. For any other method the return type in the metadata of TypeScript does. Without one it counts as a
+ * promise, and a wrong result is refused when the method has run.
+ *
+ * @throws {LockConfigInvalidError} it is a generator that is not async
+ */
+export function resultKindOf(decorated: DecoratedMethod, source: MethodSource | undefined): ResultKind {
+  const { owner, name, decorator, label, method } = decorated;
+  const { async = false, generator = false } = source ?? tagOf(method);
+  if (generator && !async) {
+    throw new LockConfigInvalidError(
+      `${decorator} on ${label}: a generator cannot wait for a lock. Make it an async generator: async *${String(name)}().`,
+    );
+  }
+  if (generator) return 'async-iterable';
+  if (async) return 'promise';
+  const declared: unknown = Reflect.getMetadata('design:returntype', owner, name);
+  return isObservableClass(declared) ? 'observable' : 'promise';
+}
+
+function tagOf(method: MethodPlace['method']): Pick<MethodSource, 'async' | 'generator'> {
+  const tag = Object.prototype.toString.call(method);
+  return { async: tag.includes('Async'), generator: tag.includes('Generator') };
+}
+
+/** Looks at its methods, because an application may have two copies of RxJS. */
+function isObservableClass(type: unknown): boolean {
+  const prototype = typeof type === 'function' ? (type.prototype as unknown) : undefined;
+  return (
+    typeof prototype === 'object' && prototype !== null && 'subscribe' in prototype && 'pipe' in prototype
+  );
+}
+
+export function isStaticOwner(owner: object): owner is ClassConstructor {
+  return typeof owner === 'function';
+}
+
+export function classOf(owner: object): ClassConstructor {
+  return isStaticOwner(owner) ? owner : (owner.constructor as ClassConstructor);
+}
+
+/** An object and the prototypes or classes that it inherits from. Those of every object or function are left out. */
+export function chainOf(start: unknown): object[] {
+  const chain: object[] = [];
+  for (let link = start; isOwn(link); link = Object.getPrototypeOf(link)) chain.push(link);
+  return chain;
+}
+
+/** False for what every object or function inherits from. */
+export function isOwn(link: unknown): link is object {
+  return (
+    ((typeof link === 'object' && link !== null) || typeof link === 'function') &&
+    link !== Object.prototype &&
+    link !== Function.prototype
+  );
+}
+
+function methodInClass({ owner, name }: MethodPlace): MethodDefinition['value'] | undefined {
+  const isStatic = isStaticOwner(owner);
+  const members = parsedClass(classOf(owner))?.body.body ?? [];
+  const methods = members.filter((member): member is MethodDefinition => member.type === 'MethodDefinition');
+  // Of two methods with the same name, JavaScript takes the last one.
+  return methods.findLast((method) => method.static === isStatic && isNamed(method, name))?.value;
+}
+
+const classes = new WeakMap<ClassConstructor, Class | null>();
+
+function parsedClass(constructor: ClassConstructor): Class | null {
+  let parsed = classes.get(constructor);
+  if (parsed === undefined) {
+    const expression = parseExpression(Function.prototype.toString.call(constructor));
+    parsed = expression?.type === 'ClassExpression' ? expression : null;
+    classes.set(constructor, parsed);
+  }
+  return parsed;
+}
+
+function isNamed({ key, computed }: MethodDefinition, name: string | symbol): boolean {
+  if (key.type === 'Literal') return String(key.value) === name;
+  return !computed && key.type === 'Identifier' && key.name === name;
+}
+
+/** `settle(id) {}` is how a method prints itself; `function (id) {}` and `(id) => {}` are expressions. */
+function ownSource(method: MethodPlace['method']): FunctionParts | undefined {
+  const text = Function.prototype.toString.call(method);
+  const member = parseExpression(`class { ${text} }`);
+  if (member?.type === 'ClassExpression') {
+    const [first] = member.body.body;
+    if (first?.type === 'MethodDefinition') return first.value;
+  }
+  const expression = parseExpression(text);
+  const isFunction =
+    expression?.type === 'FunctionExpression' || expression?.type === 'ArrowFunctionExpression';
+  return isFunction ? expression : undefined;
+}
+
+function parseExpression(text: string): Expression | undefined {
+  for (const sourceType of ['module', 'script'] as const) {
+    try {
+      const { body } = parse(`(${text}\n)`, { ecmaVersion: 'latest', sourceType, checkPrivateFields: false });
+      return body[0]?.type === 'ExpressionStatement' ? body[0].expression : undefined;
+    } catch {
+      // Not this kind of source, or native code, which has none.
+    }
+  }
+  return undefined;
+}
+
+function parameterOf(pattern: Pattern): Parameter {
+  if (pattern.type === 'RestElement') return { ...parameterOf(pattern.argument), rest: true };
+  if (pattern.type === 'AssignmentPattern') return parameterOf(pattern.left);
+  return { name: pattern.type === 'Identifier' ? pattern.name : null, rest: false };
+}

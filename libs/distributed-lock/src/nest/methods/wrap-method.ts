@@ -1,0 +1,104 @@
+import 'reflect-metadata';
+
+import { LockConfigInvalidError } from '../../core/index.js';
+import { injectLocks } from './app-services.js';
+import { enter } from './invoke.js';
+import { planOf, type MethodCall, type MethodPlan } from './method-plan.js';
+import { classOf, isStaticOwner, type DecoratedMethod, type Method } from './method-source.js';
+
+/*
+ * What `@Locked`, `@Idempotent` and `@AcceptFencingToken` have in common. Each of them puts a wrapper in the method's place, and adds itself
+ * to the class's list of decorated methods. The outermost wrapper then runs them all: see method-plan.ts.
+ */
+
+/**
+ * Puts a function of ours in the place of the method.
+ *
+ * @param describe adds what the decorator knows about the method
+ * @param run the decorator's step in each call
+ * @throws {LockConfigInvalidError} the decorator stands on something that is no method
+ */
+export function wrapMethod<M extends DecoratedMethod>(
+  decorator: DecoratedMethod['decorator'],
+  [owner, name, descriptor]: readonly [object, string | symbol, PropertyDescriptor?],
+  describe: (method: DecoratedMethod) => M,
+  run: (call: MethodCall<M>) => unknown,
+): M {
+  const method = requireMethod(decorator, owner, name, descriptor);
+  let plan: MethodPlan | undefined;
+  const wrapper = function (this: unknown, ...args: unknown[]): unknown {
+    plan ??= planOf(decoratedMethodsOf(owner, name));
+    return enter(plan, decorated, this, args);
+  };
+  copyProperties(method, wrapper);
+  const decorated = {
+    ...describe({ decorator, owner, name, method, wrapper, label: labelOf(owner, name) }),
+    run,
+  };
+  (descriptor as PropertyDescriptor).value = wrapper;
+  Reflect.defineMetadata(DECORATED_METHODS, [...decoratedMethodsOf(owner), decorated], owner);
+  if (!isStaticOwner(owner)) injectLocks(owner);
+  return decorated;
+}
+
+/** The metadata of a prototype or class that lists its decorated methods. Two copies of the package share it. */
+const DECORATED_METHODS = Symbol.for('nestjs-distributed-lock/sites');
+
+/**
+ * The decorated methods of this prototype or class, without inherited ones, in the order in which they were decorated.
+ *
+ * @param name only this method: once for each of our decorators, from the bottom up
+ */
+export function decoratedMethodsOf(owner: object, name?: string | symbol): readonly DecoratedMethod[] {
+  const all = (Reflect.getOwnMetadata(DECORATED_METHODS, owner) as DecoratedMethod[] | undefined) ?? [];
+  return name === undefined ? all : all.filter((one) => one.name === name);
+}
+
+/** E.g. `BillingService.settle`. */
+export function labelOf(owner: object, name: string | symbol): string {
+  return `${classOf(owner).name}.${String(name)}`;
+}
+
+/** Name, length, and what other decorators have noted on the method. */
+function copyProperties(method: Method, wrapper: Method): void {
+  for (const key of Reflect.ownKeys(method)) {
+    if (BELONGS_TO_ONE_FUNCTION.has(key)) continue;
+    Object.defineProperty(wrapper, key, Object.getOwnPropertyDescriptor(method, key) as PropertyDescriptor);
+  }
+  for (const key of Reflect.getOwnMetadataKeys(method) as unknown[]) {
+    Reflect.defineMetadata(key, Reflect.getOwnMetadata(key, method), wrapper);
+  }
+}
+
+const BELONGS_TO_ONE_FUNCTION: ReadonlySet<string | symbol> = new Set(['prototype', 'arguments', 'caller']);
+
+function requireMethod(
+  decorator: DecoratedMethod['decorator'],
+  target: object,
+  name: unknown,
+  descriptor: PropertyDescriptor | undefined,
+): Method {
+  if (typeof name === 'object') {
+    throw new LockConfigInvalidError(
+      `${decorator} is a decorator of the kind that Nest uses: set "experimentalDecorators" in tsconfig.json.`,
+    );
+  }
+  const method = descriptor && methodOf(target, name as string | symbol, descriptor);
+  if (typeof method === 'function') return method as Method;
+  const label = labelOf(target, name as string | symbol);
+  throw new LockConfigInvalidError(`${decorator} on ${label}: only a method ${ADVICE[decorator]}`);
+}
+
+/** A mocked decorator below ours may return an empty descriptor, which leaves the method as it was. */
+function methodOf(owner: object, name: string | symbol, descriptor: PropertyDescriptor): unknown {
+  if ('value' in descriptor || 'get' in descriptor || 'set' in descriptor) return descriptor.value;
+  return (
+    decoratedMethodsOf(owner, name).at(-1)?.wrapper ?? Object.getOwnPropertyDescriptor(owner, name)?.value
+  );
+}
+
+const ADVICE = {
+  '@Locked': 'can be locked. Make it a method, or use LockService.withLock() inside.',
+  '@AcceptFencingToken': 'can take a token. Make it a method.',
+  '@Idempotent': 'can be idempotent. Make it a method, or use IdempotencyService.runOnce() inside.',
+} as const;

@@ -1,0 +1,105 @@
+import { Injectable, Logger } from '@nestjs/common';
+import { Observable, Subject, Subscriber, type Observer, type Operator, type Subscription } from 'rxjs';
+
+import type { LockEvent, LockEventHub } from '../../core/index.js';
+import {
+  besideLockEvents,
+  type IdempotencyService,
+  type IdempotentCallEvent,
+} from '../../idempotency/index.js';
+
+const logger = new Logger('LockEvents');
+
+type Next<T> = ((value: T) => void) | null;
+type OnError = ((error: unknown) => void) | null;
+type OnComplete = (() => void) | null;
+
+/**
+ * An Observable that logs what its subscribers throw, also behind `pipe()`.
+ *
+ * RxJS throws it again from a timer, and that would end the process.
+ */
+class SafeObservable<T> extends Observable<T> {
+  /** Operators call it to make the Observable that they return. */
+  override lift<R>(operator?: Operator<T, R>): Observable<R> {
+    const lifted = new SafeObservable<R>();
+    lifted.source = this as Observable<unknown> as Observable<R>;
+    lifted.operator = operator as Operator<unknown, R>;
+    return lifted;
+  }
+
+  override subscribe(observer?: Partial<Observer<T>> | Next<T>): Subscription;
+  override subscribe(next?: Next<T>, error?: OnError, complete?: OnComplete): Subscription;
+  override subscribe(
+    first?: Partial<Observer<T>> | Next<T>,
+    error?: OnError,
+    complete?: OnComplete,
+  ): Subscription {
+    // This is an operator. It passes errors on to the last subscriber.
+    if (first instanceof Subscriber) return super.subscribe(first);
+    const given = typeof first === 'object' && first !== null ? first : { next: first, error, complete };
+    return super.subscribe({
+      next: (value) => safely(() => given.next?.(value)),
+      error: (cause: unknown) => safely(() => (given.error ?? fail)(cause)),
+      complete: () => safely(() => given.complete?.()),
+    });
+  }
+}
+
+function safely(tell: () => void): void {
+  try {
+    tell();
+  } catch (error) {
+    logger.error('A subscriber threw. Locks are not affected.', error);
+  }
+}
+
+function fail(cause: unknown): never {
+  throw cause;
+}
+
+/**
+ * An event of `LockEvents`, identified by its `type`. For idempotent calls it begins with `idempotency-`.
+ * Label metrics with `template` and `store`.
+ */
+export type ApplicationEvent = LockEvent | IdempotentCallEvent;
+
+/**
+ * Emits the events of the locks and idempotent calls of the application: `acquired`, `skipped`,
+ * `idempotency-replayed` and so on.
+ *
+ * It is an Observable, which completes when the application has stopped. What a subscriber throws is logged,
+ * and does no harm.
+ *
+ * @example
+ * class Metrics {
+ *   constructor(events: LockEvents) {
+ *     events.subscribe((event) => {
+ *       if (event.type === 'acquired') console.log(event.template, event.waitedMs);
+ *     });
+ *   }
+ * }
+ */
+@Injectable()
+export class LockEvents extends SafeObservable<ApplicationEvent> {
+  readonly #end: Subject<never>;
+
+  constructor(hub: LockEventHub, idempotency?: Pick<IdempotencyService, 'subscribe' | 'storeKind'>) {
+    const end = new Subject<never>();
+    // Each subscriber listens for itself. As long as there is none, no lock makes events.
+    super((subscriber) => {
+      subscriber.add(hub.subscribe((event) => subscriber.next(event)));
+      if (idempotency) {
+        const { storeKind } = idempotency;
+        subscriber.add(idempotency.subscribe((event) => subscriber.next(besideLockEvents(event, storeKind))));
+      }
+      subscriber.add(end.subscribe({ complete: () => subscriber.complete() }));
+    });
+    this.#end = end;
+  }
+
+  /** Completes the stream for all subscribers. */
+  end(): void {
+    this.#end.complete();
+  }
+}

@@ -1,0 +1,105 @@
+import { AsyncResource } from 'node:async_hooks';
+
+import { LockConfigInvalidError } from '../../core/index.js';
+import type { AppIdempotency, CallerOfRequest } from '../methods/app-services.js';
+import type { CallerRequest } from '../transports/transport.js';
+import type { IdempotentMethod } from './idempotent-method.js';
+
+/* Who sent a request, on any transport. */
+
+/** The module's `caller`, or else the user's id. Undefined if neither identifies the sender. */
+export function senderOf({ caller }: AppIdempotency, request: CallerRequest): string | undefined {
+  if (!caller) return userIdOf(request);
+  const name = tryCaller(caller, request);
+  if (name === undefined || request.user) return name;
+  // A fallback, as in `user?.id ?? 'guest'`, names no one. The function may read an async context, so it is probed outside of any.
+  return name === outsideRequests.runInAsyncScope(() => tryCaller(caller, { headers: {} }))
+    ? undefined
+    : name;
+}
+
+/** It keeps its empty context after `emitDestroy()`, and Jest does not report it as an open handle. */
+const outsideRequests = new AsyncResource('anonymous-caller').emitDestroy();
+
+function tryCaller(caller: CallerOfRequest, request: CallerRequest): string | undefined {
+  try {
+    return nameFrom(caller(request as never));
+  } catch {
+    return undefined; // The function expects a user, and this request has none.
+  }
+}
+
+/**
+ * The sender of an HTTP or GraphQL request with a client key. Undefined if there is no user and no `caller` function.
+ *
+ * @throws {LockConfigInvalidError} there is one of them, and it yields no name
+ */
+export function requireSender(
+  method: IdempotentMethod,
+  { caller }: AppIdempotency,
+  request: CallerRequest,
+): string | undefined {
+  if (caller) return requireName(method, caller(request as never));
+  return request.user ? requireName(method, userIdOf(request)) : undefined;
+}
+
+/**
+ * Who reads this HTTP response. A business key shares the result, but interceptors and filters may show one user more than another. So the
+ * bytes that were sent to one reader are not sent to another.
+ *
+ * `''` for anonymous requests, and where the record has one caller anyway. Undefined for credentials that identify no one.
+ */
+export function readerOf(
+  method: IdempotentMethod,
+  app: AppIdempotency,
+  request: CallerRequest,
+): string | undefined {
+  if (!isForEverybody(method) || !credentialsOf(request)) return '';
+  return app.caller ? tryCaller(app.caller, request) : userIdOf(request);
+}
+
+/** Whether the method has a business key and no `caller` option. */
+export function isForEverybody({ keyOf, options }: IdempotentMethod): boolean {
+  return keyOf !== undefined && options.caller === undefined;
+}
+
+/** The id of the user that Passport and most guards put into the request. */
+export function userIdOf({ user }: CallerRequest): string | undefined {
+  const { id, sub } = Object(user) as { readonly id?: unknown; readonly sub?: unknown };
+  return nameFrom(id ?? sub);
+}
+
+/** Also `userId`, as in Nest's guide to Passport. {@link userIdOf} cannot accept it, because stored fingerprints depend on its result. */
+export function anyUserIdOf(request: CallerRequest): string | undefined {
+  return userIdOf(request) ?? nameFrom((Object(request.user) as { readonly userId?: unknown }).userId);
+}
+
+const CREDENTIAL_HEADERS = ['authorization', 'cookie', 'x-api-key'];
+
+/** What distinguishes senders that have no name. Null for an anonymous request. Only a hash of it may be stored. */
+export function credentialsOf({ user, headers = {} }: CallerRequest): readonly unknown[] | null {
+  const values = CREDENTIAL_HEADERS.map((name) => headers[name]);
+  if (!user) return values.some((value) => value !== undefined) ? values : null;
+  // A user entity may be circular, so only its own scalar fields count.
+  const fields = Object.entries(user).filter(([, value]) => Object(value) !== value);
+  return [...values, Object(user) === user ? fields : user];
+}
+
+/** @throws {LockConfigInvalidError} `caller` is a value that several callers may share */
+export function requireName({ label }: IdempotentMethod, caller: unknown): string {
+  const name = nameFrom(caller);
+  if (name !== undefined) return name;
+  throw new LockConfigInvalidError(
+    `The caller of ${label} is not identified, so one caller could get another's response. It did not run. Write ${CALLER_ADVICE}`,
+  );
+}
+
+/** Undefined for values that two callers may have in common, such as '' and NaN. */
+function nameFrom(value: unknown): string | undefined {
+  if (typeof value === 'string' && value !== '') return value;
+  return Number.isFinite(value) ? String(value) : undefined;
+}
+
+export const CALLER_ADVICE =
+  "@Idempotent({ caller: (request: Request) => request.user.id }), or forRoot({ idempotency: { caller } }), or caller: 'anybody' " +
+  'if all callers may see every response.';

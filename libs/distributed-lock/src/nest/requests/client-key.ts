@@ -1,0 +1,46 @@
+import { IdempotencyKeyInvalidError } from '../../idempotency/index.js';
+import type { IncomingCall } from '../transports/transport.js';
+import type { IdempotentMethod } from './idempotent-method.js';
+
+/* The IETF draft defines Idempotency-Key as a structured field (RFC 8941): a quoted string. Most clients send it without quotes. */
+
+const STRING_CONTENT = String.raw`(?:[ !#-[\]-~]|\\["\\])*`;
+/** The draft defines no parameters, so they are ignored. */
+const PARAMETER = String.raw`; *[a-z*][a-z\d_.*-]*(?:=(?:"${STRING_CONTENT}"|[!#-+\--:<-[\]-~]+))?`;
+const QUOTED = new RegExp(`^"(${STRING_CONTENT})"(?:${PARAMETER})*$`);
+/** No comma, because two headers arrive as one with a comma between them. */
+const UNQUOTED = /^[ !#-+\--[\]-~]+$/;
+/** Only what HTTP allows around a value. trim() removes more, and would let invalid keys pass. */
+const SURROUNDING_SPACE = /^[ \t]+|[ \t]+$/g;
+const MAX_KEY_LENGTH = 255;
+/** Bounds the work of the patterns on transports that do not limit a header's size. */
+const MAX_FIELD_LENGTH = 1_024;
+
+/**
+ * The key that the client sent. `"abc"` and `abc` are the same key.
+ *
+ * @throws {IdempotencyKeyInvalidError} the key is malformed, repeated, or missing although it is required
+ */
+export function clientKeyOf(
+  { label, options }: IdempotentMethod,
+  { request, keyFields }: IncomingCall,
+  isRequired: boolean,
+): string | undefined {
+  const name = options.header ?? (keyFields ? 'idempotencyKey' : 'Idempotency-Key');
+  const value = (keyFields ? keyFields[name] : request.headers?.[name.toLowerCase()]) ?? undefined;
+  if (value === undefined && !isRequired) return undefined;
+  const key = parseKey(Number.isSafeInteger(value) ? JSON.stringify(value) : value);
+  if (key && key.length <= MAX_KEY_LENGTH) return key;
+  const place = `${name} ${keyFields ? 'field' : 'header'}`;
+  const error = new IdempotencyKeyInvalidError(
+    `A request for ${label} has ${value === undefined ? 'no' : 'an invalid'} ${place}. The handler did not run. Send one key that is ` +
+      'new for each operation and the same for its retries, such as a UUID.',
+  );
+  throw Object.assign(error, { keyPlace: place });
+}
+
+function parseKey(value: unknown): string | undefined {
+  if (typeof value !== 'string' || value.length > MAX_FIELD_LENGTH) return undefined;
+  const text = value.replace(SURROUNDING_SPACE, '');
+  return UNQUOTED.test(text) ? text : QUOTED.exec(text)?.[1]?.replace(/\\(.)/g, '$1');
+}

@@ -1,0 +1,147 @@
+import { createHash } from 'node:crypto';
+import { createReadStream } from 'node:fs';
+
+import { LockConfigInvalidError } from '../../core/index.js';
+import { fingerprintOf, fingerprintOfRequest } from '../../idempotency/index.js';
+import { hasInterceptors, hasScopedProviders } from '../framework/nest-internals.js';
+import { userIdOf } from './callers.js';
+import type { HttpRequest } from './http-request.js';
+import type { IdempotentMethod } from './idempotent-method.js';
+
+/* The data of an HTTP request, as the client sent it. Headers do not count: a redelivered webhook has a new signature. */
+
+/** A file of multer. It has a buffer, or a destination and a path, or was sent to other storage. */
+interface UploadedFile {
+  readonly fieldname?: string;
+  readonly originalname?: string;
+  readonly size?: number;
+  readonly buffer?: Buffer;
+  readonly destination?: string;
+  readonly path?: string;
+}
+
+/** A part that `@fastify/multipart` has attached to the body. `fields` is the body again. */
+interface AttachedPart {
+  readonly fields?: unknown;
+  readonly filename?: string;
+  readonly value?: unknown;
+  readonly file?: unknown;
+  readonly _buf?: Buffer | null;
+}
+
+export type FileHashes = ReadonlyMap<object, string>;
+
+/**
+ * Hashes the uploads that are not in memory. Undefined if there are none.
+ *
+ * @throws {LockConfigInvalidError} an upload cannot be read
+ */
+export function inspectUploads(request: HttpRequest, label: string): Promise<FileHashes> | undefined {
+  const stored = filesOf(request).filter((file) => typeof file === 'object' && !file.buffer);
+  return stored.length === 0 ? undefined : hashStoredFiles(stored, label);
+}
+
+function isReachable(
+  { nestParameters }: IdempotentMethod,
+  request: HttpRequest,
+  args: readonly unknown[],
+): boolean {
+  return nestParameters.hasCustomDecorator || args.includes(request) || hasScopedProviders(request);
+}
+
+/** With a client key, requests with and without files have fingerprints of different versions. A store would take them for equal. */
+export function mayHaveUploads(
+  method: IdempotentMethod,
+  request: HttpRequest,
+  args: readonly unknown[],
+): boolean {
+  if (method.keyOf || method.options.fingerprint !== undefined) return false;
+  if (method.nestParameters.takesFiles || hasInterceptors(method)) return true;
+  return isMultipart(request) || isReachable(method, request, args);
+}
+
+/** Reads them as streams, so memory use does not depend on their size. */
+async function hashStoredFiles(files: readonly UploadedFile[], label: string): Promise<FileHashes> {
+  const hashes = new Map<object, string>();
+  for (const file of files) {
+    if (file.destination === undefined || file.path === undefined)
+      throw unreadable(label, 'an upload in external storage');
+    const hash = createHash('sha256');
+    try {
+      for await (const chunk of createReadStream(file.path)) hash.update(chunk as Buffer);
+    } catch (cause) {
+      throw unreadable(label, 'an upload that is no longer on disk', { cause });
+    }
+    hashes.set(file, hash.digest('base64url'));
+  }
+  return hashes;
+}
+
+/** @param hashes without them, files on disk count by name and size, as in version 0.2 */
+export function fingerprintOfHttpRequest(
+  { keyOf, nestParameters, label }: IdempotentMethod,
+  request: HttpRequest,
+  hashes?: FileHashes,
+): string {
+  const data = [plain(request.params), plain(request.query), bodyOf(request, label)];
+  const files = filesOf(request).map((file) => [
+    file.fieldname,
+    file.originalname,
+    file.size,
+    file.buffer ? hashOf(file.buffer) : hashes?.get(file),
+  ]);
+  if (keyOf)
+    return fingerprintOfRequest([
+      data,
+      files,
+      nestParameters.hasCustomDecorator ? userIdOf(request) : undefined,
+    ]);
+  return files.length === 0 ? fingerprintOf(data) : fingerprintOfRequest([data, files]);
+}
+
+/** With `@fastify/multipart`, `file` is a method. It stays in the list, because stored fingerprints have an empty entry for it. */
+function filesOf({ file, files }: HttpRequest): readonly UploadedFile[] {
+  return [file, ...Object.values<unknown>({ ...files }).flat()].filter(Boolean) as UploadedFile[];
+}
+
+/** Express's objects have no prototype, or one of their own. */
+function plain(values: unknown): unknown {
+  return typeof values === 'object' && values !== null ? { ...values } : values;
+}
+
+function bodyOf(request: HttpRequest, label: string): unknown {
+  const { body } = request;
+  if (!body || Buffer.isBuffer(body) || !isMultipart(request)) return body;
+  const isAttached = (value: unknown): value is AttachedPart =>
+    (value as AttachedPart | null)?.fields === body;
+  const dataOf = (value: unknown): unknown => {
+    if (Array.isArray(value)) return value.map(dataOf);
+    if (!isAttached(value)) return value;
+    if (value.file && !value._buf) throw unreadable(label, 'an upload that onFile has consumed');
+    return value._buf ? [value.filename, hashOf(value._buf)] : value.value;
+  };
+  if (!Object.values(body).flat().some(isAttached)) return body;
+  return Object.fromEntries(Object.entries(body).map(([name, value]) => [name, dataOf(value)]));
+}
+
+function hashOf(content: Buffer): string {
+  return createHash('sha256').update(content).digest('base64url');
+}
+
+function isMultipart({ headers = {} }: HttpRequest): boolean {
+  return /^multipart\//i.test(String(headers['content-type']));
+}
+
+/** @param hasStarted the handler has already run in part */
+export function unreadable(
+  label: string,
+  what: string,
+  { cause, hasStarted }: { readonly cause?: unknown; readonly hasStarted?: boolean } = {},
+): LockConfigInvalidError {
+  return new LockConfigInvalidError(
+    `${label} received ${what}, so a retry cannot be compared with the first request. ` +
+      `${hasStarted ? 'It failed when it began to read the body' : 'It did not run'}. Set what identifies the content: ` +
+      "@Idempotent({ fingerprint: (request: Request) => request.headers['content-digest'] }), or fingerprint: false to compare nothing.",
+    { cause, outcome: hasStarted ? 'unknown' : 'not-started' },
+  );
+}

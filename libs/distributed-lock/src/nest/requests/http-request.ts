@@ -1,0 +1,78 @@
+import { Req, Res } from '@nestjs/common';
+
+import type { IdempotentMethod } from './idempotent-method.js';
+
+/* How `@Idempotent` gets the request and the response of a route. */
+
+/** The part of a request of Express or Fastify that is used here. */
+export interface HttpRequest {
+  readonly method?: string;
+  readonly headers?: Readonly<Record<string, unknown>>;
+  readonly params?: unknown;
+  readonly query?: unknown;
+  readonly body?: unknown;
+  /** Uploads, as multer leaves them. */
+  readonly file?: unknown;
+  readonly files?: object;
+  readonly user?: unknown;
+  /** Express. */
+  readonly route?: { readonly path?: unknown };
+  /** Fastify. */
+  readonly raw?: unknown;
+  readonly routeOptions?: { readonly url?: unknown };
+}
+
+/** The part of a response of Express or Fastify that is used here. */
+export interface HttpResponse {
+  /** Express. */
+  readonly headersSent?: boolean;
+  /** Fastify. */
+  readonly sent?: boolean;
+  readonly raw?: { readonly headersSent: boolean };
+  readonly statusCode: number;
+  status(code: number): unknown;
+  header(name: string, value: unknown): unknown;
+  getHeader(name: string): unknown;
+  removeHeader(name: string): unknown;
+  send(body?: unknown): unknown;
+}
+
+/** A request and its response. Nest passes them behind the handler's own arguments, and the handler never sees them. */
+export interface HttpExchange {
+  readonly request: HttpRequest;
+  readonly response: HttpResponse;
+}
+
+/**
+ * Has Nest pass the request and the response to the method, behind its own arguments.
+ *
+ * It uses the decorators of Nest itself. On a parameter with any other decorator, Nest would run the pipes of the handler.
+ */
+export function addExchangeParameters({ owner, name, requestIndex }: IdempotentMethod): void {
+  Req()(owner, name, requestIndex);
+  Res({ passthrough: true })(owner, name, requestIndex + 1);
+}
+
+/** Separates the method's own arguments from the request and the response. These are missing when another method has called it. */
+export function splitExchange(
+  { requestIndex }: IdempotentMethod,
+  args: readonly unknown[],
+): readonly [args: readonly unknown[], exchange: HttpExchange | undefined] {
+  const [request, response] = args.slice(-2);
+  if (args.length <= requestIndex || !isRequest(request) || !isResponse(response)) return [args, undefined];
+  return [args.slice(0, -2), { request, response }];
+}
+
+function isRequest(value: unknown): value is HttpRequest {
+  return typeof value === 'object' && value !== null && 'headers' in value;
+}
+
+function isResponse(value: unknown): value is HttpResponse {
+  return typeof value === 'object' && value !== null && 'header' in value && 'getHeader' in value;
+}
+
+/** `POST /invoices/:id/pay`. It stays the same if you rename the class or the method. */
+export function routeOf({ method, route, routeOptions }: HttpRequest): string | undefined {
+  const path = route?.path ?? routeOptions?.url;
+  return typeof path === 'string' && method ? `${method} ${path}` : undefined;
+}

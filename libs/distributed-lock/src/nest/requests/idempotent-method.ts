@@ -1,0 +1,121 @@
+import { LockConfigInvalidError, startsWithOneCall, warnDeprecated } from '../../core/index.js';
+import type { RunOnceOptions } from '../../idempotency/index.js';
+import { isHttpHandler, nestParametersOf, type NestParameters } from '../framework/nest-internals.js';
+import { filledParametersOf } from '../methods/filled-parameters.js';
+import { keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
+import {
+  declaredSourceOf,
+  readMethodSource,
+  resultKindOf,
+  type DecoratedMethod,
+} from '../methods/method-source.js';
+
+/**
+ * Options of `@Idempotent`. Durations are milliseconds. Omitted options come from the module's
+ * `idempotency.defaults`.
+ */
+export interface IdempotentOptions extends Omit<
+  RunOnceOptions<unknown>,
+  | 'fingerprint'
+  | 'equivalentFingerprints'
+  | 'comparesAllVersions'
+  | 'minRetryMs'
+  | 'around'
+  | 'pairedLock'
+  | 'signal'
+> {
+  /**
+   * The operation name, which is part of the stored key. When you rename a method or route, set the old name
+   * here, or retries run again. Default: `POST /route/:id` for a header key, none for an explicit key,
+   * otherwise `Class.method`.
+   */
+  readonly name?: string;
+  /**
+   * Identifies the caller, so that each has a separate record. On a route or resolver with a client key it
+   * gets the request: `(request) => request.user.id`. Otherwise it gets the method's arguments. `'anybody'`:
+   * all callers share one record.
+   *
+   * Default: none for an explicit key. Otherwise the module's `caller`, or the id of the current request's
+   * user.
+   */
+  readonly caller?: 'anybody' | ((...args: never[]) => string | undefined);
+  /**
+   * Whether the client must send a key. If false, a request without one runs every time.
+   *
+   * Default: true for routes and resolvers, and if `header` is set. Other handlers use their payload if no key is sent.
+   */
+  readonly required?: boolean;
+  /** The header or gRPC metadata with the key. Default: `Idempotency-Key`. In a gateway it is a field of the message, `idempotencyKey`. */
+  readonly header?: string;
+  /** The tenant of the record, or null for none. Default: the result of `forRoot({ tenant })`. */
+  readonly tenant?: string | null;
+  /** @deprecated Use `caller`. For `'global'`, use `caller: 'anybody', tenant: null`. */
+  readonly scope?: 'global' | ((...args: never[]) => string | undefined);
+  /**
+   * Selects the arguments that a retry must match: `(job) => job.data`. `false` compares nothing. Default:
+   * route parameters, query, body and files over HTTP, otherwise all arguments except Nest contexts.
+   */
+  readonly fingerprint?: false | ((...args: never[]) => unknown);
+}
+
+/** A method with `@Idempotent`. */
+export interface IdempotentMethod extends DecoratedMethod {
+  /** Undefined when no key is written. Then it comes in a header, or is made of the arguments. */
+  readonly keyOf: KeyOf | undefined;
+  readonly options: IdempotentOptions;
+  /** Positions of the parameters that this library fills. They do not count when calls are compared. */
+  readonly filledParameters: readonly number[];
+  readonly nestParameters: NestParameters;
+  /** Where Nest puts the request: behind the method's own parameters, and behind the header of a fencing token. */
+  readonly requestIndex: number;
+  /** Whether the method, as its class declares it, begins with one call and nothing else. Other decorators do not change this. */
+  readonly startsWithOneCall: boolean;
+}
+
+export function isIdempotent(method: DecoratedMethod): method is IdempotentMethod {
+  return method.decorator === '@Idempotent';
+}
+
+/**
+ * @param declaredIn given if the decorator is on the class: the prototype that declares the method
+ * @throws {LockConfigInvalidError} the template does not fit the method, or its result cannot be stored
+ */
+export function idempotentMethod(
+  decorated: DecoratedMethod,
+  key: KeySource | undefined,
+  options: IdempotentOptions,
+  declaredIn?: object,
+): IdempotentMethod {
+  const { owner, name, label } = decorated;
+  const place = { ...decorated, owner: declaredIn ?? owner };
+  const source = readMethodSource(place);
+  // A route sends the last value of an Observable, and that can be stored.
+  const isRouteOfClass = declaredIn !== undefined && isHttpHandler({ owner: declaredIn, name });
+  if (resultKindOf(decorated, source) !== 'promise' && !isRouteOfClass) {
+    throw new LockConfigInvalidError(
+      `@Idempotent on ${label}: it returns a stream, which cannot be stored and replayed. Return a promise of one ` +
+        'value, e.g. lastValueFrom(…).',
+    );
+  }
+  const parameters = source?.parameters;
+  const count = parameters?.length ?? decorated.method.length;
+  const declared = declaredSourceOf(place);
+  return {
+    ...decorated,
+    keyOf: key === undefined ? undefined : keyOfMethod(key, { ...decorated, parameters }),
+    options: withScopeTranslated(options),
+    filledParameters: (filledParametersOf(owner).get(name) ?? []).map(({ index }) => index),
+    nestParameters: nestParametersOf(decorated, count),
+    requestIndex: count + 1,
+    startsWithOneCall: declared !== undefined && startsWithOneCall(declared),
+  };
+}
+
+function withScopeTranslated({ scope, ...options }: IdempotentOptions): IdempotentOptions {
+  if (scope === undefined) return options;
+  warnDeprecated(
+    '@Idempotent({ scope })',
+    "Rename a function to caller. For 'global', use { caller: 'anybody', tenant: null }. Stored records stay valid.",
+  );
+  return scope === 'global' ? { caller: 'anybody', tenant: null, ...options } : { caller: scope, ...options };
+}

@@ -1,0 +1,119 @@
+import { type AdapterOptions, type AdapterQuery, type AdapterResult, hasMethod, sqlOf } from '../adapter.js';
+
+/** A connection of `pg` or `mysql2/promise`. */
+export interface DriverConnection {
+  query(sql: string, parameters?: unknown[]): Promise<unknown>;
+}
+
+interface Emitter {
+  on(event: string, listener: (client: Emitter) => void): unknown;
+}
+
+export function isPgPool(pool: unknown): boolean {
+  return hasMethod(pool, 'connect') && 'totalCount' in (pool as object);
+}
+
+export function isMysqlPool(pool: unknown): boolean {
+  return hasMethod(pool, 'getConnection');
+}
+
+const listening = new WeakSet<object>();
+
+/**
+ * When the server ends a session, `pg` emits `error` on the client or its pool. Without a listener, that crashes the process. The next
+ * statement on that client reports the failure anyway.
+ */
+export function tolerateEndedSessions(pool: object): void {
+  if (!isPgPool(pool) || listening.has(pool)) return;
+  ignoreErrors(pool as Emitter);
+  (pool as Emitter).on('acquire', ignoreErrors);
+}
+
+function ignoreErrors(emitter: Emitter): void {
+  if (!listening.has(emitter)) emitter.on('error', () => undefined);
+  listening.add(emitter);
+}
+
+/** Our statements get ordinary rows, whatever row format the application has chosen for its pool. */
+export function queryOn(connection: DriverConnection): AdapterQuery {
+  return hasMethod(connection, 'execute') ? mysqlQueryOn(connection) : pgQueryOn(connection);
+}
+
+function pgQueryOn(client: DriverConnection & { binary?: boolean | undefined }): AdapterQuery {
+  return async (sql, parameters) => {
+    // pg corrupts binary values that are not UTF-8, such as most tokens. A statement cannot opt out, but query() reads this at once.
+    const { binary } = client;
+    let result: Promise<unknown>;
+    try {
+      client.binary = false;
+      result = client.query(sql, parameters);
+    } finally {
+      client.binary = binary;
+    }
+    return (await result) as AdapterResult;
+  };
+}
+
+interface MysqlConnection extends DriverConnection {
+  query(sql: string | object, parameters?: unknown[]): Promise<unknown>;
+}
+
+/** Only a function overrides the pool's own `typeCast` function. */
+const PLAIN_ROWS = {
+  rowsAsArray: false,
+  nestTables: false,
+  typeCast: (_: unknown, next: () => unknown): unknown => next(),
+};
+
+function mysqlQueryOn(connection: MysqlConnection): AdapterQuery {
+  return async (sql, parameters) => {
+    const result = await connection.query({ sql, ...PLAIN_ROWS }, parameters);
+    const [first] = result as [unknown[] | { readonly affectedRows: number }];
+    return Array.isArray(first) ? { rows: first } : { rows: [], affectedRows: first.affectedRows };
+  };
+}
+
+/** The methods that send a statement, with its SQL unless that is their first argument. */
+const SENDS: ReadonlyMap<PropertyKey, string | undefined> = new Map([
+  ['query', undefined],
+  ['execute', undefined],
+  ['prepare', undefined],
+  ['beginTransaction', 'BEGIN'],
+  ['commit', 'COMMIT'],
+  ['rollback', 'ROLLBACK'],
+]);
+
+/**
+ * A view of `connection` whose statements go through `guardSql`. Its `release()` does nothing, because the next user of the connection
+ * would commit this transaction.
+ *
+ * @param isExempt for a library that ends the transaction and releases the connection through this view
+ */
+export function guarded<Connection extends object>(
+  connection: Connection,
+  guardSql: AdapterOptions['guard'],
+  isExempt?: (sql: string | undefined) => boolean,
+): Connection {
+  return new Proxy(connection, {
+    get(target, name): unknown {
+      if (name === 'release' && !isExempt) return () => undefined;
+      const member: unknown = Reflect.get(target, name);
+      if (typeof member !== 'function' || !SENDS.has(name)) return member;
+      return (...args: unknown[]): unknown => {
+        const sql = SENDS.get(name) ?? sqlOf(args[0]);
+        const guard = (send: () => unknown): unknown => guardSql(send, sql);
+        const send = (): unknown => member.apply(target, args);
+        try {
+          const result = isExempt?.(sql) ? send() : guard(send);
+          return name === 'prepare'
+            ? (result as Promise<object>).then((one) => guarded(one, guardSql))
+            : result;
+        } catch (error) {
+          const callback = args.at(-1);
+          if (typeof callback === 'function') return process.nextTick(callback, error);
+          return Promise.reject(error instanceof Error ? error : new Error(String(error)));
+        }
+      };
+    },
+  });
+}

@@ -1,0 +1,81 @@
+import type { IsolationLevel } from '../../idempotency/index.js';
+import { type TransactionAdapter, wrongClient } from '../adapter.js';
+import {
+  type DriverConnection,
+  guarded,
+  isMysqlPool,
+  isPgPool,
+  queryOn,
+  tolerateEndedSessions,
+} from './driver-connections.js';
+import { DrizzleCheckout } from './drizzle-checkout.js';
+
+interface DrizzleDatabase<Tx> {
+  transaction(
+    work: (tx: Tx) => Promise<void>,
+    config?: { isolationLevel: Lowercase<IsolationLevel> },
+  ): Promise<unknown>;
+}
+
+/** The transaction type of a Drizzle database. */
+export type DrizzleTransaction<Db> = Db extends DrizzleDatabase<infer Tx> ? Tx : never;
+
+/** Drizzle has no hook for statements, and lets `tx` use its connection even after the transaction. */
+interface Internals {
+  readonly session?: { client?: DriverConnection };
+  /** Set by `withReplicas()`. */
+  readonly $primary?: object;
+}
+
+const NEEDS = 'a database of drizzle-orm/node-postgres or drizzle-orm/mysql2, on a pool';
+
+/**
+ * Runs fenced transactions with Drizzle, on a pool of `pg` or `mysql2`.
+ *
+ * @example
+ * const { drizzle } = await import('drizzle-orm/node-postgres');
+ * const adapter = drizzleAdapter(drizzle('postgres://localhost/billing'));
+ */
+export function drizzleAdapter<Tx>(db: DrizzleDatabase<Tx>): TransactionAdapter<Tx> {
+  const primary = (db as Internals | undefined)?.$primary ?? db;
+  const pool = (db as Internals | undefined)?.session?.client;
+  if (!pool || !(isPgPool(pool) || isMysqlPool(pool))) throw wrongClient('drizzleAdapter', NEEDS);
+  tolerateEndedSessions(pool);
+  return {
+    async transaction({ isolation, guard, watch }, work): Promise<void> {
+      const checkout = new DrizzleCheckout(pool);
+      const borrowing = derived(
+        primary,
+        'session',
+        derived((primary as Internals).session, 'client', checkout.pool),
+      );
+      const transaction = (borrowing as DrizzleDatabase<Tx>).transaction(
+        (tx) => {
+          const { session } = tx as Internals;
+          const connection = session?.client;
+          if (!connection || connection === checkout.pool) throw wrongClient('drizzleAdapter', NEEDS);
+          watch?.(connection);
+          let isOver = false;
+          // Drizzle ends the transaction through `tx` too.
+          session.client = guarded(
+            connection,
+            guard,
+            (sql) => isOver && (sql === 'commit' || sql === 'rollback'),
+          );
+          return work(tx, queryOn(connection)).finally(() => (isOver = true));
+        },
+        isolation && { isolationLevel: isolation.toLowerCase() as Lowercase<IsolationLevel> },
+      );
+      try {
+        await transaction;
+      } finally {
+        checkout.release();
+      }
+    },
+  };
+}
+
+/** Like `object`, with another value for one property. */
+function derived(object: object | undefined, name: string, value: unknown): object {
+  return Object.create(object ?? null, { [name]: { value } }) as object;
+}

@@ -1,0 +1,47 @@
+import { type TransactionAdapter, wrongClient } from '../adapter.js';
+import {
+  type DriverConnection,
+  guarded,
+  isPgPool,
+  queryOn,
+  tolerateEndedSessions,
+} from './driver-connections.js';
+
+interface PgTransactionClient extends DriverConnection {
+  release(destroy?: boolean): void;
+}
+
+interface PgClientSource<Client> {
+  connect(): Promise<Client>;
+  connect(callback: never): void; // type inference matches overloads by position
+}
+
+/**
+ * Runs fenced transactions on a pool of `pg`. The work gets a `PoolClient`, and cannot commit or release it.
+ *
+ * @example
+ * const adapter = pgAdapter(pool);
+ */
+export function pgAdapter<Client extends PgTransactionClient>(
+  pool: PgClientSource<Client>,
+): TransactionAdapter<Client> {
+  if (!isPgPool(pool)) throw wrongClient('pgAdapter', 'a Pool of pg');
+  tolerateEndedSessions(pool);
+  return {
+    async transaction({ isolation, guard, watch }, work): Promise<void> {
+      const client = await pool.connect();
+      let isBroken = false;
+      try {
+        watch?.(client);
+        await client.query(isolation ? `BEGIN ISOLATION LEVEL ${isolation}` : 'BEGIN');
+        await work(guarded(client, guard), queryOn(client));
+        await client.query('COMMIT');
+      } catch (error) {
+        await client.query('ROLLBACK').catch(() => (isBroken = true));
+        throw error;
+      } finally {
+        client.release(isBroken);
+      }
+    },
+  };
+}

@@ -1,0 +1,202 @@
+import { AsyncLocalStorage } from 'node:async_hooks';
+
+import { contextChain, OutsideTransactionError } from '../../core/index.js';
+import { type AdapterOptions, hasMethod, sqlOf, wrongClient } from '../adapter.js';
+
+/*
+ * Sends the operations of a fenced Prisma transaction through its guard, for prisma.ts.
+ *
+ * A query extension would be the public way, but it changes what Prisma does: the arguments are cloned without their `toJSON()`, and
+ * `$parent` moves. So this wraps internal methods of the client, before and after the application's extensions. Operations outside a
+ * fenced transaction pass unchanged.
+ */
+
+/** Prisma's handle of an interactive transaction. A nested one has a new handle with the same id. */
+interface InteractiveTransaction {
+  readonly kind: 'itx';
+  readonly id: string;
+}
+
+interface BatchTransaction {
+  readonly kind: 'batch';
+  /** The batch is sent when each of its operations has called `then()`. */
+  readonly lock: PromiseLike<void>;
+}
+
+interface Request {
+  readonly model?: string;
+  readonly action: string;
+  readonly args: unknown;
+  readonly transaction?: InteractiveTransaction | BatchTransaction | undefined;
+}
+
+interface LazyOperation<T> {
+  requestTransaction(transaction: InteractiveTransaction): Promise<T>;
+}
+
+interface ClientInternals {
+  /** The client without extensions. Extended clients and transactions inherit from it. */
+  readonly _originalClient: ClientInternals;
+  readonly _engineConfig?: { readonly transactionOptions?: { readonly isolationLevel?: string } };
+  readonly _extensions: { isEmpty(): boolean };
+  /** Runs the query extensions, the last of which calls `_executeRequest`. */
+  _request: (this: ClientInternals, request: Request) => Promise<unknown>;
+  _executeRequest: (this: ClientInternals, request: Request) => Promise<unknown>;
+  /** Begins an interactive transaction, or a savepoint inside one. */
+  _transactionWithCallback: (this: ClientInternals, given: unknown) => Promise<unknown>;
+  _createPrismaPromise(send: (transaction?: InteractiveTransaction) => Promise<void>): PromiseLike<void>;
+  $queryRawUnsafe(sql: string, ...parameters: unknown[]): LazyOperation<unknown[]>;
+  $executeRawUnsafe(sql: string, ...parameters: unknown[]): LazyOperation<number>;
+}
+
+/** Sends SQL in the transaction, past the guard and the application's extensions. */
+export interface RawStatements {
+  query(sql: string, parameters: unknown[]): Promise<unknown[]>;
+  execute(sql: string, parameters: unknown[]): Promise<number>;
+}
+
+type Guard = AdapterOptions['guard'];
+
+const METHODS = ['_request', '_executeRequest', '_transactionWithCallback', '_createPrismaPromise'];
+const READS = /^(?:find|count|aggregate|groupBy)/;
+const NEEDS = 'a PrismaClient of Prisma 7';
+
+const byClient = new WeakMap<object, PrismaRequests>();
+/** The operation of a fenced transaction whose query extensions are running. */
+const extended = new AsyncLocalStorage<Request | undefined>();
+
+export class PrismaRequests {
+  readonly #open = new Map<string, Guard>();
+  /** Outlasts the transaction, so that the guard also rejects late operations. */
+  readonly #guards = new WeakMap<object, Guard>();
+
+  /** By their part of the async context. */
+  readonly #bypassListeners = new WeakMap<object, (operation: string) => void>();
+  #savepoints = 0;
+
+  /** @throws {LockConfigInvalidError} this is no Prisma client, or its internals are unknown */
+  static of(prisma: unknown): PrismaRequests {
+    const client = (prisma as Partial<ClientInternals> | undefined)?._originalClient;
+    if (!client || !METHODS.every((name) => hasMethod(client, name)))
+      throw wrongClient('prismaAdapter', NEEDS);
+    if (!byClient.has(client)) byClient.set(client, new PrismaRequests(client));
+    return byClient.get(client) as PrismaRequests;
+  }
+
+  private constructor(private readonly client: ClientInternals) {
+    const { _request: request, _executeRequest: execute, _transactionWithCallback: transact } = client;
+    const before = this.#beforeExtensions.bind(this);
+    const after = this.#afterExtensions.bind(this);
+    client._request = function (given): Promise<unknown> {
+      return before(this, given, (one) => request.call(this, one));
+    };
+    client._executeRequest = function (given): Promise<unknown> {
+      return after(given, () => execute.call(this, given));
+    };
+    const nested = this.#nested.bind(this);
+    client._transactionWithCallback = function (given): Promise<unknown> {
+      return nested(this, () => transact.call(this, given));
+    };
+  }
+
+  get defaultIsolation(): string | undefined {
+    return this.client._engineConfig?.transactionOptions?.isolationLevel;
+  }
+
+  /** Runs `work` while the operations of `tx` go through `guard`. */
+  async guarding(
+    tx: unknown,
+    { guard, onBypass }: AdapterOptions,
+    work: (raw: RawStatements) => Promise<void>,
+  ): Promise<void> {
+    const transaction = transactionOf(tx as ClientInternals);
+    if (!transaction) throw wrongClient('prismaAdapter', NEEDS);
+    const own = { ...transaction };
+    let isWrapped = false;
+    this.#guards.set(own, (send) => ((isWrapped = true), send()));
+    this.#guards.set(transaction, guard);
+    this.#open.set(transaction.id, guard);
+    const send = async <T>(operation: LazyOperation<T>): Promise<T> => {
+      const result = await operation.requestTransaction(own);
+      // If a later Prisma bypasses the wrapper, the boot must fail.
+      if (!isWrapped) throw wrongClient('prismaAdapter', NEEDS);
+      return result;
+    };
+    const raw: RawStatements = {
+      query: (sql, parameters) => send(this.client.$queryRawUnsafe(sql, ...parameters)),
+      execute: (sql, parameters) => send(this.client.$executeRawUnsafe(sql, ...parameters)),
+    };
+    const part = { over: false };
+    if (onBypass) this.#bypassListeners.set(part, onBypass);
+    try {
+      await (onBypass ? contextChain.run(part, () => work(raw)) : work(raw));
+    } finally {
+      part.over = true;
+      this.#open.delete(transaction.id);
+    }
+  }
+
+  /** Prisma sends the statements of a savepoint itself. The guard has to know of them, to free the records that a rollback undoes. */
+  #nested(client: ClientInternals, run: () => Promise<unknown>): Promise<unknown> {
+    const guard = this.#open.size > 0 ? this.#guardOf(transactionOf(client)) : undefined;
+    if (!guard) return run();
+    const savepoint = `SAVEPOINT prisma_${(this.#savepoints += 1)}`;
+    const report = async (sql: string): Promise<void> => await guard(() => Promise.resolve(), sql);
+    return report(savepoint).then(() =>
+      run().catch(async (error: unknown) => {
+        await report(`ROLLBACK TO ${savepoint}`).catch(() => undefined); // the whole transaction is ending
+        throw error;
+      }),
+    );
+  }
+
+  #guardOf(transaction: Request['transaction']): Guard | undefined {
+    if (transaction?.kind !== 'itx') return undefined;
+    const guard = this.#guards.get(transaction) ?? this.#open.get(transaction.id);
+    if (guard) this.#guards.set(transaction, guard);
+    return guard;
+  }
+
+  #beforeExtensions(
+    client: ClientInternals,
+    given: Request,
+    send: (request: Request) => Promise<unknown>,
+  ): Promise<unknown> {
+    const transaction = given.transaction?.kind === 'batch' ? transactionOf(client) : given.transaction;
+    if (!this.#guardOf(transaction)) return send(given);
+    // Prisma would send tx.$transaction([…]) on another connection, where nothing fences it.
+    if (given.transaction?.kind === 'batch') void given.transaction.lock.then();
+    const request = { ...given, transaction };
+    return client._extensions.isEmpty() ? send(request) : extended.run(request, send, request);
+  }
+
+  async #afterExtensions(
+    { model, action, args, transaction }: Request,
+    send: () => Promise<unknown>,
+  ): Promise<unknown> {
+    const guard = this.#guardOf(transaction);
+    if (guard && model) return guard(send, undefined, READS.test(action) ? 'read' : 'write');
+    if (guard) return guard(send, sqlOf(Array.isArray(args) ? args[0] : args));
+    const fenced = extended.getStore();
+    if (transaction && fenced && fenced.model === model && fenced.action === action) throw movedOut(fenced);
+    if (this.#open.size > 0 && model && !READS.test(action))
+      for (const part of contextChain.parts)
+        if (!part.over) this.#bypassListeners.get(part)?.(`${model}.${action}()`);
+    return send();
+  }
+}
+
+/** Undefined for a client outside an interactive transaction. */
+function transactionOf(client: ClientInternals): InteractiveTransaction | undefined {
+  let found: InteractiveTransaction | undefined;
+  void client._createPrismaPromise((transaction) => ((found = transaction), Promise.resolve())).then();
+  return found;
+}
+
+function movedOut({ model, action }: Request): OutsideTransactionError {
+  return new OutsideTransactionError(
+    `${model ?? 'prisma'}.${action}() was not sent, because a query extension moved it into a transaction of its own, which is not ` +
+      'fenced. Give prismaAdapter() the client without that extension, and send its settings first in db.transaction(), such as ' +
+      "await tx.$executeRaw`SELECT set_config('app.tenant', ${tenant}, true)`.",
+  );
+}

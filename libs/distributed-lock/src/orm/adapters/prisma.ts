@@ -1,0 +1,89 @@
+import type { IsolationLevel } from '../../idempotency/index.js';
+import { type AdapterResult, type TransactionAdapter, wrongClient } from '../adapter.js';
+import { PrismaRequests, type RawStatements } from './prisma-requests.js';
+
+interface PrismaTransactions<Tx> {
+  $transaction(work: (tx: Tx) => Promise<void>, options?: object): Promise<unknown>;
+}
+
+interface DriverAdapterError {
+  readonly cause?: { readonly originalCode?: string };
+}
+
+/** Prisma wraps the error of a statement, but not that of COMMIT. */
+interface PrismaError extends DriverAdapterError {
+  readonly meta?: { readonly driverAdapterError?: DriverAdapterError };
+}
+
+const LEVELS = {
+  'READ UNCOMMITTED': 'ReadUncommitted',
+  'READ COMMITTED': 'ReadCommitted',
+  'REPEATABLE READ': 'RepeatableRead',
+  SERIALIZABLE: 'Serializable',
+} as const;
+
+const MYSQL_CODES: Readonly<Record<string, string>> = {
+  1020: 'ER_CHECKREAD',
+  1062: 'ER_DUP_ENTRY',
+  1205: 'ER_LOCK_WAIT_TIMEOUT',
+  1213: 'ER_LOCK_DEADLOCK',
+  1305: 'ER_SP_DOES_NOT_EXIST',
+};
+/** MySQL cannot prepare SAVEPOINT. MariaDB can. */
+const CANNOT_PREPARE = '1295';
+
+/** Prisma's timeout rolls back in the middle of an operation, whose remaining statements then autocommit. */
+const NO_TIMEOUT_MS = 2 ** 31 - 1;
+
+/**
+ * Runs fenced transactions with Prisma 7. Prisma's transaction `timeout` does not apply to them: `maxHoldMs`
+ * and the idle limit replace it. An operation that a query extension moves into another transaction is rejected.
+ *
+ * @example
+ * const fenced = <Tx>(prisma: Parameters<typeof prismaAdapter<Tx>>[0], database: string) =>
+ *   new FencedDatabase({ adapter: prismaAdapter(prisma), database, locks, keys: ['account:<id>'] });
+ */
+export function prismaAdapter<Tx>(prisma: PrismaTransactions<Tx>): TransactionAdapter<Tx> {
+  const requests = PrismaRequests.of(prisma);
+  return {
+    serverCode,
+    liftsTimeout: true,
+    defaultIsolation: (Object.keys(LEVELS) as IsolationLevel[]).find(
+      (level) => LEVELS[level] === requests.defaultIsolation,
+    ),
+    async transaction(options, work): Promise<void> {
+      const { isolation } = options;
+      await prisma.$transaction(
+        (tx) =>
+          requests.guarding(tx, options, (raw) =>
+            work(tx, (sql, parameters) => sendRaw(raw, sql, parameters)),
+          ),
+        { timeout: NO_TIMEOUT_MS, isolationLevel: isolation && LEVELS[isolation] },
+      );
+    },
+  };
+}
+
+function originalCode(error: unknown): string | undefined {
+  const given = error as PrismaError | undefined;
+  return (given?.meta?.driverAdapterError ?? given)?.cause?.originalCode;
+}
+
+/** Prisma's own codes, such as `P2028`, say nothing about the server. */
+function serverCode(error: unknown): string {
+  const code = originalCode(error) ?? '';
+  return MYSQL_CODES[code] ?? code;
+}
+
+async function sendRaw(raw: RawStatements, sql: string, parameters: unknown[]): Promise<AdapterResult> {
+  try {
+    if (/^\s*(?:SELECT|WITH|SHOW)\b/.test(sql)) return { rows: await raw.query(sql, parameters) };
+    return { rows: [], affectedRows: await raw.execute(sql, parameters) };
+  } catch (cause) {
+    const code = originalCode(cause);
+    if (code === undefined) throw cause;
+    if (code === CANNOT_PREPARE)
+      throw wrongClient('prismaAdapter', 'new PrismaMariaDb(url, { useTextProtocol: true }) on MySQL');
+    throw Object.assign(new Error((cause as Error).message, { cause }), { code: MYSQL_CODES[code] ?? code });
+  }
+}

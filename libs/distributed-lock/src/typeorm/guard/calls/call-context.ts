@@ -1,0 +1,136 @@
+import 'reflect-metadata';
+import { AsyncLocalStorage } from 'node:async_hooks';
+
+import type { QueryRunner } from 'typeorm';
+
+import {
+  contextLeases,
+  globalSlot,
+  handedOverTokens,
+  LockConfigInvalidError,
+  type HandedOverToken,
+  type Lease,
+} from '../../../core/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { ContextSlot } from '../hooks/context-slot.js';
+import type { WriteToken } from '../hooks/guard-expression.js';
+import type { PresumedRow } from '../presumed-rows/presumed-row.js';
+
+/** The locks and handed-over tokens around a call of `unfenced()`. */
+type HeldAround = ReadonlySet<Lease | HandedOverToken>;
+
+const unfencedCalls = (globalSlot<AsyncLocalStorage<HeldAround>>('unfenced').value ??=
+  new AsyncLocalStorage());
+
+/**
+ * Runs `work` without guards. It is for repairs, imports and migrations that no lock protects.
+ *
+ * Each write to a fenced entity is then an event of type `unfenced-write`. If `work` takes a lock, its writes under that lock are guarded.
+ *
+ * @example
+ * await unfenced('nightly import', () => invoices.save(invoice));
+ *
+ * @throws {LockConfigInvalidError} no reason was given
+ */
+export function unfenced<T>(reason: string, work: () => T): T {
+  requireReason(reason);
+  return unfencedCalls.run(new Set(heldHere()), work);
+}
+
+/**
+ * Does what {@link unfenced} does, for a method.
+ *
+ * @example
+ * class Imports {
+ *   @ Unfenced('nightly import')
+ *   async run(): Promise<void> {
+ *     await invoices.save(invoice);
+ *   }
+ * }
+ *
+ * @throws {LockConfigInvalidError} no reason was given
+ */
+export function Unfenced(reason: string): MethodDecorator {
+  requireReason(reason);
+  return (_target, _name, descriptor: PropertyDescriptor) => {
+    const original = descriptor.value as (...args: unknown[]) => unknown;
+    descriptor.value = inTheShapeOf(original, function (this: unknown, ...args: unknown[]) {
+      return unfenced(reason, () => original.apply(this, args));
+    });
+  };
+}
+
+/** True inside of `unfenced()`, except under a lock that was taken there. */
+export function isUnfenced(): boolean {
+  const heldAround = unfencedCalls.getStore();
+  return heldAround !== undefined && heldHere().every((one) => heldAround.has(one));
+}
+
+/** True when a write to this entity is refused here unless it carries a token. */
+export function demandsToken({ unfencedWrites }: FencedEntity): boolean {
+  return unfencedWrites === 'refuse' && !isUnfenced();
+}
+
+function heldHere(): readonly (Lease | HandedOverToken)[] {
+  return [...contextLeases(), ...handedOverTokens()];
+}
+
+function requireReason(reason: unknown): void {
+  if (typeof reason === 'string' && reason.trim() !== '') return;
+  throw new LockConfigInvalidError('unfenced() needs a reason, which documents why the write is safe.');
+}
+
+/** Name, length and metadata stay, so that other decorators see the method they expect. */
+function inTheShapeOf<F extends (...args: unknown[]) => unknown>(original: object, wrapper: F): F {
+  for (const property of ['name', 'length']) {
+    Object.defineProperty(wrapper, property, { ...Object.getOwnPropertyDescriptor(original, property) });
+  }
+  for (const key of Reflect.getOwnMetadataKeys(original) as unknown[]) {
+    Reflect.defineMetadata(key, Reflect.getOwnMetadata(key, original), wrapper);
+  }
+  return wrapper;
+}
+
+/** A call of `save()`, `remove()`, `softRemove()` or `recover()`, with all its cascades. */
+export interface PersistCall {
+  /** What the method was given. */
+  readonly rows: readonly object[];
+  /** From `save(row, { data: { expectedLockToken } })`. */
+  readonly expectedLockToken: number | undefined;
+  /** Handed-over tokens that its writes carry. An error names them. */
+  readonly handedOver: WriteToken[];
+  /** Stamps that are still to be sent, each before the statement that it is for. */
+  readonly stamps: Stamp[];
+  /** The rows whose writes have got a guard. */
+  readonly guardedRows: Set<object>;
+  /** Set if this is the attempt to save one row with one statement. */
+  readonly presumed?: PresumedRow | undefined;
+}
+
+/**
+ * An UPDATE that writes only the token onto a row: `UPDATE "invoice" SET "lockToken" = <guard> WHERE "id" = 7`.
+ *
+ * It is sent just before a statement that has no room for a guard, such as DELETE, and in the same transaction. If the guard refuses the
+ * stamp, the other statement is never sent.
+ */
+export interface Stamp {
+  /** The entity whose row is stamped. */
+  readonly entity: FencedEntity;
+  /** The table that the other statement writes, as TypeORM spells its path: that of the entity, or a junction table. */
+  readonly table: string;
+  /** What the other statement does. */
+  readonly verb: 'DELETE' | 'UPDATE' | 'INSERT';
+  /** Sends the UPDATE. */
+  run(runner: QueryRunner): Promise<void>;
+}
+
+/** Not in the `data` of the query runner: on SQLite all calls share one runner, and would see each other's. */
+const persistCalls = new ContextSlot<PersistCall>();
+
+export function currentPersistCall(): PersistCall | undefined {
+  return persistCalls.getStore();
+}
+
+export function runPersistCall<T>(call: PersistCall, work: () => T): T {
+  return persistCalls.run(call, work);
+}

@@ -1,0 +1,73 @@
+import type { QueryRunner } from 'typeorm';
+
+import { CallSite } from '../hooks/call-site.js';
+import { ContextSlot } from '../hooks/context-slot.js';
+import type { WriteToken } from '../hooks/guard-expression.js';
+import type { StatementBuilder } from '../hooks/typeorm-hooks.js';
+
+/** One write as the application made it, such as `save()` or `update()`. It may take several statements. */
+export class WriteCall {
+  readonly site: CallSite;
+  /** A call counts once for each kind of violation, however many rows and statements it has. */
+  readonly reported = new Set<string>();
+  /** The multi-key locks whose fences an earlier guard of this call has checked. */
+  readonly checkedLocks = new Set<object>();
+  over = false;
+  /** True when the call failed. */
+  rolledBack = false;
+
+  /**
+   * @param path the method, e.g. `save()`
+   * @param entity the name of the entity that it was called for
+   */
+  constructor(
+    readonly path: string,
+    entity = '',
+  ) {
+    this.site = new CallSite({ operation: path, entity });
+  }
+
+  async run<T>(work: () => Promise<T>, statement?: WriteStatement): Promise<T> {
+    try {
+      return await this.join(work, statement);
+    } catch (error) {
+      this.rolledBack = true;
+      throw error;
+    } finally {
+      this.over = true;
+    }
+  }
+
+  /** Runs one statement of a call that is in progress. */
+  join<T>(work: () => T, statement?: WriteStatement): T {
+    return current.run({ call: this, statement }, work);
+  }
+}
+
+/** A query builder that is being executed. */
+export interface WriteStatement {
+  readonly builder: StatementBuilder;
+  /** Reads that run just before the statement, and report what is not enforced. */
+  readonly probes: ((runner: QueryRunner) => Promise<void>)[];
+  runner?: QueryRunner;
+  sql?: string;
+  /** The tokens that its guard checks, if it selects its rows by criteria. */
+  tokens?: readonly WriteToken[];
+  /** Called when the database has evaluated its guard for a row. */
+  onGuardPassed?: () => void;
+  /** Run after it has succeeded, in its transaction. They stamp the rows that did not exist before it. */
+  lateStamps?: (() => Promise<unknown>)[];
+  /** True when the policy has already decided that the statement may run without a guard. */
+  exempt?: boolean;
+}
+
+const current = new ContextSlot<{ call: WriteCall; statement: WriteStatement | undefined }>();
+
+export function currentWriteCall(): WriteCall | undefined {
+  const call = current.getStore()?.call;
+  return call?.over ? undefined : call;
+}
+
+export function currentStatement(): WriteStatement | undefined {
+  return current.getStore()?.statement;
+}

@@ -1,0 +1,240 @@
+import type { DataSource, QueryRunner } from 'typeorm';
+
+import {
+  type Lease,
+  LockConfigInvalidError,
+  LockInsideTransactionError,
+  type LockService,
+  nextMoment,
+  type OuterTransaction,
+  StoreUnavailableError,
+  type TokenCheck,
+} from '../../../core/index.js';
+import {
+  fenceTableSql,
+  DatabaseFence,
+  isMissingTable,
+  type StaleSessions,
+  type TenantKeys,
+} from '../../../sql/fence/index.js';
+import { type Dialect, driverCode, isTransient, createOnce } from '../../../sql/index.js';
+import { LOCK_FIRST } from '../../../sql/transaction/index.js';
+import { databaseOf } from '../../database/index.js';
+import { type FencedEntity } from '../../fence/index.js';
+import { unguarded } from '../connection/driver-query.js';
+import type { WriteToken } from '../hooks/guard-expression.js';
+import type { Refusals } from '../policy/violations.js';
+import { OuterTransactions } from '../resume/outer-transactions.js';
+import { DataSourceResumeRules, PASS_MANAGER, type ResumeOptions } from '../resume/resume-rules.js';
+import type { IdleLimits } from '../transactions/idle-transactions.js';
+import type { Transaction, Transactions } from '../transactions/transactions.js';
+import { SelfTest } from './self-test.js';
+
+/** How long one step at boot may take. */
+const STEP_MS = 5_000;
+/** PostgreSQL's code for a statement that follows a failed one in its transaction. */
+const IN_FAILED_TRANSACTION = '25P02';
+
+interface DataSourceFenceOptions extends ResumeOptions {
+  readonly dataSource: DataSource;
+  readonly dialect: Dialect;
+  /** The table `lock_fence`, as it is written in SQL. */
+  readonly fenceTable: string;
+  readonly entities: readonly FencedEntity[];
+  readonly locks: LockService;
+  readonly tenantKeys: TenantKeys;
+  readonly refusals: Refusals;
+  readonly transactions: Transactions;
+  readonly idleLimits: IdleLimits;
+  readonly staleSessions: StaleSessions;
+  /** True: the fence is raised before the body of the lock runs. False: before its first statement here. */
+  readonly onAcquire: boolean;
+  /** Called with each lease that protects rows of this DataSource. */
+  readonly onConcern: (lease: Lease) => void;
+}
+
+/** The fence of a DataSource. It adds what the write guard knows about entities and open transactions. */
+export class DataSourceFence extends DatabaseFence<FencedEntity> {
+  readonly resumeRules: DataSourceResumeRules;
+  readonly outer: OuterTransactions;
+  readonly #selfTest: SelfTest;
+
+  constructor(private readonly options: DataSourceFenceOptions) {
+    super({
+      ...options,
+      database: databaseOf(options.dataSource),
+      isOpen: () => options.dataSource.isInitialized,
+      creator: 'await createLockTables(runner)',
+    });
+    this.resumeRules = new DataSourceResumeRules(options.dataSource, options.transactions, options);
+    this.outer = new OuterTransactions(
+      options.dialect,
+      options.transactions,
+      this.resumeRules.guesses,
+      (lease) => this.upSince(lease),
+    );
+    this.#selfTest = new SelfTest({ ...options, rows: this.rows });
+  }
+
+  barOpenTransactions<T>(key: string, work: () => Promise<T>): Promise<T> {
+    return this.options.transactions.barOpen(key, work);
+  }
+
+  outerTransactions(): readonly OuterTransaction[] {
+    return this.options.transactions.outerOfCall();
+  }
+
+  /**
+   * Pins the fence: nobody can raise it until the transaction of `runner` has ended. So no next owner begins before that.
+   *
+   * @throws {FencedOutError} there is a newer owner; the transaction will not commit
+   * @throws {LockInsideTransactionError} the snapshot of the transaction is older than the lock
+   */
+  async pin(runner: QueryRunner, lease: Lease): Promise<void> {
+    const { transactions } = this.options;
+    await this.upFor([lease]);
+    await this.outer.requireFresh(runner, lease, lease.template);
+    transactions.cameUnder(runner, lease);
+    const transaction = transactions.of(runner);
+    if (transaction) transaction.isPinned = true;
+    const refusal = await this.tryPin(runner, lease);
+    if (!refusal) return;
+    transactions.doom(runner, refusal);
+    throw refusal;
+  }
+
+  /**
+   * Asks the fence in a statement of its own. It is for calls that found nothing to write, and so sent no guard.
+   *
+   * @throws {FencedOutError} there is a newer owner; the transaction of `runner` will not commit
+   */
+  async requireNewest(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    { mayBeRolledBack = false } = {},
+  ): Promise<void> {
+    const { transactions, refusals } = this.options;
+    transactions.checkPlace(runner, entity, tokens);
+    for (const writeToken of tokens) {
+      if (writeToken.lease) await this.outer.requireFresh(runner, writeToken.lease, entity);
+      const fence = await this.rows.read(runner, writeToken.qualifiedKey);
+      const isOwner = writeToken.ownerId === null || fence?.ownerId === writeToken.ownerId;
+      if (isOwner && fence?.token === writeToken.token) continue;
+      if (mayBeRolledBack && writeToken.lease && (fence?.token ?? 0) < writeToken.token) continue;
+      const refusal = refusals.stale(entity, writeToken);
+      transactions.doom(runner, refusal);
+      await refusals.told;
+      throw refusal;
+    }
+  }
+
+  /**
+   * As {@link requireNewest}, after a write of the application that changed nothing. Another branch of a `Promise.all()` may fail the
+   * transaction before the check is sent. The write then keeps its own result.
+   */
+  async checkEmptyWrite(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+  ): Promise<void> {
+    // On SQLite, the ROLLBACK also undoes a fence that was raised inside the transaction. A lower token shows no newer owner.
+    const mayBeRolledBack = this.options.dialect === 'sqlite';
+    await this.requireNewest(runner, entity, tokens, { mayBeRolledBack }).catch((error: unknown) => {
+      const isReleased = (error as Error).name === 'QueryRunnerAlreadyReleasedError';
+      if (!isReleased && driverCode(error) !== IN_FAILED_TRANSACTION) throw error;
+    });
+  }
+
+  /**
+   * Runs the self-test. With `synchronize: true` it creates the table first.
+   *
+   * @throws {LockConfigInvalidError} the database does not refuse stale writes
+   */
+  async proveAtBoot(): Promise<void> {
+    const { dataSource, entities } = this.options;
+    const [entity] = entities;
+    if (!entity) return;
+    const { synchronize } = dataSource.options;
+    if (synchronize) await createOnce(this.database, fenceTableSql(this.database)).catch(() => undefined); // it may be there already
+    await this.#selfTest.passed().catch((error: unknown) => {
+      throw isMissingTable(error) ? noFenceTable(entity, error) : error;
+    });
+    // While you develop, the next start may keep its locks elsewhere. In production that is a move, with steps of its own.
+    if (synchronize)
+      await this.own.run(STEP_MS, (session) =>
+        this.rows.forgetOtherStores(session, this.options.locks.storeIds),
+      );
+  }
+
+  override async close(): Promise<void> {
+    await super.close();
+    this.options.transactions.close();
+  }
+
+  protected verify(): Promise<void> {
+    return this.#selfTest.passed();
+  }
+
+  protected reportStale(entity: FencedEntity, token: TokenCheck): Promise<unknown> {
+    this.options.refusals.tellStale(entity, { ...token, ownerId: null, lease: null });
+    return this.options.refusals.told;
+  }
+
+  protected override raiseNow(lease: Lease, timeoutMs: number): Promise<void> {
+    const outer = this.options.dialect === 'sqlite' ? this.options.transactions.current() : undefined;
+    if (outer?.isPassed) return this.#raiseInside(outer, lease);
+    return super.raiseNow(lease, timeoutMs).catch((error: unknown) => {
+      throw this.#explainedRaise(lease, error);
+    });
+  }
+
+  /**
+   * On SQLite an open transaction is the only writer, so it has to raise the fence itself. All calls share its query runner, so only a
+   * passed manager shows that the call belongs to it.
+   */
+  async #raiseInside({ runner, end }: Transaction, lease: Lease): Promise<void> {
+    const session = unguarded(runner);
+    if (!(await this.rows.raise(session, lease))) throw await this.rejection(session, lease);
+    this.raisedAt.set(lease, nextMoment());
+    end.join(nextMoment()).defer({
+      beforeCommit: () => undefined,
+      settle: (outcome) => Promise.resolve(void (outcome === 'committed' || this.raisedAt.delete(lease))),
+    });
+    this.emitRaised(lease);
+  }
+
+  /** SQLite has one writer for the whole file. So the fence of a lock that is taken inside a transaction waits for that transaction. */
+  #explainedRaise(lease: Lease, error: unknown): unknown {
+    const { dataSource, dialect, transactions } = this.options;
+    if (dialect !== 'sqlite' || !isTransient(error)) return error;
+    if (transactions.current()) return transactionOpen(lease, error);
+    return transactions.of(dataSource.createQueryRunner()) ? connectionBusy(lease, error) : error;
+  }
+}
+
+function transactionOpen({ key, store }: Lease, cause: unknown): LockInsideTransactionError {
+  return new LockInsideTransactionError(
+    `"${key}" was requested inside a transaction, which is the only writer of SQLite, so its fence could not be raised. The work did ` +
+      'not start. Pass the manager of the transaction to the locked method, or as withLock(key, { transaction: manager }, …). Or change ' +
+      `the order. ${LOCK_FIRST}`,
+    { key, store, cause },
+  );
+}
+
+/** The transaction may be that of another call, and then a retry succeeds. */
+function connectionBusy({ key, store }: Lease, cause: unknown): StoreUnavailableError {
+  return new StoreUnavailableError(
+    `The fence of "${key}" could not be raised, because an open transaction of this process is the only writer of SQLite. The work did ` +
+      `not start. If this call belongs to that transaction, ${PASS_MANAGER}. Otherwise try again.`,
+    { key, store, cause },
+  );
+}
+
+function noFenceTable({ name }: FencedEntity, cause: unknown): LockConfigInvalidError {
+  return new LockConfigInvalidError(
+    `${name} is fenced, and its database has no table lock_fence, so stale writes could not be rejected. Create the table in a migration: ` +
+      'await createLockTables(runner). With synchronize: true it is created at boot.',
+    { cause },
+  );
+}

@@ -1,0 +1,116 @@
+import { randomBytes } from 'node:crypto';
+
+import type { DataSource, QueryRunner } from 'typeorm';
+
+import { LockConfigInvalidError, lockKey } from '../../../core/index.js';
+import type { FenceRows } from '../../../sql/fence/index.js';
+import { type Dialect, quoteName, rowsMatched } from '../../../sql/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { type GuardedRow, GuardExpressions, type WriteToken } from '../hooks/guard-expression.js';
+import type { IdleLimits } from '../transactions/idle-transactions.js';
+import type { Transactions } from '../transactions/transactions.js';
+import { unmetRequirements } from './table-requirements.js';
+
+interface SelfTestOptions {
+  readonly dataSource: DataSource;
+  readonly dialect: Dialect;
+  readonly entities: readonly FencedEntity[];
+  readonly rows: FenceRows;
+  readonly fenceTable: string;
+  readonly idleLimits: IdleLimits;
+  readonly transactions: Pick<Transactions, 'policy'>;
+}
+
+const { template } = lockKey('lock self-test:<id>');
+
+/** Rolls the test back, and is no error. */
+class Undone extends Error {}
+
+/**
+ * Tests at boot that this database rejects stale writes.
+ *
+ * Real guards must evaluate to NULL for stale tokens, and each token column must be NOT NULL. Checking the two separately needs no failing
+ * statement, which would show as an error in logs and traces. The fence row is rolled back.
+ */
+export class SelfTest {
+  #passed: Promise<void> | undefined;
+
+  constructor(private readonly options: SelfTestOptions) {}
+
+  /**
+   * Runs the test if it has not passed yet.
+   *
+   * @throws {LockConfigInvalidError} a stale write passed, or a table or session cannot be guarded; says what was seen
+   */
+  passed(): Promise<void> {
+    this.#passed ??= this.#run().catch((error: unknown) => {
+      this.#passed = undefined;
+      throw error;
+    });
+    return this.#passed;
+  }
+
+  async #run(): Promise<void> {
+    const { dataSource, dialect, entities, idleLimits, transactions } = this.options;
+    if (entities.length === 0) return;
+    const unmet = await unmetRequirements(dataSource, dialect, entities);
+    for (const { problem, isFatal } of unmet) if (isFatal) refuse(problem);
+    for (const { problem } of unmet) transactions.policy.checkSetup(() => refuse(problem));
+    await idleLimits.tryOut(dataSource);
+    // Guards cannot be evaluated then, but observing still needs the table.
+    if (unmet.length > 0) return void (await this.options.rows.read(dataSource, 'lock self-test'));
+    const undone = new Undone();
+    await dataSource.manager
+      .transaction(async (manager) => {
+        await evaluateGuards(this.options, manager.queryRunner as QueryRunner);
+        throw undone;
+      })
+      .catch((error: unknown) => {
+        if (error !== undone) throw error;
+      });
+  }
+}
+
+const ROW: GuardedRow = {
+  template,
+  keyColumns: [{ databaseName: 'id', type: 'varchar' }],
+  tokenColumn: { databaseName: 'lock_token' },
+};
+
+async function evaluateGuards(
+  { dialect, fenceTable, rows }: SelfTestOptions,
+  runner: QueryRunner,
+): Promise<void> {
+  // A random key, so that no other process waits for its fence row.
+  const id = randomBytes(16).toString('hex');
+  const key = `lock self-test:${id}`;
+  const current = { key, qualifiedKey: key, token: 2, ownerId: 'new', lease: null };
+  if (!(await rows.raise(runner, { ...current, storeId: 'self-test' })))
+    refuse('a fence could not be raised for a new key');
+
+  const guards = new GuardExpressions(dialect, fenceTable);
+  const update = (change: Partial<WriteToken>): string => guards.forUpdate(ROW, [{ ...current, ...change }]);
+  const staleWrites = Object.entries({
+    'with an outdated token': update({ token: 1 }),
+    'of another owner with the same token': update({ ownerId: 'old' }),
+    'to the row of another lock': update({ key: `${key}0` }),
+    'that inserts a row with an outdated token': guards.forInsert({ ...current, token: 1 }),
+  });
+  const columns = [`${update({})} AS newest`, ...staleWrites.map(([, guard], i) => `${guard} AS stale_${i}`)];
+  const [values = {}] = (await runner.query(
+    `SELECT ${columns.join(', ')} FROM (SELECT '${id}' AS id, 0 AS lock_token) AS lock_self_test`,
+  )) as Readonly<Record<string, unknown>>[];
+  if (Number(values['newest']) !== current.token) refuse('a write by the newest owner was rejected');
+  const [accepted] = staleWrites.find((_, i) => values[`stale_${i}`] !== null) ?? [];
+  if (accepted) refuse(`a write ${accepted} was accepted`);
+
+  const touch = `UPDATE ${fenceTable} SET token = token WHERE ${quoteName(dialect, 'key')} = '${key}'`;
+  const matched = rowsMatched(await runner.query(touch, undefined, true));
+  if (matched !== 1) refuse(`a write that changes nothing matched ${String(matched)} rows instead of 1`);
+}
+
+function refuse(seen: string): never {
+  throw new LockConfigInvalidError(
+    `This database does not guard: ${seen}. An enforcing guard grants no lock for its entities until that is fixed.`,
+  );
+}

@@ -1,0 +1,53 @@
+import type { DataSource } from 'typeorm';
+
+import type { Dialect } from '../../../sql/index.js';
+import { type FencedEntity, readTokenStorages, type TokenStorage } from '../../fence/index.js';
+
+export interface UnmetRequirement {
+  readonly problem: string;
+  /** True if writes would fail in observing mode too. */
+  readonly isFatal: boolean;
+}
+
+/** Says why tables or sessions cannot be guarded, and warns of views that cannot be checked. Tables that do not exist yet are skipped. */
+export async function unmetRequirements(
+  dataSource: DataSource,
+  dialect: Dialect,
+  entities: readonly FencedEntity[],
+): Promise<readonly UnmetRequirement[]> {
+  const unmet: UnmetRequirement[] = [];
+  if (dialect === 'mysql') {
+    const [{ mode }] = await dataSource.query<[{ mode: string }]>('SELECT @@SESSION.sql_mode AS mode');
+    const problem = `the sql_mode of its sessions is '${mode}', under which it corrects values that it must reject. Add STRICT_TRANS_TABLES`;
+    if (!mode.includes('STRICT_')) unmet.push({ problem, isFatal: false });
+  }
+  for (const storage of await readTokenStorages(dataSource, dialect, entities)) {
+    if (storage.state === 'unknown') warnOfView(storage);
+    const problem = problemOf(storage);
+    if (problem) unmet.push({ problem, isFatal: storage.state === 'missing' });
+  }
+  return unmet;
+}
+
+function problemOf({ table, column, state, unsafeEngine }: TokenStorage): string | null {
+  if (unsafeEngine)
+    return (
+      `table ${table} has the engine ${unsafeEngine}, which has no transactions and keeps part of a rejected statement. ` +
+      `Run ALTER TABLE ${table} ENGINE = InnoDB`
+    );
+  if (state === 'missing')
+    return `table ${table} has no column ${column}. Add it in a migration, with addLockTokenColumn()`;
+  if (state !== 'nullable') return null;
+  return (
+    `column ${column} of table ${table} takes NULL, so it cannot reject a stale write. Make it ` +
+    'bigint NOT NULL DEFAULT 0, as addLockTokenColumn() does'
+  );
+}
+
+function warnOfView({ table, column }: TokenStorage): void {
+  process.emitWarning(
+    `The guard cannot see where the view ${table} stores its column ${column}. A stale write is rejected only if each write passes ` +
+      'that value on to a NOT NULL column. Check that, or map the entity to the table.',
+    { type: 'LockOptions', code: 'LOCK_CONFIG_INVALID' },
+  );
+}

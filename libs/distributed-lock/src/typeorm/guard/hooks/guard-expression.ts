@@ -1,0 +1,342 @@
+import { randomBytes } from 'node:crypto';
+import { isDate } from 'node:util/types';
+
+import { type Lease, matchKey, spellingsOf } from '../../../core/index.js';
+import {
+  asBinaryText,
+  type Dialect,
+  driverCode,
+  quoteName,
+  storedKey,
+  textLiteral,
+} from '../../../sql/index.js';
+import { type ColumnMetadata, type FencedEntity, tokenStorageOf } from '../../fence/index.js';
+import type { PreparedStatements } from './prepared-statements.js';
+
+/** The token that a write carries, and whose it is. */
+export interface WriteToken {
+  readonly key: string;
+  readonly qualifiedKey: string;
+  readonly token: number;
+  /** Null when the token was handed over: then nobody here knows its owner. */
+  readonly ownerId: string | null;
+  /** Null when the token was handed over: then somebody else has the lease. */
+  readonly lease: Lease | null;
+  /** The locks that were taken together with this one. The write needs them, too. */
+  readonly beside?: readonly WriteToken[];
+}
+
+export function writeTokenOf(lease: Lease): WriteToken {
+  const { key, qualifiedKey, token, ownerId } = lease;
+  return { key, qualifiedKey, token, ownerId, lease };
+}
+
+type GuardedColumn = Pick<ColumnMetadata, 'databaseName' | 'type'>;
+
+/** What a guard has to know of a table. */
+export interface GuardedRow extends Pick<FencedEntity, 'template'> {
+  readonly keyColumns: readonly GuardedColumn[];
+  readonly tokenColumn: Pick<ColumnMetadata, 'databaseName'>;
+}
+
+/** Rows by primary key, as text. */
+export interface RowList {
+  readonly columns: readonly GuardedColumn[];
+  readonly values: readonly (readonly string[])[];
+}
+
+interface UpdateOptions {
+  /** These rows pass without a token. */
+  readonly newRows?: RowList;
+  /** True: rows that none of the locks protects pass, and keep their token. */
+  readonly otherRowsPass?: boolean;
+  /** Precedes each column, e.g. `"invoice".`. */
+  readonly qualifier?: string;
+}
+
+/** Writes a value into a guard: as a literal, or as a parameter of the statement. */
+interface ValueWriter {
+  readonly text: (value: string) => string;
+  readonly token: (value: number) => string;
+}
+
+/** Makes the `WHEN … THEN …` of a guard. */
+type Cases = (values: ValueWriter) => string;
+
+/** A longer statement is not worth preparing. */
+const MOST_PREPARED_PARAMETERS = 1_000;
+/** The limits of the servers. mysql2 fills in parameters on the client. */
+const MOST_PARAMETERS: Readonly<Record<Dialect, number>> = {
+  postgres: 65_535,
+  sqlite: 32_766,
+  mysql: Infinity,
+};
+
+/**
+ * Writes the guards: the SQL that gives the token column its value. {@link GuardExpressions.forUpdate} has an example.
+ *
+ * A guard is the token while the database agrees, and NULL otherwise. The column refuses NULL, and with it the whole statement.
+ *
+ * Each guard begins with a comment that has a random number in it. By this mark we tell statements with a guard from those without.
+ */
+export class GuardExpressions {
+  readonly #nonce = randomBytes(12).toString('hex');
+  readonly #held = `/*lock_held_${this.#nonce}*/`;
+  readonly #free = `/*lock_free_${this.#nonce}*/`;
+  readonly #unfinished = new RegExp(`NULL/\\*${this.#nonce}_(\\d+)\\*/`, 'g');
+  readonly #literals: ValueWriter;
+  /** The guards of the statement that TypeORM is building. */
+  #building: Cases[] | undefined;
+
+  constructor(
+    private readonly dialect: Dialect,
+    private readonly fenceTable: string,
+    /** PostgreSQL only. */
+    private readonly prepared?: PreparedStatements,
+  ) {
+    this.#literals = { text: (value) => textLiteral(dialect, value), token: String };
+  }
+
+  /**
+   * For rows that are there. With the lock on `invoice:7` and its token 41, on SQLite:
+   *
+   * ```sql
+   * CASE WHEN CAST("id" AS TEXT) COLLATE BINARY IN ('7')     -- the lock protects this row
+   *       AND "lockToken" <= 41                              -- no newer owner has written the row
+   *       AND (SELECT "token" = 41 AND "owner_id" = '5c3dfac6…'
+   *              FROM "lock_fence" WHERE "key" = 'invoice:7') -- no newer owner has the lock
+   *      THEN 41 END
+   * ```
+   *
+   * Several tokens make several WHENs. The database then finds the lock that protects each row.
+   */
+  forUpdate(
+    entity: GuardedRow,
+    tokens: readonly WriteToken[],
+    { newRows, otherRowsPass, qualifier = '' }: UpdateOptions = {},
+  ): string {
+    const column = qualifier + this.#name(entity.tokenColumn.databaseName);
+    return this.#guard(this.#held, (values) => {
+      const hasKey = ({ key }: WriteToken): string =>
+        this.#columnsAre(
+          entity.keyColumns,
+          (matchKey(entity.template, key) ?? []).map(spellingsOf),
+          values,
+          qualifier,
+        );
+      const isNew = newRows?.values.map((parts) =>
+        this.#columnsAre(
+          newRows.columns,
+          parts.map((part) => [part]),
+          values,
+          qualifier,
+        ),
+      );
+      return [
+        ...(isNew ?? []).map((condition) => `WHEN ${condition} THEN ${column}`),
+        ...this.#unlessAllAreHeld(tokens, values),
+        ...tokens.map(
+          (one) =>
+            `WHEN ${hasKey(one)} AND ${column} <= ${values.token(one.token)} AND ${this.#fenceIs(one, values)} THEN ${values.token(one.token)}`,
+        ),
+        ...(otherRowsPass ? [...tokens.map((one) => `WHEN ${hasKey(one)} THEN NULL`), `ELSE ${column}`] : []),
+      ].join(' ');
+    });
+  }
+
+  /** Checks nothing, and leaves the token of the row as it is. */
+  unchanged({ tokenColumn }: GuardedRow, qualifier = ''): string {
+    return `${this.#free}${qualifier}${this.#name(tokenColumn.databaseName)}`;
+  }
+
+  /** For a new row whose lock is held. */
+  forInsert(writeToken: WriteToken): string {
+    return this.#guard(this.#held, (values) =>
+      [
+        ...this.#unlessAllAreHeld([writeToken], values),
+        `WHEN ${this.#fenceIs(writeToken, values)} THEN ${values.token(writeToken.token)}`,
+      ].join(' '),
+    );
+  }
+
+  /** For a new row whose lock is not held. It passes as long as nobody has locked one of these keys. */
+  forFreeInsert(qualifiedKeys: readonly string[]): string {
+    return this.#guard(this.#free, ({ text }) => {
+      const keys = qualifiedKeys.map((key) => text(storedKey(key))).join(', ');
+      return `WHEN NOT EXISTS (SELECT 1 FROM ${this.fenceTable} WHERE ${this.#name('key')} IN (${keys})) THEN 0`;
+    });
+  }
+
+  /** For a new row whose key the database makes. Nobody can have locked it, so there is nothing to ask. */
+  forGeneratedKey(): string {
+    return `${this.#free} 0`;
+  }
+
+  /** `held`: the statement has a guard with a token. `free`: it inserts rows without one. Null: it has no guard. */
+  markIn(sql: string): 'held' | 'free' | null {
+    if (sql.includes(this.#held)) return 'held';
+    return sql.includes(this.#free) ? 'free' : null;
+  }
+
+  /**
+   * Runs `build`, with which TypeORM builds a statement, and puts the guards into its result.
+   *
+   * They are not put in earlier because TypeORM searches the whole text, word by word, while it builds. Until then each guard is a single
+   * word that means NULL, so the database would refuse a statement that was sent without them.
+   *
+   * @param parameters the named parameters of the statement; those of the guards are added
+   */
+  buildGuarded(build: () => string, parameters: Record<string, unknown>): string {
+    const around = this.#building;
+    const guards: Cases[] = (this.#building = []);
+    try {
+      const built = build();
+      return guards.length === 0 ? built : this.#finish(built, guards, parameters);
+    } finally {
+      this.#building = around;
+    }
+  }
+
+  #guard(mark: string, cases: Cases): string {
+    if (!this.#building) return `${mark} ${this.#case(cases(this.#literals))}`;
+    return `${mark}NULL/*${this.#nonce}_${this.#building.push(cases) - 1}*/`;
+  }
+
+  /** With parameters, no key appears in the SQL of logs and traces, and the text is the same under every lock. */
+  #finish(sql: string, guards: readonly Cases[], parameters: Record<string, unknown>): string {
+    const given = Object.values(parameters).flat();
+    const own: [name: string, value: unknown][] = [];
+    const values = parameterWriter(this.dialect, (value) => {
+      const name = `lock_guard_${own.length}`;
+      own.push([name, value]);
+      return `:${name}`;
+    });
+    const isPrepared = guards.length === 1 && given.length < MOST_PREPARED_PARAMETERS && !given.some(isDate);
+    const guarded = this.#put(guards, values, sql, isPrepared ? this.prepared?.mark : '');
+    // mysql2 may take a question mark in the application's own SQL for a placeholder.
+    const isAmbiguous = this.dialect === 'mysql' && sql.includes('?');
+    if (isAmbiguous || given.length + own.length > MOST_PARAMETERS[this.dialect])
+      return this.#put(guards, this.#literals, sql);
+    for (const [name, value] of own) parameters[name] = value;
+    return guarded;
+  }
+
+  #put(guards: readonly Cases[], values: ValueWriter, sql: string, mark = ''): string {
+    return sql.replace(
+      this.#unfinished,
+      (_unfinished, index: string) => mark + this.#case((guards[Number(index)] as Cases)(values)),
+    );
+  }
+
+  /** @param spellings for each column, the texts that it may have */
+  #columnsAre(
+    columns: readonly GuardedColumn[],
+    spellings: readonly (readonly string[])[],
+    values: ValueWriter,
+    qualifier: string,
+  ): string {
+    const conditions = spellings.map((texts, i) => {
+      const column = columns[i] as GuardedColumn;
+      const isNumber = this.dialect !== 'postgres' && isBoolean(column);
+      const stored = isNumber ? [String(Number(texts.includes('true')))] : texts;
+      return `${asBinaryText(this.dialect, qualifier + this.#name(column.databaseName))} IN (${stored.map(values.text).join(', ')})`;
+    });
+    return conditions.join(' AND ') || 'TRUE';
+  }
+
+  /** The share lock waits for a newer owner whose token is not committed yet. A plain read would not see that one. */
+  #fenceIs({ qualifiedKey, ownerId, token }: WriteToken, values: ValueWriter): string {
+    const isToken = `${this.#name('token')} = ${values.token(token)}`;
+    const isOwner = ownerId === null ? '' : ` AND ${this.#name('owner_id')} = ${values.text(ownerId)}`;
+    const isKey = `${this.#name('key')} = ${values.text(storedKey(qualifiedKey))}`;
+    return `(SELECT ${isToken}${isOwner} FROM ${this.fenceTable} WHERE ${isKey}${SHARE_LOCK[this.dialect]})`;
+  }
+
+  /** One `WHEN` for each lock that was taken together with those of `tokens`. SQLite would reject a chain of 1,000 `AND`s. */
+  #unlessAllAreHeld(tokens: readonly WriteToken[], values: ValueWriter): readonly string[] {
+    const beside = [...new Set(tokens.map((one) => one.beside ?? []))].flat();
+    if (beside.length === 0) return [];
+    const each = new Map(beside.map((one) => [one.qualifiedKey, one]));
+    return [...each.values()].map((one) => `WHEN ${this.#fenceIs(one, values)} IS NOT TRUE THEN NULL`);
+  }
+
+  #case(cases: string): string {
+    return `CASE ${this.dialect === 'mysql' ? `${UNLESS_STRICT} ` : ''}${cases} END`;
+  }
+
+  #name(name: string): string {
+    return quoteName(this.dialect, name);
+  }
+}
+
+const SHARE_LOCK: Readonly<Record<Dialect, string>> = {
+  postgres: ' FOR SHARE',
+  sqlite: '',
+  mysql: ' LOCK IN SHARE MODE',
+};
+
+function parameterWriter(dialect: Dialect, add: (value: unknown) => string): ValueWriter {
+  // MySQL compares bytes whatever the collation is. For SQLite, TypeORM would write a number into the text.
+  if (dialect === 'mysql') return { text: (value) => add(Buffer.from(value)), token: add };
+  return {
+    text: (value) => `CAST(${add(value)} AS text)`,
+    token: (value) => `CAST(${add(String(value))} AS bigint)`,
+  };
+}
+
+function isBoolean({ type }: GuardedColumn): boolean {
+  return type === Boolean || type === 'boolean' || type === 'bool';
+}
+
+/**
+ * MySQL with an sql_mode that is not strict corrects bad values: NULL becomes 0, and a key that is too long is cut. A guard could not
+ * refuse anything there. So this number overflows, and every guarded write of such a session fails.
+ */
+const UNLESS_STRICT = "WHEN INSTR(@@sql_mode, 'STRICT_') = 0 THEN 18446744073709551615 + 1";
+const OVERFLOW = /18446744073709551615 \+ 1\b/;
+
+/** True when a guard failed because the session of MySQL is not strict. */
+export function isLaxSession(error: unknown): boolean {
+  return driverCode(error) === 'ER_DATA_OUT_OF_RANGE' && OVERFLOW.test(String(error));
+}
+
+/** A NOT NULL column has refused NULL, in the words of PostgreSQL, SQLite and MySQL. */
+const REFUSED_NULL = /^(?:23502|SQLITE_CONSTRAINT_NOTNULL|ER_BAD_NULL_ERROR)$/;
+
+interface RefusedNull {
+  readonly message: string;
+  /** PostgreSQL only. */
+  readonly table?: string;
+  readonly column?: string;
+  /** The domain, if that rejected the value. */
+  readonly dataType?: string;
+  /** The trigger or function that was running. */
+  readonly where?: string;
+}
+
+/** True when the database refused a write because of a NULL. It may be that of a guard, or one of the user's. */
+export function isRefusedNull(error: unknown): boolean {
+  return REFUSED_NULL.test(driverCode(error));
+}
+
+/** True when the NULL was that of a guard: it stood in the token column. */
+export function isAboutToken(entity: FencedEntity, error: unknown): boolean {
+  const { driverError } = error as { readonly driverError: RefusedNull };
+  const { metadata, tokenColumn } = entity;
+  const storage = tokenStorageOf(entity);
+  const { table, column } = storage ?? { table: metadata.tableName, column: tokenColumn.databaseName };
+  // The trigger of a view may write to any table.
+  const isAnyTable = storage?.state === 'unknown';
+  switch (driverCode(error)) {
+    case '23502': {
+      // The error names a partition, and not its parent. If it has no context, the statement itself wrote that table.
+      const isOwnWrite = driverError.where === undefined;
+      if (driverError.dataType !== undefined) return isOwnWrite && driverError.dataType === storage?.domain;
+      return driverError.column === column && (isOwnWrite || isAnyTable || driverError.table === table);
+    }
+    case 'ER_BAD_NULL_ERROR': // names only the column, in a sentence of the server's language
+      return [column, tokenColumn.databaseName].some((name) => driverError.message.includes(`'${name}'`));
+    default:
+      return driverError.message.endsWith(isAnyTable ? `.${column}` : `: ${table}.${column}`);
+  }
+}

@@ -1,0 +1,80 @@
+import { isDate } from 'node:util/types';
+
+import type { ObjectLiteral } from 'typeorm';
+
+import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
+import type { StatementBuilder } from './typeorm-hooks.js';
+
+/** A fenced entity, or a junction table. */
+type HasMetadata = Pick<FencedEntity, 'metadata'>;
+
+/** Undefined for a lazy relation: reading its property would send a query. */
+export function columnValue(column: ColumnMetadata, row: object): unknown {
+  return column.relationMetadata?.isLazy ? undefined : column.getEntityValue(row);
+}
+
+/** The primary key as text, so that `7` and `'7'` are the same row. Undefined if a part is missing or is not a plain value. */
+export function primaryKeyOf({ metadata }: HasMetadata, row: object): readonly string[] | undefined {
+  const parts = metadata.primaryColumns.map((column) => textOf(storedValue(column, row)));
+  return parts.every((part) => part !== undefined) ? parts : undefined;
+}
+
+export function rowIdOf(entity: FencedEntity, row: object): string | undefined {
+  const parts = primaryKeyOf(entity, row);
+  return parts && JSON.stringify([entity.metadata.tablePath, ...parts]);
+}
+
+/** The type of a find operator, such as `moreThan`. Undefined for a plain value. */
+export function operatorOf(value: unknown): string | undefined {
+  const operator = value as { readonly '@instanceof'?: symbol; readonly type?: string } | null | undefined;
+  return operator?.['@instanceof'] && operator.type;
+}
+
+function storedValue(column: ColumnMetadata, row: object): unknown {
+  const value = columnValue(column, row);
+  // TypeORM would transform an operator in place.
+  if (!column.transformer || value == null || operatorOf(value)) return value;
+  try {
+    return column.getEntityValue(row, true);
+  } catch {
+    return undefined; // a query builder's parameter is not in the form that the transformer expects
+  }
+}
+
+function textOf(value: unknown): string | undefined {
+  if (typeof value === 'string') return value;
+  if (typeof value === 'number' || typeof value === 'bigint' || typeof value === 'boolean')
+    return String(value);
+  if (isDate(value)) return value.toJSON();
+  return Buffer.isBuffer(value) ? value.toString('hex') : undefined;
+}
+
+const EQUALS_PARAMETER = /^\s*(?:\w+\.)?["`]?(\w+)["`]?\s*=\s*:(\w+)\s*$/;
+
+/** The criteria of a statement, one for each row. Undefined unless they name their rows by primary key. */
+export function rowsNamedBy(
+  entity: HasMetadata,
+  builder: StatementBuilder,
+): readonly ObjectLiteral[] | undefined {
+  const { whereEntities, wheres, parameters } = builder.expressionMap;
+  if (whereEntities.length > 0)
+    return wheres.length === whereEntities.length && builder.lockCriteria === undefined
+      ? whereEntities
+      : undefined;
+  if (wheres.length !== 1) return undefined;
+  const rows = [builder.lockCriteria].flat().flatMap((criteria): ObjectLiteral[] => {
+    if (typeof criteria !== 'string') return expanded(entity, criteria ?? {});
+    const [, property = '', parameter = ''] = EQUALS_PARAMETER.exec(criteria) ?? [];
+    return [{ [property]: parameters[parameter] }];
+  });
+  return rows.length > 0 && rows.every((row) => primaryKeyOf(entity, row)) ? rows : undefined;
+}
+
+/** TypeORM turns ids into `Equal(id)` or `In(ids)`. */
+function expanded({ metadata }: HasMetadata, criteria: ObjectLiteral): ObjectLiteral[] {
+  const property = metadata.primaryColumns[0]?.propertyName ?? '';
+  const { type, value } = (criteria[property] ?? {}) as { readonly type?: string; readonly value?: unknown };
+  return type === 'in' || type === 'equal'
+    ? [value].flat().map((id) => ({ ...criteria, [property]: id }))
+    : [criteria];
+}

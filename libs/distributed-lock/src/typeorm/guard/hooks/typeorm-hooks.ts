@@ -1,0 +1,139 @@
+import type { DataSource, EntityMetadata, ObjectLiteral, QueryRunner, SelectQueryBuilder } from 'typeorm';
+
+import { MethodLayer, override } from '../../database/index.js';
+
+/** A statement and its parameters, as TypeORM builds them. */
+export type BuiltQuery = [sql: string, parameters: unknown[]];
+
+/** A query builder of TypeORM that writes, with the internal methods that make the parts of its SQL. */
+export interface StatementBuilder {
+  readonly alias: string;
+  readonly expressionMap: {
+    readonly mainAlias?: { readonly hasMetadata: boolean; readonly metadata: EntityMetadata };
+    readonly onUpdate?: { readonly overwrite?: unknown };
+    readonly onIgnore: boolean;
+    readonly updateEntity: boolean;
+    readonly callListeners: boolean;
+    readonly wheres: readonly unknown[];
+    readonly whereEntities: readonly ObjectLiteral[];
+    readonly commonTableExpressions: readonly unknown[];
+    readonly parameters: Record<string, unknown>;
+    valuesSet?: ObjectLiteral | ObjectLiteral[];
+  };
+  /** Our own property: the criteria of the last `where()`. */
+  lockCriteria?: unknown;
+  where(criteria: unknown, parameters?: unknown): this;
+  andWhere(condition: string, parameters: ObjectLiteral): this;
+  execute(): Promise<unknown>;
+  obtainQueryRunner(): QueryRunner;
+  getQuery(): string;
+  getParameters(): ObjectLiteral;
+  getTableName(tablePath: string): string;
+  replacePropertyNamesForTheWholeQuery(sql: string): string;
+  createParameter(value: unknown): string;
+  createWhereExpression(): string;
+  createUpdateExpression(): string;
+  createInsertExpression(): string;
+  getQueryAndParameters(): BuiltQuery;
+  set(values: object): this;
+}
+
+/** What `relation()` returns. */
+export interface RelationBuilder {
+  readonly expressionMap: {
+    readonly relationMetadata: EntityMetadata['relations'][number];
+    readonly of: unknown;
+  };
+  readonly queryRunner: QueryRunner | undefined;
+  add(value: unknown): Promise<void>;
+  remove(value: unknown): Promise<void>;
+  clone(): this;
+  setQueryRunner(runner: QueryRunner): this;
+}
+
+export type WriteMethod = 'update' | 'delete' | 'softDelete' | 'restore' | 'insert';
+
+interface BuilderFollowers {
+  /** Gets a builder that writes, before user code or TypeORM does. */
+  write(builder: StatementBuilder, method: WriteMethod): void;
+  /** Runs a query that loads entities. */
+  read(entities: readonly EntityMetadata[], query: () => Promise<unknown>): Promise<unknown>;
+  /** The result of `getMany()`, if it needs no query. */
+  knownRows(entity: EntityMetadata): Promise<ObjectLiteral[]> | undefined;
+  /** Runs `add()` or `remove()`: `change` does it on the builder that it is given. */
+  relation(
+    builder: RelationBuilder,
+    method: 'add' | 'remove',
+    value: unknown,
+    change: (builder: RelationBuilder) => Promise<void>,
+  ): Promise<void>;
+}
+
+type AnyBuilder = SelectQueryBuilder<ObjectLiteral>;
+type Method<Result> = (...args: unknown[]) => Result;
+type Reader = Pick<AnyBuilder, 'expressionMap' | 'getMany'> & {
+  executeEntitiesAndRawResults: Method<Promise<unknown>>;
+};
+
+/** Shows the query builders of a DataSource to `followers`. TypeORM uses one for every read and write, also in `find()` and `save()`. */
+export function followBuilders(dataSource: DataSource, followers: BuilderFollowers): void {
+  const write =
+    (method: WriteMethod) =>
+    (_builder: AnyBuilder, begin: Method<StatementBuilder>, ...args: unknown[]): StatementBuilder => {
+      const started = begin(...args);
+      followers.write(started, method);
+      return started;
+    };
+  const derive = (_builder: AnyBuilder, make: Method<AnyBuilder>, ...args: unknown[]): AnyBuilder =>
+    follow(make(...args));
+  const change =
+    (method: 'add' | 'remove') => (builder: RelationBuilder, _original: unknown, value: unknown) =>
+      followers.relation(builder, method, value, (on) =>
+        (Object.getPrototypeOf(on) as RelationBuilder)[method].call(on, value),
+      );
+  const builders = new MethodLayer<AnyBuilder>({
+    update: write('update'),
+    delete: write('delete'),
+    softDelete: write('softDelete'),
+    restore: write('restore'),
+    insert: write('insert'),
+    relation: derive,
+    clone: derive,
+    createQueryBuilder: derive,
+  });
+  const relations = new MethodLayer<RelationBuilder>({ add: change('add'), remove: change('remove') });
+  const readers = new MethodLayer<Reader>({
+    getMany: ({ expressionMap: { mainAlias } }, query: Method<Promise<unknown>>) =>
+      (mainAlias?.hasMetadata ? followers.knownRows(mainAlias.metadata) : undefined) ?? query(),
+    executeEntitiesAndRawResults: ({ expressionMap }, query: Method<Promise<unknown>>, ...args: unknown[]) =>
+      followers.read(
+        expressionMap.aliases.filter((alias) => alias.hasMetadata).map((alias) => alias.metadata),
+        () => query(...args),
+      ),
+  });
+  function follow(builder: AnyBuilder): AnyBuilder {
+    if (Object.hasOwn(builder, 'relation')) return builder; // relation() on a relation builder returns itself
+    if ('addAndRemove' in builder) relations.putOn(builder as unknown as RelationBuilder);
+    else readers.putOn(builder as unknown as Reader);
+    return builders.putOn(builder);
+  }
+  const create = dataSource.createQueryBuilder.bind(dataSource) as Method<AnyBuilder>;
+  override(dataSource, 'createQueryBuilder', ((...args: unknown[]) =>
+    follow(create(...args))) as DataSource['createQueryBuilder']);
+}
+
+/**
+ * For SQLite. There TypeORM writes numbers into the text of a statement, so each text is new and has to be compiled. With this, they are
+ * parameters.
+ *
+ * The driver would pass the number 7 on as 7.0. SQLite makes the same of `'7' + 0` as of a 7 in the text.
+ */
+export const numbersAsParameters = new MethodLayer<StatementBuilder>({
+  createParameter: (_builder, create: StatementBuilder['createParameter'], value: unknown) =>
+    Number.isSafeInteger(value) ? `(${create(String(value))}+0)` : create(value),
+});
+
+/** Turns named parameters into those of the driver. TypeORM 0.3 needs a third argument. */
+export function positional({ driver }: DataSource, sql: string, parameters: ObjectLiteral): BuiltQuery {
+  return (driver.escapeQueryWithParameters.bind(driver) as Method<BuiltQuery>)(sql, parameters, {});
+}

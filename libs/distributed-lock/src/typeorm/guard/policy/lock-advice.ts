@@ -1,0 +1,61 @@
+/* Chooses the one likely fix for a write without the lock of its row. refusals.ts puts it into errors and reports. */
+
+import { keyPartText, type KeyTemplate, type Lease, leasesAround, matchKey } from '../../../core/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+
+/**
+ * It names the locks that the call holds instead, because a different spelling of the key is the usual cause.
+ *
+ * @param ofProcess all leases of this process. If the row's lock is among them, a queue has probably lost its context
+ */
+export function missingLockAdvice(
+  entity: FencedEntity,
+  key: string | null | undefined,
+  ofProcess: readonly Lease[] = [],
+): string {
+  const held = leasesAround().filter(({ over }) => !over);
+  const isOfEntity = (lease: Lease): boolean => matchKey(entity.template, lease.key) !== null;
+  if (held.some((lease) => lease.hold.permits !== undefined && isOfEntity(lease)))
+    return 'There is a permit, but others may have one at the same time. Lock this key without permits.';
+  const hasKey = (lease: Lease): boolean => lease.key === key;
+  if (!held.some(hasKey) && ofProcess.some(hasKey))
+    return 'Another call of this process holds it. If a queue runs this write for that call, wrap the queue: keepContext(queue). Otherwise add @Locked.';
+  const addLock = `Put ${lockedFor(entity, 'the outermost method that reads or writes the row')}.`;
+  const [first] = held;
+  if (!first) return addLock;
+  const holds = `This call holds "${first.key}"${held.length > 1 ? ` and ${held.length - 1} more` : ''}.`;
+  if (held.some(hasKey)) return `${holds} Take that lock in the tenant and the store of the row.`;
+  if (held.some(isOfEntity)) return `${holds} ${addLock}`;
+  const similar = held.find((lease) => mayBeMisspelled(lease, entity.template, key));
+  if (!similar) return `${holds} ${addLock}`;
+  const corrected = filled(entity.template, placeholdersIn(similar));
+  return `This call holds "${similar.key}". If that is meant for this row, change '${similar.template}' to '${corrected}'. Otherwise take both locks.`;
+}
+
+/** The lease has as many values as the entity's key. They must be those of the row, if these are known. */
+function mayBeMisspelled(lease: Lease, template: KeyTemplate, key: string | null | undefined): boolean {
+  const { length } = placeholdersIn(lease);
+  const values = (key ? matchKey(template, key) : null) ?? [];
+  return (
+    length > 0 &&
+    length === template.placeholders.length &&
+    values.every((one) => keyPartText(one, lease.key) !== null)
+  );
+}
+
+function placeholdersIn({ template }: Lease): readonly string[] {
+  return template.match(/<[^>]+>/g) ?? [];
+}
+
+/** The entity's placeholders name columns, which a method need not have as parameters. Positions work in any method. */
+export function lockedFor({ name, template }: FencedEntity, method: string): string {
+  const positions = template.placeholders.map((_, index) => `<${index}>`);
+  const meanings = template.placeholders.map(
+    ({ source }, index) => `<${index}> is the argument with ${name}.${source}`,
+  );
+  return `@Locked('${filled(template, positions)}') on ${method}${meanings.length > 0 ? `, where ${meanings.join(' and ')}` : ''}`;
+}
+
+function filled({ literals }: KeyTemplate, placeholders: readonly string[]): string {
+  return literals.reduce((text, literal, index) => text + (placeholders[index - 1] ?? '') + literal);
+}

@@ -1,0 +1,257 @@
+import {
+  FencedOutError,
+  type Lease,
+  LockConfigInvalidError,
+  type LockService,
+  UnfencedWriteError,
+} from '../../../core/index.js';
+import { type FenceRow, staleWriteEvent, type TenantKeys } from '../../../sql/fence/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import type { CallSite } from '../hooks/call-site.js';
+import { type WriteToken, writeTokenOf } from '../hooks/guard-expression.js';
+import { type GuardPolicy, NO_STORE, type Violation } from './guard-policy.js';
+import { lockedFor, missingLockAdvice } from './lock-advice.js';
+
+/** A write that may be refused, as errors and events name it. */
+export interface AttemptedWrite {
+  readonly entity: FencedEntity;
+  /** The method or statement, e.g. `update()`. */
+  readonly path: string;
+  /** The key of the lock on the row, where it is known. */
+  readonly key?: string | null;
+}
+
+/**
+ * Words the violations of the guard's rules. A method that returns no error asks the policy, and throws if the rule is enforced.
+ *
+ * Each error says what was written, whether it was sent, and what to do. Most of them are reported as events, too.
+ */
+export class Refusals {
+  /** Resolves when listeners have heard of all late writes so far. Whoever can wait for it throws its error after that. */
+  told: Promise<unknown> = Promise.resolve();
+
+  /** @param newestOwner asks the fence who has this key, or had it last */
+  constructor(
+    private readonly locks: LockService,
+    private readonly tenantKeys: TenantKeys,
+    private readonly policy: GuardPolicy,
+    private readonly newestOwner: (
+      qualifiedKey: string,
+    ) => Promise<{ readonly token: number; readonly ownerId: string } | null>,
+  ) {}
+
+  /** The write needs a token, and carries none. */
+  withoutToken(write: AttemptedWrite): void {
+    this.policy.enforce(missingLock(write), () => this.noToken(write));
+  }
+
+  noToken({ entity, path, key }: AttemptedWrite): UnfencedWriteError {
+    const { tenant } = this.tenantKeys;
+    const lock =
+      (key ? `"${key}"` : `'${entity.template.text}'`) +
+      (tenant === undefined ? '' : ` of tenant "${tenant}"`);
+    return this.#unfenced(
+      { entity, path, key },
+      `A write to ${entity.name} by ${path} carries no token: no lock on ${lock} is held here. It was not sent. ` +
+        missingLockAdvice(entity, key, this.locks.leases),
+    );
+  }
+
+  /** The write comes by a way on which it cannot get a guard. */
+  unguarded(write: AttemptedWrite, fix: string): void {
+    this.policy.enforce({ ...write, kind: 'unguardable', problem: 'cannot be guarded', fix }, () =>
+      this.#unfenced(
+        write,
+        `A write to ${write.entity.name} by ${write.path} cannot be guarded. It was not sent. ${fix}`,
+      ),
+    );
+  }
+
+  /** A new row lacks a part of its key. */
+  incompleteKey(write: AttemptedWrite): void {
+    this.unguarded(
+      write,
+      `Its key '${write.entity.template.text}' lacks a value that is not made for this row alone: give all its parts, and write under that lock.`,
+    );
+  }
+
+  /** The row is stamped first, and a rollback has to undo both statements. */
+  noTransaction(write: AttemptedWrite): void {
+    this.unguarded(write, 'It takes two statements, which need a transaction: omit { transaction: false }.');
+  }
+
+  /** The write would put the row under another lock. */
+  keyChange({ entity, path, key }: AttemptedWrite): void {
+    this.unguarded(
+      { entity, path, key },
+      `It changes a column of the key '${entity.template.text}', which would move the row to another lock. ` +
+        'Insert a new row under that lock and remove this one.',
+    );
+  }
+
+  /** Somebody has removed the row since this owner read it. */
+  rowIsGone(entity: FencedEntity, tokens: readonly WriteToken[]): FencedOutError {
+    for (const writeToken of tokens) this.tellStale(entity, writeToken);
+    return new FencedOutError(
+      `The row of ${entity.name} under ${listed(tokens)} is not there (any more): another writer has deleted it. ` +
+        'Nothing was written, and the transaction will not commit.',
+      { key: tokens[0]?.key, store: tokens[0]?.lease?.store },
+    );
+  }
+
+  /** The fence knows a newer owner. */
+  stale(entity: FencedEntity, writeToken: WriteToken): FencedOutError {
+    this.tellStale(entity, writeToken);
+    return new FencedOutError(
+      `The lock ${listed([writeToken])} has a newer owner, so what was read of ${entity.name} under it may be old. Nothing was ` +
+        'written, and its transaction will not commit. Stop here and read the data again.',
+      { key: writeToken.key, store: writeToken.lease?.store },
+    );
+  }
+
+  /** The row was read under an earlier lock on the same key. Another owner may have changed it since, and that would be lost. */
+  readUnderAnotherHold(write: AttemptedWrite, lease: Lease, read: CallSite | undefined): void {
+    const { entity, path } = write;
+    const fix =
+      'Read the row again inside this lock. If a queue started this late, in the call of a newer owner, await it in its own call.';
+    const problem = `wrote a row that was read under an earlier lock${placeOf(read)}`;
+    this.policy.enforce({ ...write, kind: 'stale-write', problem, fix }, () => {
+      this.tellStale(entity, writeTokenOf(lease));
+      return new FencedOutError(
+        `A row of ${entity.name} was read under an earlier lock on "${lease.key}"${placeOf(read)}, and others may have changed it since. ` +
+          `${path} would undo their changes, so it was not sent. ${fix}`,
+        { key: lease.key, store: lease.store },
+      );
+    });
+  }
+
+  /** The row was read before the current lock on its key. */
+  readBeforeLock(write: AttemptedWrite, read: CallSite | undefined, mayBeForeign = false): void {
+    const { entity, path } = write;
+    const wasRead = `was read before its lock was taken${placeOf(read)}`;
+    const fix =
+      `Read the row inside the lock, and use no value of the earlier read: move @Locked to the method that ` +
+      'reads it. A transaction with one snapshot must begin inside the lock, too.';
+    const violation = { ...write, kind: 'stale-read', problem: `wrote a row that ${wasRead}`, fix } as const;
+    if (mayBeForeign) return this.policy.report(violation); // another job may have done the read
+    this.policy.enforce(violation, () =>
+      this.#unfenced(
+        write,
+        `A row of ${entity.name} ${wasRead}, so ${path} could undo what others have written since. It was not sent. ${fix}`,
+      ),
+    );
+  }
+
+  /** The guard in the statement made the database refuse it. */
+  byDatabase(
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    cause: unknown,
+  ): FencedOutError | UnfencedWriteError {
+    if (tokens.length === 0)
+      return this.#unfenced(
+        { entity, path: 'a statement' },
+        `The database rejected a write to ${entity.name} without a lock: it reached a row that this transaction has not inserted. ` +
+          `It changed nothing. ${missingLock({ entity }).fix}`,
+        cause,
+      );
+    for (const writeToken of tokens) this.tellStale(entity, writeToken);
+    return new FencedOutError(
+      `The database rejected a write to ${entity.name} under ${listed(tokens)}: a newer owner has the lock, or the statement ` +
+        'reached a row that the lock does not protect. It changed nothing, and its transaction will not commit. ' +
+        'Stop here and read the data again.',
+      { key: tokens[0]?.key, store: tokens[0]?.lease?.store, cause },
+    );
+  }
+
+  /** This session of MySQL corrects bad values, so it would not refuse a stale write. */
+  laxSession({ name }: FencedEntity, cause: unknown): LockConfigInvalidError {
+    return new LockConfigInvalidError(
+      `A write to ${name} was rejected: the sql_mode of this session is not strict, so the database would correct values that ` +
+        'it has to reject, and a stale write with them. It changed nothing. Leave STRICT_TRANS_TABLES in sql_mode.',
+      { cause },
+    );
+  }
+
+  /** A new row came without a lock, and somebody has locked its key before. */
+  keyWasLocked(entity: FencedEntity, cause: unknown): UnfencedWriteError {
+    return this.#unfenced(
+      { entity, path: 'insert' },
+      `A row of ${entity.name} was not inserted: its key has been locked before, and no lock on it is held here, so a ` +
+        `removed row might be recreated. Put ${lockedFor(entity, 'the method that inserts it')}.`,
+      cause,
+    );
+  }
+
+  /** No refusal: the write passes without a token, because the application allows it. */
+  passes({ entity, path, key }: AttemptedWrite): void {
+    this.#tellUnfenced({ entity, path, key }, false);
+  }
+
+  /** Tells listeners of a late write, as soon as the fence has said who had taken over. See {@link told}. */
+  tellStale(entity: FencedEntity, writeToken: WriteToken): void {
+    const heldMs = writeToken.lease?.heldMs ?? null;
+    const telling = this.newestOwner(writeToken.qualifiedKey)
+      .catch(() => null)
+      .then((newest) => this.tellLate('stale-write-refused', entity, writeToken, newest, heldMs));
+    this.told = this.told.then(() => telling);
+  }
+
+  /** @param newest who has the key by now, if that is known */
+  tellLate(
+    type: 'stale-write-refused' | 'stale-write-passed',
+    { name, template }: FencedEntity,
+    { key, token, ownerId, lease }: WriteToken,
+    newest: Pick<FenceRow, 'ownerId' | 'token'> | null,
+    heldMs = lease?.heldMs ?? null,
+  ): void {
+    const subject = { key, template: lease?.template ?? template.text, store: lease?.store ?? NO_STORE };
+    const write = { ...subject, token, ownerId, entity: name, heldMs };
+    this.locks.events.emit(staleWriteEvent(type, write, newest));
+  }
+
+  #unfenced(write: AttemptedWrite, message: string, cause?: unknown): UnfencedWriteError {
+    this.#tellUnfenced(write, true);
+    return new UnfencedWriteError(message, { key: write.key ?? undefined, cause });
+  }
+
+  #tellUnfenced({ entity, path, key }: AttemptedWrite, refused: boolean): void {
+    const template = entity.template.text;
+    this.locks.events.emit({
+      type: 'unfenced-write',
+      key: key ?? template,
+      template,
+      store: NO_STORE,
+      entity: entity.name,
+      path,
+      refused,
+    });
+  }
+}
+
+function listed(tokens: readonly WriteToken[]): string {
+  return tokens.map(({ key, token }) => `"${key}" (token ${token})`).join(', ');
+}
+
+function placeOf(read: CallSite | undefined): string {
+  return read ? ` (read at ${read.text})` : '';
+}
+
+export function missingLock(write: Partial<AttemptedWrite> & Pick<AttemptedWrite, 'entity'>): Violation {
+  const fix = missingLockAdvice(write.entity, write.key);
+  return { ...write, kind: 'no-lock', problem: 'does not hold the lock of its row', fix };
+}
+
+/** @throws {LockConfigInvalidError} the policy does not tolerate a foreign key rule that writes a fenced table */
+export function checkCascade(policy: GuardPolicy, entity: FencedEntity, rule: string, parent: string): void {
+  const { name, template } = entity;
+  const problem = `needs no lock when a row of ${parent} is deleted or changed`;
+  const fix = `Accept it with @FencedBy('${template.text}', { acceptCascades: 'why' }), remove the rule, or fence both by one key by way of the relation.`;
+  policy.enforce(
+    { kind: 'cascade', entity, path: `a foreign key (${rule})`, site: `entity ${name}`, problem, fix },
+    () =>
+      new LockConfigInvalidError(
+        `Rows of ${name} are written by the database itself (${rule}), which ${problem}. ${fix}`,
+      ),
+  );
+}

@@ -1,0 +1,218 @@
+import {
+  contextLeases,
+  FencedOutError,
+  type HandedOverToken,
+  handedOverToken,
+  handedOverTokens,
+  type Lease,
+  leasesOn,
+  MANY_KEYS,
+  matchKey,
+  oncePerList,
+} from '../../../core/index.js';
+import { type TenantKeys } from '../../../sql/fence/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { currentPersistCall, demandsToken, isUnfenced } from '../calls/call-context.js';
+import { type WriteToken, writeTokenOf } from '../hooks/guard-expression.js';
+import type { GuardPolicy } from './guard-policy.js';
+import { assertedWith, assertWritable, neededWith } from './multi-key-writes.js';
+
+/**
+ * Finds the token that a write carries: that of the lock on its row, which is held around the write. If somebody else holds the lock, it is
+ * the token that was handed over.
+ */
+export class WriteTokens {
+  readonly #fencedTokens = oncePerList((leases: readonly Lease[]) =>
+    leases.filter(this.hasFence).map(writeTokenOf),
+  );
+
+  /** @param onStale called when a write is refused because its lock is over */
+  constructor(
+    private readonly tenantKeys: TenantKeys,
+    /** True when the lock has a row in the fence of this database. */
+    private readonly hasFence: (lease: Lease) => boolean,
+    private readonly onStale: (entity: FencedEntity, writeToken: WriteToken) => void,
+    private readonly policy: GuardPolicy,
+  ) {}
+
+  /** For one row. `key` is that of its lock; null when it is not known. @throws as {@link forKey} and {@link forEntity} */
+  forRow(entity: FencedEntity, key: string | null): readonly WriteToken[] {
+    return key === null ? this.forEntity(entity) : [this.forKey(entity, key) ?? []].flat();
+  }
+
+  /**
+   * For a row whose lock has this key. Null when the lock is not held here, and no token was handed over.
+   *
+   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the lock is over or in doubt
+   * @throws {FencedOutError} another token is expected than that of the lock
+   */
+  forKey(entity: FencedEntity, key: string): WriteToken | null {
+    const expected = this.#expectedFor(entity, key);
+    const leases = this.#leasesOf(entity, key);
+    const live = leases.find(isNotReleased);
+    if (live) return this.#agreeing(entity, this.#tokenOf(live, entity), expected);
+    if (expected !== undefined) return this.#handedOver(key, expected);
+    // The error says which lock has ended. Where no token is demanded, such a lock counts as none.
+    const outlived = demandsToken(entity) ? leases[0] : undefined;
+    return outlived ? this.#tokenOf(outlived, entity) : null;
+  }
+
+  /**
+   * For rows that only the database knows, as in `update(criteria, values)`: one token for each lock that may protect them. The database
+   * then finds the right one for each row.
+   *
+   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} all these locks are over or in doubt
+   * @throws {FencedOutError} another token was handed over than that of the lock
+   */
+  forEntity(entity: FencedEntity): readonly WriteToken[] {
+    const leases = this.#leasesOf(entity).filter((lease) => demandsToken(entity) || isNotReleased(lease));
+    const reliable = leases.filter(this.policy.observing ? isNotReleased : reliability());
+    const live = [...reliable.map((lease) => this.#carriedBy(lease)), ...this.#handedOverFor(entity)];
+    // A lock that is over may be somebody else's, so its error is thrown only where there is no other lock.
+    const [outlived] = leases;
+    return live.length > 0 || !outlived ? live : [this.#tokenOf(outlived, entity)];
+  }
+
+  /** A shortcut for {@link forEntity} under many keys: the tokens of just these. Undefined unless all are held and reliable. */
+  forKeys(entity: FencedEntity, keys: readonly string[]): readonly WriteToken[] | undefined {
+    if (contextLeases().length < MANY_KEYS || handedOverTokens().length > 0) return undefined;
+    const isUsable = reliability();
+    const found = [...new Set(keys)].map((key) => this.#leasesOf(entity, key).filter(isUsable));
+    const isComplete = found.length > 0 && found.every(({ length }) => length === 1);
+    return isComplete ? found.flat().map((lease) => this.#carriedBy(lease)) : undefined;
+  }
+
+  /** What a write to `entity` carries here, also from locks that have ended meanwhile. Refuses nothing: for errors and waits. */
+  carriedTo(entity: FencedEntity): readonly WriteToken[] {
+    const held = this.#leasesOf(entity).map(writeTokenOf);
+    return [...held, ...(currentPersistCall()?.handedOver ?? this.#handedOverFor(entity))];
+  }
+
+  /** The locks around this code that are lost or in doubt. */
+  lostFor(entity: FencedEntity, keys: readonly string[] | undefined): readonly Lease[] {
+    const leases = keys?.flatMap((key) => this.#leasesOf(entity, key)) ?? this.#leasesOf(entity);
+    const isUsable = reliability();
+    return leases.filter((lease) => isNotReleased(lease) && !isUsable(lease));
+  }
+
+  /** True when the key is locked here, but for another tenant than that of this database. */
+  isOfAnotherTenant(key: string): boolean {
+    return leasesOn(contextLeases(), key).some(
+      (lease) => isNotReleased(lease) && !this.tenantKeys.concern(lease),
+    );
+  }
+
+  #leasesOf(entity: FencedEntity, key?: string): readonly Lease[] {
+    if (isUnfenced()) return [];
+    return (key === undefined ? contextLeases() : leasesOn(contextLeases(), key)).filter(
+      (lease) => matchKey(entity.template, lease.key) && this.tenantKeys.protect(lease),
+    );
+  }
+
+  #tokenOf(lease: Lease, entity: FencedEntity): WriteToken {
+    // In observing mode, the probe of the statement reports a lock that has ended.
+    for (const needed of this.policy.observing ? [] : assertedWith(lease)) {
+      try {
+        assertWritable(needed);
+      } catch (error) {
+        this.onStale(entity, writeTokenOf(needed));
+        throw error;
+      }
+    }
+    return this.#carriedBy(lease);
+  }
+
+  #carriedBy(lease: Lease): WriteToken {
+    const writeToken = writeTokenOf(lease);
+    if (!lease.hold.together) return writeToken;
+    const needed = neededWith(lease);
+    // Many keys share one list, at the cost of checking the row's own fence twice.
+    const others = needed.length < MANY_KEYS ? needed.filter((one) => one !== lease) : needed;
+    return { ...writeToken, beside: this.#fencedTokens(others) };
+  }
+
+  #agreeing(entity: FencedEntity, held: WriteToken, expected: number | undefined): WriteToken {
+    if (expected !== undefined && expected !== held.token)
+      this.#conflict(
+        entity,
+        held,
+        `expectedLockToken is ${expected}, but this code holds the lock "${held.key}" itself, with token ${held.token}`,
+        'Omit expectedLockToken: it is for code without the lock.',
+      );
+    return held;
+  }
+
+  /** The token that was handed over for this key: with `save()`, or to the work around it. */
+  #expectedFor(entity: FencedEntity, key: string): number | undefined {
+    const given = currentPersistCall()?.expectedLockToken;
+    const around = !isUnfenced() ? handedOverToken(key)?.token : undefined;
+    if (given !== undefined && around !== undefined && given !== around)
+      this.#conflict(
+        entity,
+        { key, lease: null },
+        `expectedLockToken is ${given}, but the work around this call was given token ${around} for "${key}"`,
+        'One of the two is stale, so stop here and read the data again.',
+      );
+    return given ?? around;
+  }
+
+  #conflict(
+    entity: FencedEntity,
+    { key, lease }: Pick<WriteToken, 'key' | 'lease'>,
+    facts: string,
+    fix: string,
+  ): void {
+    this.policy.enforce(
+      { kind: 'stale-write', entity, key, problem: 'has two different fencing tokens', fix },
+      () => new FencedOutError(`${facts}. Nothing was written. ${fix}`, { key, store: lease?.store }),
+    );
+  }
+
+  /** Only for keys that are not locked here. A lock brings its own token, and the one that was handed over has to be the same. */
+  #handedOverFor(entity: FencedEntity): readonly WriteToken[] {
+    const given = handedOverTokensOf(entity);
+    if (given.length === 0) return [];
+    const held = this.#leasesOf(entity).filter(isNotReleased);
+    return given.flatMap(({ key, token }) => {
+      const lease = held.find((candidate) => candidate.key === key);
+      if (!lease) return this.#handedOver(key, token);
+      this.#agreeing(entity, writeTokenOf(lease), token);
+      return [];
+    });
+  }
+
+  #handedOver(key: string, token: number): WriteToken {
+    const writeToken = { key, qualifiedKey: this.tenantKeys.qualify(key), token, ownerId: null, lease: null };
+    const carried = currentPersistCall()?.handedOver;
+    if (carried && !carried.some((one) => one.key === key)) carried.push(writeToken);
+    return writeToken;
+  }
+}
+
+export function isReliable(lease: Lease): boolean {
+  try {
+    for (const needed of assertedWith(lease)) assertWritable(needed);
+    return true;
+  } catch {
+    return false; // where no other lock is held, the same error is thrown again
+  }
+}
+
+/** As {@link isReliable}, for one pass over many leases. It checks each multi-key lock once. */
+function reliability(): (lease: Lease) => boolean {
+  const known = new Map<readonly Lease[], boolean>();
+  return (lease) => {
+    const asserted = assertedWith(lease);
+    if (!known.has(asserted)) known.set(asserted, isReliable(lease));
+    return known.get(asserted) === true;
+  };
+}
+
+function isNotReleased(lease: Lease): boolean {
+  return lease.state.kind !== 'released';
+}
+
+function handedOverTokensOf({ template }: FencedEntity): readonly HandedOverToken[] {
+  if (isUnfenced()) return [];
+  return handedOverTokens().filter(({ key }) => matchKey(template, key) !== null);
+}

@@ -1,0 +1,240 @@
+import type { DataSource, QueryRunner } from 'typeorm';
+
+import { contextLeases, type Lease, leasesOn, nextMoment } from '../../../core/index.js';
+import { dialectOf, override, dataSourceOf } from '../../database/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { currentPersistCall } from '../calls/call-context.js';
+import {
+  currentQuerySite,
+  type Reading,
+  readsOf,
+  rememberRead,
+  type RowSnapshot,
+} from '../calls/request-reads.js';
+import type { ReadPoint } from '../connection/connection-state.js';
+import type { Statement } from '../connection/statement.js';
+import type { DataSourceFence } from '../fence/data-source-fence.js';
+import type { WriteToken } from '../hooks/guard-expression.js';
+import { columnValue, rowIdOf } from '../hooks/row-identity.js';
+import type { AttemptedWrite, Refusals } from '../policy/violations.js';
+import type { Transaction, Transactions } from '../transactions/transactions.js';
+import { WrittenValues } from './stale-values.js';
+
+/** What happens when a row is saved that was read before its lock was taken. */
+export type ReadBeforeLock = 'warn' | 'refuse';
+
+/** Where the values of a write may come from. */
+interface ValueTrace {
+  /** The reads of the row in this request. */
+  readonly reads: readonly RowSnapshot[];
+  /** A read under the lock. */
+  readonly fresh: Pick<RowSnapshot, 'reading' | 'values'> | undefined;
+  /** The read before the lock that the values depend on. */
+  readonly source?: RowSnapshot;
+  readonly mayBeForeign?: boolean | undefined;
+}
+
+/** By row. All DataSources share it, because `reload()` belongs to the class of the row. */
+const readings = new WeakMap<object, Reading>();
+const BEFORE_ANY_LOCK: Reading = { at: 0, under: [], atWork: [], site: undefined };
+/** The prototypes whose `reload()` is followed. */
+const followed = new WeakSet<object>();
+
+/**
+ * Remembers when each row was read, so that an old row is not saved under a new lock.
+ *
+ * ```ts
+ * const invoice = await invoices.findOneByOrFail({ id });
+ * await locks.withLock(`invoice:${id}`, () => invoices.save(invoice)); // another owner may have changed it in between
+ * ```
+ *
+ * The fence cannot see this, because the token is the newest one. Loaded objects are tracked by identity, copies by primary key.
+ */
+export class RowReadings {
+  /** Tells the rows of different DataSources apart. */
+  readonly #source = nextMoment();
+  /** For the other rows of the same query. */
+  #latest: { readonly sent?: ReadPoint; readonly reading: Reading } = { reading: readingAt(0) };
+
+  constructor(
+    private readonly fence: DataSourceFence,
+    private readonly refusals: Refusals,
+    private readonly transactions: Transactions,
+  ) {}
+
+  /** Called before each statement. Its rows are as old as the statement, or as the transaction if that has one snapshot. */
+  beforeStatement({ runner, connection }: Statement): void {
+    const { transaction } = connection;
+    const isOld = transaction && seesOneSnapshot(dataSourceOf(runner), transaction);
+    connection.readPoint = { at: (isOld ? transaction.snapshotAt : undefined) ?? nextMoment() };
+  }
+
+  /** `row` has just been read or written through `runner`. */
+  read(row: object, runner: QueryRunner): void {
+    const sent = this.transactions.connectionOf(runner).readPoint ?? { at: nextMoment() };
+    if (this.#latest.sent !== sent || this.#latest.reading.site !== currentQuerySite())
+      this.#latest = { sent, reading: readingAt(sent.at) };
+    readings.set(row, this.#latest.reading);
+  }
+
+  /** As {@link read}, and remembers the values for the rest of the request. What `save()` loads for itself is not the application's read. */
+  loaded(entity: FencedEntity, row: object, runner: QueryRunner): void {
+    this.read(row, runner);
+    const id = currentPersistCall() ? undefined : this.#idOf(entity, row);
+    if (!id) return;
+    const values = entity.metadata.columns.map((column) => columnValue(column, row));
+    rememberRead(id, { reading: this.#latest.reading, values });
+  }
+
+  /** A replayed result is as old as the first call, so it counts as read before any lock. */
+  replayed(entity: FencedEntity, row: object): void {
+    readings.set(row, BEFORE_ANY_LOCK);
+    const id = this.#idOf(entity, row);
+    if (!id) return;
+    const values = entity.metadata.columns.map((column) => columnValue(column, row));
+    // The first call has already used this read. Only a write that copies its values depends on it.
+    rememberRead(id, { reading: BEFORE_ANY_LOCK, values, consumed: true });
+  }
+
+  /**
+   * Called before `row` is saved.
+   *
+   * @param tokens one; several where the key of the row is not known
+   * @throws {FencedOutError} the row was read under an earlier lock on its key
+   * @throws {UnfencedWriteError} it was read before its lock was taken, and `readBeforeLock` is `refuse`
+   */
+  requireFresh(row: object, tokens: readonly WriteToken[], write: AttemptedWrite): void {
+    const reading = readings.get(row);
+    const leases = leasesOf(tokens);
+    if (!reading || leases.length === 0 || this.#isFresh(reading, leases)) return;
+    const again = leases.find((lease) => reading.under.some((held) => isEarlier(held, lease)));
+    if (again) this.refusals.readUnderAnotherHold(write, again, reading.site);
+    else this.refusals.readBeforeLock(write, reading.site);
+  }
+
+  /**
+   * Called before `values` are written to the row that `criteria` name by primary key.
+   *
+   * @throws {UnfencedWriteError} they come from a read before the lock, and `readBeforeLock` is `refuse`
+   */
+  requireFreshValues(
+    criteria: object,
+    values: object,
+    tokens: readonly WriteToken[],
+    write: AttemptedWrite,
+  ): void {
+    const leases = leasesOf(tokens);
+    const { reads, fresh, source, mayBeForeign } = this.#traceValues(write.entity, criteria, values, leases);
+    if (source) return this.refusals.readBeforeLock(write, source.reading.site, mayBeForeign);
+    if (fresh) for (const read of reads) read.consumed = true;
+  }
+
+  /** True if saving `row` under `lease` passes {@link requireFresh} and {@link requireFreshValues}. It reports nothing. */
+  isFreshUnder(lease: Lease, entity: FencedEntity, row: object): boolean {
+    const reading = readings.get(row);
+    if (reading && !this.#isFresh(reading, [lease])) return false;
+    return !this.#traceValues(entity, entity.metadata.getEntityIdMap(row) ?? {}, row, [lease]).source;
+  }
+
+  #traceValues(entity: FencedEntity, criteria: object, values: object, leases: readonly Lease[]): ValueTrace {
+    const id = leases.length > 0 ? this.#idOf(entity, criteria) : undefined;
+    const reads = id ? readsOf(id) : [];
+    const early = reads.filter(({ reading }) => !this.#isFresh(reading, leases)).reverse();
+    const rereads = early.flatMap((read) => leases.flatMap((lease) => read.rereads?.get(lease) ?? []));
+    const fresh = [...rereads, ...reads].find(({ reading }) => this.#isFresh(reading, leases));
+    if (early.length > 0) {
+      const written = new WrittenValues(entity, values);
+      // A loaded object has a reading of its own, which requireFresh() checks when it is saved.
+      const own = readings.get(values);
+      const isCopyOf = (read: RowSnapshot): boolean =>
+        !own && (fresh ? written.revert(read, fresh.values) : written.mayDependOn(read));
+      const source =
+        early.find((read) => read.reading !== own && written.shareObjectWith(read)) ?? early.find(isCopyOf);
+      if (source && !written.areComparedBy(criteria))
+        return {
+          reads,
+          fresh,
+          source,
+          mayBeForeign: source.mayBeForeign && !written.shareObjectWith(source),
+        };
+    }
+    return { reads, fresh };
+  }
+
+  #isFresh(reading: Reading, leases: readonly Lease[]): boolean {
+    return leases.some(
+      (lease) =>
+        reading.at > this.fence.upSince(lease) && isOwn(reading, lease) && !isOvertaken(reading, lease),
+    );
+  }
+
+  #idOf(entity: FencedEntity, row: object): string | undefined {
+    const id = rowIdOf(entity, row);
+    return id && `${this.#source} ${entity.name} ${id}`;
+  }
+}
+
+/** Empty if a token was handed over: the time at which its lock was acquired is unknown. */
+function leasesOf(tokens: readonly WriteToken[]): readonly Lease[] {
+  const leases = tokens.flatMap(({ lease }) => lease ?? []);
+  return leases.length < tokens.length ? [] : leases;
+}
+
+function readingAt(at: number): Reading {
+  const under = contextLeases();
+  return {
+    at,
+    loadedAt: nextMoment(),
+    under,
+    atWork: under.some(({ over }) => over) ? under.filter(({ over }) => !over) : under,
+    site: currentQuerySite(),
+  };
+}
+
+/**
+ * False when an earlier owner of the key has read the row. It may have lost its lock and gone on: then it reads after the new lock was
+ * taken, and still before the new owner writes.
+ */
+function isOwn({ atWork }: Reading, lease: Lease): boolean {
+  // The innermost lock is the reader's own. One around it may belong to another call, in which a queue has started the reader.
+  const reader = leasesOn(atWork, lease.key).find(({ qualifiedKey }) => qualifiedKey === lease.qualifiedKey);
+  return !reader || !isEarlier(reader, lease);
+}
+
+/** A retained lock keeps other transactions out, but another call of the same transaction may have changed the row. */
+function isOvertaken({ at, loadedAt = at, atWork }: Reading, { hold }: Lease): boolean {
+  if (!hold.resumption) return false;
+  const ownCalls = atWork.some((reader) => reader.hold === hold) ? 1 : 0;
+  return hold.resumption.from.some((retainer) => retainer.callsEndedSince(hold, loadedAt) > ownCalls);
+}
+
+function isEarlier({ qualifiedKey, hold }: Lease, lease: Lease): boolean {
+  return qualifiedKey === lease.qualifiedKey && hold !== lease.hold;
+}
+
+/**
+ * True when all reads of the transaction show the data of its beginning. Unless the server was asked, the options tell.
+ *
+ * Always false on SQLite: there a statement of somebody else may go through the same connection.
+ */
+function seesOneSnapshot(dataSource: DataSource, { isolation, oneSnapshot }: Transaction): boolean {
+  const dialect = dialectOf(dataSource);
+  if (dialect === 'sqlite') return false;
+  const usual = dialect === 'mysql' ? 'REPEATABLE READ' : 'READ COMMITTED';
+  return oneSnapshot ?? !(isolation ?? dataSource.options.isolationLevel ?? usual).startsWith('READ');
+}
+
+/** `row.reload()` of TypeORM's BaseEntity puts new values into an old object, so from then on the row is as new as they are. */
+export function followReload({ target }: FencedEntity): void {
+  const prototype = (typeof target === 'function' ? target.prototype : {}) as {
+    reload?: () => Promise<void>;
+  };
+  const { reload } = prototype;
+  if (!reload || followed.has(prototype)) return;
+  followed.add(prototype);
+  override(prototype, 'reload', async function (this: object) {
+    const reading = readingAt(nextMoment());
+    await reload.call(this as never);
+    readings.set(this, reading);
+  });
+}

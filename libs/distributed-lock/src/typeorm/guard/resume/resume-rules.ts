@@ -1,0 +1,125 @@
+/* Decides which calls may resume a lock that a transaction of one DataSource retains. `LockService` calls it before each lock. See ADR 28. */
+import type { DataSource, QueryRunner } from 'typeorm';
+
+import {
+  type Candidate,
+  LockConfigInvalidError,
+  type LockRequest,
+  matchKey,
+  type PendingCall,
+  type ResumeRules,
+} from '../../../core/index.js';
+import { dialectOf } from '../../database/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { ResumeGuesses } from '../../resume-guesses/index.js';
+import { noteNewWork } from '../calls/request-reads.js';
+import { CallSite } from '../hooks/call-site.js';
+import { ContextSlot } from '../hooks/context-slot.js';
+import type { Transaction, Transactions } from '../transactions/transactions.js';
+
+export const PASS_MANAGER =
+  'pass its manager: as an argument of the locked method, or as withLock(key, { transaction: manager }, …)';
+const RETAINED =
+  `An open transaction of this process retains the lock until it ends. If this call belongs to it, ${PASS_MANAGER}. ` +
+  'With nestjs-cls or typeorm-transactional, set the option currentManager of DistributedLockTypeOrmModule.';
+const OCCUPIES_POOL =
+  'This call waited inside a transaction, so it occupied a connection. If such calls exhaust the pool, the holder cannot get a second ' +
+  "connection and finish. Lock before you begin the transaction, use only the transaction's manager under the lock, or increase poolSize.";
+
+const connected = new ContextSlot<readonly QueryRunner[]>();
+
+export interface ResumeOptions {
+  readonly resume: 'explicit' | 'guess';
+  readonly currentManager: (() => unknown) | undefined;
+}
+
+export class DataSourceResumeRules implements ResumeRules {
+  /** Undefined with `resume: 'explicit'`. */
+  readonly guesses: ResumeGuesses | undefined;
+  readonly take: ResumeRules['take'];
+  readonly #hasOneConnection: boolean;
+
+  constructor(
+    dataSource: DataSource,
+    private readonly transactions: Transactions,
+    private readonly options: ResumeOptions & { readonly entities: readonly FencedEntity[] },
+  ) {
+    this.guesses = options.resume === 'explicit' ? undefined : guessesFor(dataSource, transactions);
+    this.take = this.guesses?.take;
+    this.#hasOneConnection = dialectOf(dataSource) === 'sqlite';
+  }
+
+  /**
+   * On SQLite all calls share one query runner, so the async context decides which statements belong to its transaction. That does not
+   * show one that a helper function began after an `await`. A passed manager does.
+   */
+  contextFor(
+    hint: unknown,
+    keys: () => readonly string[],
+  ): ReturnType<NonNullable<ResumeRules['contextFor']>> {
+    const { transactions } = this;
+    const passed = this.#hasOneConnection ? transactions.passedIn(hint) : undefined;
+    // An implicit one belongs to the `save()` of another call.
+    if (!passed || passed.implicit || transactions.enclosing().includes(passed)) return undefined;
+    // Such a transaction has never retained a lock without a fence. Released programs take it again without the manager.
+    if (this.guesses && !keys().some((key) => this.#isFenced(key))) return undefined;
+    return <T>(call: () => Promise<T>) => transactions.runInside(passed.runner, call) as Promise<T>;
+  }
+
+  /** @throws {LockConfigInvalidError} `currentManager` has thrown, or returned a promise */
+  candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[] {
+    noteNewWork();
+    const passed = this.transactions.passedIn(hint);
+    if (passed) passed.isPassed = true;
+    const current = passed ? undefined : this.#currentTransaction();
+    if (this.guesses) return this.guesses.candidates(passed, current);
+    if (passed) return [{ locks: passed.end.locks, evidence: 'passed' }];
+    // The guard does not see which statements belong to a lease of acquire(), so it could not verify the call.
+    if (current && releasedBy === 'library') return [{ locks: current.end.locks, evidence: 'provisional' }];
+    // If it rolls back while this call waits, the call's writes on its runner must not commit by themselves.
+    const enclosing = this.transactions.current();
+    return enclosing ? [{ locks: enclosing.end.locks, evidence: 'none' }] : [];
+  }
+
+  timeoutAdvice({ candidates, local }: PendingCall): string | undefined {
+    const retainers = local?.hold?.retainedBy;
+    const mayResume = candidates.some(({ locks, evidence }) => evidence !== 'none' && retainers?.has(locks));
+    const advice = [retainers?.size && !mayResume && RETAINED, candidates.length > 0 && OCCUPIES_POOL];
+    return advice.filter(Boolean).join(' ') || undefined;
+  }
+
+  #isFenced(key: string): boolean {
+    return this.options.entities.some(({ template }) => matchKey(template, key) !== null);
+  }
+
+  #currentTransaction(): Transaction | undefined {
+    const { currentManager } = this.options;
+    if (!currentManager) return undefined;
+    let manager: unknown;
+    try {
+      manager = currentManager();
+    } catch (cause) {
+      throw new LockConfigInvalidError(
+        'The option currentManager has thrown, so the work did not start. Outside a transaction, it must return undefined or a plain manager.',
+        { cause },
+      );
+    }
+    if (!(manager instanceof Promise)) return this.transactions.passedIn(manager);
+    manager.catch(() => undefined); // the error below reports the mistake
+    throw new LockConfigInvalidError(
+      'The option currentManager has returned a promise, so the work did not start. Return the manager itself: () => host.tx.',
+    );
+  }
+}
+
+function guessesFor(dataSource: DataSource, transactions: Transactions): ResumeGuesses {
+  const tables = dataSource.entityMetadatas.filter(({ tableType }) => tableType !== 'view');
+  const names = new Set(tables.map(({ tableName }) => tableName.toLowerCase()));
+  return new ResumeGuesses({
+    transactionOf: (runner) => transactions.of(runner),
+    enclosing: () => transactions.enclosing(),
+    connected,
+    callSite: () => new CallSite(),
+    isEntityTable: (name) => names.has(name),
+  });
+}

@@ -1,0 +1,196 @@
+/*
+ * Checks the statements of a call that resumed a retained lock, when they bypass the retaining transaction. `OuterTransactions` calls it.
+ * See ADR 28.
+ */
+import {
+  commandTimeoutMs,
+  type Hold,
+  isProvisional,
+  type Lease,
+  LockInsideTransactionError,
+  nextMoment,
+  OutsideTransactionError,
+  withinTime,
+} from '../../../core/index.js';
+import type { Hazard } from '../../../sql/transaction/index.js';
+import type { ObservedStatement, ResumeGuesses } from '../../resume-guesses/index.js';
+import type { GuardPolicy } from '../policy/guard-policy.js';
+import type { Transaction } from '../transactions/transactions.js';
+import { PASS_MANAGER } from './resume-rules.js';
+
+const START_APART =
+  'If the call is unrelated work, such as an event listener, start it after COMMIT. If a queue started it, wrap the queue: keepContext(queue).';
+const NOT_CONFIRMED: Hazard = {
+  problem: 'bypasses the transaction of currentManager, whose lock its call has resumed',
+  fix: `Use the manager of that transaction first, or ${PASS_MANAGER}. ${START_APART}`,
+};
+const UNCOMMITTED: Hazard = {
+  problem: 'bypasses the open transaction that retains its lock, and cannot see its uncommitted writes',
+  fix: `Use the manager of that transaction. ${START_APART}`,
+};
+const OVERWRITES: Hazard = {
+  problem:
+    'may overwrite a change with values that were read before it, and one of the two calls has resumed the lock on a guess',
+  fix:
+    "Pass the transaction's manager to each call that belongs to it, and set resume: 'explicit'. An increment also passes, and so does " +
+    'an update whose criteria name the primary key and the current value.',
+};
+
+/** A call that waits for its own transaction must not wait forever. */
+const LONGEST_WAIT_MS = 60_000;
+
+const PLAIN_INSERT = /^\s*insert\b(?![^]*\b(?:select|conflict|duplicate)\b)/i;
+
+/** A transaction that retains locks. */
+export interface Retaining {
+  readonly transaction: Transaction;
+  /** The tables written since the first of these locks, in lower case. */
+  readonly written: Set<string>;
+  /** True once it has a guarded write or a pin under one of these locks. */
+  isGuarded: boolean;
+  /** True once a statement has waited for its end in vain. */
+  isOverdue: boolean;
+}
+
+interface Dependencies {
+  readonly policy: GuardPolicy;
+  /** Undefined with `resume: 'explicit'`. */
+  readonly guesses: ResumeGuesses | undefined;
+  /** Undefined for a transaction of another DataSource. */
+  retainingOf(locks: object): Retaining | undefined;
+  hasOneSnapshot(transaction: Transaction): Promise<boolean>;
+}
+
+export class ResumedCalls {
+  constructor(private readonly dependencies: Dependencies) {}
+
+  /**
+   * Confirms the call of `lease` if `own` retains its lock. Undefined when there is nothing to wait for.
+   *
+   * @param own the transaction that the statement runs in
+   * @throws {OutsideTransactionError} the statement must not bypass a retaining transaction
+   */
+  beforeStatement(
+    lease: Lease,
+    statement: ObservedStatement,
+    own: Transaction | undefined,
+  ): Promise<void> | undefined {
+    const { resumption } = lease.hold;
+    if (!resumption || lease.over) return undefined;
+    if (own && resumption.unconfirmed.delete(own.end.locks)) this.dependencies.guesses?.noteConfirmed(own);
+    const bypassed = resumption.from
+      .flatMap((locks) => this.dependencies.retainingOf(locks) ?? [])
+      .filter(({ transaction }) => transaction !== own);
+    return bypassed.length > 0 ? this.#checkBypass(bypassed, lease, resumption, statement, own) : undefined;
+  }
+
+  async #checkBypass(
+    bypassed: readonly Retaining[],
+    lease: Lease,
+    resumption: NonNullable<Hold['resumption']>,
+    statement: ObservedStatement,
+    own: Transaction | undefined,
+  ): Promise<void> {
+    const { guesses } = this.dependencies;
+    for (const other of bypassed) {
+      const { end } = other.transaction;
+      if (!guesses && isProvisional(resumption) && end.at === Infinity) {
+        this.#reject(NOT_CONFIRMED, lease, lease.template);
+        continue;
+      }
+      const isGuess = guesses !== undefined && resumption.unconfirmed.has(end.locks);
+      if (mentionsAny(statement.sql, other.written) || (statement.write && other.isGuarded))
+        await this.#awaitEnd(other, lease, statement, own, isGuess);
+      const lostUpdates = guesses?.lostUpdatesOf(other.transaction);
+      const guest = { hold: lease.hold, resumption };
+      if (isGuess && lostUpdates?.mustOutwait(guest, statement) && end.at === Infinity)
+        await this.#waitForEnd(other.transaction, lease.hold, true);
+      if (
+        isGuess ? lostUpdates?.beforeGuest(guest, statement) : lostUpdates?.beforeOwn(statement, 'elsewhere')
+      )
+        this.#rejectOverwrite(statement);
+      if (statement.write && !other.isGuarded) other.transaction.freshSince.set(lease.hold, nextMoment());
+    }
+  }
+
+  /** @throws {LockInsideTransactionError} this statement of `transaction` may lose an update of a fenced row */
+  beforeOwnStatement(transaction: Transaction, statement: ObservedStatement): void {
+    if (this.dependencies.guesses?.lostUpdatesOf(transaction).beforeOwn(statement, 'inside'))
+      this.#rejectOverwrite(statement);
+  }
+
+  #rejectOverwrite({ write, leases, change }: ObservedStatement): void {
+    const entity = write?.entity ?? change?.table ?? '';
+    const { key, store } = write?.leases[0] ?? leases[0] ?? {};
+    this.dependencies.policy.enforce(
+      { kind: 'transaction', entity, key, ...OVERWRITES },
+      () =>
+        new LockInsideTransactionError(
+          `A write under "${key}" was rejected, because it ${OVERWRITES.problem}. ${OVERWRITES.fix}`,
+          { key, store, outcome: 'unknown' },
+        ),
+    );
+  }
+
+  /**
+   * If a queue or an event started the call, the transaction ends by itself. If it does not end, the statement is rejected, with one
+   * exception outside explicit mode: without guarded writes, a call of the transaction may know what it does. Such code ran before locks
+   * were retained, so it is only reported.
+   */
+  async #awaitEnd(
+    other: Retaining,
+    lease: Lease,
+    { sql }: ObservedStatement,
+    own: Transaction | undefined,
+    isGuess: boolean,
+  ): Promise<void> {
+    const { guesses, policy } = this.dependencies;
+    const { end } = other.transaction;
+    const isStrict = !guesses || other.isGuarded || (isGuess && guesses.namesAny(sql, other.written));
+    if (end.at === Infinity && (isStrict || !other.isOverdue)) {
+      await this.#waitForEnd(other.transaction, lease.hold, isGuess && isStrict);
+      other.isOverdue = end.at === Infinity;
+    }
+    const hasOlderSnapshot = own !== undefined && (own.snapshotAt ?? Infinity) < end.at;
+    if (end.at !== Infinity && !(hasOlderSnapshot && (await this.dependencies.hasOneSnapshot(own)))) return;
+    const [entity = lease.template] = other.written;
+    if (isStrict) this.#reject(UNCOMMITTED, lease, entity);
+    else policy.report({ kind: 'transaction', entity, key: lease.key, ...UNCOMMITTED });
+  }
+
+  /** A probable stranger waits as long as it would have for the lock, unless a call of the transaction needs that lock. */
+  async #waitForEnd(transaction: Transaction, hold: Hold, isStranger: boolean): Promise<void> {
+    const strangerMs = isStranger ? Math.min(hold.resumption?.waitMs ?? 0, LONGEST_WAIT_MS) : 0;
+    let unsubscribe: (() => void) | undefined;
+    const ended = (): Promise<void> =>
+      new Promise((resolve) => {
+        transaction.end.cleanups.push(resolve);
+        if (isStranger) unsubscribe = this.dependencies.guesses?.onDemand(transaction, hold, resolve);
+      });
+    const waitMs = Math.max(commandTimeoutMs(hold.ttlMs), strangerMs);
+    await withinTime(hold.clock, waitMs, ended).catch(() => undefined); // the caller sees that the transaction is still open
+    unsubscribe?.();
+  }
+
+  #reject({ problem, fix }: Hazard, { key, store }: Lease, entity: string): void {
+    this.dependencies.policy.enforce(
+      { kind: 'transaction', entity, key, problem, fix },
+      () =>
+        new OutsideTransactionError(
+          `A statement under "${key}" was rejected, because it ${problem}. ${fix}`,
+          {
+            key,
+            store,
+          },
+        ),
+    );
+  }
+}
+
+/** Errs towards true: a column or an alias may have the name of a table. */
+function mentionsAny(sql: string, tables: ReadonlySet<string>): boolean {
+  if (tables.size === 0 || PLAIN_INSERT.test(sql)) return false;
+  const words = (text: string): string => ` ${text.replace(/[^\p{L}\p{N}_$]+/gu, ' ').trim()} `;
+  const statement = words(sql.toLowerCase());
+  return [...tables].some((table) => statement.includes(words(table)));
+}

@@ -1,0 +1,86 @@
+import { OutsideTransactionError, WarnOnce } from '../../../core/index.js';
+import { endsTransaction } from '../../../sql/index.js';
+import { effectOf, tieRecords } from '../../../sql/transaction/index.js';
+import type { Statement } from '../connection/statement.js';
+import type { Transactions } from './transactions.js';
+
+const INSTEAD =
+  "Write through the parameter `@CurrentManager() manager`. If this write may happen more than once, use unfenced('why', () => …). " +
+  'If a queue started this for another caller, wrap the queue: keepContext(queue).';
+
+/**
+ * Keeps all writes of an idempotent call in the transaction of that call. So they are there once, or not at all.
+ *
+ * A write elsewhere would stay when the call is rolled back, and would be done again when the call is repeated.
+ */
+export class IdempotentWrites {
+  readonly #warned = new WarnOnce();
+
+  constructor(private readonly transactions: Transactions) {}
+
+  /**
+   * @throws {LockInsideTransactionError} it writes into a transaction that began before a transactional call
+   * @throws {OutsideTransactionError} it writes past the transaction of the call, comes after its end, or would end it too early
+   */
+  requireInside(statement: Statement): void {
+    const { runner, dialect, sql } = statement;
+    // Most statements have nothing to do with an idempotent call.
+    if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
+    this.#followOuter(statement);
+    const place = this.transactions.placeOf(runner);
+    if (place === 'apart') this.#warnOnce(statement);
+    if (place === 'beside')
+      this.#refuseWrite(
+        statement,
+        (table) =>
+          new OutsideTransactionError(
+            `A write to ${table} was not sent, because it went past the transaction of its idempotent call. If the call fails, the ` +
+              `write would stay, and the next attempt would do it again. ${INSTEAD}`,
+            {},
+          ),
+      );
+    if (!statement.isAuxiliary && this.transactions.comesLate(runner))
+      this.#refuseWrite(
+        statement,
+        (table) =>
+          new OutsideTransactionError(
+            `A write to ${table} was not sent, because the transaction of its idempotent call has ended. The next attempt would do it ` +
+              'again. Await all writes inside the call. If this one may happen more than once, write it through ' +
+              "unfenced('why', () => …).",
+            {},
+          ),
+      );
+    if (this.transactions.isKeptOpen(runner) && endsTransaction(dialect, sql))
+      throw new OutsideTransactionError(
+        `"${sql.trim().slice(0, 60)}" was not sent, because it would end the transaction of an idempotent call too early. ` +
+          'Remove it: the library commits when the method returns, and rolls back when it throws.',
+        {},
+      );
+  }
+
+  /** Ties the record to the end of an older transaction that the call may write in. */
+  #followOuter({ transaction, dialect, sql, isUnfenced }: Statement): void {
+    const calls = transaction ? this.transactions.callsInside(transaction) : [];
+    if (!transaction || calls.length === 0) return;
+    const enclosing = this.transactions.enclosing();
+    const effect = effectOf(dialect, sql);
+    tieRecords(transaction, { effect, calls, enclosing, mayRepeat: isUnfenced }, this.#warned);
+  }
+
+  /** Such a write may be on purpose. If it is a mistake, that costs money, so somebody should look at it once. */
+  #warnOnce(statement: Statement): void {
+    const [write] = this.#warned.isDue('apart') ? statement.writes : [];
+    if (!write || statement.isUnfenced || !this.#warned.isFirst('apart')) return;
+    process.emitWarning(
+      `A write to ${write.table.join('.')} went past the transaction of its idempotent call, because it has a lock or a transaction of its ` +
+        'own. If the call fails, the write stays, and the next attempt does it again. To prevent that, take the lock around the call, and ' +
+        'write through the manager of the call. If a queue started it for another caller, wrap the queue: keepContext(queue).',
+      { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
+    );
+  }
+
+  #refuseWrite(statement: Statement, refusal: (table: string) => Error): void {
+    const [write] = statement.writes;
+    if (write && !statement.isUnfenced) throw refusal(write.table.join('.'));
+  }
+}

@@ -1,0 +1,234 @@
+import type { DataSource, QueryRunner } from 'typeorm';
+
+import {
+  contextLeases,
+  handedOverTokens,
+  isLive,
+  type Lease,
+  LockConfigInvalidError,
+  requireDurationMs,
+} from '../../../core/index.js';
+import { idleLimitFor, longestSilenceMs, USUAL_IDLE_LIMIT_MS } from '../../../sql/fence/index.js';
+import {
+  controlOf,
+  type Dialect,
+  isBehindPooler,
+  limitMysqlIdling,
+  type MysqlConnection,
+  outlivesSession,
+  postgresIdleLimit,
+} from '../../../sql/index.js';
+import type { SessionWatch, WatchedConnection } from '../../../sql/transaction/index.js';
+import { driverQuery } from '../connection/driver-query.js';
+import type { GuardPolicy } from '../policy/guard-policy.js';
+import { representativesOf } from '../policy/multi-key-writes.js';
+import type { Transaction, Transactions } from './transactions.js';
+
+/** As {@link longestSilenceMs}, for a lock without a ttl. Undefined: for ever. */
+export function usualIdleLimitMs(limits: IdleLimits | undefined): number | undefined {
+  return limits ? limits.usualMs : USUAL_IDLE_LIMIT_MS;
+}
+
+/**
+ * Lets the server end a transaction whose owner is silent for too long.
+ *
+ * Such an owner was probably stopped or cut off. Its transaction would keep the next owners from their rows. A live owner sends
+ * heartbeats, unless its transaction pins a fence or the application has set the limit.
+ *
+ * | database              | which transactions have a limit                                           |
+ * | --------------------- | ------------------------------------------------------------------------- |
+ * | MariaDB, MySQL        | all under a lock                                                          |
+ * | PostgreSQL            | pinned ones; the next owner ends the others by itself, see `StaleSessions`|
+ * | PostgreSQL, by pooler | all under a lock, because a pooler does not show who blocks               |
+ * | SQLite                | none, as it has no such limit                                             |
+ */
+export class IdleLimits {
+  /** The limits that PostgreSQL has now, in milliseconds; 0 is none. Empty without a pooler. */
+  #pooled: readonly { readonly name: string; readonly setting: string }[] = [];
+  #isDirect = false;
+
+  /**
+   * @param limitMs as `idleLimitMs` of `guardDataSource()`: false leaves the settings of the server, undefined follows the ttl of the lock
+   * @throws {LockConfigInvalidError} it is no number of milliseconds
+   */
+  constructor(
+    private readonly dialect: Dialect,
+    private readonly transactions: Transactions,
+    readonly limitMs: number | false | undefined,
+    private readonly sessions: SessionWatch,
+  ) {
+    if (typeof limitMs === 'number') requireDurationMs('idleLimitMs', limitMs, { atLeast: 1 });
+  }
+
+  /** For an owner without a ttl. Undefined: no limit. */
+  get usualMs(): number | undefined {
+    return idleLimitFor(this.limitMs, USUAL_IDLE_LIMIT_MS);
+  }
+
+  /** True when the process number that a connection shows is not that of its session on the server. */
+  get behindPooler(): boolean {
+    return this.#pooled.length > 0;
+  }
+
+  /** True when there is no pooler. False until {@link tryOut} has looked for one. */
+  get isDirect(): boolean {
+    return this.#isDirect;
+  }
+
+  /** Called before the first lock. Finds out how limits can be set here, and warns where they cannot. */
+  async tryOut(dataSource: DataSource): Promise<void> {
+    if (this.dialect === 'sqlite') return;
+    const runner = dataSource.createQueryRunner('master');
+    try {
+      if (this.dialect === 'postgres') await this.#lookForPooler(runner);
+      else if (this.limitMs !== false) await tryMysqlLimit(runner);
+    } finally {
+      await runner.release();
+    }
+  }
+
+  /** Adds the limits to a BEGIN behind a pooler: `BEGIN; SET LOCAL …`. Such a limit ends with its transaction. */
+  beginning(sql: string): string {
+    if (!this.behindPooler || controlOf(sql) !== 'begin') return sql;
+    const limitMs = this.#limitOf(undefined);
+    return limitMs === undefined ? sql : `${sql}; ${this.#pooledLimits(limitMs)}`;
+  }
+
+  #pooledLimits(limitMs: number): string {
+    const limits = this.#pooled.map(({ name, setting }) => {
+      const shortestMs = Math.min(Number(setting) || Infinity, Math.max(1, Math.floor(limitMs)));
+      return `SET LOCAL ${name} = ${shortestMs}`;
+    });
+    return limits.join('; ');
+  }
+
+  /**
+   * On MariaDB and MySQL and behind a pooler, limits the transaction that the statement is in. Undefined when there is nothing to wait for.
+   *
+   * @throws {LockConfigInvalidError} the statement makes a prepared transaction under a lock, which no limit would end
+   */
+  beforeStatement(runner: QueryRunner, sql: string): Promise<unknown> | undefined {
+    const transaction = this.transactions.of(runner);
+    if (outlivesSession(sql)) requireNoLock(this.transactions.policy, leasesOf(transaction), sql);
+    if (!transaction || (this.dialect !== 'mysql' && !this.behindPooler)) return undefined;
+    const limitMs = this.#limitOf(transaction);
+    if (limitMs === undefined) return undefined;
+    this.#noteActivity(transaction, limitMs);
+    const isShorter = this.#keepAlive(transaction, limitMs / 3);
+    if (this.dialect === 'mysql') return this.#limitOnMysql(runner, transaction, limitMs);
+    // A lock that was taken after BEGIN has no limit yet.
+    const isLate = isShorter && contextLeases().some(({ hold }) => hold.takenAt > transaction.begunAt);
+    return isLate ? driverQuery(runner, this.#pooledLimits(limitMs)) : undefined;
+  }
+
+  /** From now on, the end of its session ends the transaction. */
+  watch(transaction: Transaction): void {
+    if (transaction.isWatched || this.dialect === 'sqlite') return;
+    transaction.isWatched = true;
+    transaction.runner.connect().then(
+      (connection: WatchedConnection) => this.sessions.watch(transaction, connection),
+      () => undefined, // the application's statement fails for the same reason
+    );
+  }
+
+  #noteActivity(transaction: Transaction, limitMs: number): void {
+    transaction.noteActivity(limitMs);
+    this.watch(transaction);
+  }
+
+  /** False if the transaction has heartbeats that are frequent enough. */
+  #keepAlive(transaction: Transaction, everyMs: number): boolean {
+    if (transaction.heartbeatMs <= everyMs) return false;
+    transaction.heartbeatMs = everyMs;
+    const timer = setTimeout(() => {
+      const { runner, owners, isActive, longestSilenceMs: pinnedMs } = transaction;
+      const isOwner = owners.size > 0 && [...owners].every(({ state }) => isLive(state));
+      if (!isOwner || !isActive || pinnedMs !== Infinity || this.limitMs !== undefined) return;
+      transaction.noteActivity(Infinity);
+      driverQuery(runner, this.dialect === 'mysql' ? 'DO 0' : 'SHOW server_version').then(
+        () => transaction.over || timer.refresh(),
+        () => undefined, // the application's next statement fails for the same reason
+      );
+    }, everyMs).unref();
+    transaction.end.cleanups.push(() => clearTimeout(timer));
+    return true;
+  }
+
+  /** Limits a transaction that pins its fence, and so keeps the next owner out. */
+  async pinned(runner: QueryRunner, silenceMs: number): Promise<void> {
+    const transaction = this.transactions.of(runner);
+    if (!transaction) return;
+    transaction.longestSilenceMs = Math.min(transaction.longestSilenceMs, silenceMs);
+    if (this.dialect !== 'postgres') return;
+    // In the same statement we ask for the isolation level, which may be a default of the server, the database or the user.
+    const level = ", current_setting('transaction_isolation') AS level";
+    const limitMs = this.#limitOf(transaction);
+    if (limitMs !== undefined) this.#noteActivity(transaction, limitMs);
+    const sql = postgresIdleLimit(limitMs, level);
+    const [found] = (await runner.query(sql)) as readonly { readonly level: string }[];
+    transaction.oneSnapshot = !found?.level.startsWith('read');
+  }
+
+  /** Undefined: no limit, because there is no lock, or because nobody wants one. */
+  #limitOf(transaction: Transaction | undefined): number | undefined {
+    const neededMs = Math.min(
+      transaction?.longestSilenceMs ?? Infinity,
+      ...leasesOf(transaction).map(longestSilenceMs),
+      handedOverTokens().length > 0 ? USUAL_IDLE_LIMIT_MS : Infinity,
+    );
+    return idleLimitFor(this.limitMs, neededMs);
+  }
+
+  async #limitOnMysql(runner: QueryRunner, transaction: Transaction, limitMs: number): Promise<void> {
+    const putBack = limitMysqlIdling((await runner.connect()) as MysqlConnection, limitMs);
+    if (transaction.over) putBack?.();
+    else if (putBack) transaction.end.cleanups.unshift(putBack);
+  }
+
+  async #lookForPooler(runner: QueryRunner): Promise<void> {
+    const connection = (await runner.connect()) as { readonly processID?: number };
+    const settings = (await runner.query(
+      "SELECT name, setting, pg_backend_pid() AS pid FROM pg_settings WHERE name IN ('idle_in_transaction_session_timeout', 'tcp_user_timeout')",
+    )) as readonly { readonly name: string; readonly setting: string; readonly pid: number }[];
+    this.#pooled = settings.filter(({ pid }) => isBehindPooler(connection, pid));
+    this.#isDirect = this.#pooled.length === 0;
+  }
+}
+
+function leasesOf(transaction: Transaction | undefined): readonly Lease[] {
+  return [
+    ...(transaction?.leases ?? []),
+    ...representativesOf(contextLeases()).filter(({ state }) => state.kind !== 'released'),
+  ];
+}
+
+/** For a trial at boot. Most servers have a longer limit, and nobody is silent for so long meanwhile. */
+const TRIAL_MS = 60_000;
+
+async function tryMysqlLimit(runner: QueryRunner): Promise<void> {
+  const putBack = limitMysqlIdling((await runner.connect()) as MysqlConnection, TRIAL_MS);
+  const asked = runner.query('SELECT @@SESSION.wait_timeout AS seconds') as Promise<{ seconds: unknown }[]>;
+  const [found] = await asked.finally(putBack);
+  if (Number(found?.seconds) <= TRIAL_MS / 1_000) return;
+  process.emitWarning(
+    'The application cannot set wait_timeout on this database, perhaps because of a proxy. So an owner that is stopped or cut off inside a ' +
+      'transaction blocks its successors until its connection ends. Set wait_timeout on the server or the proxy. Then write ' +
+      'guardDataSource(…, { idleLimitMs: false }), and this warning ends.',
+    { type: 'LockIdleLimit', code: 'LOCK_CONFIG_INVALID' },
+  );
+}
+
+function requireNoLock(policy: GuardPolicy, [lease]: readonly Lease[], sql: string): void {
+  if (!lease) return;
+  const { key, store } = lease;
+  const fix = 'Use an ordinary transaction.';
+  policy.enforce(
+    { kind: 'transaction', entity: lease.template, key, problem: 'is in a prepared transaction', fix },
+    () =>
+      new LockConfigInvalidError(
+        `"${sql.trim().slice(0, 60)}" was not sent under "${key}": a prepared transaction outlives its owner, and would block all ` +
+          `later ones until it is ended manually. ${fix}`,
+        { key, store },
+      ),
+  );
+}

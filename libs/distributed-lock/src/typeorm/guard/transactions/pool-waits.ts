@@ -1,0 +1,151 @@
+import type { DataSource, QueryRunner } from 'typeorm';
+
+import { OutsideTransactionError } from '../../../core/index.js';
+import { MethodLayer, override } from '../../database/index.js';
+import type { Transaction, Transactions } from './transactions.js';
+
+/** The default of pg and mysql2. */
+const DRIVER_POOL_SIZE = 10;
+/** A statement is refused when nothing has moved for so long. */
+const PATIENCE_MS = 500;
+
+/** A statement that waits for a connection, while the code that sent it runs in open transactions with other connections. */
+interface Wait {
+  readonly beside: readonly Transaction[];
+  refuse(): void;
+}
+
+/**
+ * Ends a deadlock of the connection pool.
+ *
+ * ```ts
+ * await dataSource.transaction(async () => {
+ *   await invoices.save(invoice); // not through the manager of the transaction, so it needs a second connection
+ * });
+ * ```
+ *
+ * When ten such calls run at once, their transactions have all ten connections of the pool, and each waits for one more. They would wait
+ * for ever. So the newest statement is refused.
+ *
+ * Before that, half a second has to pass in which nothing moves. A queue may have started the statement in a transaction that does not
+ * wait for it. That looks the same, and is over when the transaction ends.
+ */
+export class PoolWaits {
+  readonly #waits = new Set<Wait>();
+  readonly #poolSize: number;
+  readonly #hasReplicas: boolean;
+  readonly #followed = new MethodLayer<QueryRunner>({
+    connect: (runner, original: () => Promise<unknown>) =>
+      this.transactions.connectionOf(runner).poolWait ?? this.#connect(runner, original),
+  });
+  /** Runs while all connections seem to be in a deadlock. */
+  #suspicion: NodeJS.Timeout | undefined;
+  #refusedAtMs = -Infinity;
+
+  constructor(
+    dataSource: DataSource,
+    private readonly transactions: Transactions,
+  ) {
+    this.#poolSize = poolSizeOf(dataSource);
+    this.#hasReplicas = 'replication' in dataSource.options && dataSource.options.replication !== undefined;
+  }
+
+  follow(runner: QueryRunner): void {
+    if (this.#hasReplicas && runner.getReplicationMode() === 'slave') return; // another pool
+    this.#followed.putOn(runner);
+  }
+
+  #connect(runner: QueryRunner, connect: () => Promise<unknown>): Promise<unknown> {
+    const beside = this.transactions.surrounding(runner).filter((each) => each.runner !== runner);
+    if (beside.length === 0) return connect();
+    const connecting = connect();
+    const waiting = new Promise((resolve, reject) => {
+      const wait: Wait = {
+        beside,
+        refuse: () => {
+          releaseWhenConnected(runner, connecting);
+          reject(this.#exhausted(beside));
+        },
+      };
+      this.#waits.add(wait);
+      this.#watch();
+      const ended = (): void => {
+        this.#waits.delete(wait);
+        this.#watch();
+      };
+      connecting.finally(ended).then(resolve, reject);
+    });
+    this.transactions.connectionOf(runner).poolWait = waiting;
+    return waiting;
+  }
+
+  /** Called whenever a wait begins or ends. */
+  #watch(): void {
+    const blocking = this.#transactionsThatWait();
+    if (blocking.length < this.#poolSize) {
+      clearTimeout(this.#suspicion);
+      this.#suspicion = undefined;
+      return;
+    }
+    // The connection that a refusal has freed may go to the next transaction of the same kind. Then there is no need to wait again.
+    const isKnown = performance.now() - this.#refusedAtMs < PATIENCE_MS;
+    const { policy } = this.transactions;
+    const isStuck = (): boolean => blocking.every(({ over }) => !over);
+    const reject = (): void => {
+      this.#suspicion = undefined;
+      if (isStuck()) this.#refuseNewest();
+      this.#watch();
+    };
+    const report = (): void => {
+      this.#suspicion = undefined;
+      if (isStuck())
+        policy.report({
+          kind: 'transaction',
+          entity: 'the database',
+          problem: 'waits for a second connection while transactions occupy the whole pool',
+          fix: 'Use the manager of the transaction, or increase poolSize.',
+        });
+    };
+    this.#suspicion ??= setTimeout(policy.observing ? report : reject, isKnown ? 0 : PATIENCE_MS);
+  }
+
+  #refuseNewest(): void {
+    const newest = [...this.#waits].at(-1);
+    if (!newest) return;
+    this.#refusedAtMs = performance.now();
+    this.#waits.delete(newest);
+    newest.refuse();
+  }
+
+  /** Each of them has a connection, and waits for another one. */
+  #transactionsThatWait(): readonly Transaction[] {
+    const transactions = new Set([...this.#waits].flatMap(({ beside }) => beside));
+    return [...transactions].filter(({ over }) => !over);
+  }
+
+  #exhausted(beside: readonly Transaction[]): OutsideTransactionError {
+    const [lease] = beside.flatMap(({ leases }) => [...leases]);
+    const under = lease ? ` under "${lease.key}"` : '';
+    return new OutsideTransactionError(
+      `A statement outside of the open transaction${under} was not sent. It needs a second connection, and all ${this.#poolSize} ` +
+        'connections of the pool belong to transactions that wait for one, too. Use the manager of the transaction, or make poolSize ' +
+        'larger than the number of calls at a time. If a queue started this for another caller, wrap the queue: keepContext(queue).',
+      { key: lease?.key, store: lease?.store },
+    );
+  }
+}
+
+/** The pool still hands out the connection that was asked for. Nobody else would give it back. */
+function releaseWhenConnected(runner: QueryRunner, connecting: Promise<unknown>): void {
+  const release = runner.release.bind(runner);
+  override(runner, 'release', () => Promise.resolve());
+  connecting.then(release).catch(() => undefined); // no connection came, so there is none to give back
+}
+
+function poolSizeOf({ options }: DataSource): number {
+  const { poolSize, extra } = options as {
+    readonly poolSize?: number;
+    readonly extra?: { readonly max?: number; readonly connectionLimit?: number };
+  };
+  return extra?.max ?? extra?.connectionLimit ?? poolSize ?? DRIVER_POOL_SIZE;
+}

@@ -1,0 +1,40 @@
+import { type Lease, OutsideTransactionError } from '../../../core/index.js';
+import type { Rollback } from '../connection/connection-state.js';
+import type { Statement } from '../connection/statement.js';
+import type { GuardPolicy } from '../policy/guard-policy.js';
+
+const PROBLEM = 'follows the ROLLBACK of its transaction, so it would commit by itself';
+const FIX = 'Await all work of the transaction before it ends, for example with Promise.allSettled().';
+
+/** When one branch of a `Promise.all()` fails a transaction, the others go on. Their writes must not autocommit on its connection. */
+export class Rollbacks {
+  constructor(private readonly policy: GuardPolicy) {}
+
+  /** If `statement` rolls a transaction back, returns the record of that. */
+  begin({ connection, control, dialect, transaction, leases }: Statement): Rollback | undefined {
+    // On SQLite, the runner does not tell which transaction a write was meant for.
+    if (control !== 'rollback' || !transaction || dialect === 'sqlite') return undefined;
+    return (connection.lastRollback = { transaction, under: leases, hasReturned: false });
+  }
+
+  /** @throws {OutsideTransactionError} the statement is a write that was meant for a transaction that has rolled back */
+  requireNoOrphan(statement: Statement): void {
+    const rollback = statement.isAuxiliary ? undefined : statement.connection.lastRollback;
+    const [write] = rollback && isOrphanedBy(rollback, statement.leases) ? statement.writes : [];
+    if (!write) return;
+    const entity = write.table.join('.');
+    this.policy.enforce(
+      { kind: 'transaction', entity, problem: PROBLEM, fix: FIX },
+      () =>
+        new OutsideTransactionError(`A write to ${entity} was rejected, because it ${PROBLEM}. ${FIX}`, {}),
+    );
+  }
+}
+
+function isOrphanedBy(
+  { transaction: { owners, end }, under, hasReturned }: Rollback,
+  leases: readonly Lease[],
+): boolean {
+  if (!hasReturned && (owners.size > 0 || end.hasParticipants)) return true;
+  return leases.some((lease) => end.locks.requested.has(lease.hold) && !under.includes(lease));
+}

@@ -1,0 +1,136 @@
+import { isLive, type Lease, type LossReason } from '../../../core/index.js';
+import { advisoryMarks, MOST_MARKED_KEYS, nameMark, type StaleSessions } from '../../../sql/fence/index.js';
+import type { Dialect } from '../../../sql/index.js';
+import { dataSourceOf } from '../../database/index.js';
+import { driverQuery } from '../connection/driver-query.js';
+import { representativesOf } from '../policy/multi-key-writes.js';
+import type { Transaction } from './transactions.js';
+
+/** A forced release in another process is seen here as `taken-over`. */
+const ENDS_WORK: readonly LossReason[] = ['max-hold', 'released-by-hand', 'taken-over'];
+/** Marks wait for a statement that can lock rows: a SELECT before `SET TRANSACTION` would make that fail. */
+const LOCKS_NOTHING = /^\s*(?:set|show|savepoint|release|rollback)\b/i;
+
+/** Follows the locks that each transaction runs under. It marks the session with them, and rolls back when one is taken away. */
+export class TransactionOwners {
+  constructor(
+    private readonly dialect: Dialect,
+    private readonly sessions: StaleSessions,
+    private readonly observing: boolean,
+  ) {}
+
+  /** Adds the mark to BEGIN, where it costs no round trip. */
+  beginning(transaction: Transaction, sql: string, leases: readonly Lease[]): string {
+    this.#follow(transaction, leases);
+    if (transaction.mark.isCurrent || !this.sessions.enabled) return sql;
+    const owners = markedOwners(transaction);
+    transaction.mark.isCurrent = advisoryMarks(owners) === undefined;
+    return `${sql}\n; ${nameMark(assumeName(transaction), owners)}`;
+  }
+
+  /** Called with the response to a mark. Sets it again if the application had changed the name. Undefined if it had not. */
+  restoreName(transaction: Transaction): Promise<unknown> | undefined {
+    const { runner, mark, over } = transaction;
+    const { assumedName, replacedName } = mark;
+    if (replacedName === undefined || replacedName === assumedName || over) return undefined;
+    mark.assumedName = replacedName;
+    const sql = nameMark(assumeName(transaction), markedOwners(transaction));
+    return driverQuery(runner, sql)
+      .catch(() => undefined) // the application's next statement fails for the same reason
+      .finally(() => (mark.replacedName = undefined));
+  }
+
+  /** Undefined when there is nothing to wait for. */
+  beforeStatement(
+    transaction: Transaction,
+    sql: string,
+    leases: readonly Lease[],
+  ): Promise<unknown> | undefined {
+    this.#follow(transaction, leases);
+    return transaction.mark.isCurrent || LOCKS_NOTHING.test(sql) ? undefined : this.#mark(transaction);
+  }
+
+  #mark(transaction: Transaction): Promise<unknown> | undefined {
+    if (!this.sessions.enabled) return undefined;
+    transaction.mark.isCurrent = true;
+    const owners = markedOwners(transaction);
+    const sql = `${nameMark(assumeName(transaction), owners)}; ${advisoryMarks(owners) ?? ''}`;
+    return driverQuery(transaction.runner, sql).then(
+      () => this.restoreName(transaction),
+      () => undefined, // the application's next statement fails for the same reason
+    );
+  }
+
+  #follow(transaction: Transaction, leases: readonly Lease[]): void {
+    // A loop of save() calls has a transaction for each row. Following all keys in each would be quadratic.
+    const followed = transaction.implicit ? representativesOf(leases) : leases;
+    if (followed !== transaction.mark.lastFollowed) this.#add(transaction, followed);
+    transaction.mark.lastFollowed = followed;
+    if (followed === leases || transaction.leases.size === transaction.mark.followedWrites) return;
+    transaction.mark.followedWrites = transaction.leases.size;
+    this.#add(transaction, transaction.leases);
+  }
+
+  #add(transaction: Transaction, leases: Iterable<Lease>): void {
+    const { owners, end } = transaction;
+    for (const lease of leases) {
+      if (owners.has(lease) || lease.over || lease.state.kind === 'released') continue;
+      if (owners.add(lease).size <= MOST_MARKED_KEYS) transaction.mark.isCurrent = false;
+      end.cleanups.push(
+        lease.onStateChange(() => this.#stateChanged(transaction, lease)),
+        lease.hold.execution.onTerminate(() => void this.#abort(transaction, lease)),
+      );
+    }
+  }
+
+  #stateChanged(transaction: Transaction, lease: Lease): void {
+    const { state, hold } = lease;
+    if (isLive(state) || !transaction.isActive) return;
+    if (state.kind === 'released') {
+      // The transaction outlives the lock, so a queue may have started it there. It must not look like a stale owner.
+      transaction.owners.delete(lease);
+      void this.#mark(transaction);
+    } else if (state.kind === 'lease-lost') {
+      if (hold.retainedBy?.size) queueMicrotask(() => void hold.releaseIfUnused());
+      const needsLock = transaction.leases.has(lease) || hold.retainedBy?.has(transaction.end.locks);
+      if (needsLock && ENDS_WORK.includes(state.reason)) void this.#abort(transaction, lease);
+    }
+  }
+
+  /** Frees the row locks of a body that may never return. */
+  async #abort(transaction: Transaction, lease: Lease): Promise<void> {
+    const loss = lease.lossError();
+    if (!loss || this.observing || transaction.failure || !transaction.isActive) return;
+    transaction.fail(loss);
+    if (this.dialect === 'sqlite') return; // its only connection is shared with other calls
+    const cancelEviction = this.sessions.evictAfterGrace(lease);
+    // With CHAIN, a statement that is already on its way cannot commit by itself. A broken connection has rolled back.
+    const rollback = driverQuery(transaction.runner, 'ROLLBACK AND CHAIN').catch(() => undefined);
+    transaction.aborting = rollback;
+    await rollback;
+    cancelEviction();
+    transaction.end.reach('unknown');
+  }
+}
+
+function assumeName(transaction: Transaction): string {
+  return (transaction.mark.assumedName ??= configuredName(transaction));
+}
+
+function configuredName({ runner }: Transaction): string {
+  const options = dataSourceOf(runner).options as {
+    readonly applicationName?: string;
+    readonly extra?: { readonly application_name?: string };
+    readonly url?: string;
+  };
+  const inUrl = options.url?.includes('application_name')
+    ? new URLSearchParams(options.url.split('?')[1]).get('application_name')
+    : null;
+  return (
+    inUrl ?? options.extra?.application_name ?? options.applicationName ?? process.env['PGAPPNAME'] ?? ''
+  );
+}
+
+function markedOwners({ owners }: Transaction): readonly Lease[] {
+  return [...owners].slice(0, MOST_MARKED_KEYS);
+}

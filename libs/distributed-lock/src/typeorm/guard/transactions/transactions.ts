@@ -1,0 +1,479 @@
+import type { QueryRunner } from 'typeorm';
+
+import {
+  AsyncContext,
+  contextLeases,
+  FencedOutError,
+  type Lease,
+  markOutcomeUnknown,
+  nextMoment,
+  oncePerList,
+  type OuterTransaction,
+  OutsideTransactionError,
+  type TransactionOutcome,
+} from '../../../core/index.js';
+import { RolledBackAtCommitError } from '../../../sql/fence/index.js';
+import { effectOf, IdempotentCall, isServerRejection } from '../../../sql/transaction/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { currentPersistCall } from '../calls/call-context.js';
+import { ConnectionState } from '../connection/connection-state.js';
+import type { Statement } from '../connection/statement.js';
+import { GuardedTransaction as Transaction, type Isolation } from '../connection/transaction.js';
+import type { WriteToken } from '../hooks/guard-expression.js';
+import type { GuardPolicy } from '../policy/guard-policy.js';
+import { assertWritable, neededWith, noteMultiKeyWrite, SPLIT_TRANSFER } from '../policy/multi-key-writes.js';
+
+export type { Isolation, Transaction };
+
+type WithState = QueryRunner & Record<symbol, ConnectionState | undefined>;
+
+/**
+ * Knows the transactions of one DataSource. It looks at each statement, so it also sees those that begin or end in SQL.
+ *
+ * It judges a write by the query runner that the write goes through. The call chain may be another caller's, when a queue has started this
+ * code. So the chain mostly chooses between several errors.
+ */
+export class Transactions {
+  /** Names the property of a runner that has its state. In a `WeakMap`, each runner would survive the young generation's collections. */
+  readonly #stateKey = Symbol('ConnectionState');
+  /** The transactions and idempotent calls that this code runs in. */
+  readonly #around = new AsyncContext<Transaction | IdempotentCall>();
+
+  /** @param oneConnectionForAll true on SQLite: a statement may come between those of somebody else's transaction */
+  constructor(
+    private readonly oneConnectionForAll: boolean,
+    readonly policy: GuardPolicy,
+  ) {
+    // Node follows the chain only from its first use on. Without this, everybody would see the first transaction.
+    this.runApart(() => undefined);
+  }
+
+  close(): void {
+    this.#around.close();
+  }
+
+  connectionOf(runner: QueryRunner): ConnectionState {
+    return ((runner as WithState)[this.#stateKey] ??= new ConnectionState(runner));
+  }
+
+  /** The open transaction of `runner`. */
+  of(runner: QueryRunner): Transaction | undefined {
+    return (runner as WithState)[this.#stateKey]?.transaction;
+  }
+
+  /** As {@link of}, unless this statement only shares the connection with the transaction of another call. */
+  usedBy(runner: QueryRunner): Transaction | undefined {
+    const transaction = this.of(runner);
+    return !this.oneConnectionForAll || this.current() === transaction ? transaction : undefined;
+  }
+
+  /** The open transaction of a query runner or manager, of an object with a `manager`, or of the first of these in a list. */
+  passedIn(hint: unknown): Transaction | undefined {
+    for (const given of [hint].flat()) {
+      const runners = [
+        given,
+        valueOf(given, 'queryRunner'),
+        valueOf(valueOf(given, 'manager'), 'queryRunner'),
+      ];
+      const transaction = runners
+        .map((runner) => (valueOf(runner, this.#stateKey) as ConnectionState | undefined)?.transaction)
+        .find(Boolean);
+      if (transaction) return transaction;
+    }
+    return undefined;
+  }
+
+  /** True if the async context refers to a transaction or an idempotent call, even one that is over. */
+  get hasContext(): boolean {
+    return this.#around.current !== undefined;
+  }
+
+  /** The innermost transaction that this code runs in. */
+  current(): Transaction | undefined {
+    return this.enclosing()[0];
+  }
+
+  /** All transactions that this code runs in, the innermost first. */
+  enclosing(): readonly Transaction[] {
+    return this.#openAround().filter((part): part is Transaction => !isCall(part));
+  }
+
+  /**
+   * As {@link enclosing}, for code that is about to use `runner`, and without the transactions of other jobs. `startTransaction()` also marks
+   * the async context of the jobs that start after it in one `Promise.all()`. These act before the server has responded to BEGIN.
+   */
+  surrounding(runner: QueryRunner): readonly Transaction[] {
+    const enclosing = this.enclosing();
+    const [innermost] = enclosing;
+    if (!innermost) return enclosing;
+    if (innermost.runner !== runner && !innermost.hasBegun) innermost.isLeaked = true;
+    let actedAt = Infinity;
+    return enclosing.filter((transaction) => {
+      const isAround = transaction.confirmedAt < actedAt && !transaction.isLeaked;
+      actedAt = Math.min(actedAt, transaction.begunAt);
+      return isAround || transaction.runner === runner;
+    });
+  }
+
+  // From BEGIN to COMMIT
+
+  /**
+   * Called when the application issues a statement. It is synchronous, so that BEGIN marks the call chain of its caller.
+   *
+   * @throws as {@link requireIntact} and {@link requireCommittable}
+   */
+  issued(statement: Statement): void {
+    const { runner, control } = statement;
+    const transaction = this.#belongsTo(statement);
+    this.requireIntact(statement);
+    if (control === 'begin') {
+      this.enter(runner);
+      statement.refresh();
+    } else if (transaction?.recordStage && control) transaction.recordStage = 'ending';
+    this.requireCommittable(statement);
+  }
+
+  /**
+   * @throws {FencedOutError} a write of the statement's transaction was rejected before
+   * @throws {QueryFailedError} the server has rolled it back; this is its error from then
+   */
+  requireIntact(statement: Statement): void {
+    const transaction = this.#belongsTo(statement);
+    if (!(transaction?.doom ?? transaction?.failure) || /^\s*(?:rollback|abort)\b/i.test(statement.sql))
+      return;
+    if (transaction.doom) throw doomed(transaction.doom);
+    if (transaction.failure) this.#afterServerRollback(transaction, transaction.failure.error);
+  }
+
+  /** @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the statement is a COMMIT, and one of its locks has ended */
+  requireCommittable({ control, transaction }: Statement): void {
+    if (control === 'commit' && transaction) this.#beforeCommit(transaction);
+  }
+
+  /** COMMIT always belongs to the open transaction, even if its call chain does not show that. */
+  #belongsTo({ runner, control, transaction }: Statement): Transaction | undefined {
+    return control === null || control === 'commit' ? transaction : this.usedBy(runner);
+  }
+
+  /** A pin or an idempotency record relies on the whole transaction, also in observing mode. */
+  #afterServerRollback({ isPinned, recordStage, end, sessionError }: Transaction, error: unknown): void {
+    if (sessionError || isPinned || recordStage || end.hasParticipants) throw error;
+    this.policy.enforce(AFTER_DEADLOCK, () => error);
+  }
+
+  #beforeCommit({ leases, isPinned, recordStage, end }: Transaction): void {
+    for (const lease of leases) {
+      try {
+        if (isPinned || recordStage) lease.assertHeld();
+        else assertWritable(lease);
+      } catch (error) {
+        if (isPinned || recordStage) throw error;
+        this.policy.enforce({ ...LOST_BEFORE_COMMIT, entity: lease.template, key: lease.key }, () => error);
+      }
+    }
+    if (!this.policy.observing) end.beforeCommit();
+  }
+
+  /** Called after each statement that succeeded. @throws {RolledBackAtCommitError} COMMIT has rolled back */
+  afterStatement(statement: Statement): void {
+    const { runner, connection, control, sql } = statement;
+    const { transaction } = connection;
+    this.#noteIsolation(statement);
+    if (!transaction) return;
+    if (control === 'begin') transaction.confirmBegin();
+    // A rollback to a savepoint also undoes the marks that were set since.
+    if (transaction.end.afterStatement(sql) && transaction.owners.size > 0)
+      transaction.mark.isCurrent = false;
+    if (control !== 'commit' && control !== 'rollback') return;
+    const rolledBack = control === 'rollback' || connection.commitTag === 'ROLLBACK';
+    const { recordStage, isPinned, owners, end } = transaction;
+    const isProtected = owners.size > 0 || end.hasParticipants || this.callBegunAt > 0;
+    if (recordStage) transaction.recordStage = rolledBack ? 'rolled back' : 'committed';
+    if (control === 'rollback') return this.ended(runner);
+    this.ended(runner, rolledBack ? 'rolled-back' : 'committed');
+    if (rolledBack && (recordStage || isPinned || (isProtected && !this.policy.observing)))
+      throw new RolledBackAtCommitError();
+  }
+
+  #noteIsolation({ connection, dialect, control, sql }: Statement): void {
+    const { transaction } = connection;
+    if (transaction && control === 'begin' && /\b(?:snapshot|select)\b/i.test(sql))
+      transaction.snapshotAt ??= transaction.begunAt;
+    const level = ISOLATION.exec(sql)?.[1];
+    if (!level) return;
+    const oneSnapshot = level.toUpperCase() !== 'READ';
+    if (transaction) transaction.oneSnapshot = oneSnapshot;
+    else if (oneSnapshot || dialect === 'mysql') connection.nextHasOneSnapshot = oneSnapshot;
+  }
+
+  /** Called after each statement that failed. Outside a transaction, a write is its own COMMIT. */
+  failed({ connection, control, dialect, sql, leases }: Statement, error: unknown): void {
+    const { transaction } = connection;
+    transaction?.noteFailure(error);
+    // An error that no lock or record depends on stays as TypeORM made it.
+    const isOurs = leases.length > 0 || this.callBegunAt > 0 || transaction?.isWatched;
+    if (control === 'commit') {
+      if (isOurs || isServerRejection(error)) transaction?.commitFailed(error);
+    } else if (isOurs && !transaction && wasSent(error) && !isServerRejection(error)) {
+      if (effectOf(dialect, sql) !== 'read') markOutcomeUnknown(error);
+    }
+  }
+
+  /** PostgreSQL answers COMMIT with `ROLLBACK` when it has rolled back. TypeORM shows this word only to subscribers. */
+  noteCommitTag(runner: QueryRunner, answer: unknown): void {
+    this.connectionOf(runner).commitTag = (answer as { command?: unknown } | undefined)?.command;
+  }
+
+  /** `runner` begins a transaction, and the rest of this call chain runs in it. */
+  enter(runner: QueryRunner, isolation?: Isolation): void {
+    this.#around.enter(this.#begin(runner, isolation));
+  }
+
+  /** BEGIN had to wait for a fence, and is sent only now. */
+  beginsNow(runner: QueryRunner): void {
+    const transaction = this.of(runner);
+    if (transaction) transaction.begunAt = nextMoment();
+  }
+
+  /** Without `outcome`, it has rolled back unless a COMMIT was sent. */
+  ended(runner: QueryRunner, outcome?: TransactionOutcome): void {
+    const transaction = this.of(runner);
+    if (!transaction) return;
+    this.connectionOf(runner).transaction = undefined;
+    transaction.finish(outcome);
+  }
+
+  /** Runs `work` in the transaction that `runner` has open. */
+  runInside<T>(runner: QueryRunner, work: () => T): T {
+    return this.#around.run(this.#begin(runner), work);
+  }
+
+  /** `result` is that of the work of the open transaction. If the session ends, the caller does not wait for it. */
+  unlessSessionEnds(runner: QueryRunner | undefined, result: unknown): unknown {
+    const transaction = runner && !this.oneConnectionForAll ? this.of(runner) : undefined;
+    return transaction ? transaction.unlessSessionEnds(Promise.resolve(result)) : result;
+  }
+
+  /** Runs `begin`, which may begin a transaction. The code after this call does not run in that. */
+  runApart<T>(begin: () => T): T {
+    return this.#around.run(NOWHERE, begin);
+  }
+
+  /** The transaction of `runner` was begun for a single write, so nobody means to put others into it. */
+  markImplicit(runner: QueryRunner): void {
+    const transaction = this.of(runner);
+    if (transaction) transaction.implicit = true;
+  }
+
+  // Writes under locks
+
+  /**
+   * Called before a write that carries tokens. From then on its transaction commits only under their lock.
+   *
+   * @throws as {@link checkPlace}
+   */
+  checkWrite(runner: QueryRunner, entity: FencedEntity, tokens: readonly WriteToken[]): void {
+    this.checkPlace(runner, entity, tokens);
+    if (noteMultiKeyWrite(this.of(runner), tokens)) this.policy.report({ ...SPLIT_TRANSFER, entity });
+  }
+
+  /**
+   * As {@link checkWrite}, for a read that needs the lock as well.
+   *
+   * @throws {OutsideTransactionError} another transaction was begun under the same locks, and the write would not be in it
+   */
+  checkPlace(runner: QueryRunner, entity: FencedEntity, tokens: readonly WriteToken[]): void {
+    const { name } = entity;
+    const leases = tokens.map(({ lease }) => lease).filter((lease) => lease !== null);
+    const [lease, another] = leases;
+    if (!lease) return;
+    // A transaction that began without these locks may be somebody else's: a queue may have started this code in it.
+    const isBeside = (transaction: Transaction | undefined): boolean =>
+      transaction !== undefined &&
+      transaction.runner !== runner &&
+      leases.every((one) => transaction.heldAtBegin.has(one));
+    const { key, store } = lease;
+    if (isBeside(this.keeping()))
+      throw new OutsideTransactionError(
+        `A write to ${name} under "${key}" was not sent, because it went past the transaction of its idempotent call. If the call fails, ` +
+          'the write would stay, and the next attempt would do it again. Write through the parameter `@CurrentManager() manager`. ' +
+          'Pass it on to transactions inside the call: fencedTransaction(work, { manager }).',
+        { key, store },
+      );
+    // An implicit one is for the write of save() alone, so nobody means to write into that.
+    const { createdBeside } = this.connectionOf(runner);
+    if (isBeside(this.surrounding(runner).find((each) => !each.implicit && each !== createdBeside)))
+      this.policy.enforce(
+        { ...OUTSIDE_OPEN_TRANSACTION, entity, key },
+        () =>
+          new OutsideTransactionError(
+            `A write to ${name} under "${key}" was not sent, because it ${OUTSIDE_OPEN_TRANSACTION.problem}. ${OUTSIDE_OPEN_TRANSACTION.fix}`,
+            { key, store },
+          ),
+      );
+    // Of several locks, only the database knows which one protects the row. But what was locked together is needed together.
+    const transaction = this.of(runner);
+    for (const needed of leases.map(neededWith)) {
+      if (!transaction || transaction.lastNeeded === needed) continue;
+      transaction.lastNeeded = needed;
+      for (const one of needed) if (!another || one.hold.together) transaction.leases.add(one);
+    }
+  }
+
+  /** From now on the transaction of `runner` commits only while this lock is held. */
+  cameUnder(runner: QueryRunner, lease: Lease): void {
+    this.of(runner)?.leases.add(lease);
+  }
+
+  /** From now on the transaction of `runner` does not commit. */
+  doom(runner: QueryRunner, refusal: FencedOutError): void {
+    this.of(runner)?.reject(refusal);
+  }
+
+  // Idempotent calls: all that a call writes goes into its own transaction, which also completes its record
+
+  /** Runs an idempotent call, and follows its writes in transactions that are open already. */
+  barOpen<T>(key: string, work: () => Promise<T>): Promise<T> {
+    return new IdempotentCall(key).run((call) => this.#around.run(call, work));
+  }
+
+  /** When the idempotent call began that this code runs in; 0 when there is none. */
+  get callBegunAt(): number {
+    return this.#openAround().find(isCall)?.begunAt ?? 0;
+  }
+
+  /** The idempotent calls that this code runs in, and that began after `transaction`. Innermost first. */
+  callsInside(transaction: Transaction): readonly IdempotentCall[] {
+    return this.#openAround()
+      .filter(isCall)
+      .filter(({ begunAt }) => begunAt > transaction.begunAt);
+  }
+
+  /** The older transactions in which the innermost idempotent call has written. */
+  outerOfCall(): readonly OuterTransaction[] {
+    return this.#openAround().find(isCall)?.outerTransactions ?? [];
+  }
+
+  /** The transaction of `runner` is that of the idempotent call. From now on, writes of the call that go elsewhere are refused. */
+  keepAllWrites(runner: QueryRunner): void {
+    const transaction = this.of(runner);
+    if (!transaction) return;
+    transaction.recordStage = 'open';
+    transaction.recordSince = nextMoment();
+    this.connectionOf(runner).lastIdempotent = transaction;
+  }
+
+  /** The idempotent call is done, so its transaction may be ended. */
+  mayEnd(runner: QueryRunner): void {
+    const transaction = this.of(runner);
+    if (transaction?.recordStage) transaction.recordStage = 'complete';
+  }
+
+  /** The open transaction of the idempotent call that this code runs in. */
+  keeping(): Transaction | undefined {
+    const nearest = this.#openAround().find((part) => isCall(part) || part.recordStage);
+    return nearest && !isCall(nearest) ? nearest : undefined;
+  }
+
+  /**
+   * Where a write through `runner` goes, as seen from the idempotent call that this code runs in.
+   *
+   * - `inside`: into the transaction of the call, or there is no such call.
+   * - `beside`: past that transaction. The write would stay when the call is rolled back.
+   * - `apart`: past it too, but under a lock or in a transaction of its own. That may be other work, which a queue has started here.
+   */
+  placeOf(runner: QueryRunner): 'inside' | 'beside' | 'apart' {
+    const keeping = this.keeping();
+    if (!keeping || keeping.runner === runner) return 'inside';
+    const own = this.of(runner);
+    return (own && !own.implicit) || hasLockSince(keeping.begunAt) ? 'apart' : 'beside';
+  }
+
+  /** True when this statement belongs to the transaction of an idempotent call that is not done yet. */
+  isKeptOpen(runner: QueryRunner): boolean {
+    const transaction = this.of(runner);
+    return (
+      transaction?.recordStage === 'open' && (!this.oneConnectionForAll || this.current() === transaction)
+    );
+  }
+
+  /** True when this statement was meant for the transaction of an idempotent call, and that is ending or was rolled back. */
+  comesLate(runner: QueryRunner): boolean {
+    if (!this.oneConnectionForAll) return isLate(this.connectionOf(runner).lastIdempotent);
+    return this.#around.parts.some((part) => !isCall(part) && isLate(part));
+  }
+
+  #begin(runner: QueryRunner, isolation?: Isolation): Transaction {
+    const connection = this.connectionOf(runner);
+    if (connection.transaction) return connection.transaction;
+    const transaction = new Transaction(runner, setOf(contextLeases()), isolation, this.policy.observing);
+    transaction.implicit = currentPersistCall() !== undefined;
+    transaction.oneSnapshot = connection.nextHasOneSnapshot;
+    connection.nextHasOneSnapshot = undefined;
+    connection.transaction = transaction;
+    return transaction;
+  }
+
+  #openAround(): readonly (Transaction | IdempotentCall)[] {
+    return this.hasContext ? this.#around.parts.filter(({ over }) => !over) : [];
+  }
+}
+
+export const LOST_BEFORE_COMMIT = {
+  kind: 'stale-write',
+  path: 'COMMIT',
+  problem: 'is committed without its lock',
+  fix: 'Enforce the guard, which rolls such a transaction back.',
+} as const;
+
+const AFTER_DEADLOCK = {
+  kind: 'transaction',
+  entity: 'the database',
+  problem: 'continues a transaction that the server has rolled back',
+  fix: 'After a deadlock, retry the whole transaction.',
+} as const;
+
+const OUTSIDE_OPEN_TRANSACTION = {
+  kind: 'transaction',
+  problem: 'bypasses the open transaction',
+  fix: 'Use the manager of the transaction: transaction(async (manager) => …).',
+} as const;
+
+/** A part of the chain that is over, so nobody sees it. What is entered after it does not reach the caller. */
+const NOWHERE = Object.assign(new IdempotentCall(''), { over: true });
+
+const setOf = oncePerList((leases: readonly Lease[]): ReadonlySet<Lease> => new Set(leases));
+
+function isCall(part: Transaction | IdempotentCall): part is IdempotentCall {
+  return 'key' in part;
+}
+
+/** Runs no getter: `object` may be any argument of a locked method. */
+function valueOf(object: unknown, name: string | symbol): unknown {
+  return typeof object === 'object' && object !== null
+    ? Object.getOwnPropertyDescriptor(object, name)?.value
+    : undefined;
+}
+
+/** TypeORM wraps the driver's errors, and not those that precede the statement. */
+function wasSent(error: unknown): boolean {
+  return valueOf(error, 'driverError') !== undefined;
+}
+
+function hasLockSince(moment: number): boolean {
+  return contextLeases().some(({ hold, state }) => hold.takenAt > moment && state.kind !== 'released');
+}
+
+function isLate(transaction: Transaction | undefined): boolean {
+  return transaction?.recordStage === 'ending' || transaction?.recordStage === 'rolled back';
+}
+
+const ISOLATION = /^\s*(?:begin|(?:start|set)\s+transaction)\b[^;]*?\bisolation\s+level\s+(\w+)/i;
+
+function doomed(refusal: FencedOutError): FencedOutError {
+  return new FencedOutError(
+    'A write of this transaction was rejected because a newer owner has the lock, so the whole transaction is void. ' +
+      'This statement was not sent. Roll back.',
+    { key: refusal.key, store: refusal.store, cause: refusal },
+  );
+}

@@ -1,0 +1,347 @@
+import { randomBytes } from 'node:crypto';
+
+import type { DeleteResult, ObjectLiteral, QueryRunner } from 'typeorm';
+
+import { asBinaryText, type Dialect } from '../../../sql/index.js';
+import { MethodLayer } from '../../database/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { currentPersistCall, isUnfenced, type Stamp } from '../calls/call-context.js';
+import { currentStatement, currentWriteCall, WriteCall, type WriteStatement } from '../calls/write-call.js';
+import {
+  numbersAsParameters,
+  type BuiltQuery,
+  type StatementBuilder,
+  type WriteMethod,
+} from '../hooks/typeorm-hooks.js';
+import type { AttemptedWrite } from '../policy/violations.js';
+import type { SharedByGuards } from './guard-dependencies.js';
+import type { JunctionGuard } from './junction-guard.js';
+import type { WriteAccess } from './write-access.js';
+import { copyUpdatedValues, type TokenValues } from './write-guard.js';
+
+type Build = () => string;
+type PartGuard = (build: Build, entity: FencedEntity, statement: WriteStatement) => string;
+
+/**
+ * Guards the statements of query builders: `update()`, `delete()`, `softDelete()`, `restore()`, `upsert()`, and what `save()` writes
+ * without telling subscribers. Only the database knows their rows, so the guard is added to the SQL while TypeORM builds it.
+ */
+export class BuilderGuards {
+  /** Marks guarded upserts. It also appears in the database error when the guard of a DELETE rejects a row. */
+  readonly #nonce = `lock refused ${randomBytes(12).toString('hex')}`;
+  readonly #layers: Readonly<Record<WriteMethod, MethodLayer<StatementBuilder>>> = {
+    update: this.#layer('update', 'createUpdateExpression', this.#guardUpdate),
+    delete: this.#layer('delete', 'createWhereExpression', this.#guardDelete),
+    softDelete: this.#layer('softDelete', 'createUpdateExpression', this.#guardSoftDelete),
+    restore: this.#layer('restore', 'createUpdateExpression', this.#guardSoftDelete),
+    insert: this.#layer('insert', 'createInsertExpression', this.#guardInsert),
+  };
+
+  constructor(
+    private readonly shared: SharedByGuards,
+    private readonly access: WriteAccess,
+    private readonly tokenValues: TokenValues,
+    private readonly junctions: JunctionGuard,
+  ) {}
+
+  follow(builder: StatementBuilder, method: WriteMethod): void {
+    this.#layers[method].putOn(builder);
+    const entity = method === 'update' ? this.#entityOf(builder) : undefined;
+    if (!entity) return;
+    copyUpdatedValues(builder, entity);
+    if (this.shared.dialect === 'sqlite') numbersAsParameters.putOn(builder);
+  }
+
+  /** True when `sql` has a conflict clause that guards or skips the existing rows. */
+  guardsConflict(sql: string): boolean {
+    return sql.includes(`/*${this.#nonce}*/`);
+  }
+
+  /** True when the database rejected a DELETE or an INSERT IGNORE because of its guard. */
+  isRefusal(error: unknown): boolean {
+    return error instanceof Error && error.message.includes(this.#nonce);
+  }
+
+  #layer(method: WriteMethod, part: BuiltPart, guard: PartGuard): MethodLayer<StatementBuilder> {
+    return new MethodLayer<StatementBuilder>({
+      execute: (builder, execute: () => Promise<unknown>) => this.#execute(builder, method, execute),
+      obtainQueryRunner: (builder, obtain: () => QueryRunner) => {
+        const statement = statementOf(builder);
+        return statement ? (statement.runner ??= obtain()) : obtain();
+      },
+      getQuery: (builder, build: Build) =>
+        this.shared.expressions.buildGuarded(build, builder.expressionMap.parameters),
+      getQueryAndParameters: (builder, build: () => BuiltQuery) => {
+        const statement = statementOf(builder);
+        if (statement) builder.obtainQueryRunner(); // a DELETE is built before TypeORM asks for its runner
+        if (statement && method === 'insert') this.junctions.beforeInsertStatement(statement);
+        const built = build();
+        if (statement) [statement.sql] = built;
+        return built;
+      },
+      [part]: (builder: StatementBuilder, build: Build) => {
+        const [entity, statement] = [this.#entityOf(builder), statementOf(builder)];
+        return entity && statement ? guard.call(this, build, entity, statement) : build();
+      },
+      ...(method !== 'insert' && {
+        where: (builder, where: StatementBuilder['where'], criteria: unknown, parameters: unknown) => {
+          builder.lockCriteria = criteria;
+          return where(criteria, parameters);
+        },
+      }),
+    });
+  }
+
+  #execute(
+    builder: StatementBuilder,
+    method: WriteMethod,
+    execute: () => Promise<unknown>,
+  ): Promise<unknown> {
+    const { mainAlias, callListeners, onUpdate } = builder.expressionMap;
+    const entity = this.#entityOf(builder);
+    if (!entity && !(mainAlias?.hasMetadata && this.junctions.protects(mainAlias.metadata))) return execute();
+    const statement: WriteStatement = { builder, probes: [] };
+    const presumed = currentPersistCall()?.presumed;
+    const isPresumed = presumed?.restrict(builder);
+    const send = (): Promise<unknown> => {
+      if (!entity || method === 'update') return execute();
+      return method === 'insert'
+        ? this.#insert(entity, statement, execute)
+        : this.#delete(entity, statement, execute);
+    };
+    const work = async (): Promise<unknown> => {
+      const result = (await send()) as DeleteResult;
+      for (const stamp of statement.lateStamps ?? []) await stamp();
+      if (isPresumed) presumed?.confirm(result);
+      if (method === 'insert' ? !builder.expressionMap.onIgnore : result.affected)
+        statement.onGuardPassed?.();
+      return result;
+    };
+    // save() runs its builders without listeners. A builder with listeners is a call of its own, also in a subscriber.
+    const outer = callListeners && entity ? undefined : currentWriteCall();
+    return outer
+      ? outer.join(work, statement)
+      : new WriteCall(`${onUpdate ? 'upsert' : method}()`, entity?.name).run(work, statement);
+  }
+
+  /** If the successor has already deleted or restored the rows, no guard is evaluated. The stale owner must still learn of it. */
+  async #delete(
+    entity: FencedEntity,
+    statement: WriteStatement,
+    execute: () => Promise<unknown>,
+  ): Promise<unknown> {
+    const result = (await execute()) as DeleteResult;
+    const { tokens, runner: used } = statement;
+    if (result.affected !== 0 || !used || !tokens?.length) return result;
+    const runner = used.isReleased ? this.shared.dataSource.createQueryRunner() : used;
+    try {
+      await this.shared.fence.checkEmptyWrite(runner, entity, tokens);
+    } finally {
+      if (runner !== used) await runner.release();
+    }
+    return result;
+  }
+
+  async #insert(
+    entity: FencedEntity,
+    statement: WriteStatement,
+    execute: () => Promise<unknown>,
+  ): Promise<unknown> {
+    const result = await execute(); // merges generated ids into the values
+    const { builder, runner } = statement;
+    const { onUpdate, onIgnore, updateEntity } = builder.expressionMap;
+    const hasTrueIds = updateEntity || !entity.metadata.primaryColumns.some(({ isGenerated }) => isGenerated);
+    if (runner && hasTrueIds && !onUpdate && !onIgnore && this.shared.transactions.of(runner))
+      for (const row of rowsOf(builder))
+        this.access.newRows.add(runner, entity, row, this.access.keyOf(entity, row));
+    return result;
+  }
+
+  #guardUpdate(build: Build, entity: FencedEntity, statement: WriteStatement): string {
+    const [values] = rowsOf(statement.builder);
+    if (!values || this.tokenValues.isIn(values, entity)) return build();
+    const sql = this.access.forCriteria(attemptOn(entity), statement, values);
+    const { expressionMap } = statement.builder;
+    if (sql !== null) this.tokenValues.addTo(values, entity, () => ({ sql, token: null }));
+    else {
+      // Early releases of TypeORM 0.3 write an undefined value as NULL.
+      const others = Object.entries(values).filter(([name]) => name !== entity.tokenColumn.propertyName);
+      expressionMap.valuesSet = Object.fromEntries(others);
+    }
+    try {
+      return build();
+    } finally {
+      expressionMap.valuesSet = values;
+      this.tokenValues.removeFrom(values, entity); // the builder may run again under another lock
+    }
+  }
+
+  /**
+   * `WHERE (<criteria>) AND CASE WHEN (<criteria>) THEN COALESCE(<guard>, <error>) >= 0 END`
+   *
+   * A DELETE sets no column that could refuse a value. So it fails on purpose at the first row that the guard refuses. The criteria stand
+   * there twice because a database may evaluate either side of AND first.
+   */
+  #guardDelete(build: Build, entity: FencedEntity, statement: WriteStatement): string {
+    const where = build();
+    const token = this.#unlessStamped(entity, statement, 'DELETE');
+    if (token === null) return where;
+    const column = this.#name(entity.tokenColumn);
+    const failure = failingExpression(this.shared.dialect, this.#nonce, column);
+    const guard = `COALESCE(${token}, ${failure}) >= 0`;
+    const criteria = where.replace(/^\s*WHERE\s/, '').trim();
+    if (criteria === '') return ` WHERE ${guard}`;
+    return ` WHERE (${criteria}) AND CASE WHEN (${criteria}) THEN ${guard} END`;
+  }
+
+  /** The guard comes before all other columns: on MySQL and MariaDB, later ones see the new values of earlier ones. */
+  #guardSoftDelete(build: Build, entity: FencedEntity, statement: WriteStatement): string {
+    const sql = build();
+    const guard = this.#unlessStamped(entity, statement, 'UPDATE');
+    if (guard === null) return sql;
+    return insertAfter(sql, sql.indexOf(SET), SET, `${this.#name(entity.tokenColumn)} = ${guard}, `);
+  }
+
+  /** `remove()`, `softRemove()` and `recover()` stamp their rows instead. */
+  #unlessStamped(entity: FencedEntity, statement: WriteStatement, verb: Stamp['verb']): string | null {
+    const isStamped =
+      !statement.builder.expressionMap.callListeners &&
+      currentPersistCall()?.stamps.some(
+        (stamp) => stamp.verb === verb && stamp.table === entity.metadata.tablePath,
+      );
+    return isStamped ? null : this.access.forCriteria(attemptOn(entity), statement);
+  }
+
+  #guardInsert(build: Build, entity: FencedEntity, statement: WriteStatement): string {
+    const { writeTokens, transactions, expressions } = this.shared;
+    const rows = rowsOf(statement.builder);
+    for (const row of rows) this.tokenValues.forget(row);
+    if (isUnfenced()) return build();
+    const { onIgnore, onUpdate } = statement.builder.expressionMap;
+    for (const row of rows) {
+      const tokens = writeTokens.forRow(entity, this.access.keyOf(entity, row));
+      transactions.checkWrite(statement.runner as QueryRunner, entity, tokens);
+      this.tokenValues.set(row, (values) => {
+        const { sql, token } = this.access.forInsert(entity, values);
+        return onIgnore && !onUpdate ? { sql: this.#guardIgnoring(sql), token: null } : { sql, token };
+      });
+    }
+    const sql = build();
+    // If the new row has no guard, no token was demanded.
+    return onUpdate && !onIgnore && expressions.markIn(sql) !== null
+      ? this.#guardUpsert(sql, entity, statement)
+      : sql;
+  }
+
+  /** `ON CONFLICT DO NOTHING` still rejects NULL. MySQL's `INSERT IGNORE` would store 0 instead, but does not ignore an overflow. */
+  #guardIgnoring(guard: string): string {
+    const { dialect } = this.shared;
+    const value =
+      dialect === 'mysql'
+        ? `COALESCE(${guard}, ${failingExpression(dialect, this.#nonce, 'RAND()')})`
+        : guard;
+    return `/*${this.#nonce}*/ ${value}`;
+  }
+
+  /**
+   * `… DO UPDATE SET "lockToken" = CASE WHEN <same key> AND <token not older> THEN EXCLUDED."lockToken" END, …`
+   *
+   * The new row has its own guard. This one is for the row that is there already. It must be under the same lock, and its token must not be
+   * newer.
+   */
+  #guardUpsert(sql: string, entity: FencedEntity, statement: WriteStatement): string {
+    const { builder } = statement;
+    const { tokenColumn, keyColumns, metadata } = entity;
+    const { dialect, dataSource, policy } = this.shared;
+    const isMysql = dialect === 'mysql';
+    const words = isMysql ? ' ON DUPLICATE KEY UPDATE ' : ' DO UPDATE SET ';
+    if (!sql.includes(words)) return sql; // it has nothing to update, and the statement check rejects it
+    const overwritten = namesOf(builder.expressionMap.onUpdate?.overwrite);
+    // Only PostgreSQL gets the alias. Without one, TypeORM uses the table path as the alias.
+    const table =
+      dialect === 'postgres' && builder.alias !== metadata.tablePath ? builder.alias : metadata.tableName;
+    const qualifier = isMysql ? '' : `${dataSource.driver.escape(table)}.`;
+    const there = (column: Named): string => qualifier + this.#name(column);
+    const given = (column: Named): string =>
+      isMysql ? `VALUES(${this.#name(column)})` : `EXCLUDED.${this.#name(column)}`;
+    const text = (expression: string): string => asBinaryText(dialect, expression);
+    const sameKey = (column: Named): string => `${text(there(column))} = ${text(given(column))}`;
+    const conditions = [
+      ...keyColumns.map(sameKey),
+      `${given(tokenColumn)} > 0`,
+      `${there(tokenColumn)} <= ${given(tokenColumn)}`,
+    ];
+    const cases = [`WHEN ${conditions.join(' AND ')} THEN ${given(tokenColumn)}`];
+    const withoutToken = this.access.forConflict(entity, statement, rowsOf(builder), qualifier);
+    const checkedKeys = keyColumns.filter(
+      ({ databaseName }) => !policy.observing && overwritten.includes(databaseName),
+    );
+    if (withoutToken !== null)
+      cases.push(
+        `WHEN ${[`${given(tokenColumn)} = 0`, ...checkedKeys.map(sameKey)].join(' AND ')} THEN ${withoutToken}`,
+      );
+    const guard = `/*${this.#nonce}*/ CASE ${cases.join(' ')} END`;
+    const version = metadata.versionColumn;
+    const raised = version && !policy.observing && !overwritten.includes(version.databaseName);
+    const step = raised ? `${this.#name(version)} = ${there(version)} + 1, ` : '';
+    const assignments = `${this.#name(tokenColumn)} = ${guard}, ${step}`;
+    return insertAfter(sql, sql.lastIndexOf(words), words, assignments);
+  }
+
+  #name({ databaseName }: Named): string {
+    return this.shared.dataSource.driver.escape(databaseName);
+  }
+
+  #entityOf({ expressionMap: { mainAlias } }: StatementBuilder): FencedEntity | undefined {
+    return mainAlias?.hasMetadata ? this.shared.entityOf(mainAlias.metadata) : undefined;
+  }
+}
+
+/** Undefined unless the builder is being executed. */
+function statementOf(builder: StatementBuilder): WriteStatement | undefined {
+  const statement = currentStatement();
+  return statement?.builder === builder ? statement : undefined;
+}
+
+function rowsOf({ expressionMap }: StatementBuilder): readonly ObjectLiteral[] {
+  return [expressionMap.valuesSet ?? []].flat();
+}
+
+function attemptOn(entity: FencedEntity): AttemptedWrite {
+  return { entity, path: currentWriteCall()?.path ?? 'a statement' };
+}
+
+type BuiltPart = 'createWhereExpression' | 'createUpdateExpression' | 'createInsertExpression';
+type Named = Pick<FencedEntity['tokenColumn'], 'databaseName'>;
+
+const SET = ' SET ';
+
+/**
+ * Puts `inserted` behind `words`, which stand at `at`.
+ *
+ * @throws {Error} they are not there, because TypeORM builds this statement in a new way; nothing was sent
+ */
+function insertAfter(sql: string, at: number, words: string, inserted: string): string {
+  if (at < 0) throw new Error(`TypeORM built a statement without${words}; it was not sent: ${sql}`);
+  return sql.slice(0, at + words.length) + inserted + sql.slice(at + words.length);
+}
+
+function namesOf(columns: unknown): readonly unknown[] {
+  return Array.isArray(columns) ? columns : [];
+}
+
+/**
+ * A number in SQL that cannot be computed. Its statement fails with `message` in the error.
+ *
+ * @param column of the row. Without one, a database may compute the number before it looks at any row, and always fail
+ */
+function failingExpression(dialect: Dialect, message: string, column: string): string {
+  switch (dialect) {
+    case 'postgres':
+      return `CAST('${message} ' || ${column} AS bigint)`;
+    case 'sqlite':
+      return `json_extract('{}', '${message} ' || ${column})`;
+    case 'mysql': // the error shows the expression that overflowed
+      return `18446744073709551615 + CHAR_LENGTH(CONCAT('${message} ', ${column}))`;
+  }
+}

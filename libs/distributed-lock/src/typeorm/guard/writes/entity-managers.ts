@@ -1,0 +1,187 @@
+import type { EntityManager, EntityTarget } from 'typeorm';
+
+import { FencedOutError, LockConfigInvalidError } from '../../../core/index.js';
+import { type Turns, MethodLayer, override } from '../../database/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { type PersistCall, runPersistCall } from '../calls/call-context.js';
+import { WriteCall } from '../calls/write-call.js';
+import type { WriteToken } from '../hooks/guard-expression.js';
+import type { PresumedRow } from '../presumed-rows/presumed-row.js';
+import type { SharedByGuards } from './guard-dependencies.js';
+import type { SaveArguments, SingleSaves } from './single-saves.js';
+
+type PersistMethod = 'save' | 'remove' | 'softRemove' | 'recover';
+const PERSIST_METHODS: readonly PersistMethod[] = ['save', 'remove', 'softRemove', 'recover'];
+
+type AnyMethod = (...args: unknown[]) => Promise<unknown>;
+type Work = (manager: EntityManager) => unknown;
+
+/**
+ * Follows the entity managers of a DataSource. Repositories go through them, too.
+ *
+ * So the guards know what belongs to one call of `save()`, and which code runs in a transaction.
+ */
+export class EntityManagers {
+  readonly #followed = new MethodLayer<EntityManager>({
+    ...Object.fromEntries(PERSIST_METHODS.map((method) => [method, this.#persistCall(method)])),
+    transaction: (_manager, original: AnyMethod, ...args: unknown[]) => this.#transaction(original, args),
+  });
+
+  /** @param turns on SQLite, calls that write share one connection, one after the other */
+  constructor(
+    private readonly shared: SharedByGuards,
+    private readonly turns: Turns,
+    private readonly singleSaves: SingleSaves,
+  ) {}
+
+  follow(): void {
+    const { dataSource } = this.shared;
+    const create = dataSource.createEntityManager.bind(dataSource);
+    override(dataSource, 'createEntityManager', (runner) => this.#followed.putOn(create(runner)));
+    this.#followed.putOn(dataSource.manager);
+  }
+
+  #persistCall(method: PersistMethod) {
+    return (manager: EntityManager, original: AnyMethod, ...args: unknown[]): Promise<unknown> => {
+      const parsed = argumentsOf(args);
+      const { target, rows, options } = parsed;
+      const result = new WriteCall(`${method}()`, nameOf(target ?? rows[0]?.constructor)).run(() => {
+        const call = newPersistCall(rows, expectedLockToken(options));
+        const persist = async (): Promise<unknown> => {
+          const persisted = await original(...args);
+          if (method === 'save' && !this.shared.policy.observing)
+            await this.#checkUnchanged(manager, target, call);
+          return persisted;
+        };
+        const usualWay = (): Promise<unknown> => this.turns.take(() => runPersistCall(call, persist));
+        if (method !== 'save') return usualWay();
+        return this.singleSaves.save(manager, parsed, {
+          usualWay,
+          presuming: (presumed) => saveWithoutTransaction(original, parsed, call, presumed),
+        });
+      });
+      const { queryRunner } = manager;
+      if (!queryRunner) return result;
+      return result.catch((error: unknown) => {
+        if (error instanceof FencedOutError) this.shared.transactions.doom(queryRunner, error);
+        throw error;
+      });
+    };
+  }
+
+  /** Marks the code that runs in a transaction. So a write that goes past the transaction by mistake can be refused. */
+  #transaction(original: AnyMethod, args: unknown[]): Promise<unknown> {
+    const { transactions } = this.shared;
+    const marked =
+      (work: Work): Work =>
+      (inner) =>
+        inner.queryRunner ? transactions.runInside(inner.queryRunner, () => work(inner)) : work(inner);
+    const work = args.pop();
+    args.push(typeof work === 'function' ? marked(work as Work) : work);
+    // `DataSource.transaction(work)` passes `undefined` after the work.
+    const watched = args.map((arg) =>
+      typeof arg === 'function'
+        ? (inner: EntityManager) => transactions.unlessSessionEnds(inner.queryRunner, (arg as Work)(inner))
+        : arg,
+    );
+    return this.turns.take(() => transactions.runApart(() => original(...watched)));
+  }
+
+  /**
+   * A `save()` that finds nothing to change sends no UPDATE, and so no guard. Then we ask the fence in a statement of its own, so that an
+   * owner that has lost its lock always hears of it. Without a lock the call passes, because it has written nothing.
+   *
+   * @throws {FencedOutError} the lock of a row has a newer owner
+   */
+  async #checkUnchanged(
+    manager: EntityManager,
+    target: unknown,
+    { rows, guardedRows }: PersistCall,
+  ): Promise<void> {
+    const unchanged = new Map<string, { entity: FencedEntity; writeToken: WriteToken }>();
+    for (const row of rows) {
+      const found = guardedRows.has(row) ? undefined : this.#tokenOf(row, target ?? row.constructor);
+      if (found) unchanged.set(found.writeToken.qualifiedKey, found);
+    }
+    if (unchanged.size === 0) return;
+    const runner = manager.queryRunner ?? this.shared.dataSource.createQueryRunner();
+    try {
+      for (const { entity, writeToken } of unchanged.values())
+        await this.shared.fence.checkEmptyWrite(runner, entity, [writeToken]);
+    } finally {
+      if (runner !== manager.queryRunner) await runner.release();
+    }
+  }
+
+  #tokenOf(row: object, target: unknown): { entity: FencedEntity; writeToken: WriteToken } | undefined {
+    const { dataSource, entityOf, writeTokens } = this.shared;
+    const known = target as EntityTarget<object>;
+    const entity = dataSource.hasMetadata(known) ? entityOf(dataSource.getMetadata(known)) : undefined;
+    const key = entity?.keyOf(row) ?? null;
+    const writeToken = entity && key !== null ? writeTokens.forKey(entity, key) : null;
+    return entity && writeToken ? { entity, writeToken } : undefined;
+  }
+}
+
+/** It is a persist call of its own, so that it leaves nothing behind for the usual way. */
+function saveWithoutTransaction(
+  save: AnyMethod,
+  { target, given, options }: Arguments,
+  { rows, expectedLockToken }: PersistCall,
+  presumed: PresumedRow,
+): Promise<unknown> {
+  const own = { ...(options as object | undefined), transaction: false };
+  return runPersistCall({ ...newPersistCall(rows, expectedLockToken), presumed }, () =>
+    target ? save(target, given, own) : save(given, own),
+  );
+}
+
+export function newPersistCall(rows: readonly object[], expectedLockToken: number | undefined): PersistCall {
+  return {
+    rows,
+    expectedLockToken,
+    handedOver: [],
+    stamps: [],
+    guardedRows: new Set(),
+  };
+}
+
+interface Arguments extends SaveArguments {
+  readonly rows: readonly object[];
+}
+
+/** `save(rows, options?)` or `save(Invoice, rows, options?)`, as TypeORM tells them apart. */
+function argumentsOf(args: readonly unknown[]): Arguments {
+  const [first] = args;
+  const hasTarget =
+    args.length > 1 && (typeof first !== 'object' || first === null || '@instanceof' in first);
+  const [rows, options] = args.slice(hasTarget ? 1 : 0);
+  const list = Array.isArray(rows) ? rows : [rows];
+  return {
+    target: hasTarget ? first : undefined,
+    given: rows,
+    rows: list.filter((row): row is object => typeof row === 'object' && row !== null),
+    options,
+  };
+}
+
+/** Of an entity class, an `EntitySchema` or an entity name. */
+function nameOf(target: unknown): string | undefined {
+  if (typeof target === 'string') return target;
+  const { name, options } = (target ?? {}) as {
+    readonly name?: string;
+    readonly options?: { readonly name?: string };
+  };
+  return name ?? options?.name;
+}
+
+function expectedLockToken(options: unknown): number | undefined {
+  const data = (options as { data?: unknown } | undefined)?.data;
+  if (typeof data !== 'object' || data === null || !('expectedLockToken' in data)) return undefined;
+  const token = data.expectedLockToken;
+  if (Number.isSafeInteger(token) && (token as number) > 0) return token as number;
+  throw new LockConfigInvalidError(
+    `expectedLockToken is ${typeof token === 'string' ? `'${token}'` : String(token)}; pass the token of the hold, a ` +
+      'positive safe integer. Nothing was written.',
+  );
+}

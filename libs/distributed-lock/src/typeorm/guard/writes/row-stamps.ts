@@ -1,0 +1,217 @@
+import type { EntityManager, EntityMetadata, ObjectLiteral, QueryRunner } from 'typeorm';
+
+import { LockConfigInvalidError } from '../../../core/index.js';
+import { rowsMatched } from '../../../sql/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import type { Stamp } from '../calls/call-context.js';
+import { currentStatement } from '../calls/write-call.js';
+import type { WriteToken } from '../hooks/guard-expression.js';
+import { positional } from '../hooks/typeorm-hooks.js';
+import type { AttemptedWrite } from '../policy/violations.js';
+import { notePassed, unlessPassed } from '../transactions/checked-fences.js';
+import type { SharedByGuards } from './guard-dependencies.js';
+import type { WriteProbes } from './write-probes.js';
+
+/** The statement that a stamp is sent before. */
+type Following = Pick<Stamp, 'table' | 'verb'>;
+
+/**
+ * Stamps rows: `UPDATE "invoice" SET "lockToken" = <guard> WHERE "id" = 7`.
+ *
+ * From then on the database itself has locked the row, until the transaction ends. Version columns and update dates do not change.
+ */
+export class RowStamps {
+  constructor(
+    private readonly shared: SharedByGuards,
+    private readonly probes: WriteProbes,
+  ) {}
+
+  /**
+   * A stamp to be sent later, just before the statement that it is for.
+   *
+   * @param tokens as `WriteAccess.toRow()` returns them; without any, nothing is sent
+   */
+  stamp(
+    write: AttemptedWrite,
+    tokens: readonly WriteToken[] | null,
+    row: ObjectLiteral,
+    following: Following,
+  ): Stamp {
+    const { refusals, policy, transactions } = this.shared;
+    const { entity } = write;
+    const run: Stamp['run'] = async (runner) => {
+      if (!tokens) return refusals.passes(write);
+      if (tokens.length === 0) return;
+      if (!transactions.of(runner)) refusals.noTransaction(write);
+      if (policy.observing) return this.probes.staleOwner(entity, tokens);
+      if (await this.send(runner, entity, tokens, row)) return;
+      await this.#allowWithoutRow(runner, entity, tokens, row, following);
+    };
+    return { ...following, entity, run };
+  }
+
+  /**
+   * There is no row, so no guard was evaluated. The following statement is sent all the same, to fail on its foreign key or to match
+   * nothing, as it does without the guard. Until the transaction ends, the pinned fences keep a successor from creating the row.
+   *
+   * @throws {FencedOutError} there is a newer owner, or the statement could remove a row that appears under another lock
+   */
+  async #allowWithoutRow(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    row: ObjectLiteral,
+    { table }: Following,
+  ): Promise<void> {
+    const { fence, refusals } = this.shared;
+    const reject = async (error: Error): Promise<never> => {
+      await refusals.told;
+      throw error;
+    };
+    for (const writeToken of tokens) {
+      const owner = { ...writeToken, ownerId: writeToken.ownerId ?? undefined };
+      if (await fence.tryPin(runner, owner)) return reject(refusals.stale(entity, writeToken));
+    }
+    // Otherwise the owner of another key may create a row with this primary key at any time.
+    if (tokens.length === 1 && entity.keyColumns.every(({ isPrimary }) => isPrimary)) return;
+    const statement = currentStatement();
+    if (!statement || table === entity.metadata.tablePath) return reject(refusals.rowIsGone(entity, tokens));
+    (statement.lateStamps ??= []).push(() => this.send(runner, entity, tokens, row));
+  }
+
+  /** Stamps a row at once. False when there is no such row. */
+  async send(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    row: ObjectLiteral,
+  ): Promise<boolean> {
+    const transaction = this.shared.transactions.usedBy(runner);
+    const statement = this.statement(entity, unlessPassed(transaction, tokens), row);
+    const [sql, parameters] = positional(this.shared.dataSource, ...statement);
+    const found = rowsMatched(await runner.query(sql, parameters, true));
+    if (found === undefined) throw new Error('This driver does not report how many rows a statement wrote.');
+    if (found === 1) notePassed(transaction, tokens);
+    return found === 1;
+  }
+
+  /** The UPDATE, with named parameters. */
+  statement(
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    row: ObjectLiteral,
+  ): [sql: string, parameters: Record<string, unknown>] {
+    const { driver } = this.shared.dataSource;
+    const { expressions } = this.shared;
+    const { metadata, tokenColumn } = entity;
+    const escape = (name: string): string => driver.escape(name);
+    const parameters: Record<string, unknown> = {};
+    const isRow = metadata.primaryColumns.map((column, i) => {
+      parameters[`stamped_key_${i}`] = driver.preparePersistentValue(
+        column.getEntityValue(row, true),
+        column,
+      );
+      return `${escape(column.databaseName)} = :stamped_key_${i}`;
+    });
+    const build = (): string =>
+      `UPDATE ${metadata.tablePath.split('.').map(escape).join('.')} ` +
+      `SET ${escape(tokenColumn.databaseName)} = ${expressions.forUpdate(entity, tokens)} ` +
+      `WHERE ${isRow.join(' AND ')}`;
+    return [expressions.buildGuarded(build, parameters), parameters];
+  }
+}
+
+/** In the statement of PostgreSQL, the name of what the UPDATE returns. */
+const STAMPED = 'stamped_row';
+
+/** Reads a row and stamps it in one step, for `readAndFence(Invoice, id)`. */
+export class FencedReads {
+  constructor(
+    private readonly shared: SharedByGuards,
+    private readonly stamps: RowStamps,
+  ) {}
+
+  /** Null when there is no such row. @throws {FencedOutError} a newer owner has the lock, also when there is no row */
+  async read(entity: FencedEntity, id: unknown, manager: EntityManager): Promise<ObjectLiteral | null> {
+    const { dialect, transactions, fence } = this.shared;
+    const where = requireId(entity, id);
+    const tokens = this.#tokensFor(entity, where);
+    // The first releases of TypeORM 0.3 cannot build a WITH clause.
+    const isOneStatement =
+      dialect === 'postgres' && 'addCommonTableExpression' in manager.createQueryBuilder();
+    const stampAndFind = isOneStatement ? this.#inOneStatement.bind(this) : this.#inTwoStatements.bind(this);
+    const work = async (inner: EntityManager): Promise<ObjectLiteral | null> => {
+      const runner = inner.queryRunner as QueryRunner;
+      transactions.checkPlace(runner, entity, tokens);
+      const transaction = transactions.usedBy(runner);
+      const row = await stampAndFind(entity, unlessPassed(transaction, tokens), where, inner);
+      if (row) notePassed(transaction, tokens);
+      // Without a row no guard was evaluated, so the fence is asked.
+      if (!row) await fence.requireNewest(runner, entity, tokens);
+      return row;
+    };
+    if (manager.queryRunner?.isTransactionActive) return work(manager);
+    return this.#onOneConnection(async (own) => {
+      // Before a new transaction begins: the read must not go past one that is open here.
+      transactions.checkPlace(own.queryRunner as QueryRunner, entity, tokens);
+      return isOneStatement ? work(own) : own.transaction(work);
+    });
+  }
+
+  /** `WITH stamped_row AS (UPDATE … RETURNING *) SELECT … FROM stamped_row`: TypeORM reads from it as if it were the table. */
+  #inOneStatement(
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    where: ObjectLiteral,
+    manager: EntityManager,
+  ): Promise<ObjectLiteral | null> {
+    const [sql, names] = this.stamps.statement(entity, tokens, where);
+    const builder = manager.createQueryBuilder<ObjectLiteral>(entity.target, entity.name);
+    builder.addCommonTableExpression(`${sql} RETURNING *`, STAMPED).setParameters(names);
+    const { mainAlias } = builder.expressionMap;
+    if (mainAlias) mainAlias.tablePath = STAMPED;
+    return builder.setFindOptions({ where }).getOne();
+  }
+
+  /** The stamp locks the row, so nobody changes it before it is read. */
+  async #inTwoStatements(
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    where: ObjectLiteral,
+    manager: EntityManager,
+  ): Promise<ObjectLiteral | null> {
+    const wasThere = await this.stamps.send(manager.queryRunner as QueryRunner, entity, tokens, where);
+    return wasThere ? manager.findOne<ObjectLiteral>(entity.target, { where }) : null;
+  }
+
+  async #onOneConnection<T>(work: (manager: EntityManager) => Promise<T>): Promise<T> {
+    const runner = this.shared.dataSource.createQueryRunner();
+    try {
+      return await work(runner.manager);
+    } finally {
+      await runner.release();
+    }
+  }
+
+  #tokensFor(entity: FencedEntity, where: ObjectLiteral): readonly WriteToken[] {
+    const key = entity.keyOf(where);
+    const tokens = this.shared.writeTokens.forRow(entity, key);
+    if (tokens.length > 0) return tokens;
+    throw this.shared.refusals.noToken({ entity, path: 'readAndFence()', key });
+  }
+}
+
+/** @throws {LockConfigInvalidError} it does not name one row */
+function requireId({ metadata, name }: FencedEntity, id: unknown): ObjectLiteral {
+  const where = typeof id === 'object' && id !== null ? (id as ObjectLiteral) : idMap(metadata, id);
+  const missing = metadata.primaryColumns.find((column) => column.getEntityValue(where) == null);
+  if (!missing) return metadata.getEntityIdMap(where) as ObjectLiteral;
+  throw new LockConfigInvalidError(
+    `readAndFence(${name}) needs the id of one row, and <${missing.propertyPath}> is missing. Nothing was read.`,
+  );
+}
+
+function idMap({ primaryColumns }: EntityMetadata, id: unknown): ObjectLiteral {
+  const [column, another] = primaryColumns;
+  return column && !another ? column.createValueMap(id) : {};
+}

@@ -1,0 +1,176 @@
+import type { EntityMetadata } from 'typeorm';
+
+import { escapePattern } from '../../../core/index.js';
+import { type SqlWrite, type WriteVerb } from '../../../sql/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { currentPersistCall, type Stamp } from '../calls/call-context.js';
+import { currentStatement } from '../calls/write-call.js';
+import type { Statement } from '../connection/statement.js';
+import type { BuilderGuards } from './builder-guards.js';
+import type { SharedByGuards } from './guard-dependencies.js';
+import type { WriteProbes } from './write-probes.js';
+
+/** Runs just before a statement: a stamp or a probe. */
+type Step = Pick<Stamp, 'run'>;
+
+/** A table whose rows a lock protects: that of a fenced entity, or a junction table. */
+interface FencedTable {
+  /** The entity whose lock it is. */
+  readonly entity: FencedEntity;
+  /** As TypeORM spells it. */
+  readonly tablePath: string;
+  /** As `writesOf()` spells it. */
+  readonly names: readonly string[];
+}
+
+/** A write to a fenced table. */
+type FencedWrite = SqlWrite & Pick<FencedTable, 'entity' | 'tablePath'>;
+
+/**
+ * Looks at every statement just before it is sent. A write to a fenced table passes only with a guard or after a stamp.
+ *
+ * So it finds what no query builder has guarded, such as raw SQL and `clear()`. It does not see what
+ * functions, triggers and views of the database write, nor connections that are not the DataSource's.
+ */
+export class StatementCheck {
+  readonly #tables: readonly FencedTable[];
+  readonly #mention: RegExp;
+
+  constructor(
+    private readonly shared: SharedByGuards,
+    private readonly builders: BuilderGuards,
+    private readonly probes: WriteProbes,
+  ) {
+    this.#tables = [
+      ...shared.entities.map((entity) => this.#table(entity, entity.metadata)),
+      ...shared.junctions.map(({ entity, metadata }) => this.#table(entity, metadata)),
+    ];
+    const names = this.#tables.map((table) => table.names.at(-1) as string);
+    this.#mention = new RegExp(names.map(escapePattern).join('|') || '(?!)', 'i');
+  }
+
+  /**
+   * The stamps and probes that have to run before the statement.
+   *
+   * @throws {UnfencedWriteError} it writes a fenced table, and has neither a guard nor a stamp
+   */
+  stampsBefore(statement: Statement): readonly Step[] {
+    const { sql } = statement;
+    if (!this.mentionsFencedTable(sql)) return [];
+    const built = currentStatement()?.sql === sql ? currentStatement() : undefined;
+    // A probe only reports, so its failure must not fail the write.
+    const probes = (built?.probes ?? []).map((probe): Step => ({
+      run: (runner) => probe(runner).catch(() => undefined),
+    }));
+    if (this.#isPlainlyGuarded(sql)) return probes;
+    const writes = this.#fencedWrites(statement);
+    if (writes.length === 0 || this.#isGuarded(sql, writes)) return probes;
+    const stamps = this.#takeStamps(writes);
+    if (stamps.length > 0) return stamps;
+    const isExempt = statement.isUnfenced || (writes.length === 1 && built?.exempt === true);
+    return [...probes, ...writes.flatMap((write) => this.#withoutGuard(write, isExempt))];
+  }
+
+  /** If so, `sql` may have to wait for rows that another owner has locked. */
+  mentionsFencedTable(sql: string): boolean {
+    return this.#mention.test(sql);
+  }
+
+  /** The entity whose guard the statement carries. */
+  guardedEntity(statement: Statement): FencedEntity | undefined {
+    return this.shared.expressions.markIn(statement.sql) === null
+      ? undefined
+      : this.#fencedWrites(statement)[0]?.entity;
+  }
+
+  /** The fast way, which spares us reading the statement word by word: it has a guard, and cannot write a second table. */
+  #isPlainlyGuarded(sql: string): boolean {
+    return ONE_WRITE.test(sql) && this.shared.expressions.markIn(sql) !== null;
+  }
+
+  /** One guard is for one write. For the rows that an upsert finds there, a second one is needed. */
+  #isGuarded(sql: string, [write, another]: readonly FencedWrite[]): boolean {
+    if (this.shared.expressions.markIn(sql) === null || !write || another) return false;
+    return !write.onConflict || this.builders.guardsConflict(sql);
+  }
+
+  #fencedWrites({ writes }: Statement): readonly FencedWrite[] {
+    return writes.flatMap((write) => {
+      const fenced = this.#tables.find(({ names }) => endsAlike(write.table, names));
+      return fenced ? [{ ...write, entity: fenced.entity, tablePath: fenced.tablePath }] : [];
+    });
+  }
+
+  /**
+   * Takes the stamps for this write out of the present call of `remove()` or the like.
+   *
+   * One DELETE removes all rows of an entity, and one INSERT brings all junction rows, so these take all stamps of the entity. Soft removal
+   * and recovery send an UPDATE for each row, which takes one. It does not matter which one: they are all in one transaction.
+   */
+  #takeStamps([write, another]: readonly FencedWrite[]): readonly Stamp[] {
+    const stamps = currentPersistCall()?.stamps;
+    if (!stamps || !write || another) return [];
+    const fitting = stamps.filter(({ table, verb }) => verb === write.verb && table === write.tablePath);
+    const [first] = fitting;
+    const taken =
+      write.verb === 'UPDATE'
+        ? fitting.slice(0, 1)
+        : fitting.filter(({ entity }) => entity === first?.entity);
+    stamps.splice(0, Infinity, ...stamps.filter((stamp) => !taken.includes(stamp)));
+    return taken;
+  }
+
+  #withoutGuard({ entity, verb, onConflict }: FencedWrite, isExempt: boolean): readonly Step[] {
+    const { refusals, policy, writeTokens } = this.shared;
+    const write = { entity, path: pathOf(verb, onConflict) };
+    if (!isExempt)
+      refusals.unguarded(
+        write,
+        `${adviceFor(verb, onConflict, entity)}If no lock is needed, as in a migration, use unfenced('why', () => …).`,
+      );
+    refusals.passes(write);
+    return policy.observing && !isExempt
+      ? [{ run: () => this.probes.staleOwner(entity, writeTokens.carriedTo(entity)) }]
+      : [];
+  }
+
+  #table(entity: FencedEntity, { tablePath }: EntityMetadata): FencedTable {
+    const names = tablePath.split('.');
+    return {
+      entity,
+      tablePath,
+      names: this.shared.dialect === 'postgres' ? names : names.map((name) => name.toLowerCase()),
+    };
+  }
+}
+
+/** Begins like a statement of TypeORM's, and has no later word that could lead to another write or replace a row. */
+const ONE_WRITE =
+  /^(?:UPDATE [\w.$"`-]+ SET |INSERT INTO [\w.$"`-]+\()(?![^]*\b(?:insert|replace|merge|delete|update|truncate|copy|do|load|call|prepare|execute|ignore|conflict|duplicate)\b)/i;
+
+/** `invoice` and `billing.invoice` may be the same table: the session decides where a name without schema leads. */
+function endsAlike(written: readonly string[], fenced: readonly string[]): boolean {
+  const depth = Math.min(written.length, fenced.length);
+  return depth > 0 && written.slice(-depth).join('\0') === fenced.slice(-depth).join('\0');
+}
+
+function pathOf(verb: WriteVerb, onConflict: boolean): string {
+  return onConflict ? `${verb} with a conflict clause (upsert, orUpdate, orIgnore)` : `${verb} in SQL`;
+}
+
+function adviceFor(verb: WriteVerb, onConflict: boolean, { template }: FencedEntity): string {
+  const lock = `under the lock '${template.text}'`;
+  if (onConflict) return `Use upsert() with a column to update, orIgnore() alone, or insertOnce(), ${lock}. `;
+  switch (verb) {
+    case 'INSERT':
+      return `Use save() or insert() with the entity's values ${lock}. `;
+    case 'UPDATE':
+      return `Use save(), update() or an update query builder ${lock}. `;
+    case 'DELETE':
+      return `Use delete() or remove() ${lock}. `;
+    case 'TRUNCATE':
+      return `It would take the rows of all locks. Use delete() ${lock}. `;
+    default:
+      return '';
+  }
+}

@@ -1,0 +1,281 @@
+import type { QueryRunner } from 'typeorm';
+
+import type { FencedEntity } from '../../fence/index.js';
+import { isUnfenced } from '../calls/call-context.js';
+import { currentStatement, currentWriteCall, type WriteStatement } from '../calls/write-call.js';
+import type { RowList, WriteToken } from '../hooks/guard-expression.js';
+import { rowsNamedBy } from '../hooks/row-identity.js';
+import { type AttemptedWrite, missingLock } from '../policy/violations.js';
+import { notePassed, unlessPassed } from '../transactions/checked-fences.js';
+import type { SharedByGuards } from './guard-dependencies.js';
+import { type NewRow, NewRows } from './new-rows.js';
+import { WriteProbes } from './write-probes.js';
+
+/** A bulk insert is sampled. */
+const MOST_PROBES = 20;
+
+/** The value of the token column. */
+export interface TokenValue {
+  /** The guard. */
+  readonly sql: string;
+  /** The token that the row will have. Null when only the database knows it. */
+  readonly token: number | null;
+}
+
+/** What entitles a statement that selects its rows by criteria. */
+interface Entitlement {
+  readonly tokens: readonly WriteToken[];
+  readonly newRows: readonly NewRow[];
+  /** The lock keys of its rows, if the criteria tell them. */
+  readonly keys: readonly string[] | undefined;
+}
+
+/**
+ * Decides what entitles a write: the lock of its row, or the transaction that inserted the row. Returns the guard that enforces it. In
+ * observing mode the guard checks nothing, and a probe reports what it would have rejected.
+ */
+export class WriteAccess {
+  readonly newRows: NewRows;
+  readonly probes: WriteProbes;
+
+  constructor(private readonly shared: SharedByGuards) {
+    this.newRows = new NewRows(shared);
+    this.probes = new WriteProbes(shared);
+  }
+
+  /** As {@link FencedEntity.keyOf}. Null also for an invalid key that the policy tolerates. */
+  keyOf(entity: FencedEntity, row: object): string | null {
+    try {
+      return entity.keyOf(row);
+    } catch (error) {
+      const fix = `Fence ${entity.name} by columns that always form a valid key.`;
+      if (!isUnfenced())
+        this.shared.policy.enforce(
+          { kind: 'unguardable', entity, problem: 'has an invalid lock key', fix },
+          () => error,
+        );
+      return null;
+    }
+  }
+
+  /**
+   * The tokens for a write to one known row. Empty for a row that this transaction inserted. Null if it may pass without a token.
+   *
+   * @param given the object that the application passed, if any
+   */
+  toRow(
+    write: AttemptedWrite,
+    row: object,
+    given: object | undefined,
+    runner: QueryRunner,
+  ): readonly WriteToken[] | null {
+    const { writeTokens, refusals, readings, transactions } = this.shared;
+    const { entity, key = null } = write;
+    if (isUnfenced()) return null;
+    if (this.newRows.has(runner, entity, row)) return [];
+    const tokens = writeTokens.forRow(entity, key);
+    if (tokens.length === 0) {
+      refusals.withoutToken(write);
+      return null;
+    }
+    if (given) readings.requireFresh(given, tokens, write);
+    transactions.checkWrite(runner, entity, tokens);
+    return tokens;
+  }
+
+  /** The guard for an UPDATE of one known row, with the tokens of {@link toRow}. */
+  forRow(write: AttemptedWrite, tokens: readonly WriteToken[], row: object, changes: object): TokenValue {
+    const { expressions, policy } = this.shared;
+    const { entity } = write;
+    const runner = currentStatement()?.runner;
+    this.#requireSameKey(
+      write,
+      tokens.length === 0 && runner ? this.newRows.among(runner, entity, [row]) : tokens,
+      changes,
+    );
+    const needed = this.#oncePerTransaction(onceForAllKeys(tokens));
+    if (policy.observing) probe(() => this.probes.staleOwner(entity, needed));
+    if (policy.observing || tokens.length === 0) return { sql: expressions.unchanged(entity), token: null };
+    const token = tokens.length === 1 ? (tokens[0]?.token ?? null) : null;
+    return { sql: expressions.forUpdate(entity, needed), token };
+  }
+
+  /** The guard for a statement that selects its rows by criteria. Null if it may pass without one. */
+  forCriteria(write: AttemptedWrite, statement: WriteStatement, changes: object = {}): string | null {
+    const { writeTokens, refusals, readings, transactions, expressions } = this.shared;
+    const { entity } = write;
+    if (isUnfenced()) return null;
+    const runner = statement.runner as QueryRunner;
+    const rows = rowsNamedBy(entity, statement.builder);
+    const newRows = this.newRows
+      .among(runner, entity, rows)
+      .filter(({ key }) => !entity.movesFrom(key ?? '', changes));
+    if (rows?.length === newRows.length) return expressions.unchanged(entity);
+    const keys = keysOf(entity, rows);
+    const held = (keys && writeTokens.forKeys(entity, keys)) ?? writeTokens.forEntity(entity);
+    if (held.length + newRows.length === 0) {
+      refusals.withoutToken(write);
+      statement.exempt = true;
+      return null;
+    }
+    const wanted = new Set(keys);
+    const named = held.filter(({ key }) => !keys || wanted.has(key));
+    const tokens = named.length === wanted.size ? named : held;
+    transactions.checkWrite(runner, entity, tokens);
+    this.#requireSameKey(write, tokens, changes);
+    for (const row of rows ?? []) readings.requireFreshValues(row, changes, named, write);
+    // A new row passes before any fence is read.
+    const needed = newRows.length > 0 ? tokens : this.#oncePerTransaction(tokens);
+    return this.#guardOf(entity, statement, { tokens: needed, newRows, keys });
+  }
+
+  /** The guard for a new row. Called when TypeORM builds the statement: until then, a cascade may add parts of the key. */
+  forInsert(entity: FencedEntity, values: object): TokenValue {
+    const { writeTokens, expressions, policy, readings } = this.shared;
+    const key = this.keyOf(entity, values);
+    const unchecked = { sql: expressions.forGeneratedKey(), token: null };
+    if (key === null && entity.getsItsKey(values)) return unchecked;
+    const isUpsert = currentStatement()?.builder.expressionMap.onUpdate !== undefined;
+    const write = { entity, path: isUpsert ? 'upsert()' : 'insert', key };
+    const writeToken = key === null ? null : writeTokens.forKey(entity, key);
+    if (!writeToken) return { sql: this.#insertWithoutLock(write, values, isUpsert), token: null };
+    if (isUpsert)
+      readings.requireFreshValues(
+        entity.metadata.getEntityIdMap(values) ?? {},
+        { ...values },
+        [writeToken],
+        write,
+      );
+    const [needed = writeToken] = this.#oncePerTransaction(onceForAllKeys([writeToken]));
+    if (!policy.observing) return { sql: expressions.forInsert(needed), token: writeToken.token };
+    probe(() => this.probes.staleOwner(entity, [needed]));
+    return unchecked;
+  }
+
+  /**
+   * The guard for the existing row that an upsert meets when its own row has no token: the database generates its key, or this transaction
+   * inserted it. Null if nothing entitles such a write.
+   */
+  forConflict(
+    entity: FencedEntity,
+    statement: WriteStatement,
+    rows: readonly object[],
+    qualifier: string,
+  ): string | null {
+    const { writeTokens, expressions, policy, refusals } = this.shared;
+    const hasGeneratedKey = rows.some((row) => this.keyOf(entity, row) === null);
+    const tokens = hasGeneratedKey ? writeTokens.forEntity(entity) : [];
+    const newRows = this.newRows.among(
+      statement.runner as QueryRunner,
+      entity,
+      hasGeneratedKey ? undefined : rows,
+    );
+    const otherRowsPass = policy.actionFor({ kind: 'no-lock', entity }) !== 'refuse';
+    const isEntitled = tokens.length + newRows.length > 0;
+    if (hasGeneratedKey && !isEntitled && otherRowsPass) refusals.withoutToken({ entity, path: 'upsert()' });
+    if (policy.observing) probe(() => this.probes.staleOwner(entity, tokens));
+    if (policy.observing || !isEntitled)
+      return otherRowsPass ? expressions.unchanged(entity, qualifier) : null;
+    return expressions.forUpdate(entity, tokens, {
+      newRows: listed(entity, newRows),
+      otherRowsPass,
+      qualifier,
+    });
+  }
+
+  #oncePerTransaction(tokens: readonly WriteToken[]): readonly WriteToken[] {
+    const statement = currentStatement();
+    if (!statement?.runner || !tokens.some(({ beside }) => beside?.length)) return tokens;
+    const transaction = this.shared.transactions.usedBy(statement.runner);
+    statement.onGuardPassed = () => notePassed(transaction, tokens);
+    return unlessPassed(transaction, tokens);
+  }
+
+  #insertWithoutLock(write: AttemptedWrite, values: object, isUpsert: boolean): string {
+    const { writeTokens, expressions, policy, refusals, tenantKeys } = this.shared;
+    const { entity, key } = write;
+    const statement = currentStatement();
+    const action = policy.actionFor({ kind: 'no-lock', entity });
+    if (isUpsert && statement?.runner && this.newRows.has(statement.runner, entity, values))
+      return expressions.forGeneratedKey();
+    if (!key) refusals.incompleteKey(write);
+    else if (isUpsert || writeTokens.isOfAnotherTenant(key)) refusals.withoutToken(write);
+    else if (action === 'refuse') return expressions.forFreeInsert(tenantKeys.all(key));
+    else if (action === 'warn') probe(() => this.probes.lockedBefore(entity, key));
+    if (statement) statement.exempt = true;
+    return '0';
+  }
+
+  #guardOf(entity: FencedEntity, statement: WriteStatement, entitlement: Entitlement): string {
+    const { policy, expressions } = this.shared;
+    const action = policy.actionFor({ kind: 'no-lock', entity });
+    if (action === 'warn' || policy.observing) this.#probeRows(entity, statement, entitlement);
+    if (policy.observing) return expressions.unchanged(entity);
+    const { tokens, newRows, keys } = entitlement;
+    statement.tokens = tokens;
+    // Under a lenient policy other rows pass, but not those of a lock that this call has lost.
+    const lost = action === 'refuse' ? [] : this.shared.writeTokens.lostFor(entity, keys);
+    return expressions.forUpdate(entity, tokens, {
+      newRows: listed(entity, newRows),
+      otherRowsPass: action !== 'refuse' && lost.length === 0,
+    });
+  }
+
+  #probeRows(
+    entity: FencedEntity,
+    { builder }: WriteStatement,
+    { keys, tokens, newRows }: Entitlement,
+  ): void {
+    const { policy } = this.shared;
+    const covered = [...tokens, ...newRows].map(({ key }) => key);
+    // Criteria may refer to a common table expression, which may write and must not run twice.
+    const known = keys ?? (builder.expressionMap.commonTableExpressions.length > 0 ? covered : undefined);
+    probe(async (runner) => {
+      const reached = known ?? (await this.probes.keysReached(runner, entity, builder, covered.length + 1));
+      const key = reached.find((one) => !covered.includes(one));
+      if (key !== undefined && entity.unfencedWrites !== 'allow') policy.report(missingLock({ entity, key }));
+      if (policy.observing)
+        await this.probes.staleOwner(
+          entity,
+          tokens.filter((one) => reached.includes(one.key)),
+        );
+    });
+  }
+
+  #requireSameKey(write: AttemptedWrite, owners: readonly Pick<NewRow, 'key'>[], changes: object): void {
+    if (owners.some(({ key }) => write.entity.movesFrom(key ?? '', changes)))
+      this.shared.refusals.keyChange(write);
+  }
+}
+
+function listed({ metadata }: FencedEntity, rows: readonly NewRow[]): RowList {
+  return { columns: metadata.primaryColumns, values: rows.map(({ primaryKey }) => primaryKey) };
+}
+
+function probe(read: WriteStatement['probes'][number]): void {
+  const probes = currentStatement()?.probes;
+  if (probes && probes.length < MOST_PROBES) probes.push(read);
+}
+
+/** Undefined unless the primary key of each row determines its lock. */
+function keysOf(entity: FencedEntity, rows: readonly object[] | undefined): readonly string[] | undefined {
+  if (!entity.keyColumns.every(({ isPrimary }) => isPrimary)) return undefined;
+  try {
+    const keys = rows?.map((row) => entity.keyOf(row));
+    return keys?.every((key) => key !== null) ? keys : undefined;
+  } catch {
+    return undefined; // criteria that form no valid key are left to the database
+  }
+}
+
+/** The first guard of a call checks and share-locks the fences of all its keys. Repeating that for each row would be quadratic. */
+function onceForAllKeys(tokens: readonly WriteToken[]): readonly WriteToken[] {
+  const checked = currentWriteCall()?.checkedLocks;
+  return tokens.map((writeToken) => {
+    const together = writeToken.lease?.hold.together;
+    if (!together || !checked || tokens.length > 1) return writeToken;
+    if (checked.has(together)) return { ...writeToken, beside: [] };
+    checked.add(together);
+    return writeToken;
+  });
+}

@@ -1,0 +1,236 @@
+import type {
+  EntityMetadata,
+  EntitySubscriberInterface,
+  InsertEvent,
+  LoadEvent,
+  ObjectLiteral,
+  QueryRunner,
+  RecoverEvent,
+  RemoveEvent,
+  SoftRemoveEvent,
+  UpdateEvent,
+} from 'typeorm';
+
+import type { FencedEntity } from '../../fence/index.js';
+import { currentPersistCall, isUnfenced, type Stamp } from '../calls/call-context.js';
+import { type StatementBuilder } from '../hooks/typeorm-hooks.js';
+import { followReload } from '../reads/read-tracker.js';
+import type { SharedByGuards } from './guard-dependencies.js';
+import type { RowStamps } from './row-stamps.js';
+import type { SingleSaves } from './single-saves.js';
+import type { TokenValue, WriteAccess } from './write-access.js';
+
+/**
+ * Guards `save()`, `remove()`, `softRemove()` and `recover()` of one entity. As a subscriber, it is told their rows.
+ *
+ * INSERT and UPDATE get the guard as the value of their token column. DELETE has no values, so the row is stamped before it.
+ */
+export class WriteGuard implements EntitySubscriberInterface {
+  constructor(
+    private readonly entity: FencedEntity,
+    private readonly shared: SharedByGuards,
+    private readonly tokenValues: TokenValues,
+    private readonly stamps: RowStamps,
+    private readonly access: WriteAccess,
+    private readonly singleSaves: SingleSaves,
+  ) {
+    tokenValues.attach(entity);
+    followReload(entity);
+  }
+
+  listenTo(): FencedEntity['target'] {
+    return this.entity.target;
+  }
+
+  afterLoad(row: ObjectLiteral, event?: LoadEvent<ObjectLiteral>): void {
+    if (!event) return;
+    this.shared.readings.loaded(this.entity, row, event.queryRunner);
+    if (!currentPersistCall()) this.singleSaves.remember(this.entity, row);
+  }
+
+  beforeInsert({ entity: row, metadata }: InsertEvent<ObjectLiteral>): void {
+    if (metadata !== this.entity.metadata || !row) return;
+    this.tokenValues.forget(row);
+    if (isUnfenced()) return;
+    this.tokenValues.set(row, (values) => this.access.forInsert(this.entity, values));
+    currentPersistCall()?.guardedRows.add(row);
+  }
+
+  /** `save()` gives the row as it was read. `update()` and query builders give only the new values. */
+  beforeUpdate({
+    entity: values,
+    databaseEntity: row,
+    metadata,
+    queryRunner,
+  }: UpdateEvent<ObjectLiteral>): void {
+    if (metadata !== this.entity.metadata || !values || !row) return;
+    this.tokenValues.forget(values);
+    const write = { entity: this.entity, path: 'save()', key: this.access.keyOf(this.entity, row) };
+    const tokens = this.access.toRow(write, row, values, queryRunner);
+    if (!tokens) return;
+    this.shared.readings.requireFreshValues(metadata.getEntityIdMap(row) ?? {}, values, tokens, write);
+    this.tokenValues.set(values, (changes) => this.access.forRow(write, tokens, row, changes));
+    currentPersistCall()?.guardedRows.add(values);
+  }
+
+  beforeRemove(event: RemoveEvent<ObjectLiteral>): void {
+    this.#stampRow(event, 'DELETE', 'remove()');
+  }
+
+  beforeSoftRemove(event: SoftRemoveEvent<ObjectLiteral>): void {
+    this.#stampRow(event, 'UPDATE', 'softRemove()');
+  }
+
+  beforeRecover(event: RecoverEvent<ObjectLiteral>): void {
+    this.#stampRow(event, 'UPDATE', 'recover()');
+  }
+
+  afterInsert({ entity: row, queryRunner }: InsertEvent<ObjectLiteral>): void {
+    if (row) this.#written(row, queryRunner);
+  }
+
+  /** After `update()` there is no row, only the new values. */
+  afterUpdate({ entity: row, databaseEntity, queryRunner }: UpdateEvent<ObjectLiteral>): void {
+    if (row && databaseEntity) this.#written(row, queryRunner);
+  }
+
+  #written(row: object, runner: QueryRunner): void {
+    this.tokenValues.showToken(this.entity, row);
+    this.shared.readings.read(row, runner);
+    this.singleSaves.remember(this.entity, row);
+  }
+
+  /** Without a row, as for `delete()` and orphans, or without a transaction, the statement gets a guard of its own instead. */
+  #stampRow(
+    { metadata, entity: row, databaseEntity, queryRunner }: RowEvent,
+    verb: Stamp['verb'],
+    path: string,
+  ): void {
+    const { entity, access } = this;
+    const call = currentPersistCall();
+    if (metadata !== entity.metadata || !row || !call || isUnfenced()) return;
+    // TypeORM has read the row again, but without its relations, and the key may need one.
+    const key = (databaseEntity && access.keyOf(entity, databaseEntity)) ?? access.keyOf(entity, row);
+    const write = { entity, path, key };
+    const tokens = access.toRow(write, row, row, queryRunner);
+    if (queryRunner.isTransactionActive)
+      call.stamps.push(
+        this.stamps.stamp(write, tokens, databaseEntity ?? row, { table: metadata.tablePath, verb }),
+      );
+  }
+}
+
+interface RowEvent {
+  readonly metadata: FencedEntity['metadata'];
+  readonly queryRunner: QueryRunner;
+  readonly entity?: ObjectLiteral;
+  readonly databaseEntity?: ObjectLiteral;
+}
+
+/** Called when TypeORM builds the statement, with all values of the statement. */
+type MakeTokenValue = (values: object) => TokenValue;
+
+interface Pending {
+  readonly make: MakeTokenValue;
+  /** The entity, or the values of an insert or update. */
+  readonly subject: object;
+}
+
+/** TypeORM puts what a function returns into the statement as SQL. */
+type SqlFunction = () => string;
+
+/**
+ * Gives the token column its value in the statements that TypeORM builds.
+ *
+ * TypeORM asks a column for the value that an entity has: `column.getEntityValue(entity)`. We replace this method of the token column,
+ * and put nothing on the entity. So it does not matter what user code has put there, and a call that fails leaves nothing behind.
+ */
+export class TokenValues {
+  /** By entity, or by the values of an insert. */
+  readonly #waiting = new WeakMap<object, SqlFunction>();
+  readonly #pending = new WeakMap<SqlFunction, Pending>();
+  /** The token that each entity has got. */
+  readonly #written = new WeakMap<object, number>();
+  /** Children of a single-table inheritance have the same columns as their parent. */
+  readonly #attached = new WeakSet<object>();
+
+  attach({ metadata, tokenColumn }: FencedEntity): void {
+    leaveOutOfReturning(metadata, tokenColumn);
+    if (this.#attached.has(tokenColumn)) return;
+    this.#attached.add(tokenColumn);
+    const ownValue = tokenColumn.getEntityValue.bind(tokenColumn);
+    tokenColumn.getEntityValue = (values: object | null | undefined, transform?: boolean): unknown => {
+      if (values == null) return values;
+      // save() puts the function that it got for the entity among the values of its statement, and then asks for it again.
+      const added = this.#pending.get(ownValue(values, transform) as SqlFunction);
+      return added ? () => this.#make(added, values) : this.#waiting.get(values);
+    };
+  }
+
+  /** For `save()` and inserts. */
+  set(subject: object, make: MakeTokenValue): void {
+    this.#waiting.set(subject, this.#sqlFunction({ make, subject }));
+  }
+
+  forget(subject: object): void {
+    this.#waiting.delete(subject);
+  }
+
+  /** For `update()`, where TypeORM looks only at columns that the values name. `values` is a copy, see {@link copyUpdatedValues}. */
+  addTo(values: object, { tokenColumn }: FencedEntity, make: MakeTokenValue): void {
+    tokenColumn.setEntityValue(values, this.#sqlFunction({ make, subject: values }));
+  }
+
+  /** True when `save()` has already put a guard among these values. */
+  isIn(values: ObjectLiteral, { tokenColumn }: FencedEntity): boolean {
+    return this.#pending.has(values[tokenColumn.propertyName] as SqlFunction);
+  }
+
+  /** Drops what user code says about the token. */
+  removeFrom(values: object, { tokenColumn }: FencedEntity): void {
+    if (tokenColumn.propertyName in values) tokenColumn.setEntityValue(values, undefined);
+  }
+
+  /** Called after the statement. If the entity was loaded with its token, it gets the new one. */
+  showToken({ tokenColumn }: FencedEntity, subject: object): void {
+    const token = this.#written.get(subject);
+    const shown = (subject as Record<string, unknown>)[tokenColumn.propertyName];
+    if (token === undefined || shown === undefined) return;
+    tokenColumn.setEntityValue(subject, token);
+  }
+
+  #sqlFunction(pending: Pending): SqlFunction {
+    const sqlFunction = (): string => this.#make(pending, pending.subject);
+    this.#pending.set(sqlFunction, pending);
+    return sqlFunction;
+  }
+
+  #make({ make, subject }: Pending, values: object): string {
+    const { sql, token } = make(values);
+    this.#waiting.delete(subject);
+    if (token !== null) this.#written.set(subject, token);
+    return sql;
+  }
+}
+
+/** Otherwise TypeORM reads the column back after each insert, for its default. On SQLite that is one more statement for each row. */
+function leaveOutOfReturning(metadata: EntityMetadata, tokenColumn: FencedEntity['tokenColumn']): void {
+  const columns = metadata.getInsertionReturningColumns.bind(metadata);
+  metadata.getInsertionReturningColumns = () => columns().filter((column) => column !== tokenColumn);
+}
+
+/**
+ * Gives an update query builder a copy of the values, in which the token column comes first.
+ *
+ * A copy, because the guard is put among them. The object of the user may be frozen, or serve several updates under several locks. First,
+ * because a value in SQL may end in a comment. That takes away all that stands behind it, but not the guard.
+ */
+export function copyUpdatedValues(builder: StatementBuilder, { tokenColumn }: FencedEntity): void {
+  const { expressionMap } = builder;
+  const copied = (values: object): object => Object.assign({ [tokenColumn.propertyName]: undefined }, values);
+  const { valuesSet } = expressionMap;
+  // After `update(Invoice)` it is the class itself, until `set()` is called.
+  expressionMap.valuesSet = valuesSet && typeof valuesSet === 'object' ? copied(valuesSet) : undefined;
+  const set = builder.set.bind(builder);
+  builder.set = (values) => set(copied(values));
+}

@@ -1,0 +1,89 @@
+import type { ObjectLiteral, QueryRunner } from 'typeorm';
+
+import type { Fence } from '../../../core/index.js';
+import { override } from '../../database/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import type { DataSourceFence } from '../fence/data-source-fence.js';
+import type { WriteToken } from '../hooks/guard-expression.js';
+import { positional, type StatementBuilder } from '../hooks/typeorm-hooks.js';
+import { missingLock } from '../policy/violations.js';
+import { isReliable } from '../policy/write-tokens.js';
+import type { SharedByGuards } from './guard-dependencies.js';
+
+/**
+ * Reads that find out what the database would have rejected, where a rule is reported and not enforced. A takeover between the read and
+ * the write is missed, so the true count may be higher.
+ */
+export class WriteProbes {
+  constructor(private readonly shared: SharedByGuards) {}
+
+  /** Reports a write of an owner that has lost one of these locks. */
+  async staleOwner(entity: FencedEntity, tokens: readonly WriteToken[]): Promise<void> {
+    const { fence, refusals, policy } = this.shared;
+    const needed = new Map(
+      tokens.flatMap((one) => [one, ...(one.beside ?? [])]).map((one) => [one.qualifiedKey, one]),
+    );
+    for (const writeToken of needed.values()) {
+      const { key, qualifiedKey, token, lease } = writeToken;
+      const newest = await fence.newestOwner(qualifiedKey).catch(() => null); // observing must not fail the write
+      const isTakenOver = newest !== null && newest.token > token;
+      if (isTakenOver || (lease && !isReliable(lease)))
+        policy.report({
+          kind: 'stale-write',
+          entity,
+          key,
+          problem: 'came after its lock had ended',
+          fix: 'Await the write inside the locked method. If the process was paused, enforcement prevents this lost update.',
+        });
+      if (isTakenOver) return refusals.tellLate('stale-write-passed', entity, writeToken, newest);
+    }
+  }
+
+  /** Reports an insert without a lock whose key has been locked before. */
+  async lockedBefore(entity: FencedEntity, key: string): Promise<void> {
+    const { fence, tenantKeys, policy } = this.shared;
+    for (const qualifiedKey of tenantKeys.all(key))
+      if (await fence.newestOwner(qualifiedKey)) policy.report(missingLock({ entity, key }));
+  }
+
+  /** The lock keys of the rows that the criteria of `builder` match. */
+  async keysReached(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    builder: StatementBuilder,
+    limit: number,
+  ): Promise<readonly (string | null)[]> {
+    const { driver } = this.shared.dataSource;
+    const { keyColumns, metadata } = entity;
+    if (keyColumns.length === 0) return [entity.keyOf({})];
+    const columns = keyColumns.map(({ databaseName }) => driver.escape(databaseName)).join(', ');
+    // The builder's own method may add a guard.
+    const where = (Object.getPrototypeOf(builder) as StatementBuilder).createWhereExpression.call(builder);
+    const select = `SELECT DISTINCT ${columns} FROM ${builder.getTableName(metadata.tablePath)}${where}\nLIMIT ${limit}`;
+    const sql = builder.replacePropertyNamesForTheWholeQuery(select);
+    const found = (await runner.query(
+      ...positional(this.shared.dataSource, sql, builder.getParameters()),
+    )) as ObjectLiteral[];
+    return found.map((stored) => {
+      const row = {};
+      for (const column of keyColumns)
+        column.setEntityValue(row, driver.prepareHydratedValue(stored[column.databaseName], column));
+      return entity.keyOf(row);
+    });
+  }
+}
+
+/** For observing mode: the fence still records each owner, but a failure to do so stops no work. */
+export function tolerateFailedRaises(fence: DataSourceFence): void {
+  const [prepare, upFor] = [fence.prepare.bind(fence), fence.upFor.bind(fence)];
+  const failed = new WeakSet<object>();
+  override(fence, 'prepare', (lease) => prepare(lease)?.catch(() => undefined));
+  override<Fence, 'tolerateFailure'>(fence, 'tolerateFailure', (lease) => void failed.add(lease));
+  override(fence, 'upFor', (leases) =>
+    upFor(leases.filter((lease) => !failed.has(lease)))?.catch(() =>
+      leases.forEach((lease) => failed.add(lease)),
+    ),
+  );
+  // A forced release must not claim that stale writes will be rejected.
+  override<Fence, 'guards'>(fence, 'guards', () => []);
+}
