@@ -3,6 +3,6 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
 describeWithTypeOrm03(
-  '../promises/idempotency/transactional-commit',
-  '../promises/idempotency/transactional-whole',
+  '../guarantees/idempotency/transactional-commit',
+  '../guarantees/idempotency/transactional-whole',
 );

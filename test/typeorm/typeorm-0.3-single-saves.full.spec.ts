@@ -3,7 +3,7 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
 describeWithTypeOrm03(
-  '../promises/fences/single-saves',
-  '../promises/differential/saved-columns',
-  '../promises/differential/saved-columns-mysql.full',
+  '../guarantees/guarded-writes/single-saves',
+  '../guarantees/differential/saved-columns',
+  '../guarantees/differential/saved-columns-mysql.full',
 );

@@ -2,4 +2,4 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
-describeWithTypeOrm03('../promises/fences/fence', '../promises/fences/guarded-writes', 'module');
+describeWithTypeOrm03('../guarantees/fences/fence', '../guarantees/guarded-writes/guarded-writes', 'module');

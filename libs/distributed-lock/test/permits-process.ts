@@ -6,7 +6,7 @@ import { hasCode, LockService } from '../src/core/index.js';
 import { redisStore } from '../src/stores/redis/index.js';
 
 /*
- * One of the twenty processes of test/promises/races/permits.spec.ts. It loads the core alone, because Nest would take most of the time of
+ * One of the twenty processes of test/guarantees/races/permits.full.spec.ts. It loads the core alone, because Nest would take most of the time of
  * that test.
  */
 

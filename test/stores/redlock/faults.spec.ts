@@ -13,7 +13,7 @@ import {
   type TcpProxy,
 } from '../../support/servers/index.js';
 import { faultsOf, type Acquired } from './history.js';
-import { PATIENT_CLOCK, WatchedEars } from './watched-ears.js';
+import { PATIENT_CLOCK, WatchedEars } from './observed-subscriptions.js';
 
 const SERVERS = 5;
 const MINORITY = 2;

@@ -7,7 +7,7 @@ import { IdempotencyService } from '../idempotency-service.js';
 const LEASE_MS = 3_000;
 const hang = () => new Promise<never>(() => undefined);
 
-/** On a manual clock. `test/promises/idempotency/stalls.full.spec.ts` covers the real stores. */
+/** On a manual clock. `test/guarantees/idempotency/stalls.full.spec.ts` covers the real stores. */
 function setUp(claimsAtOnce?: number) {
   const clock = new ManualClock();
   const store = Object.assign(memoryIdempotencyStore({ clock }), { claimsAtOnce });

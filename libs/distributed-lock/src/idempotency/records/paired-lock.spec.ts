@@ -9,7 +9,7 @@ import type { ClaimAndAcquireResponse, PairedStores } from './paired-stores.js';
 
 const KEY = 'account:1';
 
-/** On a manual clock. `test/promises/idempotency/paired-lock.spec.ts` covers the real stores. */
+/** On a manual clock. `test/guarantees/idempotency/paired-lock.spec.ts` covers the real stores. */
 describe('a lock that is paired with a record', () => {
   let clock: ManualClock;
   let lockStore: ScriptedStore;

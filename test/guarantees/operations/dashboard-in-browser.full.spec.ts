@@ -27,7 +27,7 @@ import { describeWithServers, startRedis, type RedisServer } from '../../support
 import { lockStoreAt } from '../../support/store-places.js';
 
 const RUNNER = join(REPOSITORY, 'test/support/processes/run-typescript.mjs');
-const HOLDER = join(REPOSITORY, 'test/promises/on-call/stuck-holder-process.ts');
+const HOLDER = join(REPOSITORY, 'test/guarantees/operations/stuck-holder-process.ts');
 const SLOW_MS = 240_000;
 
 /** Another process, `billing-1`, that holds invoices and hangs. */

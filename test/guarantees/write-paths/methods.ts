@@ -2,7 +2,7 @@ import type { ObjectLiteral, Repository } from 'typeorm';
 
 import { fenced, readAndFence } from 'nestjs-distributed-lock/typeorm';
 
-import type { Shape } from './write-paths-shapes.js';
+import type { Shape } from './shapes.js';
 
 /** A way to write a row, whatever the shape of its entity. */
 export interface Way {

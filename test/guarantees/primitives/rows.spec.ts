@@ -3,7 +3,7 @@ import { In, type DataSource } from 'typeorm';
 import { insertOnce, transition, withRowLock } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, everywhere, Order, Seat } from './primitives-model.js';
+import { connectAll, everywhere, Order, Seat } from './model.js';
 
 const ROUNDS = 20;
 

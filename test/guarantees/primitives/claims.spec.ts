@@ -3,7 +3,7 @@ import type { DataSource } from 'typeorm';
 import { claimBatch, leaseBatch, type LeasedRow } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, everywhere, Job, Order } from './primitives-model.js';
+import { connectAll, everywhere, Job, Order } from './model.js';
 
 const JOBS = 60;
 const ROUNDS = 20;

@@ -1,7 +1,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
-import { writePathsDocument } from './write-paths-document.js';
+import { writePathsDocument } from './document.js';
 import { writePaths } from './write-paths.js';
 
 const DOCUMENT = join(__dirname, '../../../docs/write-paths.md');

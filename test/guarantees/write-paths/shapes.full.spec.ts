@@ -4,8 +4,8 @@ import { unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
 import { Owners, type Owner } from '../../support/owners.js';
-import { load, ways, type Way } from './write-paths-ways.js';
-import { prepareShapes, shapeEntities, shapes, ShoutingNames, type Shape } from './write-paths-shapes.js';
+import { load, ways, type Way } from './methods.js';
+import { prepareShapes, shapeEntities, shapes, ShoutingNames, type Shape } from './shapes.js';
 
 /** Rows are made under numbers of their own. */
 let lastNumber = 0;

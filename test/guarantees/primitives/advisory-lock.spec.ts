@@ -4,7 +4,7 @@ import { lockKey, LockService, memoryStore } from 'nestjs-distributed-lock';
 import { guardDataSource, withAdvisoryLock } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, everywhere, Order } from './primitives-model.js';
+import { connectAll, everywhere, Order } from './model.js';
 
 const ROUNDS = 8;
 

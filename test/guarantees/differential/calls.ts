@@ -3,7 +3,7 @@ import { Column, Entity, PrimaryColumn, type EntityManager, type EntityTarget } 
 
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import type { Owner } from '../../support/owners.js';
-import { writePaths } from '../fences/write-paths.js';
+import { writePaths } from '../write-paths/write-paths.js';
 
 /** Not fenced. */
 @Entity()

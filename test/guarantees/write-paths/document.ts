@@ -1,6 +1,6 @@
 import { answersOf, WHILE_NEVER_LOCKED, writePaths, type WritePath } from './write-paths.js';
-import { shapes } from './write-paths-shapes.js';
-import { ways } from './write-paths-ways.js';
+import { shapes } from './shapes.js';
+import { ways } from './methods.js';
 
 const INTRODUCTION = `# Write paths
 

@@ -1,6 +1,6 @@
-import { unannouncedPaths } from './write-paths-unannounced.js';
-import { rowPaths } from './write-paths-rows.js';
-import { statementPaths } from './write-paths-statements.js';
+import { unannouncedPaths } from './unannounced.js';
+import { rowPaths } from './rows.js';
+import { statementPaths } from './statements.js';
 import type { WritePath } from './write-path.js';
 
 export type { WritePath } from './write-path.js';

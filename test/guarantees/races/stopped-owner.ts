@@ -1,4 +1,4 @@
-import { writePaths } from '../fences/write-paths.js';
+import { writePaths } from '../write-paths/write-paths.js';
 
 /** The ways to write that a token lets pass; path `i` writes rows of invoice `i`. */
 export const guardedPaths = writePaths.filter(({ is }) => is === 'guarded');

@@ -11,7 +11,7 @@ import {
 } from 'nestjs-distributed-lock/typeorm';
 
 import { databases, describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, Order } from './primitives-model.js';
+import { connectAll, Order } from './model.js';
 
 /*
  * What the servers call the lock "numbers" of withAdvisoryLock(), and the lock "invoice:1" of the stores. During a deploy, the old and the new

@@ -3,7 +3,7 @@ import type { DataSource } from 'typeorm';
 import { withRowLock } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, everywhere, Order } from './primitives-model.js';
+import { connectAll, everywhere, Order } from './model.js';
 
 const ROUNDS = 20;
 

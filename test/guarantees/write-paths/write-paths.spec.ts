@@ -1,0 +1,3 @@
+import { describeWritePaths } from './suite.js';
+
+describeWritePaths(['sqlite', 'postgres', 'mariadb']);

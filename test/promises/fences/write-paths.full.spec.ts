@@ -1,3 +1,0 @@
-import { describeWritePaths } from './write-paths-suite.js';
-
-describeWritePaths(['mysql']);
