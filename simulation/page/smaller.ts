@@ -49,7 +49,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns',
   Lease: 'extend join resume tokenOf isInside',
-  LeaseLife: 'extend',
+  LeaseMonitor: 'extend',
   Lifecycle: 'runAdmitted drain resume',
   LockService:
     'acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +

@@ -10,7 +10,7 @@ const FIRST_BALANCE = 100;
 /** To wait for a free connection, to build the statement, and to send it. */
 const SENDING_MS = 90;
 /** How long a program without this library waits for an answer of the lock server. */
-const PATIENCE_MS = 250;
+const TIMEOUT_MS = 250;
 const RESTART_MS = 3_000;
 /** One booking in five freezes, and one in twelve kills its worker. That is far too many, so that nobody has to wait for a year. */
 const FREEZES = 5;
@@ -137,14 +137,14 @@ export class Account {
     const orNothing = <T>(answer: Promise<T>): Promise<T | void> =>
       new Promise((resolve, reject) => {
         answer.then(resolve, reject);
-        void machine.sleep(PATIENCE_MS).then(() => resolve());
+        void machine.sleep(TIMEOUT_MS).then(() => resolve());
       });
     for (;;) {
-      const answer = await orNothing(server.tryAcquire(claim, PATIENCE_MS));
+      const answer = await orNothing(server.tryAcquire(claim, TIMEOUT_MS));
       if (answer?.kind === 'granted') {
         const write = (_: number, change: Change): Promise<unknown> => bank.overwrite(machine, KEY, change);
         await this.#book(machine, payment, answer.token, write);
-        await orNothing(server.release({ ...claim, keepForMs: 0 }, PATIENCE_MS));
+        await orNothing(server.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS));
         return;
       }
       await machine.sleep(machine.dice.between(60, 140));

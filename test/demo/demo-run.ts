@@ -20,7 +20,7 @@ export interface AccountLine {
   readonly charges: number;
   readonly doubleCharges: number;
   readonly totalsMinor: Readonly<Record<string, string>>;
-  readonly staleWritesRefused: number;
+  readonly staleWritesRejected: number;
   readonly rejectedByDatabase: number;
   readonly duplicatesPrevented: number;
   readonly messages: number;

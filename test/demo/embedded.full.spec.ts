@@ -30,10 +30,10 @@ describe('the demo on embedded SQLite', () => {
       withDemo(['--json', '--seed', '20'], async (run) => {
         await expectToAddUp(run, SAMPLE);
         expectRepetitionsToBeAnswered(run);
-        const { pauses, kills, staleWritesRefused, duplicatesPrevented, takeOvers } = run.account;
+        const { pauses, kills, staleWritesRejected, duplicatesPrevented, takeOvers } = run.account;
         expect({ pauses, kills }).toEqual({ pauses: 12, kills: 6 });
         // Two pauses each before the token is read, before the call is sent and before the invoice is saved.
-        expect(staleWritesRefused).toBeGreaterThanOrEqual(4);
+        expect(staleWritesRejected).toBeGreaterThanOrEqual(4);
         // Eight lost answers and a kill between charge and save, at the least.
         expect(duplicatesPrevented).toBeGreaterThanOrEqual(9);
         expect(takeOvers).toBeGreaterThanOrEqual(8);
@@ -96,12 +96,12 @@ describe('the demo on embedded SQLite', () => {
   it(
     'charges again under a bare TTL lock wherever a message comes back after the charge: there is no idempotency key',
     () => {
-      const { lostAnswers, strikes } = planFaults(9, NINE, 'all');
+      const { lostResponses, strikes } = planFaults(9, NINE, 'all');
       const killed = [...strikes].filter(([, { kind, step }]) => kind === 'kill' && step === 'after-charge');
-      expect([lostAnswers.size, killed.length]).toEqual([2, 1]);
+      expect([lostResponses.size, killed.length]).toEqual([2, 1]);
       return withDemo(['--unsafe', '--input', fileOf(NINE), '--seed', '9'], async (run) => {
         expect(await run.exited()).toBe(1);
-        for (const id of [...lostAnswers, ...killed.map(([each]) => each)]) {
+        for (const id of [...lostResponses, ...killed.map(([each]) => each)]) {
           expect(run.stdout).toMatch(new RegExp(`^invoice ${id} was charged [2-9] times$`, 'm'));
         }
         expect(run.stdout).toMatch(/^replayed +0 /m);

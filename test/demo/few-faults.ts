@@ -30,9 +30,9 @@ export function expectToAddUpOn(store: string, folder: string): Promise<void> {
   return withDemo(args, async (run) => {
     await expectToAddUp(run, file);
     expectRepetitionsToBeAnswered(run);
-    const { pauses, kills, staleWritesRefused, takeOvers, duplicatesPrevented } = run.account;
+    const { pauses, kills, staleWritesRejected, takeOvers, duplicatesPrevented } = run.account;
     expect({ pauses, kills }).toEqual({ pauses: 2, kills: 1 });
-    expect(staleWritesRefused).toBeGreaterThanOrEqual(pauses);
+    expect(staleWritesRejected).toBeGreaterThanOrEqual(pauses);
     expect(run.account.rejectedByDatabase).toBeGreaterThanOrEqual(1);
     expect(takeOvers).toBeGreaterThanOrEqual(kills);
     // Two lost answers, and a pause and a kill between charge and save.

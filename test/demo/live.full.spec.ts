@@ -11,7 +11,7 @@ import { COMPILE_TIMEOUT_MS, compileDemo, DemoRun } from './demo-run.js';
 
 /** Seconds, and minutes on a busy machine. */
 const SLOW_MS = 240_000;
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 
 const ALERTS = join(REPOSITORY, 'docs/public/alerts.yml');
 const DASHBOARD = join(REPOSITORY, 'docs/public/grafana-dashboard.json');
@@ -71,7 +71,7 @@ class Visit {
       const shown = await this.#page.locator(selector).innerText();
       expect(shown).toMatch(text);
       return text.exec(shown) as RegExpExecArray;
-    }, PATIENCE_MS);
+    }, TIMEOUT_MS);
   }
 
   /** All four are there, so that somebody can take over. */
@@ -107,7 +107,7 @@ function paysOnce(visit: Visit): void {
         '#late',
         /worker 1 wanted to save \S.* after worker [234] had taken over\. Rejected\./,
       );
-      await eventually(async () => expect((await visit.sums()).invoices).toBeGreaterThan(4), PATIENCE_MS);
+      await eventually(async () => expect((await visit.sums()).invoices).toBeGreaterThan(4), TIMEOUT_MS);
       const { invoices, charges } = await visit.sums();
       expect(charges).toBe(invoices);
       for (const [owed, charged, tooMuch] of await visit.money()) {
@@ -127,7 +127,7 @@ function paysOnce(visit: Visit): void {
         const { invoices, charges } = await visit.sums();
         expect(invoices).toBeGreaterThan(before.invoices + 4); // more than were on their way
         expect(charges).toBe(invoices);
-      }, PATIENCE_MS);
+      }, TIMEOUT_MS);
     },
     SLOW_MS,
   );
@@ -192,7 +192,7 @@ describeWithServers(['redis', 'chromium'], 'The live demo, on Redis', () => {
             /^worker \d tried to save (?:Invoice|BankAccount|Report|Rate) after .+\. Rejected\.$/,
           ),
         );
-      }, PATIENCE_MS);
+      }, TIMEOUT_MS);
       await eventually(async () => {
         const metrics = await (await fetch(`${visit.address}/metrics`)).text();
         const [, paid] =
@@ -200,7 +200,7 @@ describeWithServers(['redis', 'chromium'], 'The live demo, on Redis', () => {
             metrics,
           ) ?? [];
         expect(Number(paid)).toBeGreaterThan(4);
-      }, PATIENCE_MS);
+      }, TIMEOUT_MS);
       const health = await fetch(`${visit.address}/health`);
       expect(await health.json()).toMatchObject({ status: 'ok', info: { locks: { status: 'up' } } });
     },
@@ -223,7 +223,7 @@ describeWithServers(['redis', 'chromium'], 'The live demo, on Redis', () => {
             'LockLostWhileWorkRan',
             'invoice:<id>',
           ]);
-        }, PATIENCE_MS);
+        }, TIMEOUT_MS);
         const { panels } = JSON.parse(readFileSync(DASHBOARD, 'utf8')) as Dashboard;
         const shown = panels.map(async ({ title, targets: [{ expr }] }) => {
           const samples = await prometheus.query(expr);

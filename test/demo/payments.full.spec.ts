@@ -5,7 +5,7 @@ import { invoice, PayDesk, type Answer } from './pay-desk.js';
 
 const REQUESTS = 50;
 /** A killed process leaves a record and a lock behind, which have to lapse first. */
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const OTHER_TENANT = 'Řeka s.r.o.';
 
 const ids = ['storm', 'keys', 'lost', 'killed', 'first', 'second', 'keyless', 'mine'];
@@ -28,7 +28,7 @@ describe.each([
     beforeAll(async () => {
       compileDemo();
       place = await start();
-      await desk.open(place.choice, invoices, { loseAnswersOf: ['lost'] });
+      await desk.open(place.choice, invoices, { dropResponsesOf: ['lost'] });
     }, COMPILE_TIMEOUT_MS);
     afterAll(async () => {
       await desk.close();
@@ -59,21 +59,21 @@ describe.each([
       const answers = await storm((turn) => `key ${turn}`, 'keys');
       expect(answers.filter(({ status }) => status !== 201 && status !== 409)).toEqual([]);
       expect(desk.chargesOf('keys')).toHaveLength(1);
-      const late = await desk.payPatiently(1, { id: 'keys', key: 'key 1' }, PATIENCE_MS);
+      const late = await desk.payPatiently(1, { id: 'keys', key: 'key 1' }, TIMEOUT_MS);
       expect(JSON.parse(late.text)).toMatchObject({ invoiceId: 'keys', amount: '12.50 EUR' });
     });
 
     it('charges once when the answer of the gateway was lost and the client asks again', async () => {
       const first = await desk.pay(0, { id: 'lost', key: 'lost' });
       expect([first.status, desk.chargesOf('lost').length]).toEqual([503, 1]);
-      const second = await desk.payPatiently(1, { id: 'lost', key: 'lost' }, PATIENCE_MS);
+      const second = await desk.payPatiently(1, { id: 'lost', key: 'lost' }, TIMEOUT_MS);
       expect([second.status, second.replayed, desk.chargesOf('lost').length]).toEqual([201, false, 1]);
     });
 
     it('charges once when a process is killed between charge and save, and the other one is asked', async () => {
       await desk.dieAfterCharge({ id: 'killed', key: 'killed' });
       expect(desk.chargesOf('killed')).toHaveLength(1);
-      const answer = await desk.payPatiently(1, { id: 'killed', key: 'killed' }, PATIENCE_MS);
+      const answer = await desk.payPatiently(1, { id: 'killed', key: 'killed' }, TIMEOUT_MS);
       expect([answer.status, answer.replayed, desk.chargesOf('killed').length]).toEqual([201, false, 1]);
       await desk.revive(0);
       await expect(desk.pay(0, { id: 'killed', key: 'killed' })).resolves.toEqual({
@@ -110,7 +110,7 @@ describe('the same route without a record', () => {
   const desk = new PayDesk();
   beforeAll(async () => {
     compileDemo();
-    await desk.open({ kind: 'embedded' }, invoices, { loseAnswersOf: ['lost'], unsafe: true });
+    await desk.open({ kind: 'embedded' }, invoices, { dropResponsesOf: ['lost'], unsafe: true });
   }, COMPILE_TIMEOUT_MS);
   afterAll(() => desk.close());
 

@@ -6,7 +6,7 @@ import { CurrentManager, Idempotent, IdempotencyService, Locked, LockService } f
 import { fencedTransaction } from 'nestjs-distributed-lock/typeorm';
 import { EntityManager, Repository } from 'typeorm';
 
-import { tellParent } from '../../apps/demo-harness/src/processes/child-side.js';
+import { sendToParent } from '../../apps/demo-harness/src/processes/child-side.js';
 import { BareTtlLock } from '../../apps/demo-harness/src/unsafe/bare-ttl-lock.js';
 import { FaultPoints } from '../../apps/demo-harness/src/worker/fault-points.js';
 import { Account, addTo, receiptFor, type Payment, type Receipt } from './account.entity.js';
@@ -14,7 +14,7 @@ import { Account, addTo, receiptFor, type Payment, type Receipt } from './accoun
 const LONGEST_THOUGHT_MS = 50;
 
 /** Workers are paused and killed where it hurts: between reading and writing, and between writing and the answer. */
-export const faultPoints = new FaultPoints(() => tellParent({ kind: 'struck' }));
+export const faultPoints = new FaultPoints(() => sendToParent({ kind: 'struck' }));
 
 /** Between reading and writing. */
 async function think(): Promise<void> {

@@ -3,7 +3,11 @@ import 'reflect-metadata';
 import { NestFactory } from '@nestjs/core';
 import { didNotRun, LockEvents } from 'nestjs-distributed-lock';
 
-import { followParent, ownSettings, tellParent } from '../../apps/demo-harness/src/processes/child-side.js';
+import {
+  exitWithParent,
+  ownSettings,
+  sendToParent,
+} from '../../apps/demo-harness/src/processes/child-side.js';
 import { describeFailure, refuserOf } from '../../apps/demo-harness/src/worker/failure.js';
 import type { Payment } from './account.entity.js';
 import { faultPoints } from './cashiers.js';
@@ -12,10 +16,10 @@ import type { Answer, FromWorker, ToWorker, WorkerOrder } from './messages.js';
 
 // A process of the application: it makes the payments that it is asked for, as many at a time as there are requests.
 
-const tell = (message: FromWorker): Promise<void> => tellParent(message);
+const tell = (message: FromWorker): Promise<void> => sendToParent(message);
 const textOf = (error: unknown): string => (error instanceof Error ? String(error.stack) : String(error));
 
-followParent((error) => tell({ kind: 'broken', reason: textOf(error) }));
+exitWithParent((error) => tell({ kind: 'broken', reason: textOf(error) }));
 
 /** A server may be away when the application boots: then it is started again, as any supervisor does. */
 const EXIT_NOT_STARTED = 75;

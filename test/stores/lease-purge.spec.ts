@@ -6,7 +6,7 @@ import { eventually } from '../support/eventually.js';
 import { describeOnEachDatabase, type TestDatabase } from '../support/databases.js';
 
 const DAY_MICROS = 86_400_000_000;
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const TTL_MS = 60_000;
 const HOUR_MS = 3_600_000;
 /** Each hundredth lock of a process looks whether a purge is due. */
@@ -41,12 +41,12 @@ describeOnEachDatabase('Lease rows of keys that nobody locks any more', (start) 
   };
   /** Undefined when somebody else has it. */
   const acquire = async (store: LockStore, key: string, ownerId = key): Promise<number | undefined> => {
-    const answer = await store.tryAcquire({ key, ownerId, ttlMs: TTL_MS }, PATIENCE_MS);
+    const answer = await store.tryAcquire({ key, ownerId, ttlMs: TTL_MS }, TIMEOUT_MS);
     return answer.kind === 'granted' ? answer.token : undefined;
   };
   const lock = async (store: LockStore, key: string, keepForMs = 0): Promise<number | undefined> => {
     const token = await acquire(store, key);
-    await store.release({ key, ownerId: key, keepForMs }, PATIENCE_MS);
+    await store.release({ key, ownerId: key, keepForMs }, TIMEOUT_MS);
     return token;
   };
   const aDayPasses = (): Promise<unknown> =>

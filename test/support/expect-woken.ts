@@ -5,7 +5,7 @@ import type { Claim, LockStore } from 'nestjs-distributed-lock';
 import { eventually } from './eventually.js';
 
 const ROUNDS = 5;
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 
 /** Expects that a listener is woken at each release, whoever took the key in between, and by none after its end. */
 export async function expectWokenAtEveryRelease(
@@ -16,17 +16,17 @@ export async function expectWokenAtEveryRelease(
   let woken = 0;
   const watch = listening.watch?.(claim.key, () => (woken += 1));
   for (let i = 0; i < ROUNDS; i += 1) {
-    await other.tryAcquire({ ...claim, ownerId: `${i}` }, PATIENCE_MS);
+    await other.tryAcquire({ ...claim, ownerId: `${i}` }, TIMEOUT_MS);
     await eventually(() => expect(watch?.hears).toBe(true));
     await pause(50);
     const before = woken;
-    await other.release({ ...claim, ownerId: `${i}`, keepForMs: 0 }, PATIENCE_MS);
+    await other.release({ ...claim, ownerId: `${i}`, keepForMs: 0 }, TIMEOUT_MS);
     await eventually(() => expect(woken).toBeGreaterThan(before));
   }
   watch?.stop();
   const before = woken;
-  await other.tryAcquire(claim, PATIENCE_MS);
-  await other.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+  await other.tryAcquire(claim, TIMEOUT_MS);
+  await other.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
   await pause(100);
   expect(woken).toBe(before);
 }

@@ -12,7 +12,7 @@ import type {
 /** Far longer than any test runs. */
 export const LONG_MS = 60_000;
 /** How long a test listens for one answer. */
-export const PATIENCE_MS = 10_000;
+export const TIMEOUT_MS = 10_000;
 
 /** As the service makes them. */
 export function newId(): string {
@@ -43,7 +43,7 @@ export function lapsed(countsAttempt: boolean): RecordEnding {
 }
 
 export function ask(store: IdempotencyStore, claim: RecordClaim): Promise<ClaimAnswer> {
-  return store.claim(claim, PATIENCE_MS);
+  return store.claim(claim, TIMEOUT_MS);
 }
 
 /** Claims the record, which has to be possible. */
@@ -58,11 +58,11 @@ export function settle(
   { id, ownerId }: RecordClaim,
   ending: RecordEnding,
 ): Promise<string> {
-  return store.settle(id, ownerId, ending, PATIENCE_MS);
+  return store.settle(id, ownerId, ending, TIMEOUT_MS);
 }
 
 export async function stateOf(store: IdempotencyStore, id: string): Promise<string | undefined> {
-  return (await store.read(id, PATIENCE_MS))?.state;
+  return (await store.read(id, TIMEOUT_MS))?.state;
 }
 
 /** The record is done, and everybody is told `body`. */

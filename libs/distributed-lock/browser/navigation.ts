@@ -34,7 +34,7 @@ function lockInUrl(): string {
   }
 }
 
-export function followUrl(): void {
+export function watchUrl(): void {
   const { query, openId } = state;
   const open = lockInUrl();
   update({ query: { ...query, open }, ...(open ? { paused: false } : { openId: '' }) });

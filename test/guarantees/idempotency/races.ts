@@ -8,7 +8,7 @@ const ROUNDS_AT_ONCE = 20;
 const CALLERS = 4;
 const LIMIT_MS = 600_000;
 /** 80 of them are under way at once: on a busy machine the last ones wait for long. No lease ends meanwhile. */
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 const LONG = { leaseMs: LIMIT_MS, keepMs: LIMIT_MS };
 
 /** Races for one record, between callers of two processes. */
@@ -30,7 +30,7 @@ export function raceForRecords(start: () => Promise<RecordPlace>): void {
     const claims = Array.from({ length: CALLERS }, () => claimOn(id, LONG));
     const asked = claims.map(async (claim, i) => {
       const store = stores[i % 2] as IdempotencyStore;
-      return { ownerId: claim.ownerId, answer: await store.claim(claim, PATIENCE_MS) };
+      return { ownerId: claim.ownerId, answer: await store.claim(claim, TIMEOUT_MS) };
     });
     return Promise.all(asked);
   }
@@ -38,7 +38,7 @@ export function raceForRecords(start: () => Promise<RecordPlace>): void {
   async function round(): Promise<{ first: number; second: number; rises: boolean }> {
     const id = newId();
     const first = (await ask(id)).filter(({ answer }) => answer.kind === 'claimed');
-    await stores[0].settle(id, first[0]?.ownerId ?? '', lapsed(true), PATIENCE_MS);
+    await stores[0].settle(id, first[0]?.ownerId ?? '', lapsed(true), TIMEOUT_MS);
     const second = (await ask(id)).filter(({ answer }) => answer.kind === 'claimed');
     const [one, two] = [first[0]?.answer, second[0]?.answer];
     const rises =

@@ -10,7 +10,7 @@ import {
   done,
   lapsed,
   newId,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   settle,
   take,
 } from '../../support/record-steps.js';
@@ -157,10 +157,10 @@ describeWithServers(['postgres'], 'PostgreSQL', () => {
       await session.query(
         `SELECT id FROM idempotency_record WHERE state = 'done' AND expires_at < now() ORDER BY expires_at LIMIT 3 FOR UPDATE`,
       );
-      expect(await store.purge(10, PATIENCE_MS)).toBe(1);
+      expect(await store.purge(10, TIMEOUT_MS)).toBe(1);
       await session.rollbackTransaction();
       await session.release();
-      expect(await store.purge(10, PATIENCE_MS)).toBe(3);
+      expect(await store.purge(10, TIMEOUT_MS)).toBe(3);
     });
 
     async function expired(): Promise<number> {

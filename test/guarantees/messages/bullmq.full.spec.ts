@@ -16,7 +16,7 @@ import {
 
 /** Enough for several times as long as a lease of somebody who is gone. */
 const PATIENT: JobsOptions = { attempts: 1_000, backoff: { type: 'fixed', delay: 50 } };
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 jest.setTimeout(300_000);
 
 describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
@@ -75,7 +75,7 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
     queue.add(name, { invoice, amount }, options);
   const charges = (invoice: string): ConsumerNews[] =>
     news.filter((one) => one.type === 'charged' && one.invoice === invoice);
-  const resultOf = (job: PayoutJob): Promise<unknown> => job.waitUntilFinished(events, PATIENCE_MS);
+  const resultOf = (job: PayoutJob): Promise<unknown> => job.waitUntilFinished(events, TIMEOUT_MS);
   const gateway = (): (() => void) => {
     let open!: () => void;
     payouts.gate = new Promise((resolve) => (open = resolve));
@@ -83,7 +83,7 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
   };
 
   async function until(isSo: () => boolean | Promise<boolean>): Promise<void> {
-    const deadlineMs = performance.now() + PATIENCE_MS;
+    const deadlineMs = performance.now() + TIMEOUT_MS;
     while (!(await isSo())) {
       if (performance.now() > deadlineMs) throw new Error('it should have been so by now');
       await new Promise((resolve) => setTimeout(resolve, 5));

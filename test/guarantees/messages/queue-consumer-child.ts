@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import type { ConsumerNews } from './queue-consumer.js';
 
 /** A process starts in a second, and in minutes on a busy machine. */
-const PATIENCE_MS = 120_000;
+const TIMEOUT_MS = 120_000;
 
 /** A consumer in a process of its own, which can be stopped and killed. */
 export class ConsumerProcess {
@@ -21,7 +21,7 @@ export class ConsumerProcess {
 
   async until(type: ConsumerNews['type'], count: number): Promise<void> {
     while (this.news.filter((news) => news.type === type).length < count)
-      await once(this.#child, 'message', { signal: AbortSignal.timeout(PATIENCE_MS) });
+      await once(this.#child, 'message', { signal: AbortSignal.timeout(TIMEOUT_MS) });
   }
 
   pause(): void {

@@ -24,7 +24,7 @@ import { Calls, describeOnEachAdapter, expectReplay, type AnyResponse } from './
 @Injectable()
 class Around {
   letsIn = true;
-  answersItself = false;
+  sendsOwnResponse = false;
   failsAfterwards = false;
   turns = 0;
 }
@@ -44,7 +44,7 @@ class Envelope implements NestInterceptor {
 
   intercept(context: ExecutionContext, next: CallHandler): Observable<unknown> {
     const turn = (this.around.turns += 1);
-    if (this.around.answersItself) return of({ from: 'interceptor' });
+    if (this.around.sendsOwnResponse) return of({ from: 'interceptor' });
     const response = context.switchToHttp().getResponse<AnyResponse>();
     const seal = map((data: unknown) => {
       response.header('X-Turn', String(turn)).header('ETag', `"${turn}"`);
@@ -155,7 +155,7 @@ describeOnEachAdapter('what stands around a handler with @Idempotent()', parts, 
   });
 
   it('keeps nothing of a request that an interceptor answers', async () => {
-    around().answersItself = true;
+    around().sendsOwnResponse = true;
     expect(await app().send('/payments/enveloped', { key })).toMatchObject({
       text: '{"from":"interceptor"}',
     });

@@ -44,9 +44,9 @@ describeWithServers(['consul'], 'a process that holds a lock on Consul', () => {
     const taken = waiting.then(() => performance.now());
     let heldAtMs = 0;
     for (let held = true; held; await pause(10)) {
-      const askedAtMs = performance.now();
+      const sentAtMs = performance.now();
       held = (await server.ask('GET', 'kv/lock/delayed')) !== undefined;
-      if (held) heldAtMs = askedAtMs;
+      if (held) heldAtMs = sentAtMs;
     }
     await (await waiting).release();
     expect((await taken) - heldAtMs).toBeGreaterThanOrEqual(LOCK_DELAY_MS - 50);

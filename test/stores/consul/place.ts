@@ -10,7 +10,7 @@ import {
   type ConsulServer,
 } from '../../support/servers/index.js';
 
-export const PATIENCE_MS = 30_000;
+export const TIMEOUT_MS = 30_000;
 export const claim: Claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
 /** What that key is called in Consul. */
 export const NAME = 'lock/invoice.3A1';
@@ -92,7 +92,7 @@ export class ConsulPlace {
 
   /** Gives back what {@link claim} has taken, or another one. */
   release(store: LockStore, taken: Claim = claim): Promise<string> {
-    return store.release({ ...taken, keepForMs: 0 }, PATIENCE_MS);
+    return store.release({ ...taken, keepForMs: 0 }, TIMEOUT_MS);
   }
 
   async sessions(): Promise<ConsulSession[]> {

@@ -9,7 +9,7 @@ import {
   type ConsulServer,
 } from '../../support/servers/index.js';
 import { expectTakenAfterOutage } from '../../support/expect-taken.js';
-import { claim, PATIENCE_MS } from './place.js';
+import { claim, TIMEOUT_MS } from './place.js';
 import { countThroughRestart } from '../../support/processes/counting.js';
 import { Opened } from '../../support/opened.js';
 import { SectionHistory } from '../../support/section-history.js';
@@ -75,20 +75,20 @@ describeWithServers(['consul'], 'Consul in trouble', () => {
     const server = await started();
     const store = storeAt({ url: server.url });
     for (let i = 0; i < 15; i += 1) {
-      await store.tryAcquire(claim, PATIENCE_MS);
-      await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+      await store.tryAcquire(claim, TIMEOUT_MS);
+      await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     }
-    const last = await store.tryAcquire(claim, PATIENCE_MS);
+    const last = await store.tryAcquire(claim, TIMEOUT_MS);
     const lastToken = last.kind === 'granted' ? last.token : 0;
     await loseData(server);
     const again = { ...claim, ownerId: 'b' };
-    await expect(store.tryAcquire(again, PATIENCE_MS)).rejects.toThrow(
+    await expect(store.tryAcquire(again, TIMEOUT_MS)).rejects.toThrow(
       new RegExp(`tokens would fall. Set tokenOffset above ${lastToken} `),
     );
-    expect(await store.renew([claim], PATIENCE_MS)).toEqual(['lost']);
-    await store.release({ ...again, keepForMs: 0 }, PATIENCE_MS); // as the core does after an acquire that failed
+    expect(await store.renew([claim], TIMEOUT_MS)).toEqual(['lost']);
+    await store.release({ ...again, keepForMs: 0 }, TIMEOUT_MS); // as the core does after an acquire that failed
     const raised = storeAt({ url: server.url, tokenOffset: lastToken });
-    const next = await raised.tryAcquire(claim, PATIENCE_MS);
+    const next = await raised.tryAcquire(claim, TIMEOUT_MS);
     expect(next.kind === 'granted' && next.token).toBeGreaterThan(lastToken);
   });
 

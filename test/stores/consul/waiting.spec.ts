@@ -2,7 +2,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 
 import { eventually } from '../../support/eventually.js';
 import { describeWithServers } from '../../support/servers/index.js';
-import { claim, ConsulPlace, PATIENCE_MS, verbOf } from './place.js';
+import { claim, ConsulPlace, TIMEOUT_MS, verbOf } from './place.js';
 import { clockWithoutPolling } from '../../support/clocks.js';
 
 const LOCK_DELAY_MS = 2_500;
@@ -21,7 +21,7 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
     'wakes all who wait for locks that are %s, at once and without a crowd of tries',
     async (how, ttlMs, clock) => {
       const claims = Array.from({ length: 8 }, (_, i) => ({ ...claim, key: `invoice:${i}`, ttlMs }));
-      for (const each of claims) await place.store.tryAcquire(each, PATIENCE_MS);
+      for (const each of claims) await place.store.tryAcquire(each, TIMEOUT_MS);
       await place.withService({ clock }, async (service, acquired) => {
         const waiting = claims.map(({ key }) => service.acquire(key, { waitMs: 60_000 }));
         if (how === 'released') {
@@ -40,11 +40,11 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
     const other = place.storeAt();
     for (let i = 0; i < 5; i += 1) {
       const owner = { ...claim, ownerId: `${i}` };
-      await other.tryAcquire(owner, PATIENCE_MS);
+      await other.tryAcquire(owner, TIMEOUT_MS);
       await eventually(() => expect(watch?.hears).toBe(true));
       await pause(150);
       const before = woken;
-      await other.renew([{ ...owner, ttlMs: 50_000 }], PATIENCE_MS); // moves it to another session
+      await other.renew([{ ...owner, ttlMs: 50_000 }], TIMEOUT_MS); // moves it to another session
       await pause(150);
       expect(woken).toBe(before);
       await place.release(other, owner);
@@ -52,7 +52,7 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
     }
     watch?.stop();
     const before = woken;
-    await other.tryAcquire(claim, PATIENCE_MS);
+    await other.tryAcquire(claim, TIMEOUT_MS);
     await place.release(other);
     await pause(200);
     expect(woken).toBe(before);
@@ -60,11 +60,11 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
 
   it('wakes some and lets others ask when more keys are waited for than there are connections for', async () => {
     const keys = Array.from({ length: 8 }, (_, i) => `many:${i}`);
-    for (const key of keys) await place.store.tryAcquire({ ...claim, key }, PATIENCE_MS);
+    for (const key of keys) await place.store.tryAcquire({ ...claim, key }, TIMEOUT_MS);
     await place.withService({ maxConnections: 6 }, async (service) => {
       const waiting = keys.map((key) => service.acquire(key, { waitMs: 60_000 }));
       await pause(500);
-      for (const key of keys) await place.store.release({ ...claim, key, keepForMs: 0 }, PATIENCE_MS);
+      for (const key of keys) await place.store.release({ ...claim, key, keepForMs: 0 }, TIMEOUT_MS);
       const leases = await Promise.all(waiting);
       expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(keys.map(() => 'released'));
     });
@@ -75,9 +75,9 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
     const delayed = place.storeAt({ lockDelayMs: LOCK_DELAY_MS });
     const claims = Array.from({ length: 8 }, (_, i) => ({ ...claim, key: `invoice:${i}` }));
     for (const each of claims) {
-      await delayed.tryAcquire(each, PATIENCE_MS);
+      await delayed.tryAcquire(each, TIMEOUT_MS);
       expect(await place.release(delayed, each)).toBe('released');
-      expect((await delayed.tryAcquire(each, PATIENCE_MS)).kind).toBe('granted');
+      expect((await delayed.tryAcquire(each, TIMEOUT_MS)).kind).toBe('granted');
     }
     const endingAtMs = performance.now();
     for (const { ID } of await place.sessions()) await place.server.ask('PUT', `session/destroy/${ID}`);

@@ -14,7 +14,7 @@ import {
 import { Opened } from '../../support/opened.js';
 import { expectFreezeSurvived, loseData } from '../../support/server-trouble.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 /** Longer than a test may take. */
 const LONG_TTL_MS = 200_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: LONG_TTL_MS };
@@ -66,19 +66,19 @@ describeWithServers(['etcd'], 'etcd in trouble', () => {
     const server = await started();
     const store = storeAt({ hosts: server.url });
     for (let i = 0; i < 5; i += 1) {
-      await store.tryAcquire(claim, PATIENCE_MS);
-      await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+      await store.tryAcquire(claim, TIMEOUT_MS);
+      await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     }
-    const last = await store.tryAcquire(claim, PATIENCE_MS);
+    const last = await store.tryAcquire(claim, TIMEOUT_MS);
     const lastToken = last.kind === 'granted' ? last.token : 0;
     await loseData(server);
     const again = { ...claim, ownerId: 'b' };
-    await expect(store.tryAcquire(again, PATIENCE_MS)).rejects.toThrow(
+    await expect(store.tryAcquire(again, TIMEOUT_MS)).rejects.toThrow(
       new RegExp(`tokens would fall. Set tokenOffset above ${lastToken} `),
     );
-    await store.release({ ...again, keepForMs: 0 }, PATIENCE_MS); // as the core does after an acquire that failed
+    await store.release({ ...again, keepForMs: 0 }, TIMEOUT_MS); // as the core does after an acquire that failed
     const raised = storeAt({ hosts: server.url, tokenOffset: lastToken });
-    const next = await raised.tryAcquire(claim, PATIENCE_MS);
+    const next = await raised.tryAcquire(claim, TIMEOUT_MS);
     expect(next.kind === 'granted' && next.token).toBeGreaterThan(lastToken);
   });
 

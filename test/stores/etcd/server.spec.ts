@@ -16,7 +16,7 @@ import { Opened } from '../../support/opened.js';
 import { expectWokenAfterRestart } from '../../support/server-trouble.js';
 import { clockWithoutPolling } from '../../support/clocks.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 /** Longer than a test may take. */
 const LONG_MS = 200_000;
 const claim: Claim = { key: 'invoice:1', ownerId: 'a', ttlMs: LONG_MS };
@@ -43,11 +43,11 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     const proxy = await proxied();
     const counted = storeAt(proxy.url);
     const held = Array.from({ length: 100 }, (_, i): Claim => ({ ...claim, key: `invoice:${i}` }));
-    for (const each of held.slice(1)) await store.tryAcquire(each, PATIENCE_MS);
-    await counted.tryAcquire(held[0] as Claim, PATIENCE_MS);
-    expect(new Set(await counted.renew(held, PATIENCE_MS))).toEqual(new Set(['renewed']));
-    await counted.tryAcquire({ ...claim, key: 'invoice:7', ownerId: 'b' }, PATIENCE_MS);
-    await counted.release({ ...claim, key: 'invoice:0', keepForMs: 0 }, PATIENCE_MS);
+    for (const each of held.slice(1)) await store.tryAcquire(each, TIMEOUT_MS);
+    await counted.tryAcquire(held[0] as Claim, TIMEOUT_MS);
+    expect(new Set(await counted.renew(held, TIMEOUT_MS))).toEqual(new Set(['renewed']));
+    await counted.tryAcquire({ ...claim, key: 'invoice:7', ownerId: 'b' }, TIMEOUT_MS);
+    await counted.release({ ...claim, key: 'invoice:0', keepForMs: 0 }, TIMEOUT_MS);
     const commands = proxy.commands.map((path) => path.replace('/v3/', ''));
     // The gateway may leave leases of a batch out, which are then asked for again.
     const once = commands.filter(
@@ -64,7 +64,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
   it.each([1_000, 15_000])(
     'wakes who waits when the key becomes free, without asking for it again and again: ttl %d, held',
     async (ttlMs) => {
-      const holder = await store.tryAcquire({ ...claim, ttlMs }, PATIENCE_MS);
+      const holder = await store.tryAcquire({ ...claim, ttlMs }, TIMEOUT_MS);
       expect(holder.kind).toBe('granted');
       await withService(
         { clock: ttlMs > 1_000 ? clockWithoutPolling : systemClock },
@@ -72,7 +72,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
           const waiting = service.acquire(claim.key, { waitMs: 60_000 });
           if (ttlMs > 1_000) {
             await pause(1_500);
-            await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+            await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
           }
           await (await waiting).release();
           expect(acquired.at(-1)?.attempts).toBeLessThanOrEqual(6);
@@ -86,12 +86,12 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
   });
 
   it('hears of releases again after the server was restarted', async () => {
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     const listening = etcdStore({ hosts: server.url });
     await expectWokenAfterRestart(server, claim.key, {
       listening,
       waiting: opened.service(listening, clockWithoutPolling),
-      release: () => eventually(() => store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS)),
+      release: () => eventually(() => store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)),
     });
   });
 
@@ -99,7 +99,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     const proxy = await proxied();
     const slow = storeAt(proxy.url);
     const letGo = proxy.hold(2); // the transaction that makes the key
-    const taken = slow.tryAcquire({ ...claim, ttlMs: 1_000 }, PATIENCE_MS);
+    const taken = slow.tryAcquire({ ...claim, ttlMs: 1_000 }, TIMEOUT_MS);
     const refused = expect(taken).rejects.toThrow(/requested lease not found/);
     while (proxy.commands.length < 3) await pause(5);
     await eventually(async () => expect(await leases()).toEqual([]));
@@ -112,9 +112,9 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     const proxy = await proxied();
     const slow = storeAt(proxy.url);
     const letGo = proxy.hold(2);
-    const taken = slow.tryAcquire(claim, PATIENCE_MS).catch((error: unknown) => error);
+    const taken = slow.tryAcquire(claim, TIMEOUT_MS).catch((error: unknown) => error);
     while (proxy.commands.length < 3) await pause(5);
-    expect(await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS)).toBe('not-owner');
+    expect(await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)).toBe('not-owner');
     letGo();
     expect(String(await taken)).toMatch(/requested lease not found/);
     expect(await keys()).toBe(0);
@@ -124,13 +124,13 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     await withService({}, async (service) => {
       await (await service.acquire('a')).release();
       await expect(service.withLock('b', {}, () => Promise.reject(new Error('no')))).rejects.toThrow('no');
-      await store.tryAcquire(claim, PATIENCE_MS);
+      await store.tryAcquire(claim, TIMEOUT_MS);
       expect(await service.tryAcquire(claim.key)).toBeNull();
       await expect(service.acquire(claim.key, { waitMs: 300 })).rejects.toMatchObject({
         code: 'LOCK_TIMEOUT',
       });
       const contenders = Array.from({ length: 10 }, (_, i) =>
-        store.tryAcquire({ ...claim, key: 'c', ownerId: `${i}` }, PATIENCE_MS),
+        store.tryAcquire({ ...claim, key: 'c', ownerId: `${i}` }, TIMEOUT_MS),
       );
       await Promise.all(contenders);
     });
@@ -146,12 +146,12 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
 
   it('names its key when it finds a value that never expires, and never calls that busy', async () => {
     await server.ask('kv/put', { key: base64('lock/invoice:1'), value: base64('x') });
-    await expect(store.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(/"lock\/invoice:1" is not usable/);
+    await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/"lock\/invoice:1" is not usable/);
   });
 
   it('refuses offsets that would leave the safe integers', async () => {
     const high = storeAt(server.url, Number.MAX_SAFE_INTEGER);
-    await expect(high.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(/Lower tokenOffset/);
+    await expect(high.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/Lower tokenOffset/);
   });
 
   /** Takes, renews and gives back where one answer is lost; meanwhile others are kept out, and then they get in. */
@@ -164,13 +164,13 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
       const lease = await service.acquire(key, { ttlMs: LONG_MS, waitMs: 60_000 });
       tokens.push(lease.token);
       for (const ttlMs of [LONG_MS, 1.5 * LONG_MS]) await eventually(() => lease.extend(ttlMs));
-      expect((await store.tryAcquire({ ...claim, key }, PATIENCE_MS)).kind).toBe('busy');
+      expect((await store.tryAcquire({ ...claim, key }, TIMEOUT_MS)).kind).toBe('busy');
       lease.assertHeld();
       await lease.release().catch((error: unknown) => expect(error).toMatchObject({ outcome: 'committed' }));
     });
-    const answer = await store.tryAcquire({ ...claim, key }, PATIENCE_MS);
+    const answer = await store.tryAcquire({ ...claim, key }, TIMEOUT_MS);
     if (answer.kind === 'granted') tokens.push(answer.token);
-    await store.release({ ...claim, key, keepForMs: 0 }, PATIENCE_MS);
+    await store.release({ ...claim, key, keepForMs: 0 }, TIMEOUT_MS);
     expect(tokens).toHaveLength(2);
     expect(tokens[1]).toBeGreaterThan(tokens[0] as number);
     return proxy.commands;

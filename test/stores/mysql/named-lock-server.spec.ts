@@ -11,7 +11,7 @@ import { describeOnMySqlKin, type TestServer } from '../../support/servers/index
 import { startPooler, threadNumberOfMysql } from '../../support/pooler.js';
 import { clockWithoutPolling } from '../../support/clocks.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
 
 describeOnMySqlKin('the named locks in', ({ kind, start }) => {
@@ -39,12 +39,12 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
     await raw.query('SET GLOBAL wait_timeout = 1');
     try {
       const [store, other] = [storeOn(), storeOn()];
-      await store.tryAcquire(claim, PATIENCE_MS);
+      await store.tryAcquire(claim, TIMEOUT_MS);
       const before = await holder();
       await pause(2_500);
       expect(await holder()).toBe(before);
-      expect(await other.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS)).toMatchObject({ kind: 'busy' });
-      expect(await store.renew([claim], PATIENCE_MS)).toEqual(['renewed']);
+      expect(await other.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
+      expect(await store.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
     } finally {
       await raw.query('SET GLOBAL wait_timeout = 28800');
     }
@@ -52,22 +52,22 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
 
   it('outlast their connection: the row keeps others out, and the next renewal takes the lock again', async () => {
     const [store, other] = [storeOn(), storeOn()];
-    const granted = await store.tryAcquire(claim, PATIENCE_MS);
+    const granted = await store.tryAcquire(claim, TIMEOUT_MS);
     await raw.query(`KILL ${await holder()}`);
     await until('the lock ends with its connection', async () => (await holder()) === null);
-    expect(await other.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS)).toMatchObject({ kind: 'busy' });
-    await until('it is renewed', async () => (await store.renew([claim], PATIENCE_MS))[0] === 'renewed');
+    expect(await other.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
+    await until('it is renewed', async () => (await store.renew([claim], TIMEOUT_MS))[0] === 'renewed');
     expect(await holder()).not.toBeNull();
-    expect(await store.tryAcquire(claim, PATIENCE_MS)).toEqual(granted);
+    expect(await store.tryAcquire(claim, TIMEOUT_MS)).toEqual(granted);
   });
 
   it('are granted once to thirty calls on one connection, and none is left behind', async () => {
     const store = storeOn();
     const claims = Array.from({ length: 30 }, (_, i) => ({ ...claim, ownerId: `owner ${i}` }));
-    const answers = await Promise.all(claims.map((each) => store.tryAcquire(each, PATIENCE_MS)));
+    const answers = await Promise.all(claims.map((each) => store.tryAcquire(each, TIMEOUT_MS)));
     expect(answers.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
     const released = await Promise.all(
-      claims.map((each) => store.release({ ...each, keepForMs: 0 }, PATIENCE_MS)),
+      claims.map((each) => store.release({ ...each, keepForMs: 0 }, TIMEOUT_MS)),
     );
     expect(released.filter((answer) => answer === 'released')).toHaveLength(1);
     expect(await holder()).toBeNull();
@@ -97,10 +97,10 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
       [table, named],
       [named, table],
     ] as const) {
-      const answer = await store.tryAcquire(claim, PATIENCE_MS);
+      const answer = await store.tryAcquire(claim, TIMEOUT_MS);
       if (answer.kind === 'granted') tokens.push(answer.token);
-      expect(await next.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS)).toMatchObject({ kind: 'busy' });
-      await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+      expect(await next.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
+      await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     }
     expect(tokens).toHaveLength(3);
     expect(tokens).toEqual([...tokens].sort((a, b) => a - b));

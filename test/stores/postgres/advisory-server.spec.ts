@@ -15,7 +15,7 @@ import { describeWithServers, startPostgres, type PostgresServer } from '../../s
 import { processNumberOfPostgres, startPooler } from '../../support/pooler.js';
 import { clockWithoutPolling } from '../../support/clocks.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
 
 describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
@@ -48,7 +48,7 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
       code: 'LOCK_CONFIG_INVALID',
       message: expect.stringContaining('typeormStore()'),
     });
-    await expect(behind.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(/pooler/);
+    await expect(behind.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/pooler/);
     expect(await holders()).toEqual([]);
     await behind.close();
     await pooler.stop();
@@ -72,18 +72,18 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     const serializable = dataSource({ extra: { options: '-c default_transaction_isolation=serializable' } });
     const store = postgresAdvisoryStore({ dataSource: serializable, table: 'levels' });
     stores.push(store);
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     expect(await raw.query('SELECT DISTINCT level FROM levels')).toEqual([{ level: 'read committed' }]);
   });
 
   it('are granted once to thirty calls on one connection, and none is left behind', async () => {
     const store = storeOn(dataSource({ poolSize: 3 }));
     const claims = Array.from({ length: 30 }, (_, i) => ({ ...claim, ownerId: `owner ${i}` }));
-    const answers = await Promise.all(claims.map((each) => store.tryAcquire(each, PATIENCE_MS)));
+    const answers = await Promise.all(claims.map((each) => store.tryAcquire(each, TIMEOUT_MS)));
     expect(answers.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
     expect(await holders()).toHaveLength(1);
     const released = await Promise.all(
-      claims.map((each) => store.release({ ...each, keepForMs: 0 }, PATIENCE_MS)),
+      claims.map((each) => store.release({ ...each, keepForMs: 0 }, TIMEOUT_MS)),
     );
     expect(released.filter((answer) => answer === 'released')).toHaveLength(1);
     expect(await holders()).toEqual([]);
@@ -122,13 +122,13 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
 
   it('outlast their connection: the row keeps others out, and the next renewal takes the lock again', async () => {
     const [store, other] = [storeOn(dataSource()), storeOn(dataSource())];
-    const granted = await store.tryAcquire(claim, PATIENCE_MS);
+    const granted = await store.tryAcquire(claim, TIMEOUT_MS);
     await raw.query('SELECT pg_terminate_backend($1)', await holders());
     await until('the lock ends with its connection', async () => (await holders()).length === 0);
-    expect(await other.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS)).toMatchObject({ kind: 'busy' });
-    expect(await store.renew([claim], PATIENCE_MS)).toEqual(['renewed']);
+    expect(await other.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
+    expect(await store.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
     expect(await holders()).toHaveLength(1);
-    expect(await store.tryAcquire(claim, PATIENCE_MS)).toEqual(granted);
+    expect(await store.tryAcquire(claim, TIMEOUT_MS)).toEqual(granted);
   });
 
   it('stay with somebody outside who asked for the same number first, who is waited for and not ended', async () => {
@@ -139,11 +139,11 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     await session.query('SELECT pg_advisory_lock($1)', [number]);
     const late = { ...claim, ttlMs: 600 };
     await pause(600); // silent for long enough to be taken for stopped
-    expect(await store.tryAcquire(late, PATIENCE_MS)).toEqual({ kind: 'busy', retryAfterMs: 250 });
+    expect(await store.tryAcquire(late, TIMEOUT_MS)).toEqual({ kind: 'busy', retryAfterMs: 250 });
     expect((await session.query('SELECT pg_advisory_unlock($1) AS freed', [number]))[0]).toEqual({
       freed: true,
     });
-    expect(await store.tryAcquire(late, PATIENCE_MS)).toMatchObject({ kind: 'granted' });
+    expect(await store.tryAcquire(late, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
     await session.release();
     await outsider.destroy();
   });
@@ -151,13 +151,13 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
   it('count as lost when somebody outside got the number while the connection was away', async () => {
     const store = storeOn(dataSource());
     const number = await numberOf(store, claim.key);
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     const outsider = await dataSource().initialize();
     const session = outsider.createQueryRunner();
     const taken = session.query('SELECT pg_advisory_lock($1)', [number]);
     await raw.query('SELECT pg_terminate_backend($1)', await holders());
     await taken;
-    expect(await store.renew([claim], PATIENCE_MS)).toEqual(['lost']);
+    expect(await store.renew([claim], TIMEOUT_MS)).toEqual(['lost']);
     await session.query('SELECT pg_advisory_unlock($1)', [number]);
     await session.release();
     await outsider.destroy();
@@ -171,11 +171,11 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
       [table, advisory],
       [advisory, table],
     ] as const) {
-      const answer = await store.tryAcquire({ ...claim, key: 'moved' }, PATIENCE_MS);
+      const answer = await store.tryAcquire({ ...claim, key: 'moved' }, TIMEOUT_MS);
       if (answer.kind === 'granted') tokens.push(answer.token);
-      const refused = await next.tryAcquire({ ...claim, key: 'moved', ownerId: 'b' }, PATIENCE_MS);
+      const refused = await next.tryAcquire({ ...claim, key: 'moved', ownerId: 'b' }, TIMEOUT_MS);
       expect(refused).toMatchObject({ kind: 'busy' });
-      await store.release({ key: 'moved', ownerId: claim.ownerId, keepForMs: 0 }, PATIENCE_MS);
+      await store.release({ key: 'moved', ownerId: claim.ownerId, keepForMs: 0 }, TIMEOUT_MS);
     }
     expect(tokens).toHaveLength(3);
     expect(tokens).toEqual([...tokens].sort((a, b) => a - b));
@@ -218,10 +218,10 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
 
   /** The number of the lock, seen while it is held. */
   async function numberOf(store: LockStore, key: string): Promise<string> {
-    await store.tryAcquire({ key, ownerId: 'first', ttlMs: 10_000 }, PATIENCE_MS);
+    await store.tryAcquire({ key, ownerId: 'first', ttlMs: 10_000 }, TIMEOUT_MS);
     const sql = `SELECT (classid::bigint << 32 | objid::bigint)::text AS number FROM pg_locks WHERE locktype = 'advisory'`;
     const [row] = await raw.query<{ number: string }[]>(sql);
-    await store.release({ key, ownerId: 'first', keepForMs: 0 }, PATIENCE_MS);
+    await store.release({ key, ownerId: 'first', keepForMs: 0 }, TIMEOUT_MS);
     return row?.number ?? '';
   }
 });

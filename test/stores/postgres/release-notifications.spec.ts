@@ -10,7 +10,7 @@ import { describeWithServers, startPostgres, type PostgresServer } from '../../s
 import { watchOf } from './counted-watch.js';
 import { processNumberOfPostgres, startPooler } from '../../support/pooler.js';
 
-const PATIENCE_MS = 60_000;
+const TIMEOUT_MS = 60_000;
 const CHANNEL = 'nestjs_distributed_lock_lease';
 const ROUNDS = 30;
 const AT_ONCE = 8;
@@ -42,7 +42,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
 
   it('wake who waits in other processes, once heard, and nobody who waits for another key', async () => {
     const holder = storeAt(server.port);
-    await holder.tryAcquire(claim, PATIENCE_MS);
+    await holder.tryAcquire(claim, TIMEOUT_MS);
     const [same, other] = [watchOf(storeAt(server.port), claim.key), watchOf(storeAt(server.port), 'k')];
     await until('both listen', () => same.hears && other.hears);
     const [before, ofOther] = [same.wakes, other.wakes];
@@ -61,12 +61,12 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     await outside.query(`LISTEN ${CHANNEL}`);
     const holder = storeAt(server.port);
     for (let i = 0; i < 20; i += 1) {
-      await holder.tryAcquire(claim, PATIENCE_MS);
+      await holder.tryAcquire(claim, TIMEOUT_MS);
       await release(holder);
     }
     await outside.query('SELECT 1'); // notices come before answers
     expect(heard).toEqual([]);
-    await holder.tryAcquire(claim, PATIENCE_MS);
+    await holder.tryAcquire(claim, TIMEOUT_MS);
     const watch = watchOf(storeAt(server.port), claim.key);
     await until('somebody waits', () => watch.hears);
     await release(holder);
@@ -81,7 +81,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     const round = async (nr: number): Promise<void> => {
       const waiter = storeAt(server.port);
       const mine = { ...claim, key: `round:${nr}` };
-      await holder.tryAcquire(mine, PATIENCE_MS);
+      await holder.tryAcquire(mine, TIMEOUT_MS);
       const granted = grantedByWakes(waiter, { ...mine, ownerId: 'b' });
       await pause((nr % 20) * 3);
       await release(holder, mine.key);
@@ -95,7 +95,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
 
   it('are heard again when the connection that listens was ended', async () => {
     const holder = storeAt(server.port);
-    await holder.tryAcquire(claim, PATIENCE_MS);
+    await holder.tryAcquire(claim, TIMEOUT_MS);
     const watch = watchOf(storeAt(server.port), claim.key);
     await until('it listens', () => watch.hears);
     const [pid] = await listeners();
@@ -115,7 +115,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
       const watch = watchOf(storeAt(server.port, role), claim.key);
       const triesBefore = await sessionsBegun();
       for (let i = 0; i < 2; i += 1) {
-        await holder.tryAcquire(claim, PATIENCE_MS);
+        await holder.tryAcquire(claim, TIMEOUT_MS);
         await release(holder);
       }
       await until('it has tried to listen', async () => (await sessionsBegun()) >= triesBefore + 2);
@@ -126,7 +126,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
 
   it('are not relied on while the server is frozen, and are heard again when it goes on', async () => {
     const holder = storeAt(server.port);
-    await holder.tryAcquire(claim, PATIENCE_MS);
+    await holder.tryAcquire(claim, TIMEOUT_MS);
     const watch = watchOf(storeAt(server.port), claim.key);
     await until('it listens', () => watch.hears);
     server.pause();
@@ -167,9 +167,9 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     const pooler = await startPooler(server.port, processNumberOfPostgres);
     const [holder, behind] = [storeAt(server.port), storeAt(pooler.port)];
     const service = new LockService({ stores: { default: behind } });
-    await holder.tryAcquire(claim, PATIENCE_MS);
+    await holder.tryAcquire(claim, TIMEOUT_MS);
     const watch = watchOf(behind, claim.key);
-    const waiting = service.acquire(claim.key, { waitMs: PATIENCE_MS });
+    const waiting = service.acquire(claim.key, { waitMs: TIMEOUT_MS });
     for (let i = 0; i < 20; i += 1) {
       await pause(50); // in less it listens without a pooler
       expect([watch.hears, await listeners()]).toEqual([false, []]);
@@ -213,7 +213,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
 });
 
 async function release(store: LockStore, key = claim.key): Promise<void> {
-  expect(await store.release({ key, ownerId: claim.ownerId, keepForMs: 0 }, PATIENCE_MS)).toBe('released');
+  expect(await store.release({ key, ownerId: claim.ownerId, keepForMs: 0 }, TIMEOUT_MS)).toBe('released');
 }
 
 interface RoleLimits {
@@ -225,7 +225,7 @@ interface RoleLimits {
 /** Tries when it is woken, and at no other time; false when that was in vain for too long. */
 function grantedByWakes(store: LockStore, mine: typeof claim): Promise<boolean> {
   return new Promise((resolve) => {
-    const limit = setTimeout(() => resolve(false), PATIENCE_MS);
+    const limit = setTimeout(() => resolve(false), TIMEOUT_MS);
     const watch = store.watch?.(mine.key, () => {
       const granted = ({ kind }: { readonly kind: string }): void => {
         if (kind !== 'granted') return;
@@ -233,7 +233,7 @@ function grantedByWakes(store: LockStore, mine: typeof claim): Promise<boolean> 
         watch?.stop();
         resolve(true);
       };
-      store.tryAcquire(mine, PATIENCE_MS).then(granted, () => undefined); // a second one, when the store closes
+      store.tryAcquire(mine, TIMEOUT_MS).then(granted, () => undefined); // a second one, when the store closes
     });
   });
 }

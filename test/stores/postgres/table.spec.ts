@@ -6,7 +6,7 @@ import { until } from '../../support/eventually.js';
 import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startPostgres, type PostgresServer } from '../../support/servers/index.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
 
 describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
@@ -45,7 +45,7 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
     await Promise.all(Array.from({ length: 6 }, () => createLeaseTable(dataSource(), 'made_together')));
     const store = storeOn(dataSource(), { table: 'made_together' });
     await store.open?.();
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     await createLeaseTable(dataSource(), 'made_together');
     expect(await raw.query('SELECT owner_id FROM made_together')).toEqual([{ owner_id: 'a' }]);
   });
@@ -94,7 +94,7 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
     await createLeaseTable(billing);
     const store = storeOn(billing);
     await store.open?.();
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     expect(await raw.query('SELECT key FROM "Bil""ling".lock_lease')).toEqual([{ key: claim.key }]);
     expect(await raw.query('SELECT key FROM lock_lease')).toEqual([]);
   });
@@ -110,8 +110,8 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
 
   it('keeps its rows, with readable keys and the last token, and frees them for good', async () => {
     const store = storeOn(dataSource());
-    const answer = await store.tryAcquire(claim, PATIENCE_MS);
-    await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+    const answer = await store.tryAcquire(claim, TIMEOUT_MS);
+    await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     const sql = `SELECT key, owner_id, token::text, expires_at = '-infinity' AS free FROM lock_lease`;
     const token = answer.kind === 'granted' ? String(answer.token) : '';
     expect(await raw.query(sql)).toEqual([{ key: claim.key, owner_id: null, token, free: true }]);
@@ -120,12 +120,12 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
   it('refuses to count beyond what a double holds, rather than repeat a token', async () => {
     await raw.query(`INSERT INTO lock_lease VALUES ($1, NULL, 9007199254740990, '-infinity')`, [claim.key]);
     const store = storeOn(dataSource({ parseInt8: true }));
-    expect(await store.tryAcquire(claim, PATIENCE_MS)).toEqual({
+    expect(await store.tryAcquire(claim, TIMEOUT_MS)).toEqual({
       kind: 'granted',
       token: 9_007_199_254_740_991,
     });
-    await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
-    await expect(store.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(
+    await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
+    await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(
       /the token 9007199254740992, which is none/,
     );
   });
@@ -138,10 +138,10 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
       for (const [i, holder] of inZones.entries()) {
         process.env['TZ'] = zones[i];
         const held = { ...claim, key: `zone ${i}` };
-        await holder.tryAcquire(held, PATIENCE_MS);
+        await holder.tryAcquire(held, TIMEOUT_MS);
         for (const other of inZones) {
           process.env['TZ'] = zones[(i + 1) % zones.length];
-          const answer = await other.tryAcquire({ ...held, ownerId: 'b' }, PATIENCE_MS);
+          const answer = await other.tryAcquire({ ...held, ownerId: 'b' }, TIMEOUT_MS);
           const remainingMs = answer.kind === 'busy' ? (answer.retryAfterMs ?? 0) : 0;
           expect(remainingMs).toBeGreaterThan(claim.ttlMs / 2);
           expect(remainingMs).toBeLessThanOrEqual(claim.ttlMs);
@@ -155,13 +155,13 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
 
   it.each([3 * 60_000, -3 * 60_000])('ignores a client clock that is %d ms off', async (skewMs) => {
     const [right, wrong] = [storeOn(dataSource()), storeOn(dataSource())];
-    const first = await right.tryAcquire(claim, PATIENCE_MS);
+    const first = await right.tryAcquire(claim, TIMEOUT_MS);
     const now = Date.now;
     const clock = jest.spyOn(Date, 'now').mockImplementation(() => now() + skewMs);
     try {
-      expect(await wrong.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS)).toMatchObject({ kind: 'busy' });
-      await right.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
-      const second = await wrong.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS);
+      expect(await wrong.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
+      await right.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
+      const second = await wrong.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS);
       if (first.kind !== 'granted' || second.kind !== 'granted') throw new Error('both should be granted');
       expect(second.token - first.token).toBeGreaterThan(0);
       expect(second.token - first.token).toBeLessThan(60_000_000); // microseconds of the server's clock
@@ -189,23 +189,23 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
     await users.query('SELECT 1');
     const store = storeOn(users, { poolSize: 2 });
     const claims = Array.from({ length: 50 }, (_, i) => ({ ...claim, key: `k${i}` }));
-    await Promise.all(claims.map((each) => store.tryAcquire(each, PATIENCE_MS)));
-    await Promise.all(claims.map((each) => store.renew([each], PATIENCE_MS)));
+    await Promise.all(claims.map((each) => store.tryAcquire(each, TIMEOUT_MS)));
+    await Promise.all(claims.map((each) => store.renew([each], TIMEOUT_MS)));
     expect(await connectionsOf('users')).toBe(3);
     await store.close();
-    await expect(store.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(/closed/);
+    await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/closed/);
     await until('its connections end', async () => (await connectionsOf('users')) === 1);
     await users.destroy();
   });
 
   it('goes on when an administrator ends all its sessions', async () => {
     const store = storeOn(dataSource({ applicationName: 'ended' }));
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     await raw.query(
       `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'ended'`,
     );
     await until('its sessions end', async () => (await connectionsOf('ended')) === 0);
-    expect(await store.renew([claim], PATIENCE_MS)).toEqual(['renewed']);
+    expect(await store.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
   });
 
   it('goes to the primary when the DataSource has replicas', async () => {
@@ -213,7 +213,7 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
     const replicated = dataSource({ url: undefined, replication: { master: { url: server.url }, slaves } });
     const store = storeOn(replicated);
     await store.open?.();
-    expect(await store.tryAcquire(claim, PATIENCE_MS)).toMatchObject({ kind: 'granted' });
+    expect(await store.tryAcquire(claim, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
   });
 
   async function connectionsOf(applicationName: string): Promise<number> {

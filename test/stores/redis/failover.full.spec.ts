@@ -9,7 +9,7 @@ import { describeWithServers, startRedisSentinel, type RedisSentinel } from '../
 import { redisCommand } from '../../support/servers/redis-command.js';
 import { Opened } from '../../support/opened.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 /** No renewal is due, and no lease ends, while a test runs. */
 const LONG_TTL_MS = 600_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 30_000 };
@@ -57,7 +57,7 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
 
     await until('it hears of releases on the new master', async () => {
       const before = wakes;
-      await (await one.acquire('w', { waitMs: PATIENCE_MS })).release();
+      await (await one.acquire('w', { waitMs: TIMEOUT_MS })).release();
       await pause(100); // the message comes beside the answer, before or after it
       return wakes > before && watch?.hears === true;
     });
@@ -97,7 +97,7 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
   it('names the key that holds a value of another type, on whatever server is master', async () => {
     const { port } = await redis.master();
     await redisCommand(port, 'LPUSH', 'lock:{invoice:1}:owner', 'x');
-    await expect(storeOf({}).tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(
+    await expect(storeOf({}).tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(
       /Redis key "lock:\{invoice:1\}:owner" is not usable/,
     );
   });
@@ -132,7 +132,7 @@ async function opening(options: Parameters<typeof redisStore>[0]): Promise<void>
 }
 
 async function tokenOf(service: LockService): Promise<number> {
-  const lease = await service.acquire('k', { waitMs: PATIENCE_MS });
+  const lease = await service.acquire('k', { waitMs: TIMEOUT_MS });
   await lease.release();
   return lease.token;
 }

@@ -11,7 +11,7 @@ import {
   freed,
   LONG_MS,
   newId,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   settle,
   take,
 } from '../../support/record-steps.js';
@@ -69,27 +69,27 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
   it('undoes concurrent claims together, and only those of their owners', async () => {
     const claims = Array.from({ length: 20 }, () => claimOn(newId()));
     const [own, other] = [claims[5]!, claimOn(claims[6]!.id)];
-    await Promise.all([own, other].map((claim) => store.claim(claim, PATIENCE_MS)));
+    await Promise.all([own, other].map((claim) => store.claim(claim, TIMEOUT_MS)));
     await raw.set(`idempotency:${claims[7]!.id}`, 'foreign');
     const ending = { kind: 'freed', countsAttempt: false, keepMs: LONG_MS } as const;
     let replies: string[] = [];
     const sent = await commandsDuring(async () => {
       replies = await Promise.all(
-        claims.map(({ id, ownerId }) => store.settle(id, ownerId, ending, PATIENCE_MS)),
+        claims.map(({ id, ownerId }) => store.settle(id, ownerId, ending, TIMEOUT_MS)),
       );
     });
     expect(replies).toEqual(claims.map((claim) => (claim === own ? 'settled' : 'refused')));
     expect(sent.length).toBeLessThanOrEqual(2);
-    expect(await store.read(own.id, PATIENCE_MS)).toBeNull();
-    expect(await store.read(other.id, PATIENCE_MS)).toMatchObject({ state: 'running' });
+    expect(await store.read(own.id, TIMEOUT_MS)).toBeNull();
+    expect(await store.read(other.id, TIMEOUT_MS)).toMatchObject({ state: 'running' });
   });
 
   it('gives an answer to every claim beside one whose key holds something else', async () => {
     const claims = [claimOn(newId()), claimOn(newId()), claimOn(newId())] as const;
     await raw.set(`idempotency:${claims[1].id}`, 'text');
-    const answers = await Promise.allSettled(claims.map((claim) => store.claim(claim, PATIENCE_MS)));
+    const answers = await Promise.allSettled(claims.map((claim) => store.claim(claim, TIMEOUT_MS)));
     expect(answers.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled']);
-    await store.renew(claims[0], PATIENCE_MS).then((answer) => expect(answer).toBe('renewed'));
+    await store.renew(claims[0], TIMEOUT_MS).then((answer) => expect(answer).toBe('renewed'));
   });
 
   it('asks about each key by itself where a command may be about one only, as in a cluster', async () => {
@@ -138,7 +138,7 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     const claim = claimOn(newId());
     const key = `idempotency:${claim.id}`;
     const refused = async (): Promise<void> =>
-      expect(store.claim(claim, PATIENCE_MS)).rejects.toThrow(/is not usable as an idempotency record/);
+      expect(store.claim(claim, TIMEOUT_MS)).rejects.toThrow(/is not usable as an idempotency record/);
     await raw.set(key, 'text');
     await refused();
     await raw.del(key);

@@ -16,7 +16,7 @@ import { bound } from '../memory/memory-harness.js';
 import { Opened } from '../../support/opened.js';
 import { SectionHistory } from '../../support/section-history.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const ROUNDS = 3;
 /** What a busy machine can keep, and a test can wait for. */
 const TTL_MS = 5_000;
@@ -96,12 +96,12 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
       await waiting.open?.();
       for (const key of await oneKeyPerNode()) {
         const claim = { key, ownerId: 'a', ttlMs: 200_000 };
-        await releasing.tryAcquire(claim, PATIENCE_MS);
+        await releasing.tryAcquire(claim, TIMEOUT_MS);
         let wakes = 0;
         const watch = waiting.watch?.(key, () => (wakes += 1));
         await until('it hears', () => watch?.hears === true);
         const before = wakes;
-        await releasing.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+        await releasing.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
         await until('it was woken', () => wakes > before);
         watch?.stop();
       }
@@ -169,7 +169,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
   it('is told apart from what it holds: a foreign value is named', async () => {
     await client.lpush('lock:{foreign}:owner', 'x');
     const claim = { key: 'foreign', ownerId: 'a', ttlMs: 1_000 };
-    await expect(opened.store(own()).tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(
+    await expect(opened.store(own()).tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(
       /Redis key "lock:\{foreign\}:owner" is not usable/,
     );
   });

@@ -8,7 +8,7 @@ import { redisIdempotencyStore, redisStore, type RedisClient } from 'nestjs-dist
 import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
 const OWNER = 'lock:{invoice:1}:owner';
 /** Of all locks, and of this one: for tokens that are ahead of the clock. */
@@ -34,26 +34,26 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
 
   it('sends one command to take a lock, one to renew three, and one to give a lock back', async () => {
     const held = [claim, { ...claim, key: 'b' }, { ...claim, key: 'c' }];
-    for (const each of held) await store.tryAcquire(each, PATIENCE_MS);
-    await store.renew(held, PATIENCE_MS);
-    await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS); // from here on the server knows every script
+    for (const each of held) await store.tryAcquire(each, TIMEOUT_MS);
+    await store.renew(held, TIMEOUT_MS);
+    await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS); // from here on the server knows every script
     const sent = await commandsDuring(async () => {
       const service = new LockService({ stores: { default: { ...bare(store) } } });
       const lease = await service.acquire('k');
       await lease.release();
-      await store.renew(held, PATIENCE_MS);
+      await store.renew(held, TIMEOUT_MS);
     });
     expect(sent).toEqual(['evalsha', 'evalsha', 'evalsha']);
   });
 
   it('never writes a key without an end: the owner lives for the ttl, the last token for a month', async () => {
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     expect(await raw.pttl(OWNER)).toBeGreaterThan(claim.ttlMs / 2);
     expect(await raw.pttl(OWNER)).toBeLessThanOrEqual(claim.ttlMs);
     expect(await raw.pttl(FENCE)).toBeGreaterThan(29 * 24 * 3_600_000);
-    await store.release({ ...claim, keepForMs: 100_000 }, PATIENCE_MS);
+    await store.release({ ...claim, keepForMs: 100_000 }, TIMEOUT_MS);
     expect(await raw.pttl(OWNER)).toBeGreaterThan(0);
-    await store.tryAcquire({ ...claim, key: 'invoice:2' }, PATIENCE_MS);
+    await store.tryAcquire({ ...claim, key: 'invoice:2' }, TIMEOUT_MS);
     for (const key of await raw.keys('*')) expect(await raw.pttl(key)).toBeGreaterThan(0);
   });
 
@@ -66,27 +66,27 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
   )('counts on in %s from the token %d without losing a digit', async (fence, last) => {
     await raw.set(fence, String(last));
     for (let i = 1; i <= 10; i += 1) {
-      const answer = await store.tryAcquire({ ...claim, ownerId: `owner ${i}` }, PATIENCE_MS);
+      const answer = await store.tryAcquire({ ...claim, ownerId: `owner ${i}` }, TIMEOUT_MS);
       const token = answer.kind === 'granted' ? answer.token : 0;
       if (last > 2_000_000_000_000_000) expect(token).toBe(last + i);
       else expect(token).toBeGreaterThan(1_700_000_000_000_000);
       expect(await raw.mget(FENCE, OWN_FENCE)).toContain(String(token));
-      await store.release({ ...claim, ownerId: `owner ${i}`, keepForMs: 0 }, PATIENCE_MS);
+      await store.release({ ...claim, ownerId: `owner ${i}`, keepForMs: 0 }, TIMEOUT_MS);
     }
   });
 
   it.each([FENCE, OWN_FENCE])('refuses to count in %s beyond what a double holds', async (fence) => {
     await raw.set(fence, String(2 ** 53 - 1));
-    await expect(store.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(
+    await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(
       /fence" is not usable: it holds a token beyond 2\^53/,
     );
     expect(await raw.exists(OWNER)).toBe(0);
   });
 
   it('keeps tokens rising when Redis has lost everything', async () => {
-    const before = await store.tryAcquire(claim, PATIENCE_MS);
+    const before = await store.tryAcquire(claim, TIMEOUT_MS);
     await raw.flushall();
-    const after = await store.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS);
+    const after = await store.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS);
     if (before.kind !== 'granted' || after.kind !== 'granted') throw new Error('both should be granted');
     expect(after.token).toBeGreaterThan(before.token);
   });
@@ -99,24 +99,24 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     [OWN_FENCE, 'text', () => raw.set(OWN_FENCE, 'x')],
   ])('names the key %s when it finds %s there, and never calls that busy', async (key, _what, plant) => {
     await plant();
-    await expect(store.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(`Redis key "${key}" is not usable`);
+    await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(`Redis key "${key}" is not usable`);
   });
 
   it('renews the other leases of a batch when one key was overwritten with another type', async () => {
     const other = { ...claim, key: 'invoice:2' };
-    for (const each of [claim, other]) await store.tryAcquire(each, PATIENCE_MS);
+    for (const each of [claim, other]) await store.tryAcquire(each, TIMEOUT_MS);
     await raw.del(OWNER);
     await raw.lpush(OWNER, 'x');
-    expect(await store.renew([claim, other], PATIENCE_MS)).toEqual(['lost', 'renewed']);
+    expect(await store.renew([claim, other], TIMEOUT_MS)).toEqual(['lost', 'renewed']);
   });
 
   it('still renews and releases when the server is out of memory, and says so when it cannot acquire', async () => {
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     await raw.config('SET', 'maxmemory', '1');
     try {
-      await expect(store.tryAcquire({ ...claim, key: 'b' }, PATIENCE_MS)).rejects.toThrow(/OOM/);
-      expect(await store.renew([claim], PATIENCE_MS)).toEqual(['renewed']);
-      expect(await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS)).toBe('released');
+      await expect(store.tryAcquire({ ...claim, key: 'b' }, TIMEOUT_MS)).rejects.toThrow(/OOM/);
+      expect(await store.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
+      expect(await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)).toBe('released');
     } finally {
       await raw.config('SET', 'maxmemory', '0');
     }
@@ -124,12 +124,12 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
 
   it('frees a lock out of memory although another one of its command is to stay taken, which needs some', async () => {
     const other = { ...claim, key: 'invoice:2' };
-    for (const each of [claim, other]) await store.tryAcquire(each, PATIENCE_MS);
+    for (const each of [claim, other]) await store.tryAcquire(each, TIMEOUT_MS);
     await raw.config('SET', 'maxmemory', '1');
     try {
       const [kept, freed] = await Promise.allSettled([
-        store.release({ ...claim, keepForMs: 100_000 }, PATIENCE_MS),
-        store.release({ ...other, keepForMs: 0 }, PATIENCE_MS),
+        store.release({ ...claim, keepForMs: 100_000 }, TIMEOUT_MS),
+        store.release({ ...other, keepForMs: 0 }, TIMEOUT_MS),
       ]);
       expect(String((kept as PromiseRejectedResult).reason)).toMatch(/OOM/);
       expect(freed).toMatchObject({ value: 'released' });
@@ -140,7 +140,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
 
   it('calls a demoted server unavailable, and goes on when it is master again', async () => {
     const readOnly = redisStore({ url: server.url });
-    await readOnly.tryAcquire(claim, PATIENCE_MS);
+    await readOnly.tryAcquire(claim, TIMEOUT_MS);
     await raw.replicaof('127.0.0.1', await freePort());
     try {
       const service = new LockService({ stores: { default: bare(readOnly) } });
@@ -190,7 +190,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
       const { host, port } = server;
       const managed = redisStore({ url: `redis://app:secret@${host}:${port}` });
       await managed.open?.();
-      expect(await managed.tryAcquire(claim, PATIENCE_MS)).toMatchObject({ kind: 'granted' });
+      expect(await managed.tryAcquire(claim, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
       await managed.close();
       warn.mockRestore();
     });
@@ -231,7 +231,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
   it('takes an ioredis client as it is, and leaves it open', async () => {
     const client: RedisClient & { ping(): Promise<string> } = raw;
     const borrowing = redisStore({ client });
-    expect(await borrowing.tryAcquire(claim, PATIENCE_MS)).toMatchObject({ kind: 'granted' });
+    expect(await borrowing.tryAcquire(claim, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
     await borrowing.close();
     expect(await client.ping()).toBe('PONG');
   });
@@ -241,10 +241,10 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     const unused = redisStore({ url: server.url });
     await unused.close();
     const used = redisStore({ url: server.url });
-    await used.tryAcquire(claim, PATIENCE_MS);
+    await used.tryAcquire(claim, TIMEOUT_MS);
     await used.close();
     await used.close();
-    await expect(used.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(/not connected/);
+    await expect(used.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/not connected/);
     expect(await connections()).toBe(countBefore);
   });
 

@@ -9,7 +9,7 @@ import { earlierRedisStore } from './earlier-store.js';
 import { Opened } from '../../support/opened.js';
 import { SectionHistory } from '../../support/section-history.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const TTL_MS = 600_000;
 const HOUR_S = 3_600;
 const DAY_MS = 24 * HOUR_S * 1_000;
@@ -130,12 +130,12 @@ describeWithServers(['redis'], 'tokens of Redis', () => {
         [earlier, present],
         [present, earlier],
       ] as const) {
-        await holder.tryAcquire(mine, PATIENCE_MS);
-        expect(await other.tryAcquire(theirs, PATIENCE_MS)).toMatchObject({ kind: 'busy' });
-        expect(await other.renew([theirs], PATIENCE_MS)).toEqual(['lost']);
-        expect(await other.release({ ...theirs, keepForMs: 0 }, PATIENCE_MS)).toBe('not-owner');
-        expect(await holder.renew([mine], PATIENCE_MS)).toEqual(['renewed']);
-        expect(await holder.release({ ...mine, keepForMs: 0 }, PATIENCE_MS)).toBe('released');
+        await holder.tryAcquire(mine, TIMEOUT_MS);
+        expect(await other.tryAcquire(theirs, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
+        expect(await other.renew([theirs], TIMEOUT_MS)).toEqual(['lost']);
+        expect(await other.release({ ...theirs, keepForMs: 0 }, TIMEOUT_MS)).toBe('not-owner');
+        expect(await holder.renew([mine], TIMEOUT_MS)).toEqual(['renewed']);
+        expect(await holder.release({ ...mine, keepForMs: 0 }, TIMEOUT_MS)).toBe('released');
       }
     });
   });
@@ -173,8 +173,8 @@ function keys(count: number): string[] {
 /** Takes a free key, and gives it back. */
 async function tokenOf(store: LockStore, key: string): Promise<number> {
   const ownerId = randomUUID();
-  const answer = await store.tryAcquire({ key, ownerId, ttlMs: TTL_MS }, PATIENCE_MS);
+  const answer = await store.tryAcquire({ key, ownerId, ttlMs: TTL_MS }, TIMEOUT_MS);
   if (answer.kind !== 'granted') throw new Error('the key should be free');
-  await store.release({ key, ownerId, keepForMs: 0 }, PATIENCE_MS);
+  await store.release({ key, ownerId, keepForMs: 0 }, TIMEOUT_MS);
   return answer.token;
 }

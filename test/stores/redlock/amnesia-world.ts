@@ -12,7 +12,7 @@ import type { Setting } from './tokens-world.js';
 
 const CLIENTS = 3;
 const TTL_MS = 2_000;
-const PATIENCE_MS = 1_000;
+const TIMEOUT_MS = 1_000;
 const WIPE_ODDS = 0.02;
 const ROUND_MS = 8;
 const KEY = 'k';
@@ -97,10 +97,10 @@ class AmnesiaWorld implements World {
     while (performance.now() < this.endsAtMs || !this.#hasSeenEnough) {
       const claim = { key: KEY, ownerId: `${dice.below(2 ** 31)}`, ttlMs: TTL_MS };
       const askedAt = this.#adversary.steps;
-      const answer = await store.tryAcquire(claim, PATIENCE_MS).catch(() => null);
+      const answer = await store.tryAcquire(claim, TIMEOUT_MS).catch(() => null);
       if (answer?.kind === 'granted') {
         this.#history.push({ askedAt, toldAt: this.#adversary.steps, token: answer.token });
-        await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS).catch(() => null);
+        await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS).catch(() => null);
       }
       await pause(dice.below(20));
     }

@@ -10,7 +10,7 @@ import { whileTimePasses } from './rounds.js';
 import type { Setting } from './tokens-world.js';
 
 const TTL_MS = 60_000;
-const PATIENCE_MS = 4_000;
+const TIMEOUT_MS = 4_000;
 const KEY = 'k';
 /** Where fences begin: some servers are behind the others. */
 const [LOW, HIGH] = [100, 104];
@@ -49,7 +49,7 @@ class DirectedHistory {
     const claim = { key: KEY, ownerId, ttlMs: TTL_MS };
     return this.#adversary
       .connect()
-      .tryAcquire(claim, PATIENCE_MS)
+      .tryAcquire(claim, TIMEOUT_MS)
       .then(
         (answer) => {
           if (answer.kind !== 'granted') return;

@@ -21,7 +21,7 @@ const MINORITY = 2;
 const TTL_MS = 600_000;
 /** Of a lease whose renewal is to time out: a third of it passes, and more than half of it is left for another one. */
 const RENEWED_TTL_MS = 12_000;
-const PATIENCE_MS = 5_000;
+const TIMEOUT_MS = 5_000;
 const LONG_WAIT_MS = 60_000;
 /** A test waits for as long as it may last. */
 const TEST_LIMIT_MS = 90_000;
@@ -164,7 +164,7 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     await expect(lease.release()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
     const next = await other.acquire(key, { waitMs: LONG_WAIT_MS });
     const again = redlockStore({ urls: servers.map(({ url }) => url) }); // a release that is sent again comes late
-    expect(await again.release({ key, ownerId, keepForMs: 0 }, PATIENCE_MS)).toBe('not-owner');
+    expect(await again.release({ key, ownerId, keepForMs: 0 }, TIMEOUT_MS)).toBe('not-owner');
     await again.close();
     next.assertHeld();
     expect(await eventually(() => service.tryAcquire(key))).toBeNull(); // once its connections are new
@@ -173,7 +173,7 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
 
   it('says of a lease that ended a moment ago that it had ended, once and at once', async () => {
     const claim = { key, ownerId: 'a', ttlMs: TTL_MS };
-    expect(await store.tryAcquire(claim, PATIENCE_MS)).toMatchObject({ kind: 'granted' });
+    expect(await store.tryAcquire(claim, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
     await until('all servers have it', () => isOwnedBy('a'), TEST_LIMIT_MS);
     await Promise.all(raw.map((client) => client.pexpire(ownerKey(key), 1)));
     await until('no server has it', () => isOwnedBy(null), TEST_LIMIT_MS);
@@ -184,10 +184,10 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
 
   it('answers the other leases of a batch when one has lost a majority and a server is away', async () => {
     const mine = ['a', 'b'].map((name) => ({ key: `${key}:${name}`, ownerId: name, ttlMs: TTL_MS }));
-    for (const claim of mine) await store.tryAcquire(claim, PATIENCE_MS);
+    for (const claim of mine) await store.tryAcquire(claim, TIMEOUT_MS);
     await servers[0]?.kill();
     for (const i of [1, 2]) await raw[i]?.del(ownerKey(`${key}:a`));
-    expect(await store.renew(mine, PATIENCE_MS)).toEqual(['lost', 'renewed']);
+    expect(await store.renew(mine, TIMEOUT_MS)).toEqual(['lost', 'renewed']);
   });
 
   it('wakes who waits for a release, although a minority is away and nobody asks by himself', async () => {

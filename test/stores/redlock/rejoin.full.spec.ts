@@ -9,7 +9,7 @@ import { describeWithServers, startRedis, type RedisServer } from '../../support
 /** The longest acquisition, which is longer than all leases here. */
 const KEPT_OUT_MS = 5_000;
 /** As long as an acquisition may take at most: nobody is to give up because the machine is slow. */
-const PATIENCE_MS = 5_000;
+const TIMEOUT_MS = 5_000;
 const NODE = 'redlock:server';
 const claim = { key: 'k', ownerId: 'x', ttlMs: 4_000 };
 
@@ -35,9 +35,9 @@ describeWithServers(['redis'], 'a Redlock server that lost its data', () => {
   });
 
   async function tokenOf(ownerId: string): Promise<number> {
-    const answer = await store.tryAcquire({ ...claim, ownerId }, PATIENCE_MS);
+    const answer = await store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
     if (answer.kind !== 'granted') throw new Error('it should be free');
-    await store.release({ ...claim, ownerId, keepForMs: 0 }, PATIENCE_MS);
+    await store.release({ ...claim, ownerId, keepForMs: 0 }, TIMEOUT_MS);
     return answer.token;
   }
 
@@ -74,14 +74,14 @@ describeWithServers(['redis'], 'a Redlock server that lost its data', () => {
   ])('$what while the first one has its lease', async ({ letIn }) => {
     await servers[2]?.kill();
     const held = { ...claim, ttlMs: 60_000 }; // it does not end while a server starts, however slow the machine is
-    expect(await store.tryAcquire(held, PATIENCE_MS)).toMatchObject({ kind: 'granted' }); // by servers 0 and 1
+    expect(await store.tryAcquire(held, TIMEOUT_MS)).toMatchObject({ kind: 'granted' }); // by servers 0 and 1
     await servers[2]?.start();
     await raw[2]?.ping(); // connected again
     await raw[0]?.flushall();
     if (letIn) await raw[0]?.hset(NODE, { servers: 3, high: 0, longestMs: 0 });
     const another = redlockStore({ urls: servers.map(({ url }) => url) });
     await another.open?.();
-    const answer = await another.tryAcquire({ ...claim, ownerId: 'y' }, PATIENCE_MS).catch(() => null);
+    const answer = await another.tryAcquire({ ...claim, ownerId: 'y' }, TIMEOUT_MS).catch(() => null);
     expect(answer?.kind === 'granted').toBe(letIn);
     await another.close();
   });
@@ -90,7 +90,7 @@ describeWithServers(['redis'], 'a Redlock server that lost its data', () => {
     const before = await tokenOf('a');
     await Promise.all([raw[0]?.flushall(), raw[1]?.flushall()]);
     const lostAtMs = performance.now();
-    await expect(store.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS)).rejects.toThrow(
+    await expect(store.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).rejects.toThrow(
       /has lost its data/,
     );
     await untilVoting(0, 1);
@@ -101,7 +101,7 @@ describeWithServers(['redis'], 'a Redlock server that lost its data', () => {
   it('finds company in all others: then they begin anew at once, with tokens from their clocks', async () => {
     const before = await tokenOf('a');
     await Promise.all(raw.map((client) => client.flushall()));
-    await expect(store.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(/has lost its data/);
+    await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/has lost its data/);
     await untilVoting(0, 1, 2);
     const longest = await Promise.all(raw.map((client) => client.hget(NODE, 'longestMs')));
     expect(longest).toEqual(['0', '0', '0']); // whoever was kept out is let in with how long leases may be

@@ -12,7 +12,7 @@ const CLIENTS = 4;
 const ATTEMPTS = 2;
 /** Far longer than a run: keys end because the adversary ends them. */
 const TTL_MS = 60_000;
-const PATIENCE_MS = 4_000;
+const TIMEOUT_MS = 4_000;
 const ROUND_MS = 1;
 const KEY = 'k';
 
@@ -81,10 +81,10 @@ class TokensWorld implements World {
     for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
       const claim = { key: KEY, ownerId: `${dice.below(2 ** 31)}`, ttlMs: TTL_MS };
       const askedAt = this.#adversary.steps;
-      const answer = await store.tryAcquire(claim, PATIENCE_MS).catch(() => null); // unknown: the core would try anew
+      const answer = await store.tryAcquire(claim, TIMEOUT_MS).catch(() => null); // unknown: the core would try anew
       if (answer?.kind !== 'granted') continue;
       this.#history.push({ askedAt, toldAt: this.#adversary.steps, token: answer.token });
-      await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS).catch(() => null);
+      await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS).catch(() => null);
     }
     this.#contending -= 1;
   }

@@ -9,7 +9,7 @@ import { DirectedNetwork } from './directed-network.js';
 import { stopClocks, whileTimePasses } from './rounds.js';
 import { nameOf, NOT_BEYOND, replaced, type Rewrite } from './script-texts.js';
 
-const PATIENCE_MS = 4_000;
+const TIMEOUT_MS = 4_000;
 const x = { key: 'k', ownerId: 'x', ttlMs: 60_000 };
 const y = { key: 'k', ownerId: 'y', ttlMs: 60_000 };
 const unchanged: Rewrite = (text) => text;
@@ -71,7 +71,7 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
       const network = new DirectedNetwork(adversary);
       const first = adversary
         .connect()
-        .tryAcquire(x, PATIENCE_MS)
+        .tryAcquire(x, TIMEOUT_MS)
         .catch(() => null);
       const sentAgain = await network.deliver({ script: 'grant', server: 0, owner: 'x' }); // its fence is 101
       await network.lose({ script: 'grant', server: 2, owner: 'x' });
@@ -79,7 +79,7 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
       await vanish(0);
       const second = adversary
         .connect()
-        .tryAcquire(y, PATIENCE_MS)
+        .tryAcquire(y, TIMEOUT_MS)
         .catch(() => null);
       await network.deliver({ script: 'grant', server: 0, owner: 'y' }); // 102
       await network.deliver({ script: 'grant', server: 2, owner: 'y' }); // 105
@@ -102,7 +102,7 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
     const network = new DirectedNetwork(adversary);
     const first = adversary
       .connect()
-      .tryAcquire(x, PATIENCE_MS)
+      .tryAcquire(x, TIMEOUT_MS)
       .catch(() => null);
     await network.deliver({ script: 'grant', server: 0, owner: 'x' }); // 101
     await network.lose({ script: 'grant', server: 2, owner: 'x' });
@@ -110,7 +110,7 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
     if (letIn) await letInAtOnce(0);
     const second = adversary
       .connect()
-      .tryAcquire(y, PATIENCE_MS)
+      .tryAcquire(y, TIMEOUT_MS)
       .catch(() => null);
     await network.deliver({ script: 'grant', server: 0, owner: 'y' });
     await network.deliver({ script: 'grant', server: 2, owner: 'y' });
@@ -127,7 +127,7 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
     const network = new DirectedNetwork(adversary);
     const unanswered = adversary
       .connect()
-      .tryAcquire(x, PATIENCE_MS)
+      .tryAcquire(x, TIMEOUT_MS)
       .catch(() => null);
     for (const server of [0, 1]) await network.deliver({ script: 'grant', server, owner: 'x' });
     await network.lose({ script: 'grant', server: 2, owner: 'x' });
@@ -137,7 +137,7 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
     for (const server of [0, 1, 2]) await network.deliver({ script: 'release', server, owner: undefined });
     await whileTimePasses(adversary.end(), 1);
     const next = redlockStore({ clients: raw, keyPrefix });
-    expect(await next.tryAcquire(y, PATIENCE_MS)).toEqual({ kind: 'granted', token: 106 });
+    expect(await next.tryAcquire(y, TIMEOUT_MS)).toEqual({ kind: 'granted', token: 106 });
   });
 
   it.each([0, 1, 2])(
@@ -145,10 +145,10 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
     async (late) => {
       await begin([100, 100, 100]);
       const store = redlockStore({ clients: raw, keyPrefix });
-      const granted = await store.tryAcquire(x, PATIENCE_MS);
+      const granted = await store.tryAcquire(x, TIMEOUT_MS);
       await raw[late]?.set(`${keyPrefix}{k}:owner`, 'x', 'PX', 60_000);
       await raw[late]?.set(`${keyPrefix}{k}:fence`, 900);
-      expect(await store.look?.('k', PATIENCE_MS)).toMatchObject({ ownerId: 'x', token: 101 });
+      expect(await store.look?.('k', TIMEOUT_MS)).toMatchObject({ ownerId: 'x', token: 101 });
       expect(granted).toEqual({ kind: 'granted', token: 101 });
     },
   );

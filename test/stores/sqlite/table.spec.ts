@@ -10,7 +10,7 @@ import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { until } from '../../support/eventually.js';
 import { advanceUntilSettled } from '../../support/clocks.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
 const driver: unknown = createRequire(__filename)('libsql');
 
@@ -58,8 +58,8 @@ describe('the lease table in SQLite', () => {
   });
 
   it('keeps its row and its token after a release', async () => {
-    const answer = await store.tryAcquire(claim, PATIENCE_MS);
-    await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+    const answer = await store.tryAcquire(claim, TIMEOUT_MS);
+    await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     const token = answer.kind === 'granted' ? answer.token : 0;
     expect(await users.query('SELECT * FROM lock_lease')).toEqual([
       { key: claim.key, owner_id: null, token, expires_at_ms: 0 },
@@ -73,7 +73,7 @@ describe('the lease table in SQLite', () => {
     const lease = await service.acquire('k');
     await session.rollbackTransaction();
     const other = typeormStore({ dataSource: users });
-    expect(await other.tryAcquire({ ...claim, key: 'k' }, PATIENCE_MS)).toMatchObject({ kind: 'busy' });
+    expect(await other.tryAcquire({ ...claim, key: 'k' }, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
     expect(await lease.release()).toBe('released');
     await service.close(0);
     await other.close();
@@ -85,7 +85,7 @@ describe('the lease table in SQLite', () => {
     service.events.subscribe(({ type }) => events.push(type));
     await store.open?.();
     const session = await startWriting();
-    const acquired = service.acquire('k', { waitMs: PATIENCE_MS });
+    const acquired = service.acquire('k', { waitMs: TIMEOUT_MS });
     await until('an attempt has timed out', () => events.includes('acquire-unanswered'));
     expect(events).not.toContain('acquired');
     await session.rollbackTransaction();
@@ -105,18 +105,18 @@ describe('the lease table in SQLite', () => {
     expect(failed).toHaveBeenCalledWith(expect.objectContaining({ code: 'STORE_UNAVAILABLE' }));
     await advanceUntilSettled(
       clock,
-      service.withLock('k', { waitMs: PATIENCE_MS }, () => undefined),
+      service.withLock('k', { waitMs: TIMEOUT_MS }, () => undefined),
     );
     await advanceUntilSettled(clock, service.close(0));
   });
 
   it.each([3 * 60_000, -3 * 60_000])('ignores a Date that is %d ms off in one process', async (skewMs) => {
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     const now = Date.now;
     const clock = jest.spyOn(Date, 'now').mockImplementation(() => now() + skewMs);
     const other = typeormStore({ dataSource: users });
     try {
-      const answer = await other.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS);
+      const answer = await other.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS);
       expect(answer.kind === 'busy' && answer.retryAfterMs).toBeLessThanOrEqual(claim.ttlMs);
     } finally {
       clock.mockRestore();

@@ -14,7 +14,7 @@ import {
 import { Opened } from '../../support/opened.js';
 import { expectFreezeSurvived, loseData } from '../../support/server-trouble.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 /** Longer than a test may take. */
 const LONG_TTL_MS = 100_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: LONG_TTL_MS };
@@ -69,22 +69,22 @@ describeWithServers(['zookeeper'], 'ZooKeeper in trouble', () => {
     const store = opened.store(zookeeperStore({ hosts }));
     let lastToken = 0;
     for (const ownerId of ['a', 'b', 'c']) {
-      const answer = await store.tryAcquire({ ...claim, ownerId }, PATIENCE_MS);
+      const answer = await store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
       lastToken = answer.kind === 'granted' ? answer.token : 0;
-      await store.release({ ...claim, ownerId, keepForMs: 0 }, PATIENCE_MS);
+      await store.release({ ...claim, ownerId, keepForMs: 0 }, TIMEOUT_MS);
     }
     await loseData(server);
     const refusal = async (ownerId: string): Promise<string> => {
-      const answer = store.tryAcquire({ ...claim, ownerId }, PATIENCE_MS);
+      const answer = store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
       const message = await answer.then(JSON.stringify, (error: Error) => error.message);
-      await store.release({ ...claim, ownerId, keepForMs: 0 }, PATIENCE_MS); // as the core does
+      await store.release({ ...claim, ownerId, keepForMs: 0 }, TIMEOUT_MS); // as the core does
       return message;
     };
     const refusals = [await refusal('d'), await refusal('e')]; // one of them may find its old connection broken
     expect(refusals.join('; ')).toMatch(`tokens would fall. Set tokenOffset above ${lastToken} `);
     expect(refusals.join('; ')).not.toMatch('granted');
     const raised = opened.store(zookeeperStore({ hosts, tokenOffset: lastToken }));
-    const next = await raised.tryAcquire(claim, PATIENCE_MS);
+    const next = await raised.tryAcquire(claim, TIMEOUT_MS);
     expect(next.kind === 'granted' && next.token).toBeGreaterThan(lastToken);
   });
 

@@ -17,7 +17,7 @@ import { expectWokenAfterRestart } from '../../support/server-trouble.js';
 import { ZooKeeperAdmin } from './admin.js';
 import { clockWithoutPolling } from '../../support/clocks.js';
 
-const PATIENCE_MS = 30_000;
+const TIMEOUT_MS = 30_000;
 /** Longer than a test may take. */
 const LONG_MS = 100_000;
 const claim: Claim = { key: 'invoice:1', ownerId: 'a', ttlMs: LONG_MS };
@@ -44,12 +44,12 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
   it.each([1_000, 15_000])(
     'wakes who waits when the key becomes free, without asking for it again and again: ttl %d, held',
     async (ttlMs) => {
-      await store.tryAcquire({ ...claim, ttlMs }, PATIENCE_MS);
+      await store.tryAcquire({ ...claim, ttlMs }, TIMEOUT_MS);
       const { service, attempts } = serviceAt({}, ttlMs > 1_000 ? clockWithoutPolling : undefined);
       const waiting = service.acquire(claim.key, { waitMs: 60_000 });
       if (ttlMs > 1_000) {
         await pause(1_500);
-        await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+        await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
       }
       await (await waiting).release();
       expect(attempts.at(-1)).toBeLessThanOrEqual(6);
@@ -61,12 +61,12 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
   });
 
   it('hears of releases again after the server was restarted', async () => {
-    await store.tryAcquire(claim, PATIENCE_MS);
+    await store.tryAcquire(claim, TIMEOUT_MS);
     const listening = storeOf({});
     await expectWokenAfterRestart(server, claim.key, {
       listening,
       waiting: opened.service(listening, clockWithoutPolling),
-      release: () => eventually(() => store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS)),
+      release: () => eventually(() => store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)),
     });
   });
 
@@ -74,14 +74,14 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     const proxy = opened.server(await startProxy(server.port));
     const cut = storeAt({ hosts: `127.0.0.1:${proxy.port}` });
     const old = { ...claim, ttlMs: 1_000 };
-    const first = await cut.tryAcquire(old, PATIENCE_MS);
+    const first = await cut.tryAcquire(old, TIMEOUT_MS);
     proxy.cut();
     const { service } = serviceAt();
     const next = await service.acquire(claim.key, { waitMs: 60_000 });
     await proxy.heal();
-    expect(await eventually(() => cut.renew([old], PATIENCE_MS))).toEqual(['lost']);
-    expect(await cut.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS)).toMatchObject({ kind: 'busy' });
-    expect(await cut.release({ ...old, keepForMs: 0 }, PATIENCE_MS)).toBe('not-owner');
+    expect(await eventually(() => cut.renew([old], TIMEOUT_MS))).toEqual(['lost']);
+    expect(await cut.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
+    expect(await cut.release({ ...old, keepForMs: 0 }, TIMEOUT_MS)).toBe('not-owner');
     next.assertHeld();
     expect(first.kind === 'granted' && next.token).toBeGreaterThan((first as { token: number }).token);
     expect(await next.release()).toBe('released');
@@ -102,15 +102,15 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
   it('asks again where a connection fell silent: what is held is renewed, what has ended is lost, in the same call', async () => {
     const proxy = opened.server(await startProxy(server.port));
     const silent = storeAt({ hosts: `127.0.0.1:${proxy.port}` });
-    await silent.tryAcquire(claim, PATIENCE_MS);
+    await silent.tryAcquire(claim, TIMEOUT_MS);
     proxy.dropReplies(1);
-    expect(await silent.renew([claim], PATIENCE_MS)).toEqual(['renewed']);
-    await store.release({ ...claim, keepForMs: 0 }, PATIENCE_MS);
+    expect(await silent.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
+    await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     proxy.dropReplies(1);
-    expect(await silent.renew([claim], PATIENCE_MS)).toEqual(['lost']);
-    await silent.tryAcquire(claim, PATIENCE_MS);
+    expect(await silent.renew([claim], TIMEOUT_MS)).toEqual(['lost']);
+    await silent.tryAcquire(claim, TIMEOUT_MS);
     proxy.dropReplies(1);
-    expect(await silent.release({ ...claim, keepForMs: 0 }, PATIENCE_MS)).toBe('released');
+    expect(await silent.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)).toBe('released');
     expect(await admin.has(PATH)).toBe(false);
   });
 
@@ -118,9 +118,9 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     const other = storeAt();
     for (let round = 0; round < 50; round += 1) {
       const owner = { ...claim, ownerId: `${round}` };
-      await store.tryAcquire(owner, PATIENCE_MS);
-      const crossing = other.renew([owner], PATIENCE_MS);
-      const released = await store.release({ ...owner, keepForMs: 0 }, PATIENCE_MS);
+      await store.tryAcquire(owner, TIMEOUT_MS);
+      const crossing = other.renew([owner], TIMEOUT_MS);
+      const released = await store.release({ ...owner, keepForMs: 0 }, TIMEOUT_MS);
       expect([await crossing, released]).toEqual([[expect.stringMatching(/^(renewed|lost)$/)], 'released']);
     }
   });
@@ -133,11 +133,11 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
   it('needs no connection for each lock: 60 locks are held, renewed and given back over three', async () => {
     const few = storeAt({ maxConnections: 3 });
     const claims = Array.from({ length: 60 }, (_, i): Claim => ({ ...claim, key: `many:${i}` }));
-    const taken = await Promise.all(claims.map((each) => few.tryAcquire(each, PATIENCE_MS)));
+    const taken = await Promise.all(claims.map((each) => few.tryAcquire(each, TIMEOUT_MS)));
     expect(taken.every(({ kind }) => kind === 'granted')).toBe(true);
     expect(await connections()).toBeLessThanOrEqual(3 + 1 + 2); // the reader's, and those that ask
-    expect(new Set(await few.renew(claims, PATIENCE_MS))).toEqual(new Set(['renewed']));
-    const given = claims.map((each) => few.release({ ...each, keepForMs: 0 }, PATIENCE_MS));
+    expect(new Set(await few.renew(claims, TIMEOUT_MS))).toEqual(new Set(['renewed']));
+    const given = claims.map((each) => few.release({ ...each, keepForMs: 0 }, TIMEOUT_MS));
     expect(new Set(await Promise.all(given))).toEqual(new Set(['released']));
     expect(await admin.children('/locks')).toEqual([]);
   });
@@ -146,7 +146,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     'names its node when it finds one that never ends, %s, and never calls that busy',
     async (data) => {
       await admin.create(PATH, data);
-      await expect(store.tryAcquire(claim, PATIENCE_MS)).rejects.toThrow(
+      await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(
         /"\/locks\/invoice%3A1" is not usable/,
       );
     },
@@ -154,7 +154,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
 
   it('makes its root when somebody has removed it', async () => {
     const deep = storeAt({ root: '/apps/billing/locks' });
-    expect(await deep.tryAcquire(claim, PATIENCE_MS)).toMatchObject({ kind: 'granted' });
+    expect(await deep.tryAcquire(claim, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
     expect(await admin.has('/apps/billing/locks/invoice%3A1')).toBe(true);
   });
 
@@ -178,10 +178,10 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     const auth = { scheme: 'digest', credentials: 'locks:secret' };
     const mine = storeAt({ auth });
     await mine.open?.();
-    await mine.tryAcquire(claim, PATIENCE_MS);
-    await expect(store.tryAcquire({ ...claim, ownerId: 'b' }, PATIENCE_MS)).rejects.toThrow(/error -102/);
-    expect(await mine.renew([claim], PATIENCE_MS)).toEqual(['renewed']);
-    expect(await mine.release({ ...claim, keepForMs: 0 }, PATIENCE_MS)).toBe('released');
+    await mine.tryAcquire(claim, TIMEOUT_MS);
+    await expect(store.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).rejects.toThrow(/error -102/);
+    expect(await mine.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
+    expect(await mine.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)).toBe('released');
   });
 
   /** Takes, renews and gives back where one answer is lost; meanwhile others are kept out, and then they get in. */
@@ -192,7 +192,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     const { service } = serviceAt({ hosts: `127.0.0.1:${proxy.port}` });
     const lease = await service.acquire(key, { ttlMs: LONG_MS, waitMs: 60_000 });
     for (const ttlMs of [LONG_MS, 1.2 * LONG_MS, 1.2 * LONG_MS]) await eventually(() => lease.extend(ttlMs));
-    expect((await store.tryAcquire({ ...claim, key }, PATIENCE_MS)).kind).toBe('busy');
+    expect((await store.tryAcquire({ ...claim, key }, TIMEOUT_MS)).kind).toBe('busy');
     lease.assertHeld();
     await lease.release().catch((error: unknown) => expect(error).toMatchObject({ outcome: 'committed' }));
     const next = await serviceAt().service.acquire(key, { waitMs: 60_000 });

@@ -9,7 +9,7 @@ export interface HolderOrder extends LockPlace {
 }
 
 /** What it found when it went on, before it called anybody. */
-export interface HolderAnswer {
+export interface HolderResponse {
   readonly token: number;
   /** Code of the error that the first read of the context met; undefined when there was none. */
   readonly firstRead: string | undefined;
@@ -17,7 +17,7 @@ export interface HolderAnswer {
   readonly section: string | undefined;
 }
 
-async function hold({ key, ttlMs, ...place }: HolderOrder): Promise<HolderAnswer> {
+async function hold({ key, ttlMs, ...place }: HolderOrder): Promise<HolderResponse> {
   const service = new LockService({ stores: { default: lockStoreAt(place) } });
   await service.open();
   let token = 0;

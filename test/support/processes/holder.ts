@@ -3,13 +3,13 @@ import { join } from 'node:path';
 import type { Lease } from 'nestjs-distributed-lock';
 
 import { startStopping, type StoppingProcess } from '../servers/index.js';
-import type { HolderAnswer, HolderOrder } from './holder-process.js';
+import type { HolderResponse, HolderOrder } from './holder-process.js';
 
 /** A process that takes a lock and stops itself. */
-export type Holder = StoppingProcess<HolderAnswer>;
+export type Holder = StoppingProcess<HolderResponse>;
 
 export function startHolder(order: HolderOrder): Holder {
-  return startStopping<HolderAnswer>(join(__dirname, 'holder-process.ts'), order);
+  return startStopping<HolderResponse>(join(__dirname, 'holder-process.ts'), order);
 }
 
 /** A holder that was stopped beyond its ttl goes on: its first read tells of the loss, and `next` stays the owner. */

@@ -1,4 +1,4 @@
-import { addsUp, staleWritesRefused, type Account } from './account.js';
+import { addsUp, staleWritesRejected, type Account } from './account.js';
 import { sumOf } from './bank.js';
 
 /** The account for programs: one line. Money is text in whole minor units, since JSON's numbers are floats. */
@@ -22,7 +22,7 @@ export function accountJson(account: Account): string {
     charges,
     doubleCharges,
     totalsMinor: Object.fromEntries([...account.totalsMinor].map(([code, minor]) => [code, String(minor)])),
-    staleWritesRefused: staleWritesRefused(account),
+    staleWritesRejected: staleWritesRejected(account),
     rejectedByDatabase: account.refusals.databaseGuard,
     duplicatesPrevented,
     ...repetitions,

@@ -1,6 +1,6 @@
 import { formatMoney } from '../../../demo-billing/src/money/money.js';
 import type { BankStatement } from '../storage/bank-book.js';
-import { addsUp, staleWritesRefused, type Account } from './account.js';
+import { addsUp, staleWritesRejected, type Account } from './account.js';
 import { ALL_CENTS, euros, sumOf } from './bank.js';
 
 const LABEL_WIDTH = 22;
@@ -30,7 +30,7 @@ function figures(account: Account): string[] {
     figure('settled', account.settled),
     figure('charges', account.charges),
     figure('double charges', account.doubleCharges),
-    figure('stale writes rejected', staleWritesRefused(account)) +
+    figure('stale writes rejected', staleWritesRejected(account)) +
       `   by the lease check ${leaseCheck}, the database guard ${databaseGuard}, the gateway's token check ${gatewayToken}`,
     `${figure('duplicates prevented', account.duplicatesPrevented)}   by the gateway's idempotency keys`,
     ...repetitionFigures(account),

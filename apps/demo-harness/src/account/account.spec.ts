@@ -80,7 +80,7 @@ describe('the account of a run', () => {
       charges: 3,
       doubleCharges: 0,
       totalsMinor: { USD: '9007199254740995', JPY: '1980' },
-      staleWritesRefused: 2,
+      staleWritesRejected: 2,
       rejectedByDatabase: 0,
       duplicatesPrevented: 2,
       messages: 6,

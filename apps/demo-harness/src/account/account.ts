@@ -98,7 +98,7 @@ export function addsUp({ doubleCharges, problems }: Account): boolean {
   return doubleCharges === 0 && problems.length === 0;
 }
 
-export function staleWritesRefused({ refusals }: Account): number {
+export function staleWritesRejected({ refusals }: Account): number {
   return refusals.leaseCheck + refusals.databaseGuard + refusals.gatewayToken;
 }
 

@@ -3,7 +3,7 @@ import { planFaults, STEPS, type FaultPlan } from './fault-plan.js';
 const ids = Array.from({ length: 240 }, (_, i) => `INV-${i}`);
 
 function told(plan: FaultPlan): unknown {
-  return [[...plan.strikes], [...plan.lostAnswers]];
+  return [[...plan.strikes], [...plan.lostResponses]];
 }
 
 describe('the fault plan', () => {
@@ -22,8 +22,8 @@ describe('the fault plan', () => {
   });
 
   it('gives each invoice one kind of trouble at the most', () => {
-    const { strikes, lostAnswers } = planFaults(3, ids, 'all');
-    const all = [...strikes.keys(), ...lostAnswers];
+    const { strikes, lostResponses } = planFaults(3, ids, 'all');
+    const all = [...strikes.keys(), ...lostResponses];
     expect(new Set(all).size).toBe(all.length);
   });
 
@@ -33,21 +33,21 @@ describe('the fault plan', () => {
     ['kill', { pause: 0, kill: 6, others: 0 }],
     ['all', { pause: 12, kill: 6, others: 8 }],
   ] as const)('with %s strikes as asked', (choice, expected) => {
-    const { strikes, lostAnswers } = planFaults(5, ids, choice);
+    const { strikes, lostResponses } = planFaults(5, ids, choice);
     const count = (kind: string): number => [...strikes.values()].filter((each) => each.kind === kind).length;
-    const others = lostAnswers.size;
+    const others = lostResponses.size;
     expect({ pause: count('pause'), kill: count('kill'), others }).toEqual(expected);
   });
 
   it.each([
-    [36, { strikes: 18, lostAnswers: 8 }],
-    [6, { strikes: 3, lostAnswers: 2 }],
-    [3, { strikes: 2, lostAnswers: 1 }],
-    [1, { strikes: 1, lostAnswers: 0 }],
-    [0, { strikes: 0, lostAnswers: 0 }],
+    [36, { strikes: 18, lostResponses: 8 }],
+    [6, { strikes: 3, lostResponses: 2 }],
+    [3, { strikes: 2, lostResponses: 1 }],
+    [1, { strikes: 1, lostResponses: 0 }],
+    [0, { strikes: 0, lostResponses: 0 }],
   ])('gives each kind of trouble its share of %d invoices', (invoices, expected) => {
-    const { strikes, lostAnswers } = planFaults(5, ids.slice(0, invoices), 'all');
-    expect({ strikes: strikes.size, lostAnswers: lostAnswers.size }).toEqual(expected);
+    const { strikes, lostResponses } = planFaults(5, ids.slice(0, invoices), 'all');
+    expect({ strikes: strikes.size, lostResponses: lostResponses.size }).toEqual(expected);
   });
 
   it('strikes every step in small files as well, with one seed or another', () => {

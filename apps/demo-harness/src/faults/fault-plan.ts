@@ -30,7 +30,7 @@ export interface FaultPlan {
   /** What happens to the worker that settles the invoice first. */
   readonly strikes: ReadonlyMap<string, Fault>;
   /** The gateway charges, and its first answer never arrives. */
-  readonly lostAnswers: ReadonlySet<string>;
+  readonly lostResponses: ReadonlySet<string>;
 }
 
 /** Every step is struck twice by a pause and once by a kill. */
@@ -50,7 +50,7 @@ export function planFaults(seed: number, invoiceIds: readonly string[], choice: 
   const kills = choice === 'kill' || choice === 'all' ? draw(KILLS) : [];
   return {
     strikes: new Map([...strikesOf('pause', pauses, random), ...strikesOf('kill', kills, random)]),
-    lostAnswers: new Set(choice === 'all' ? draw(LOST_ANSWERS) : []),
+    lostResponses: new Set(choice === 'all' ? draw(LOST_ANSWERS) : []),
   };
 }
 

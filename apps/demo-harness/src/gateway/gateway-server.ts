@@ -5,9 +5,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { ChargeRequest } from '../../../demo-billing/src/gateway/payout-gateway.js';
 import { parseChargeRequest, toJson } from './charge.js';
-import type { ChargeAnswer, Ledger } from './ledger.js';
+import type { ChargeResponse, Ledger } from './ledger.js';
 
-const STATUS: Readonly<Record<ChargeAnswer['kind'], number>> = {
+const STATUS: Readonly<Record<ChargeResponse['kind'], number>> = {
   charged: 201,
   replayed: 200,
   stale: 409,
@@ -21,7 +21,7 @@ const KEEP_ALIVE_MS = 60_000;
 /**
  * The payment gateway: `POST /charges` moves money, `GET /ledger` tells what was moved, `GET /ledger?after=12&limit=100` one page of it.
  *
- * `loseAnswersOf`: invoices whose first charge is made and never answered, as networks do at times. `takesMs`: how long it
+ * `dropResponsesOf`: invoices whose first charge is made and never answered, as networks do at times. `takesMs`: how long it
  * thinks before it charges.
  */
 export class GatewayServer {
@@ -30,10 +30,10 @@ export class GatewayServer {
 
   constructor(
     private readonly ledger: Ledger,
-    loseAnswersOf: Iterable<string> = [],
+    dropResponsesOf: Iterable<string> = [],
     private readonly takesMs = 0,
   ) {
-    this.#losesAnswerOf = new Set(loseAnswersOf);
+    this.#losesAnswerOf = new Set(dropResponsesOf);
     this.#server = createServer((request, response) => void this.#answer(request, response));
     this.#server.keepAliveTimeout = KEEP_ALIVE_MS;
   }

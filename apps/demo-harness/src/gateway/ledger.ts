@@ -12,7 +12,7 @@ import {
 import type { ChargeRequest } from '../../../demo-billing/src/gateway/payout-gateway.js';
 import { parseChargeRequest, toJson, type Charge, type LedgerReport } from './charge.js';
 
-export type ChargeAnswer =
+export type ChargeResponse =
   | { readonly kind: 'charged' | 'replayed'; readonly charge: Charge }
   /** A newer owner of the invoice was here before. */
   | { readonly kind: 'stale'; readonly highestToken: number }
@@ -22,7 +22,7 @@ export type ChargeAnswer =
 /** One line of the ledger's file: a request, and what came of it. */
 interface Entry {
   readonly request: ChargeRequest;
-  readonly outcome: ChargeAnswer['kind'];
+  readonly outcome: ChargeResponse['kind'];
   readonly chargeId: string | null;
 }
 
@@ -44,7 +44,7 @@ export class Ledger {
   }
 
   /** Checks the token first, then the key; only a call that is neither stale nor a repetition moves money. */
-  charge(request: ChargeRequest): ChargeAnswer {
+  charge(request: ChargeRequest): ChargeResponse {
     const answer = this.#decide(request);
     const chargeId = 'charge' in answer ? answer.charge.chargeId : null;
     this.#write({ request, outcome: answer.kind, chargeId });
@@ -64,7 +64,7 @@ export class Ledger {
     closeSync(this.#file);
   }
 
-  #decide(request: ChargeRequest): ChargeAnswer {
+  #decide(request: ChargeRequest): ChargeResponse {
     const { invoiceId, amountMinor, currency, fencingToken, idempotencyKey } = request;
     const highestToken = this.#highestToken.get(invoiceId);
     if (fencingToken !== undefined && highestToken !== undefined && fencingToken < highestToken) {

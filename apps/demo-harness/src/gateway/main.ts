@@ -1,11 +1,11 @@
-import { followParent, ownSettings, tellParent } from '../processes/child-side.js';
+import { exitWithParent, ownSettings, sendToParent } from '../processes/child-side.js';
 import { GatewayServer } from './gateway-server.js';
 import { Ledger } from './ledger.js';
 
 /** What the gateway process is told at its start. */
 export interface GatewaySettings {
   readonly ledgerFile: string;
-  readonly loseAnswersOf: readonly string[];
+  readonly dropResponsesOf: readonly string[];
   /** How long it thinks before it charges. Default 0. */
   readonly takesMs?: number;
 }
@@ -15,9 +15,9 @@ export type FromGateway =
   | { readonly kind: 'listening'; readonly address: string }
   | { readonly kind: 'unhandled'; readonly message: string };
 
-const tell = (message: FromGateway): Promise<void> => tellParent(message);
+const tell = (message: FromGateway): Promise<void> => sendToParent(message);
 
-followParent((error) => tell({ kind: 'unhandled', message: String(error) }));
-const { ledgerFile, loseAnswersOf, takesMs } = ownSettings<GatewaySettings>();
-const gateway = new GatewayServer(new Ledger(ledgerFile), loseAnswersOf, takesMs);
+exitWithParent((error) => tell({ kind: 'unhandled', message: String(error) }));
+const { ledgerFile, dropResponsesOf, takesMs } = ownSettings<GatewaySettings>();
+const gateway = new GatewayServer(new Ledger(ledgerFile), dropResponsesOf, takesMs);
 await tell({ kind: 'listening', address: await gateway.listen() });

@@ -4,7 +4,7 @@ import { ConsoleLogger } from '@nestjs/common';
 
 import type { AppOptions } from '../application/app-options.js';
 import { billingApplication, silentModule } from '../application/billing-application.js';
-import { followParent, ownSettings, tellParent } from '../processes/child-side.js';
+import { exitWithParent, ownSettings, sendToParent } from '../processes/child-side.js';
 import { UnsafePaymentsModule } from '../unsafe/unsafe-payments.module.js';
 
 /** What a replica is told at its start. */
@@ -24,9 +24,9 @@ export type FromReplica =
 /** sysexits.h: "temporary failure, the user is invited to retry". */
 const EXIT_NOT_STARTED = 75;
 
-const tell = (message: FromReplica): Promise<void> => tellParent(message);
+const tell = (message: FromReplica): Promise<void> => sendToParent(message);
 
-followParent((error) => tell({ kind: 'unhandled', message: String(error) }));
+exitWithParent((error) => tell({ kind: 'unhandled', message: String(error) }));
 try {
   await tell({ kind: 'listening', address: await serve(ownSettings<ReplicaSettings>()) });
 } catch (error) {

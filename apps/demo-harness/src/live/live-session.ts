@@ -15,7 +15,7 @@ import { WorkerPool } from '../run/worker-pool.js';
 import type { WorkerProcess } from '../run/worker-process.js';
 import type { WorkerSettings } from '../worker/boot.js';
 import type { FromWorker } from '../worker/messages.js';
-import type { LaneView, LateCall, RepeatedCall, SessionView, ToldInvoice } from './live-view.js';
+import type { LaneView, LateCall, RepeatedCall, SessionView, InvoiceView } from './live-view.js';
 
 const WORKERS = 4;
 const LATE_CALLS_SHOWN = 4;
@@ -121,7 +121,7 @@ export class LiveSession {
   async metrics(): Promise<(readonly MetricObject[])[]> {
     const signal = AbortSignal.timeout(METRICS_WITHIN_MS);
     const answers = this.#pool.ready.map((worker) => {
-      worker.askForMetrics();
+      worker.requestMetrics();
       return once(this.#measured, worker.name, { signal });
     });
     await Promise.allSettled(answers);
@@ -182,7 +182,7 @@ export class LiveSession {
     this.#late.splice(LATE_CALLS_SHOWN);
   }
 
-  #told(invoiceId: string): ToldInvoice {
+  #told(invoiceId: string): InvoiceView {
     const invoice = this.#invoices.get(invoiceId);
     return { invoiceId, customer: invoice?.customer ?? '', amount: invoice ? formatMoney(invoice) : '' };
   }

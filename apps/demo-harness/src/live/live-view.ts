@@ -5,7 +5,7 @@ import type { BankView } from './bank-view.js';
  */
 
 /** An invoice, as people name it. */
-export interface ToldInvoice {
+export interface InvoiceView {
   readonly invoiceId: string;
   readonly customer: string;
   /** E.g. `12.50 EUR`. */
@@ -18,7 +18,7 @@ export interface LaneView {
   /** The worker that was killed before, in whose place this one works. */
   readonly instead: string | null;
   readonly state: 'starts' | 'idle' | 'waits' | 'holds' | 'paused';
-  readonly invoice: ToldInvoice | null;
+  readonly invoice: InvoiceView | null;
   /** Of its lock. */
   readonly token: number | null;
   /** Somebody has asked to pause it: it happens at the next invoice that it pays. */
@@ -31,7 +31,7 @@ export interface LaneView {
 }
 
 /** A worker has asked for an invoice that was paid before, and got the first receipt. */
-export interface RepeatedCall extends ToldInvoice {
+export interface RepeatedCall extends InvoiceView {
   readonly worker: string;
   /** Who else was at it: had paid it, or had taken over. Null: nobody. */
   readonly other: string | null;
@@ -59,7 +59,7 @@ export interface SessionView {
   readonly charges: number;
   readonly customersChargedTwice: number;
   /** The newest first. */
-  readonly chargedTwice: readonly ToldInvoice[];
+  readonly chargedTwice: readonly InvoiceView[];
   readonly money: readonly MoneyView[];
   readonly lanes: readonly LaneView[];
   /** Messages in the queue. */

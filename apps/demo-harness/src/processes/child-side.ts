@@ -12,7 +12,7 @@ export function ownSettings<Settings>(): Settings {
 }
 
 /** Resolves once the message has left this process: what is done afterwards, the parent expects. */
-export function tellParent(message: object): Promise<void> {
+export function sendToParent(message: object): Promise<void> {
   return new Promise((resolve, reject) => {
     if (!process.send) return reject(new Error('There is no parent process to notify.'));
     process.send(message, undefined, {}, (error) => (error ? reject(error) : resolve()));
@@ -23,7 +23,7 @@ export function tellParent(message: object): Promise<void> {
  * Makes this process live and die with its parent: Ctrl-C at the terminal is the parent's affair, and nothing goes on
  * without it. An error that nobody handled ends the process, after the parent was told.
  */
-export function followParent(tellUnhandled: (error: unknown) => Promise<void>): void {
+export function exitWithParent(tellUnhandled: (error: unknown) => Promise<void>): void {
   process.on('SIGINT', () => undefined);
   process.on('disconnect', () => process.exit(0));
   const fail = (error: unknown): void => {

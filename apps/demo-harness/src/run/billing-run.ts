@@ -47,8 +47,9 @@ export class BillingRun {
     this.#announce('storing');
     const { book, times } = await openBook(storage, this.invoices, this.options.store, WISHED_LEASE_MS);
     const ledgerFile = join(folder, 'ledger.jsonl');
-    const gateway = new GatewayProcess({ ledgerFile, loseAnswersOf: [...this.#plan.lostAnswers] }, (what) =>
-      this.fail(what),
+    const gateway = new GatewayProcess(
+      { ledgerFile, dropResponsesOf: [...this.#plan.lostResponses] },
+      (what) => this.fail(what),
     );
     try {
       const gatewayAddress = await this.#unlessEnded(gateway.listening());

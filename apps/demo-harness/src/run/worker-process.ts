@@ -59,7 +59,7 @@ export class WorkerProcess {
   }
 
   /** Its answer comes as a message, unless it is stopped. */
-  askForMetrics(): void {
+  requestMetrics(): void {
     this.#tell({ kind: 'tell-metrics' });
   }
 

@@ -55,7 +55,11 @@ export class BillingServer {
     const { storage } = store;
     const { book, times } = await openBook(storage, this.invoices, this.options.store, WISHED_LEASE_MS);
     const fail = (what: string): void => this.fail(what);
-    const ledger = { ledgerFile: join(folder, 'ledger.jsonl'), loseAnswersOf: [], takesMs: GATEWAY_TAKES_MS };
+    const ledger = {
+      ledgerFile: join(folder, 'ledger.jsonl'),
+      dropResponsesOf: [],
+      takesMs: GATEWAY_TAKES_MS,
+    };
     const gateway = new GatewayProcess(ledger, fail);
     let show: LiveShow | undefined;
     let office: INestApplication | undefined;

@@ -9,7 +9,7 @@ export interface BareTtlLockOptions {
 }
 
 const POLL_MS = 50;
-const ANSWER_WITHIN_MS = 1_000;
+const RESPONSE_TIMEOUT_MS = 1_000;
 
 /**
  * The lock that many write themselves: SET NX PX, the work, a compare-and-delete. Right in the store, and wrong around
@@ -29,7 +29,7 @@ export class BareTtlLock {
     try {
       return await work();
     } finally {
-      await this.store.release({ key, ownerId, keepForMs: 0 }, ANSWER_WITHIN_MS).catch(() => undefined);
+      await this.store.release({ key, ownerId, keepForMs: 0 }, RESPONSE_TIMEOUT_MS).catch(() => undefined);
     }
   }
 
@@ -37,7 +37,7 @@ export class BareTtlLock {
     const { ttlMs, waitMs } = this.options;
     const givesUpAtMs = performance.now() + waitMs;
     while (performance.now() < givesUpAtMs) {
-      const answer = await this.store.tryAcquire({ key, ownerId, ttlMs }, ANSWER_WITHIN_MS);
+      const answer = await this.store.tryAcquire({ key, ownerId, ttlMs }, RESPONSE_TIMEOUT_MS);
       if (answer.kind === 'granted') return this.onAcquired(answer.token, key);
       await sleep(POLL_MS);
     }

@@ -2,7 +2,7 @@ import 'reflect-metadata';
 
 import { register } from 'prom-client';
 
-import { followParent, ownSettings, tellParent } from '../processes/child-side.js';
+import { exitWithParent, ownSettings, sendToParent } from '../processes/child-side.js';
 import { boot, type Booted, type WorkerSettings } from './boot.js';
 import { FaultPoints } from './fault-points.js';
 import type { FromWorker, ToWorker } from './messages.js';
@@ -11,9 +11,9 @@ import { WorkerDesk } from './worker-desk.js';
 /** sysexits.h: "temporary failure, the user is invited to retry". */
 const EXIT_NOT_STARTED = 75;
 
-const tell = (message: FromWorker): Promise<void> => tellParent(message);
+const tell = (message: FromWorker): Promise<void> => sendToParent(message);
 
-followParent((error) =>
+exitWithParent((error) =>
   tell({ kind: 'unhandled', message: error instanceof Error ? String(error.stack) : String(error) }),
 );
 

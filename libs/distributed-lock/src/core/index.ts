@@ -2,7 +2,7 @@ export type { AmbientSource, AmbientTransactions } from './context/ambient-trans
 export { AsyncContext, contextChain, runOutside } from './context/async-context.js';
 export { Backoff, backoffMs, jittered, type BackoffPolicy } from './runtime/backoff.js';
 export {
-  nextMoment,
+  nextSequenceNumber,
   readInstant,
   systemClock,
   type Clock,
@@ -10,17 +10,17 @@ export {
   type Timer,
 } from './runtime/clock.js';
 export {
-  beginHandOver,
+  beginReceivedTokens,
   contextLeases,
   currentLease,
-  handedOverToken,
-  handedOverTokens,
+  receivedToken,
+  receivedTokens,
   leasesAround,
   requireLease,
   requireToken,
-  withHandedOver,
+  withReceivedTokens,
   type HandedOverToken,
-  type OpenHandOver,
+  type OpenReceivedTokens,
 } from './holds/context.js';
 export {
   didNotRun,
@@ -51,7 +51,7 @@ export {
 } from './runtime/errors.js';
 export {
   LockEventHub,
-  tellQuietly,
+  emitSafely,
   type LockEvent,
   type LockEventListener,
   type LockEventDetails,
@@ -84,7 +84,13 @@ export {
   type LabelledKey,
   type LockKey,
 } from './keys/keys.js';
-export { isLive, LeaseLife, reliableMs, type LeaseOwner, type LeaseState } from './leases/lease-monitor.js';
+export {
+  isLive,
+  LeaseMonitor,
+  reliableMs,
+  type LeaseOwner,
+  type LeaseState,
+} from './leases/lease-monitor.js';
 export type { ReleaseResult } from './holds/hold.js';
 export { Lease, type LocksTogether } from './holds/lease.js';
 export {
@@ -144,7 +150,7 @@ export {
   NoAnswer,
   pause,
   retryBusyAfterMs,
-  unlessAnswered,
+  onResponseTimeout,
   Wait,
   withDeadline,
   withinTime,

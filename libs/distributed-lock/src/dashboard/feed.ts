@@ -21,7 +21,7 @@ const logger = new Logger('LockPage');
 
 const EVERY_MS = 1_000;
 /** After this time without an answer the store is away. */
-const ANSWER_MS = 2_000;
+const RESPONSE_TIMEOUT_MS = 2_000;
 /** Nobody locks this key. */
 const PROBE = 'distributed-lock:page';
 
@@ -60,16 +60,16 @@ export class LockFeed {
 
   async #read(): Promise<Snapshot> {
     const { clock } = this.locks;
-    const askedAtMs = clock.monotonicMs();
+    const sentAtMs = clock.monotonicMs();
     try {
-      const told = await withinTime(clock, ANSWER_MS, () => this.#ask());
+      const told = await withinTime(clock, RESPONSE_TIMEOUT_MS, () => this.#ask());
       const atMs = clock.monotonicMs();
       this.#known = { told, atMs };
       this.#awaySinceMs = undefined;
-      return { ...told, answerMs: atMs - askedAtMs, awayMs: null, ageMs: 0 };
+      return { ...told, answerMs: atMs - sentAtMs, awayMs: null, ageMs: 0 };
     } catch {
       const nowMs = clock.monotonicMs();
-      this.#awaySinceMs ??= askedAtMs;
+      this.#awaySinceMs ??= sentAtMs;
       const { told, atMs } = this.#known ?? { told: this.#toldHere(), atMs: nowMs };
       return { ...told, answerMs: null, awayMs: nowMs - this.#awaySinceMs, ageMs: nowMs - atMs };
     }

@@ -43,7 +43,7 @@ export interface HttpAnswer {
 
 const TCP_KEEP_ALIVE_MS = 10_000;
 /** Far beyond any answer that a lock needs. */
-const LARGEST_ANSWER_BYTES = 4 * 1024 * 1024;
+const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
 
 /**
  * JSON over HTTP, for stores whose servers speak it. Nothing is sent twice: the caller decides whether to try again.
@@ -70,13 +70,13 @@ export class HttpClient {
   /**
    * The answer to a request, read to its end.
    *
-   * `answerSignal` is for a request whose answer matters also when nobody waits for it any more. Then `signal` ends only the wait for a
+   * `responseSignal` is for a request whose answer matters also when nobody waits for it any more. Then `signal` ends only the wait for a
    * connection.
    */
-  async ask(request: HttpRequest, signal: AbortSignal, answerSignal = signal): Promise<HttpAnswer> {
+  async ask(request: HttpRequest, signal: AbortSignal, responseSignal = signal): Promise<HttpAnswer> {
     await this.#freeConnection(signal);
     try {
-      const response = await this.#send(request, answerSignal, {
+      const response = await this.#send(request, responseSignal, {
         agent: request.url.protocol === 'https:' ? this.#https : this.#http,
       });
       const { statusCode: status = 0, headers } = response;
@@ -137,8 +137,8 @@ export async function textOf(response: IncomingMessage): Promise<string> {
   let length = 0;
   for await (const part of response as AsyncIterable<Buffer>) {
     length += part.length;
-    if (length > LARGEST_ANSWER_BYTES)
-      throw new Error(`the response is longer than ${LARGEST_ANSWER_BYTES} bytes`);
+    if (length > MAX_RESPONSE_BYTES)
+      throw new Error(`the response is longer than ${MAX_RESPONSE_BYTES} bytes`);
     parts.push(part);
   }
   return Buffer.concat(parts).toString();

@@ -24,7 +24,7 @@ import { LocalCall, LocalCalls } from './claims/local-calls.js';
 import { RecordLeases, type OwnedRecord, type RunOnceCall } from './claims/owned-record.js';
 import { withExistingRecord } from './compatibility/legacy-records.js';
 import { Purges, type PurgeOptions } from './purging.js';
-import { claimUnanswered, notAdmitted } from './records/idempotency-errors.js';
+import { claimUnconfirmed, notAdmitted } from './records/idempotency-errors.js';
 import {
   IdempotencyListeners,
   STORE_SUBJECT,
@@ -289,13 +289,13 @@ export class IdempotencyService {
   async #answer<T>(call: RunOnceCall<T>, work: IdempotentWork<T>): Promise<T> {
     if (call.identity.former) return this.#answer(await withExistingRecord(call), work);
     const earlierEndings = this.#leases.earlierEndings(call.identity.id);
-    if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnanswered(call, cause)));
+    if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
     const { transactions } = call.store;
     if (transactions && call.options.transactional?.claim === 'inside')
       return execute(call, () => new TransactionWithClaim(call, transactions).run(work));
     const claiming = new Claiming(call);
-    const first = await claiming.askOnce();
-    const outcome = first?.kind === 'done' ? first : await claiming.askUntilDecided(first);
+    const first = await claiming.sendOnce();
+    const outcome = first?.kind === 'done' ? first : await claiming.sendUntilDecided(first);
     if (outcome.kind === 'owned')
       return execute(call, () => new ClaimedWork(call, outcome.record).run(work), outcome.record);
     this.#leases.noteDone(call);

@@ -1,6 +1,6 @@
 import {
   contextLeases,
-  handedOverTokens,
+  receivedTokens,
   type KeyTemplate,
   Lease,
   type LockService,
@@ -99,7 +99,7 @@ export class AdapterFence extends DatabaseFence {
 
   /** The tokens that were handed over to the current call, and match a key. */
   receivedTokens(): readonly PinOwner[] {
-    return handedOverTokens()
+    return receivedTokens()
       .filter(({ key }) => this.#templateOf(key))
       .map(({ key, token }) => ({ key, token, qualifiedKey: this.#tenantKeys.qualify(key) }));
   }

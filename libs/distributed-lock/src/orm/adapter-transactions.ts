@@ -5,14 +5,14 @@ import {
   currentExecution,
   isLive,
   Lease,
-  nextMoment,
+  nextSequenceNumber,
   WarnOnce,
   withinTime,
 } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
 import {
   idleLimitFor,
-  longestSilenceMs,
+  maxIdleMs,
   type PinOwner,
   runPinned,
   USUAL_IDLE_LIMIT_MS,
@@ -147,9 +147,7 @@ export class AdapterTransactions<Tx> {
   }
 
   #limitOf(owners: readonly PinOwner[], otherMs = Infinity): number | undefined {
-    const limits = owners.map((owner) =>
-      owner instanceof Lease ? longestSilenceMs(owner) : USUAL_IDLE_LIMIT_MS,
-    );
+    const limits = owners.map((owner) => (owner instanceof Lease ? maxIdleMs(owner) : USUAL_IDLE_LIMIT_MS));
     const neededMs = Math.min(otherMs, ...limits);
     const replacesTimeout = neededMs === Infinity && this.adapter.liftsTimeout;
     return idleLimitFor(this.idleLimitMs, replacesTimeout ? USUAL_IDLE_LIMIT_MS : neededMs);
@@ -167,7 +165,7 @@ export class AdapterTransactions<Tx> {
     body: (open: OpenTransaction<Tx>) => Promise<T>,
   ): Promise<T> {
     const scope = new TransactionScope(this.protocol.dialect);
-    if (request.hasRecord) scope.recordSince = nextMoment();
+    if (request.hasRecord) scope.recordSince = nextSequenceNumber();
     const stop = currentExecution()?.onTerminate((error) => scope.isActive && scope.fail(error));
     if (stop) scope.end.cleanups.push(stop);
     this.#watchLocks(scope, request);

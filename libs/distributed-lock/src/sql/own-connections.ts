@@ -1,4 +1,4 @@
-import { LockConfigInvalidError, systemClock, withinTime, unlessAnswered } from '../core/index.js';
+import { LockConfigInvalidError, systemClock, withinTime, onResponseTimeout } from '../core/index.js';
 import type { OwnSession, SqlDatabase, SqlPool } from './connection.js';
 import { prepareMysqlSession } from './drivers/index.js';
 import { cut, type ServerConnection } from './server-connection.js';
@@ -12,7 +12,7 @@ export interface OwnConnectionOptions {
 }
 
 /** Dropping a connection costs more than waiting for a server that is only slow. */
-const SHORTEST_PATIENCE_MS = 1_000;
+const MIN_TIMEOUT_MS = 1_000;
 const OPEN_RETRY_MS = 2_000;
 const CREATE_TIMEOUT_MS = 30_000;
 const OPEN_TIMEOUT_MS = 15_000;
@@ -110,7 +110,7 @@ async function inOwnSession<T>(
   const { connection } = session;
   const isReused = usedConnections.has(connection);
   usedConnections.add(connection);
-  const answered = unlessAnswered(Math.max(timeoutMs, SHORTEST_PATIENCE_MS), () => cut(connection));
+  const answered = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => cut(connection));
   try {
     if (remainingMs() < 0) throw new Error('no time was left when there was a connection to the database');
     return await work(session);

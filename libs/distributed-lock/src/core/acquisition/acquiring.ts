@@ -182,7 +182,7 @@ export class StoreLocks {
         throwIfAborted(request); // it is why there is no answer, and the store may be well
         if (answer.kind === 'unanswered')
           this.shared.events.tell(request, () => ({ type: 'acquire-unanswered', cause: answer.cause }));
-        key.lastAnswer = answer;
+        key.lastResponse = answer;
         if (answer.kind === 'busy' && answer.permits !== undefined)
           throw permitsDiffer(request, answer.permits);
         if (policy.remainingMs === 0) throw await this.#refusal(answer, key, policy);
@@ -356,7 +356,7 @@ export class StoreLocks {
     await this.shared.pace.step(WAIT_ENDED); // thousands of waits may end at once
     if (end === 'timed-out')
       throw await this.#refusal(
-        key.answerWithoutAsking(this.shared.clock, policy.attemptTimeoutMs),
+        key.responseWithoutSending(this.shared.clock, policy.attemptTimeoutMs),
         key,
         policy,
       );
@@ -483,7 +483,7 @@ export class StoreLocks {
     const place = request.permits === undefined ? key : this.#besideTheLine(claim);
     const hold = new Hold(request, grant, this.#dependencies, place);
     place.hold = hold;
-    key.lastAnswer = undefined;
+    key.lastResponse = undefined;
     if (this.#waiting.has(policy)) this.past.noteWait(request.key, policy.waitedMs);
     this.shared.events.tellOften(request, () => ({
       type: 'acquired',

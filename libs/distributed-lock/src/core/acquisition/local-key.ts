@@ -34,7 +34,7 @@ export class LocalKey implements LocalTurn {
   pending: PendingClaim | undefined = undefined;
   hold: Hold | undefined = undefined;
   /** Undefined after a grant. */
-  lastAnswer: Busy | Unanswered | undefined = undefined;
+  lastResponse: Busy | Unanswered | undefined = undefined;
   /** Calls that wait for the key in this process, and since when there has been one. */
   waiters = 0;
   awaitedSinceMs = 0;
@@ -72,11 +72,11 @@ export class LocalKey implements LocalTurn {
    *
    * @param answerWithinMs how long that caller would have waited for an answer
    */
-  answerWithoutAsking(clock: Clock, answerWithinMs: number): Busy | Unanswered {
+  responseWithoutSending(clock: Clock, answerWithinMs: number): Busy | Unanswered {
     if (this.hold) return { kind: 'busy', retryAfterMs: this.hold.remainingMs || null };
     const sentAt = this.pending?.sentAt;
     const silentMs = sentAt ? clock.monotonicMs() - sentAt.monotonicMs : 0;
     if (silentMs >= answerWithinMs) return { kind: 'unanswered', cause: new NoAnswer(silentMs) };
-    return this.lastAnswer ?? { kind: 'busy', retryAfterMs: null };
+    return this.lastResponse ?? { kind: 'busy', retryAfterMs: null };
   }
 }

@@ -1,7 +1,7 @@
 /* Locks that outlast their call because a transaction has used them, and how a later call of that transaction resumes one. See ADR 28. */
 import type { Hold } from '../holds/lease.js';
 import { isLive } from '../leases/lease-monitor.js';
-import { type Clock, nextMoment } from '../runtime/clock.js';
+import { type Clock, nextSequenceNumber } from '../runtime/clock.js';
 import type { LockRequest, TimeoutAdvice } from './acquire-policy.js';
 
 /** Ends the wait of a call that may now resume the lock. */
@@ -122,7 +122,7 @@ export class RetainedLocks {
   }
 
   retain(hold: Hold): void {
-    if (this.since === Infinity) this.since = nextMoment();
+    if (this.since === Infinity) this.since = nextSequenceNumber();
     this.#holds.set(nameOf(hold), hold);
     (hold.retainedBy ??= new Set()).add(this);
   }
@@ -134,7 +134,7 @@ export class RetainedLocks {
     const hold = this.#idleHold(name);
     if (!hold) return;
     if (!this.#idle.has(hold))
-      this.#callEnds.set(hold, [this.#callEnds.get(hold)?.at(-1) ?? 0, nextMoment()]);
+      this.#callEnds.set(hold, [this.#callEnds.get(hold)?.at(-1) ?? 0, nextSequenceNumber()]);
     this.#idle.add(hold);
     next?.abort(RESUMABLE);
   }
@@ -174,7 +174,7 @@ export function resume(hold: Hold, { request, candidates }: PendingCall): Hold {
   const unconfirmed = new Set(from);
   for (const { locks, evidence } of candidates) if (evidence === 'passed') unconfirmed.delete(locks);
   for (const retainer of from) retainer.noteResumed(hold);
-  return hold.resume({ at: nextMoment(), from, unconfirmed, waitMs: request.timing.waitMs });
+  return hold.resume({ at: nextSequenceNumber(), from, unconfirmed, waitMs: request.timing.waitMs });
 }
 
 /** True if the lock is still held, and no body runs under it. */

@@ -5,7 +5,7 @@ import { withinTime } from '../runtime/wait.js';
 import type { LockStore } from '../store/store.js';
 import type { LockOverview } from './lock-views.js';
 import { ACTIVITY_RETENTION_MS, type ActivityLog } from './recent-activity.js';
-import { LEAST_KEPT_MS, type Report } from './reports.js';
+import { MIN_RETENTION_MS, type Report } from './reports.js';
 
 /*
  * The store knows the holder of a key. It does not know the waiters, and listing keys takes a full scan. So
@@ -80,10 +80,10 @@ export class Reporter {
     this.past.isDirty = false;
     const longestMs = Math.max(0, ...overview.held.map(({ remainingMs }) => remainingMs));
     const waits = standbyWaits(overview);
-    const validMs = waits === undefined ? undefined : STANDBY_REPORT_MS + LEAST_KEPT_MS;
+    const validMs = waits === undefined ? undefined : STANDBY_REPORT_MS + MIN_RETENTION_MS;
     this.#standby = undefined;
     const report = { id, text: JSON.stringify({ ...overview, validMs, ...(past && { past, space }) }) };
-    const keepForMs = Math.max(validMs ?? LEAST_KEPT_MS, longestMs, past ? ACTIVITY_RETENTION_MS : 0);
+    const keepForMs = Math.max(validMs ?? MIN_RETENTION_MS, longestMs, past ? ACTIVITY_RETENTION_MS : 0);
     try {
       await withinTime(this.clock, POST_TIMEOUT_MS, async () =>
         this.store.board?.post({ ...report, keepForMs }, POST_TIMEOUT_MS),
@@ -100,7 +100,7 @@ export class Reporter {
 
 /** Identifies the waits of a process that holds nothing and has only long waits. Otherwise undefined. */
 function standbyWaits({ held, waiting }: LockOverview): string | undefined {
-  if (held.length > 0 || waiting.some(({ waitedMs }) => waitedMs < LEAST_KEPT_MS)) return undefined;
+  if (held.length > 0 || waiting.some(({ waitedMs }) => waitedMs < MIN_RETENTION_MS)) return undefined;
   return (
     waiting
       .map(({ qualifiedKey, calls }) => `${calls} ${qualifiedKey}`)

@@ -15,7 +15,7 @@ export interface Report extends LockOverview {
 }
 
 /** A report stays until the next one is surely there, and until the locks in it have ended. */
-export const LEAST_KEPT_MS = 5_000;
+export const MIN_RETENTION_MS = 5_000;
 
 /** Merges all reports, adjusted for their age. Activity is limited to one namespace. */
 export async function readReports(
@@ -25,10 +25,10 @@ export async function readReports(
 ): Promise<ClusterSnapshot | null> {
   if (!store.board) return null;
   const reports = (await store.board.read(timeoutMs)).map(({ text, ageMs }) => {
-    const { past, space, unlisted = 0, validMs = LEAST_KEPT_MS, ...overview } = JSON.parse(text) as Report;
+    const { past, space, unlisted = 0, validMs = MIN_RETENTION_MS, ...overview } = JSON.parse(text) as Report;
     return {
       ...older(overview, ageMs, validMs),
-      unlisted: ageMs > LEAST_KEPT_MS ? 0 : unlisted,
+      unlisted: ageMs > MIN_RETENTION_MS ? 0 : unlisted,
       past: past && space === namespace ? [ageActivity(past, ageMs)] : [],
     };
   });

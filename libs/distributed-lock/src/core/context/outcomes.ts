@@ -1,4 +1,4 @@
-import { nextMoment } from '../runtime/clock.js';
+import { nextSequenceNumber } from '../runtime/clock.js';
 import { didNotRun, hasCode, isLockError, type LeaseLostError } from '../runtime/errors.js';
 import { contextChain } from './async-context.js';
 import { Execution } from './execution.js';
@@ -67,7 +67,7 @@ export class Body extends Execution {
   override async run<T>(work: () => Promise<T> | T): Promise<T> {
     try {
       const result = super.run(work);
-      this.#yieldedAt = nextMoment();
+      this.#yieldedAt = nextSequenceNumber();
       return await result;
     } catch (error) {
       if (this.#hadNoEffect(error)) throw error;

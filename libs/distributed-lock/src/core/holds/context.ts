@@ -107,14 +107,14 @@ export interface HandedOverToken {
 }
 
 /** Work that finds handed-over tokens in its context. It may consist of several functions, like the steps of a stream. */
-export interface OpenHandOver {
+export interface OpenReceivedTokens {
   run<T>(work: () => T): T;
   /** From now on, code that the work has left running does not find the tokens any more. */
   end(): void;
 }
 
-/** What stands in the context for an {@link OpenHandOver}. */
-class HandOver {
+/** What stands in the context for an {@link OpenReceivedTokens}. */
+class ReceivedTokenScope {
   over = false;
 
   constructor(readonly tokens: readonly HandedOverToken[]) {}
@@ -125,9 +125,9 @@ class HandOver {
  *
  * @throws {FencedOutError} this code already has another token for one of the keys
  */
-export function beginHandOver(tokens: readonly HandedOverToken[]): OpenHandOver {
-  for (const one of tokens) requireAgreement(one, handedOverToken(one.key), 'not-started');
-  const handOver = new HandOver(tokens);
+export function beginReceivedTokens(tokens: readonly HandedOverToken[]): OpenReceivedTokens {
+  for (const one of tokens) requireAgreement(one, receivedToken(one.key), 'not-started');
+  const handOver = new ReceivedTokenScope(tokens);
   return {
     run: (work) => contextChain.run(handOver, work),
     end: () => void (handOver.over = true),
@@ -137,13 +137,13 @@ export function beginHandOver(tokens: readonly HandedOverToken[]): OpenHandOver 
 /**
  * Runs `work`, which finds these tokens in its context.
  *
- * @throws as {@link beginHandOver}; `work` did not run
+ * @throws as {@link beginReceivedTokens}; `work` did not run
  */
-export async function withHandedOver<T>(
+export async function withReceivedTokens<T>(
   tokens: readonly HandedOverToken[],
   work: () => Promise<T> | T,
 ): Promise<T> {
-  const handOver = beginHandOver(tokens);
+  const handOver = beginReceivedTokens(tokens);
   try {
     return await handOver.run(work);
   } finally {
@@ -152,15 +152,15 @@ export async function withHandedOver<T>(
 }
 
 /** The tokens that were handed over to this code. If there are several for one key, it is the innermost one. */
-export function handedOverTokens(): readonly HandedOverToken[] {
+export function receivedTokens(): readonly HandedOverToken[] {
   const tokens = new Map<string, HandedOverToken>();
   for (const part of contextChain.parts)
     for (const one of tokensOf(part)) if (!tokens.has(one.key)) tokens.set(one.key, one);
   return [...tokens.values()];
 }
 
-export function handedOverToken(key: string): HandedOverToken | undefined {
-  return handedOverTokens().find((one) => one.key === key);
+export function receivedToken(key: string): HandedOverToken | undefined {
+  return receivedTokens().find((one) => one.key === key);
 }
 
 /**
@@ -173,10 +173,10 @@ export function handedOverToken(key: string): HandedOverToken | undefined {
  * @throws {FencedOutError} the lock that is held here has another token than the one that was handed over
  */
 export function requireToken(key?: string): HandedOverToken {
-  const given = key === undefined ? givenInnermost() : handedOverToken(key);
+  const given = key === undefined ? givenInnermost() : receivedToken(key);
   const held = given ? currentLease(given.key) : requireLease(key);
   if (!held) return given as HandedOverToken;
-  requireAgreement(held, given ?? handedOverToken(held.key));
+  requireAgreement(held, given ?? receivedToken(held.key));
   return held;
 }
 
@@ -187,9 +187,9 @@ function givenInnermost(): HandedOverToken | undefined {
   return tokens[0];
 }
 
-/** Another copy of this package may have put them there, so `instanceof HandOver` would not find them all. */
+/** Another copy of this package may have put them there, so `instanceof ReceivedTokenScope` would not find them all. */
 function tokensOf(part: { readonly over: boolean } | undefined): readonly HandedOverToken[] {
-  return part && !part.over && 'tokens' in part ? (part as HandOver).tokens : [];
+  return part && !part.over && 'tokens' in part ? (part as ReceivedTokenScope).tokens : [];
 }
 
 /** @throws {FencedOutError} there are two tokens for one key: one of them is old, and nobody here knows which */

@@ -57,7 +57,7 @@ export interface Retainer<Hold> {
 
 /** How a body got a lock that it did not acquire. */
 export interface Resumption<Hold> {
-  /** See `nextMoment()`. */
+  /** See `nextSequenceNumber()`. */
   readonly at: number;
   /** The transactions that retained the lock then. */
   readonly from: readonly Retainer<Hold>[];

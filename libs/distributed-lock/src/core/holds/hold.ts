@@ -2,13 +2,13 @@ import { runOutside } from '../context/async-context.js';
 import { currentExecution, Execution } from '../context/execution.js';
 import { resultUnderLock, type WorkResult } from '../context/outcomes.js';
 import { callingRequest } from '../context/request-scope.js';
-import { isLive, LeaseLife, type LeaseOwner, type LeaseState } from '../leases/lease-monitor.js';
-import { nextMoment, type Clock } from '../runtime/clock.js';
+import { isLive, LeaseMonitor, type LeaseOwner, type LeaseState } from '../leases/lease-monitor.js';
+import { nextSequenceNumber, type Clock } from '../runtime/clock.js';
 import {
   leaseLost,
   leaseReleased,
   leaseUncertain,
-  releaseUnanswered,
+  releaseUnconfirmed,
   type LeaseLostError,
   type LockNotHeldError,
   type LossReason,
@@ -50,8 +50,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   /** Identifies an owner of the key. It is a fencing token only for exclusive locks. */
   readonly token: number;
   readonly permits: number | undefined;
-  /** See {@link nextMoment}. Shows whether a transaction began before the lock was acquired. */
-  readonly takenAt = nextMoment();
+  /** See {@link nextSequenceNumber}. Shows whether a transaction began before the lock was acquired. */
+  readonly takenAt = nextSequenceNumber();
   /** The lease of the call that acquired the lock. */
   readonly lease: L;
   /** Undefined if no other key was locked together with this one. */
@@ -69,7 +69,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   readonly #graceOver: AbortSignal;
   readonly #releasedBy: HoldOptions['releasedBy'];
   readonly #minHoldMs: number;
-  readonly #life: LeaseLife;
+  readonly #life: LeaseMonitor;
   #longHoldMs: number;
   #aborter: AbortController | undefined;
   #releasing: Promise<ReleaseResult | Error> | undefined;
@@ -102,7 +102,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     const { ttlMs, maxHoldMs } = timing;
     this.#graceOver = dependencies.lifecycle.graceOver;
     if (currentExecution()) this.#execution = this.#newExecution(ttlMs);
-    this.#life = new LeaseLife(dependencies.renewals, { sentAt, ttlMs, maxHoldMs }, this);
+    this.#life = new LeaseMonitor(dependencies.renewals, { sentAt, ttlMs, maxHoldMs }, this);
   }
 
   protected abstract createLease(): L;
@@ -308,7 +308,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     // The machine may have slept past the deadline, and only the store could rule out another owner.
     if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';
     this.#emit(() => ({ type: 'release-unanswered', token: this.token, cause }));
-    return releaseUnanswered(this, this.#life.longestTtlMs, cause);
+    return releaseUnconfirmed(this, this.#life.longestTtlMs, cause);
   }
 
   /** All work under this lock has ended. */

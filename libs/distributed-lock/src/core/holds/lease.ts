@@ -16,7 +16,7 @@ import { leasesOn } from './lease-lists.js';
  *
  * - `Lease` is what the user gets. Nested calls that were passed a lease get one each.
  * - `Hold` is what all these leases share: one grant of the store, with the work that runs under it. See hold.ts.
- * - `LeaseLife`, in a file of its own, knows whether the grant can still be relied on.
+ * - `LeaseMonitor`, in a file of its own, knows whether the grant can still be relied on.
  */
 
 const BRAND = Symbol.for('nestjs-distributed-lock/lease');

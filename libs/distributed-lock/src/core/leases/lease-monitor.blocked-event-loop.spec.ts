@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { connect, createServer, type Server, type Socket } from 'node:net';
 
 import { systemClock } from '../runtime/clock.js';
-import { unlessAnswered, withinTime } from '../runtime/wait.js';
+import { onResponseTimeout, withinTime } from '../runtime/wait.js';
 
 const LIMIT_MS = 20;
 
@@ -52,7 +52,7 @@ describe('an answer that comes while the process is busy', () => {
   it('keeps the connection that it comes on', async () => {
     const giveUp = jest.fn();
     const { answer } = await inLastPhase(() => {
-      const answered = unlessAnswered(LIMIT_MS, giveUp);
+      const answered = onResponseTimeout(LIMIT_MS, giveUp);
       const answer = ask().finally(answered);
       keepBusy();
       return { answer };
@@ -66,6 +66,6 @@ describe('an answer that comes while the process is busy', () => {
     await expect(withinTime(systemClock, LIMIT_MS, () => once(asking, 'data'))).rejects.toThrow(
       'no response',
     );
-    await new Promise<void>((resolve) => unlessAnswered(LIMIT_MS, resolve));
+    await new Promise<void>((resolve) => onResponseTimeout(LIMIT_MS, resolve));
   });
 });

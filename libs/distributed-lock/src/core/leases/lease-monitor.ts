@@ -2,7 +2,7 @@ import { runOutside } from '../context/async-context.js';
 import { jittered } from '../runtime/backoff.js';
 import { readInstant, type Instant, type Timer } from '../runtime/clock.js';
 import type { UncertaintyReason, LossReason } from '../runtime/errors.js';
-import { tellQuietly } from '../runtime/events.js';
+import { emitSafely } from '../runtime/events.js';
 import type { Claim, RenewalAnswer } from '../store/store.js';
 import type { Renewable, Renewals } from './renewals.js';
 
@@ -58,7 +58,7 @@ export interface LeaseOwner {
  * enough to notice that: none fires while the event loop is blocked or the process is stopped. So everybody who wants to know the state
  * calls {@link check}.
  */
-export class LeaseLife implements Renewable {
+export class LeaseMonitor implements Renewable {
   /** Monotonic time at which the next renewal has to be sent. */
   renewalDueAtMs: number;
   readonly maxHoldMs: number;
@@ -202,7 +202,7 @@ export class LeaseLife implements Renewable {
     this.owner.stateChanged(state);
     for (const listener of [...(this.#listeners ?? [])]) {
       if (this.#state !== state) return; // a listener has changed the state again, and all were told of the new one
-      tellQuietly(listener, state);
+      emitSafely(listener, state);
     }
   }
 

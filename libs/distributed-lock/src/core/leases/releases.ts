@@ -12,7 +12,7 @@ export interface ReleaseTarget<Request, Answer> {
   release(request: Request, timeoutMs: number): Promise<Answer>;
 }
 
-export interface GiveBackOptions<Answer> {
+export interface ReleaseAttemptOptions<Answer> {
   /** How long to go on asking. Default: the ttl, because the lease has ended by itself then. */
   readonly forMs?: number;
   /** Called with the store's answer, if there ever is one. */
@@ -88,7 +88,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     store: ReleaseTarget<Request, Answer>,
     request: Request,
     ttlMs: number,
-    { forMs = ttlMs, onAnswer, underWay }: GiveBackOptions<Answer> = {},
+    { forMs = ttlMs, onAnswer, underWay }: ReleaseAttemptOptions<Answer> = {},
   ): void {
     if (this.#giveUp.signal.aborted) return;
     const again = (): void => this.giveBack(store, request, ttlMs, { forMs });

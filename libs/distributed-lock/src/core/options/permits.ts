@@ -24,7 +24,7 @@ export function requirePermits(permits: number, { kind, offersPermits }: LockSto
   );
 }
 
-interface AskedKey {
+interface RequestedKey {
   readonly key: string;
   readonly store: string;
   readonly permits: number | undefined;
@@ -36,7 +36,7 @@ interface AskedKey {
  * @param theirs null: they have it as a lock
  */
 export function permitsDiffer(
-  { key, store, permits }: AskedKey,
+  { key, store, permits }: RequestedKey,
   theirs: number | null | undefined,
 ): LockConfigInvalidError {
   return new LockConfigInvalidError(
@@ -51,7 +51,7 @@ function inWords(permits: number | null | undefined): string {
 }
 
 /** The error for code that wants to protect its writes with the token of a permit. */
-export function hasNoToken({ key, store }: Pick<AskedKey, 'key' | 'store'>): LockConfigInvalidError {
+export function hasNoToken({ key, store }: Pick<RequestedKey, 'key' | 'store'>): LockConfigInvalidError {
   return new LockConfigInvalidError(
     `A permit of "${key}" has no fencing token: several calls hold one concurrently, and none of them is stale. ` +
       'To protect what you write, take a lock on it as well, under a key of its own.',

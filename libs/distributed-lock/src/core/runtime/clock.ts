@@ -47,7 +47,7 @@ export const systemClock: Clock = {
 const moments = (globalSlot<{ last: number }>('sequence').value ??= { last: 0 });
 
 /** A number that is larger than all before it in this process. It tells which of two things came first. */
-export function nextMoment(): number {
+export function nextSequenceNumber(): number {
   return (moments.last += 1);
 }
 

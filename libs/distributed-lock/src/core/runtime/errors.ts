@@ -1,4 +1,4 @@
-import { nextMoment } from './clock.js';
+import { nextSequenceNumber } from './clock.js';
 import { printable } from './printable.js';
 import { errorFieldsOf } from './remote-errors.js';
 
@@ -111,7 +111,7 @@ export abstract class LockError extends Error {
   readonly waitedMs?: number;
   readonly heldMs?: number;
   readonly outcome: Outcome;
-  readonly #createdAt = nextMoment();
+  readonly #createdAt = nextSequenceNumber();
 
   constructor(message: string, details: LockErrorDetails = {}, outcome: Outcome = new.target.usualOutcome) {
     super(printable(message), details.cause === undefined ? undefined : { cause: details.cause });
@@ -138,7 +138,7 @@ export abstract class LockError extends Error {
     return Object.assign(this, { outcome });
   }
 
-  /** @internal See `nextMoment()`. */
+  /** @internal See `nextSequenceNumber()`. */
   predates(moment: number): boolean {
     return this.#createdAt < moment;
   }
@@ -487,7 +487,7 @@ export function endedTooEarly(lease: LeaseFacts, cause: unknown): StoreUnavailab
   );
 }
 
-export function releaseUnanswered(lease: LeaseFacts, ttlMs: number, cause: unknown): StoreUnavailableError {
+export function releaseUnconfirmed(lease: LeaseFacts, ttlMs: number, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
     `Store "${lease.store}" did not respond when lock "${lease.key}" was released. The work is done. ` +
       `The key is free again within ${ttlMs} ms.`,

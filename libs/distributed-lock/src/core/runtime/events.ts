@@ -166,7 +166,7 @@ export class LockEventHub {
   tellOften(subject: LockSubject, happening: () => LockEventDetails): void {
     if (this.#listeners.size === 0) return;
     const event = eventOf(subject, happening());
-    for (const listener of [...this.#listeners]) tellQuietly(listener, event);
+    for (const listener of [...this.#listeners]) emitSafely(listener, event);
   }
 
   /** As {@link emit}. */
@@ -175,7 +175,7 @@ export class LockEventHub {
   }
 
   emit(event: LockEvent): void {
-    for (const listener of [...this.#listeners, ...this.#ofTheRare]) tellQuietly(listener, event);
+    for (const listener of [...this.#listeners, ...this.#ofTheRare]) emitSafely(listener, event);
   }
 }
 
@@ -195,7 +195,7 @@ function eventOf({ key, template, store, tenant }: LockSubject, happening: LockE
 }
 
 /** Calls a listener, and drops whatever it throws or rejects with. */
-export function tellQuietly<T>(listener: (news: T) => unknown, news: T): void {
+export function emitSafely<T>(listener: (news: T) => unknown, news: T): void {
   try {
     const result = listener(news);
     if (typeof result === 'object') Promise.resolve(result).catch(() => undefined);

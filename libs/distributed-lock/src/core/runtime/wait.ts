@@ -47,7 +47,7 @@ export function withinTime<Answer, Result = Answer>(
       }
     };
     const giveUp = (): void => settle(recover, new NoAnswer(timeoutMs));
-    // The command is on its way by now, so the timer delays nobody. For the next turn, see unlessAnswered().
+    // The command is on its way by now, so the timer delays nobody. For the next turn, see onResponseTimeout().
     const limit = new Wait(clock, { timeoutMs, signals }, (end) => {
       if (end === 'timed-out') nextTurn(giveUp);
       else if (end === 'aborted') giveUp();
@@ -70,7 +70,7 @@ export function withinTime<Answer, Result = Answer>(
  * Calls `giveUp` after `timeoutMs`, unless the function that this returns was called before: there is an answer. The answer need not be read
  * yet. If the process was stopped or busy, Node runs the timer first, and then reads what has come meanwhile.
  */
-export function unlessAnswered(timeoutMs: number, giveUp: () => void): () => void {
+export function onResponseTimeout(timeoutMs: number, giveUp: () => void): () => void {
   let isAnswered = false;
   const timer = systemClock.schedule(timeoutMs, () => nextTurn(() => isAnswered || giveUp()));
   timer.unref?.(); // the connection on which the answer comes keeps the process alive
@@ -109,7 +109,7 @@ export async function withDeadline<T>(
   work: (signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
   const deadline = new AbortController();
-  const answered = unlessAnswered(timeoutMs, () => deadline.abort());
+  const answered = onResponseTimeout(timeoutMs, () => deadline.abort());
   try {
     return await work(deadline.signal);
   } catch (error) {

@@ -7,9 +7,9 @@ import {
   type LossReason,
   type OuterTransaction,
 } from '../../core/index.js';
-import type { EndingAnswer, OwnedRecord, RunOnceCall } from '../claims/owned-record.js';
+import type { SettleOutcome, OwnedRecord, RunOnceCall } from '../claims/owned-record.js';
 import { AttemptBody } from '../compatibility/deprecated.js';
-import { commitUnanswered, leaseLost, notAdmitted, outcomeUnknown } from '../records/idempotency-errors.js';
+import { commitUnconfirmed, leaseLost, notAdmitted, outcomeUnknown } from '../records/idempotency-errors.js';
 import type {
   Attempt,
   CrashVerdict,
@@ -182,21 +182,21 @@ export class ClaimedWork<T> {
     if (answer === 'refused' && (this.#hasBegun || hasCode(error, 'IDEMPOTENCY_LEASE_LOST')))
       return this.#recordedAnswer(() => record.lossError({ cause: error }));
     if (answer === 'unanswered' && this.#mayBeCommitted)
-      return this.#recordedAnswer(() => commitUnanswered(call, error));
+      return this.#recordedAnswer(() => commitUnconfirmed(call, error));
     if (ending.kind === 'done' && this.#mayBeCommitted) return this.#answerUnlessFailed(error);
     throw error;
   }
 
-  async #endFailed(ending: RecordEnding, cause: unknown): Promise<EndingAnswer> {
+  async #endFailed(ending: RecordEnding, cause: unknown): Promise<SettleOutcome> {
     const answer = await this.record.end(ending);
-    tellFailed(this.call, this.record, ending, cause);
+    emitFailed(this.call, this.record, ending, cause);
     return answer;
   }
 
   /** The record is done, and it was us. Either it has this error, or a COMMIT without an answer was carried out, and it has the result. */
   async #answerUnlessFailed(error: unknown): Promise<T> {
     const result = await this.#recordedResult();
-    if (!result) throw commitUnanswered(this.call, error);
+    if (!result) throw commitUnconfirmed(this.call, error);
     if (result.outcome === 'error') throw error;
     return replay(this.call, result);
   }
@@ -299,7 +299,7 @@ export function abandoned<T>({ options }: RunOnceCall<T>): RecordEnding {
   return { kind: 'abandoned', keepMs: options.unknownRetentionMs };
 }
 
-export function tellFailed<T>(
+export function emitFailed<T>(
   { tell }: RunOnceCall<T>,
   { attempt }: Pick<Attempt, 'attempt'>,
   { kind }: RecordEnding,

@@ -13,7 +13,7 @@ import {
   type Instant,
 } from '../../core/index.js';
 import { OwnedRecord, type RunOnceCall } from '../claims/owned-record.js';
-import { claimUnanswered, notAdmitted } from '../records/idempotency-errors.js';
+import { claimUnconfirmed, notAdmitted } from '../records/idempotency-errors.js';
 import type {
   ClaimAnswer,
   Claimed,
@@ -53,7 +53,7 @@ export class Claiming {
    *
    * @throws {StoreUnavailableError}
    */
-  askOnce(): Promise<ClaimAnswer | undefined> {
+  sendOnce(): Promise<ClaimAnswer | undefined> {
     const { clock, options, leases, graceOver } = this.call;
     this.#ownerId = newOwnerId();
     this.#answer = undefined;
@@ -81,15 +81,15 @@ export class Claiming {
    * @param first the answer to the first claim
    * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError | StoreUnavailableError}
    */
-  askUntilDecided(first: ClaimAnswer | undefined): Promise<ClaimOutcome> {
+  sendUntilDecided(first: ClaimAnswer | undefined): Promise<ClaimOutcome> {
     const { call } = this;
     return claimUntilDecided<ClaimOutcome>(call, this.#checked(first), {
-      claim: async () => this.#checked(await this.askOnce()),
+      claim: async () => this.#checked(await this.sendOnce()),
       waitForOwner: () => endsWithin(call, call.options.waitMs - this.waitedMs),
       waitedMs: () => this.waitedMs,
       outcomeOf: (decision) => {
         if (decision.kind === 'done') return decision;
-        tellClaimed(call, decision);
+        emitClaimed(call, decision);
         return { kind: 'owned', record: new OwnedRecord(call, this.#ownerId, decision, this.#sentAt) };
       },
     });
@@ -110,11 +110,11 @@ export class Claiming {
     if (isLockError(cause)) return cause;
     if (!this.#wasSent && call.graceOver.aborted) return notAdmitted(call);
     call.tell({ type: 'store-unanswered', step: 'claim', cause });
-    if (!this.#wasSent || wasUnsent(cause)) return claimUnanswered(call, cause);
+    if (!this.#wasSent || wasUnsent(cause)) return claimUnconfirmed(call, cause);
     const ending = { kind: 'freed', countsAttempt: false, keepMs: call.options.keepMs } as const;
     const underWay = cause instanceof NoAnswer ? this.#answer : undefined;
     void call.leases.giveBack(call, this.#ownerId, ending, underWay);
-    return claimUnanswered(call, cause);
+    return claimUnconfirmed(call, cause);
   }
 }
 
@@ -156,7 +156,7 @@ export function claimBy(ownerId: string, { identity, options }: RunOnceCall): Re
   return { id, ownerId, fingerprint, leaseMs, keepMs, takeOver, maxAttempts, label };
 }
 
-export function tellClaimed({ tell, local }: RunOnceCall, claimed: Claimed): void {
+export function emitClaimed({ tell, local }: RunOnceCall, claimed: Claimed): void {
   local.hasClaimed = true;
   const { attempt, fence, takenOver, changedRequest } = claimed;
   tell({ type: 'claimed', attempt, fence, takenOver, ...(changedRequest && { changedRequest }) });

@@ -109,7 +109,7 @@ async function decrypted(encryption: ResultEncryption, body: string, recordId: s
 }
 
 /** The client waits meanwhile. If the store takes longer, the record stays as it is. */
-const PATIENCE_MS = 2_000;
+const TIMEOUT_MS = 2_000;
 
 /**
  * Replaces the result in a record that is done with the answer that the client got.
@@ -117,7 +117,7 @@ const PATIENCE_MS = 2_000;
  * Over HTTP that is known only when interceptors and serializers have run. The record was completed before, so that a crash in between does
  * not run the work again.
  */
-export class FinalAnswers {
+export class FinalResults {
   readonly #defaults: Required<IdempotencyDefaults>;
 
   constructor(
@@ -151,8 +151,8 @@ export class FinalAnswers {
     const { id, ownerId } = attempt as RecordOwner; // Every attempt has both. The public type does not show them.
     const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
     const { result } = await keepResult(id, outcome, answer, rules);
-    const told = await withinTime(clock, PATIENCE_MS, () =>
-      store.settle(id, ownerId, { kind: 'answered', result }, PATIENCE_MS),
+    const told = await withinTime(clock, TIMEOUT_MS, () =>
+      store.settle(id, ownerId, { kind: 'answered', result }, TIMEOUT_MS),
     );
     if (told !== 'settled') throw new Error('the record of this call is not complete yet, or is gone');
   }

@@ -11,8 +11,8 @@ import {
 import { ClaimedAttempt } from '../claims/claimed-attempt.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
 import {
-  claimUnanswered,
-  commitUnanswered,
+  claimUnconfirmed,
+  commitUnconfirmed,
   keyReused,
   leaseLost,
   outcomeUnknown,
@@ -27,8 +27,8 @@ import {
   type StoredResult,
 } from '../records/idempotency-store.js';
 import { claimUntilDecided } from './claim-loop.js';
-import { abandoned, crashVerdict, doneWith, failedWith, runBody, tellFailed } from './claimed-work.js';
-import { checkedAnswer, CLAIM_BACKOFF, claimBy, pausedBefore, readRecord, tellClaimed } from './claiming.js';
+import { abandoned, crashVerdict, doneWith, failedWith, runBody, emitFailed } from './claimed-work.js';
+import { checkedAnswer, CLAIM_BACKOFF, claimBy, pausedBefore, readRecord, emitClaimed } from './claiming.js';
 import { matchesRequest, sendClaim } from './record-matching.js';
 import { replay } from './results.js';
 
@@ -71,7 +71,7 @@ export class TransactionWithClaim<T> {
       return await readRecord(this.call);
     } catch (cause) {
       this.call.tell({ type: 'store-unanswered', step: 'claim', cause });
-      throw claimUnanswered(this.call, cause);
+      throw claimUnconfirmed(this.call, cause);
     }
   }
 
@@ -103,14 +103,14 @@ export class TransactionWithClaim<T> {
       const answer = await sendClaim(call, claim, commandTimeoutMs(call.options.leaseMs), (one) =>
         this.transactions.claimWithin(one, call.options.transactional?.isolation, (claimed, manager) => {
           this.#attempt = new UnleasedAttempt(call, claim.ownerId, claimed, manager);
-          tellClaimed(call, claimed);
+          emitClaimed(call, claimed);
           return this.#attempt.run(work);
         }),
       );
       return checkedAnswer(answer);
     } catch (error) {
       if (this.#attempt) return this.#recordFailure(this.#attempt, error);
-      throw isLockError(error) ? error : claimUnanswered(call, error);
+      throw isLockError(error) ? error : claimUnconfirmed(call, error);
     }
   }
 
@@ -142,9 +142,9 @@ export class TransactionWithClaim<T> {
     } catch (cause) {
       call.tell({ type: 'store-unanswered', step: 'settle', cause });
       void leases.giveBack(call, ownerId, ending, cause instanceof NoAnswer ? claiming : undefined);
-      if (attempt.mayBeCommitted) throw commitUnanswered(call, error);
+      if (attempt.mayBeCommitted) throw commitUnconfirmed(call, error);
     }
-    tellFailed(call, attempt, ending, error);
+    emitFailed(call, attempt, ending, error);
     throw error;
   }
 

@@ -1,6 +1,6 @@
 import {
   commandTimeoutMs,
-  LeaseLife,
+  LeaseMonitor,
   Releases,
   Renewals,
   runOutside,
@@ -50,7 +50,7 @@ export interface RunOnceCall<T = unknown> {
 export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwner {
   /** Set when the transaction of the work has begun. */
   manager: unknown;
-  readonly #lease: LeaseLife;
+  readonly #lease: LeaseMonitor;
   /** Made when somebody asks for the signal, which is rare. */
   #lost: AbortController | undefined;
 
@@ -64,7 +64,7 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
     super(call.identity, ownerId, claimed);
     const { leases, options } = call;
     const terms = { sentAt, ttlMs: options.leaseMs, maxHoldMs: Infinity };
-    this.#lease = new LeaseLife(leases.renewals, terms, this);
+    this.#lease = new LeaseMonitor(leases.renewals, terms, this);
   }
 
   get idempotencyKey(): string {
@@ -96,7 +96,7 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
   }
 
   /** Gives the record up, and tells the store how the work ended. */
-  end(ending: RecordEnding): Promise<EndingAnswer> {
+  end(ending: RecordEnding): Promise<SettleOutcome> {
     this.stop();
     return this.call.leases.endRecord(this.call, this.ownerId, ending);
   }
@@ -139,10 +139,10 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
 }
 
 /** `'unanswered'`: nobody knows whether the store has written the ending down. It is asked again in the background. */
-export type EndingAnswer = 'settled' | 'refused' | 'unanswered';
+export type SettleOutcome = 'settled' | 'refused' | 'unanswered';
 
 /** No caller waits longer for the store to write down how its call ended. */
-const PATIENCE_MS = 2_000;
+const TIMEOUT_MS = 2_000;
 /** A server that restarts, or fails over, is back by then. */
 const LONGEST_OUTAGE_MS = 10 * 60_000;
 /** An outage must not fill the memory. From this many records on, a lost claim is only remembered until its lease ends. */
@@ -189,10 +189,10 @@ export class RecordLeases {
     { identity, options: { leaseMs }, tell }: RunOnceCall,
     ownerId: string,
     ending: RecordEnding,
-  ): Promise<EndingAnswer> {
+  ): Promise<SettleOutcome> {
     const release = { key: identity.id, ownerId, ending };
-    const untilMs = this.clock.monotonicMs() + PATIENCE_MS;
-    const timeoutMs = Math.min(commandTimeoutMs(leaseMs), PATIENCE_MS);
+    const untilMs = this.clock.monotonicMs() + TIMEOUT_MS;
+    const timeoutMs = Math.min(commandTimeoutMs(leaseMs), TIMEOUT_MS);
     try {
       const answer = await withinTime(this.clock, timeoutMs, () => this.#store.release(release, timeoutMs));
       return answer === 'settled' ? 'settled' : 'refused';
@@ -235,8 +235,8 @@ export class RecordLeases {
    * Undefined when the store knows everything. Rejects when it does not answer within two seconds.
    */
   earlierEndings(id: string): Promise<unknown> | undefined {
-    const told = this.#untold.served(this.#store, id) ?? this.#lateClaims.undoNow(id, PATIENCE_MS);
-    return told && withinTime(this.clock, PATIENCE_MS, () => told);
+    const told = this.#untold.served(this.#store, id) ?? this.#lateClaims.undoNow(id, TIMEOUT_MS);
+    return told && withinTime(this.clock, TIMEOUT_MS, () => told);
   }
 
   /** Work that outlasts the grace period keeps its record until the lease expires, so that no retry starts while the process exits. */

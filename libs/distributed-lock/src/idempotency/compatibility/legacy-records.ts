@@ -1,6 +1,6 @@
 import { commandTimeoutMs } from '../../core/index.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
-import { claimUnanswered } from '../records/idempotency-errors.js';
+import { claimUnconfirmed } from '../records/idempotency-errors.js';
 import type { StoredRecord } from '../records/idempotency-store.js';
 import {
   fingerprintOfRequest,
@@ -28,7 +28,7 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
   const readAll = (): Promise<(StoredRecord | null)[]> =>
     Promise.all(identities.map(({ id }) => call.store.read(id, timeoutMs)));
   const recover = (cause: unknown): never => {
-    throw claimUnanswered(call, cause);
+    throw claimUnconfirmed(call, cause);
   };
   const records = await call.leases.claimQueue.run(current.id, timeoutMs, readAll, { signals: [], recover });
   // A failed attempt keeps its record, so that the retry sends the same key to other services. But not where providers shared the record.

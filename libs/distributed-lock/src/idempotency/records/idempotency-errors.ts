@@ -201,7 +201,7 @@ export function resultOmitted(call: FailedCall, cause: unknown): IdempotencyResu
 }
 
 /** The store did not answer the claim, so the work did not begin. */
-export function claimUnanswered(call: FailedCall, cause: unknown): StoreUnavailableError {
+export function claimUnconfirmed(call: FailedCall, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
     `The idempotency store did not respond, so it is unknown whether "${call.identity.key}" was done before. ` +
       'The work did not start. Try again.',
@@ -210,7 +210,7 @@ export function claimUnanswered(call: FailedCall, cause: unknown): StoreUnavaila
 }
 
 /** The COMMIT got no answer, and the record cannot be read either. */
-export function commitUnanswered(call: FailedCall, cause: unknown): StoreUnavailableError {
+export function commitUnconfirmed(call: FailedCall, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
     `The database did not confirm whether the transaction of "${call.identity.key}" was committed. Either everything is written or nothing. ` +
       'Retry with the same key to get the result.',

@@ -1,4 +1,4 @@
-import { tellQuietly, type LockSubject, type LossReason } from '../../core/index.js';
+import { emitSafely, type LockSubject, type LossReason } from '../../core/index.js';
 
 /** Something that has happened to an idempotent call. Label metrics with `label`, never with `key`. */
 export type IdempotencyEvent = { readonly key: string; readonly label: string } & IdempotencyHappening;
@@ -83,6 +83,6 @@ export class IdempotencyListeners {
   tell({ key, label }: Pick<IdempotencyEvent, 'key' | 'label'>, happening: IdempotencyHappening): void {
     if (this.#listeners.size === 0) return;
     const event = { key, label, ...happening };
-    for (const listener of [...this.#listeners]) tellQuietly(listener, event);
+    for (const listener of [...this.#listeners]) emitSafely(listener, event);
   }
 }

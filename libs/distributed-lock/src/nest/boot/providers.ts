@@ -6,7 +6,7 @@ import { knownClassesOf } from '../../idempotency/index.js';
 import { auditOf, type AuditedMethod } from '../diagnostics/audit.js';
 import { checkOwner, checkTransactional, requireSamePermits } from '../diagnostics/checks.js';
 import { dataSourcesOf } from '../diagnostics/data-sources.js';
-import { refuseNestedCalls } from '../diagnostics/nested-calls.js';
+import { rejectNestedCalls } from '../diagnostics/nested-calls.js';
 import { queuedFunctions } from '../diagnostics/queued-functions.js';
 import { assignStoredNames } from '../diagnostics/stored-names.js';
 import {
@@ -139,8 +139,8 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
   }
 
   #visitClass(type: ClassLike): void {
-    refuseNestedCalls(type);
-    if (isOwn(type.prototype)) refuseNestedCalls(type.prototype);
+    rejectNestedCalls(type);
+    if (isOwn(type.prototype)) rejectNestedCalls(type.prototype);
     for (const owner of chainOf(type)) {
       this.#check(owner);
       if (decoratedMethodsOf(owner).length > 0) bindLocks(owner, this.locks, type.name);

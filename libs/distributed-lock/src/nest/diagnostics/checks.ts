@@ -3,7 +3,7 @@ import { Logger } from '@nestjs/common';
 import { LockConfigInvalidError, type LockService } from '../../core/index.js';
 import { warnOfMethod } from '../diagnostics/likely-mistakes.js';
 import {
-  answersItself,
+  sendsOwnResponse,
   isGraphQlMethod,
   isGuarded,
   isHttpHandler,
@@ -141,7 +141,7 @@ function takesManager({ owner, name }: IdempotentMethod): boolean {
 /** Checks the handler, and then has Nest pass the request to it. */
 function checkHttpHandler(method: IdempotentMethod, app: AppIdempotency): void {
   if (sendsEvents(method)) refuse('a stream of events cannot be stored and replayed. Remove @Idempotent.');
-  if (answersItself(method)) {
+  if (sendsOwnResponse(method)) {
     refuse(
       'a handler with @Res() or @Next() sends its response itself, so there is none to store. Return it, and write ' +
         '@Res({ passthrough: true }) for headers and status.',

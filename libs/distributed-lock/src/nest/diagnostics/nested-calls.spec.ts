@@ -5,7 +5,7 @@ import { Idempotent } from '../idempotent/idempotent.js';
 import { Locked } from '../locked/locked.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
 import { fencingHeaders, LockContext } from '../providers/lock-context.js';
-import { refuseNestedCalls } from './nested-calls.js';
+import { rejectNestedCalls } from './nested-calls.js';
 import { queuedFunctions, type KeptContexts } from './queued-functions.js';
 
 interface Invoice {
@@ -26,7 +26,7 @@ class Books {
 
 function refusalOf(type: { readonly prototype: object }): string | undefined {
   try {
-    refuseNestedCalls(type.prototype);
+    rejectNestedCalls(type.prototype);
     return undefined;
   } catch (error) {
     expect(error).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
@@ -177,7 +177,7 @@ describe('a locked method that calls another one on the same key', () => {
         return Promise.resolve();
       }
     }
-    expect(() => refuseNestedCalls(Nightly)).toThrow(/Nightly\.run .* calls this\.clean\(\)/);
+    expect(() => rejectNestedCalls(Nightly)).toThrow(/Nightly\.run .* calls this\.clean\(\)/);
   });
 
   it('is recognized by positions, members, literals and lockKey()', () => {

@@ -35,7 +35,7 @@ import {
  * a subclass may have replaced a method that its parent calls
  * @throws {LockConfigInvalidError} says what to write instead
  */
-export function refuseNestedCalls(target: object): void {
+export function rejectNestedCalls(target: object): void {
   if (accepted.has(target)) return;
   const methods = new Set(methodsInUse(target).map(innermostLock));
   for (const caller of methods) {

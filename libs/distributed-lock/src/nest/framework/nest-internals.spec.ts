@@ -17,7 +17,7 @@ import { Cron, Interval } from '@nestjs/schedule';
 import { Test } from '@nestjs/testing';
 
 import {
-  answersItself,
+  sendsOwnResponse,
   filtersOf,
   intervalMsOf,
   isCronJob,
@@ -107,7 +107,7 @@ describe('what is known of Nest beyond its public API', () => {
       hasCustomDecorator: false,
       takesFiles: false,
     });
-    expect(which(answersItself)).toEqual(['sends', 'next']);
+    expect(which(sendsOwnResponse)).toEqual(['sends', 'next']);
   });
 
   it('reads and writes the filters of classes and methods', () => {

@@ -241,7 +241,7 @@ export function changeScheduled(
 }
 
 /** Whether the handler sends the answer itself: it has `@Res()` without `passthrough`, or `@Next()`. */
-export function answersItself({ owner, name }: Place): boolean {
+export function sendsOwnResponse({ owner, name }: Place): boolean {
   if (Reflect.getMetadata(PASSTHROUGH, owner.constructor, name) === true) return false;
   return parametersOf({ owner, name }).some(({ kind }) => RESPONSE_OR_NEXT.includes(kind));
 }

@@ -13,7 +13,7 @@ import type { FinalErrors } from '../../idempotency/index.js';
 import { LockHttpException } from '../errors/lock-problem.js';
 import { EscapingLogger } from '../framework/escaping-logger.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
-import type { Headers, SentAnswer } from './response-capture.js';
+import type { Headers, CapturedResponse } from './response-capture.js';
 
 /** A stored exception of a handler. */
 export interface HttpFailure {
@@ -26,9 +26,9 @@ export interface HttpFailure {
   /** The exception itself. Only 0.1 stored it, for registered classes. */
   readonly instance?: unknown;
   /** What the client got, if an interceptor or a filter changed it. */
-  readonly sent?: SentAnswer;
+  readonly sent?: CapturedResponse;
   /** The same, for one reader only. It is a separate field because 0.2 gives `sent` to every reader. */
-  readonly sentTo?: { readonly reader: string; readonly sent: SentAnswer };
+  readonly sentTo?: { readonly reader: string; readonly sent: CapturedResponse };
 }
 
 /** These statuses are business decisions. After any other, a retry runs the handler again. */

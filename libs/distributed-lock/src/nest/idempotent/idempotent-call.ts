@@ -24,7 +24,7 @@ import { pairedLockOf } from './adjacent-lock.js';
 import { CallIdentity } from './call-identity.js';
 import { finalErrorsOfRoute } from './http-failure.js';
 import { LateResultCodec } from './late-result.js';
-import { AnswerKeeper } from './stored-response.js';
+import { ResponseRecorder } from './stored-response.js';
 
 type Options = RunOnceOptions<unknown>;
 
@@ -86,7 +86,7 @@ export class IdempotentMethodCall {
       );
     }
     const { request, response } = this.#exchange;
-    const keeper = new AnswerKeeper(response, method, app.answers, {
+    const keeper = new ResponseRecorder(response, method, app.answers, {
       reader: readerOf(method, app, request),
       takesResponse: this.#args.includes(response),
       late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locksFor(method, self))),
@@ -163,7 +163,7 @@ function warnOfUnnamedCaller(method: IdempotentMethod): void {
 const LONGEST_SENDING_MS = 2_000;
 const LOOK_EVERY_MS = 50;
 
-async function untilKnown(ask: () => Promise<unknown>, keeper: AnswerKeeper): Promise<unknown> {
+async function untilKnown(ask: () => Promise<unknown>, keeper: ResponseRecorder): Promise<unknown> {
   for (let waitedMs = 0; ; waitedMs += LOOK_EVERY_MS) {
     const answer = await ask();
     if (!keeper.isToFollow(answer) || waitedMs >= LONGEST_SENDING_MS) return answer;
@@ -191,21 +191,21 @@ export function notConfigured({ label }: IdempotentMethod): LockConfigInvalidErr
  *
  * Over HTTP an Observable becomes its last value, because that is what Nest sends. Files and streams of bytes are allowed.
  *
- * @throws {StreamRefusedError} says what to return instead; the method has run
+ * @throws {StreamRejectedError} says what to return instead; the method has run
  */
 function oneValueOf(value: unknown, label: string, isHttp: boolean): unknown {
   if (typeof value !== 'object' || value === null) return value;
   if (isHttp && isObservable(value)) return lastValueFrom(value, { defaultValue: undefined });
   const isOfBytes = 'pipe' in value || 'getReader' in value;
   if (!isObservable(value) && (!(Symbol.asyncIterator in value) || isOfBytes)) return value;
-  throw new StreamRefusedError(
+  throw new StreamRejectedError(
     `@Idempotent on ${label}: it returned a stream, which cannot be stored and replayed. The method has run, what it ` +
       'returned was dropped, and it does not run again for this key. Return one value, e.g. await lastValueFrom(…).',
   );
 }
 
 /** The method has run, and returned a stream that cannot be kept. */
-class StreamRefusedError extends LockConfigInvalidError {
+class StreamRejectedError extends LockConfigInvalidError {
   constructor(message: string) {
     super(message, { outcome: 'unknown' });
     this.name = LockConfigInvalidError.name;
@@ -220,10 +220,10 @@ const REFUSED = 'returnedStream';
 function withRefusedStreams(others: FinalErrors | undefined): FinalErrors {
   return {
     describe: (error) =>
-      error instanceof StreamRefusedError ? { [REFUSED]: error.message } : others?.describe(error),
+      error instanceof StreamRejectedError ? { [REFUSED]: error.message } : others?.describe(error),
     revive: (kept) =>
       typeof kept === 'object' && kept !== null && REFUSED in kept
-        ? new StreamRefusedError(String(kept[REFUSED]))
+        ? new StreamRejectedError(String(kept[REFUSED]))
         : others?.revive(kept),
   };
 }

@@ -1,7 +1,7 @@
 import { Logger } from '@nestjs/common';
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import { answersItself, changesData, isMutation } from '../framework/nest-internals.js';
+import { sendsOwnResponse, changesData, isMutation } from '../framework/nest-internals.js';
 import { chainOf, readMethodSource, resultKindOf } from '../methods/method-source.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
@@ -40,7 +40,7 @@ export function decorateUnsafeMethods(
         `@Idempotent on ${className}: ${streaming.label} returns a stream under ${streaming.decorator}. Return a promise, e.g. lastValueFrom(…).`,
       );
     }
-    if (changesData(place) && answersItself(place)) {
+    if (changesData(place) && sendsOwnResponse(place)) {
       logger.warn(
         `${labelOf(prototype, name)} is not idempotent: it sends its own response. Return it, and use @Res({ passthrough: true }).`,
       );

@@ -27,8 +27,8 @@ export function onSend(response: HttpResponse, listener: () => void): void {
 
 export type Headers = Readonly<Record<string, unknown>>;
 
-/** What a client got. Some headers are left out: see {@link KEPT_HEADERS}. */
-export interface SentAnswer {
+/** What a client got. Some headers are left out: see {@link STORED_HEADERS}. */
+export interface CapturedResponse {
   readonly status: number;
   readonly headers: Headers;
   /** A string if it is text, which takes less room, and which operators can read. */
@@ -36,10 +36,10 @@ export interface SentAnswer {
 }
 
 /** Status and headers. */
-type Head = Omit<SentAnswer, 'body'>;
+type Head = Omit<CapturedResponse, 'body'>;
 
 /** All other headers belong to one request or one person: cookies, dates, lengths, rate limits, CORS. */
-const KEPT_HEADERS = [
+const STORED_HEADERS = [
   'Content-Type',
   'Content-Encoding',
   'Content-Disposition',
@@ -52,8 +52,8 @@ const KEPT_HEADERS = [
   'Cache-Control',
 ];
 
-export function keptHeadersOf(response: HttpResponse): Headers {
-  const set = KEPT_HEADERS.map((name) => [name, response.getHeader(name)] as const);
+export function storedHeadersOf(response: HttpResponse): Headers {
+  const set = STORED_HEADERS.map((name) => [name, response.getHeader(name)] as const);
   return Object.fromEntries(set.filter(([, value]) => value !== undefined));
 }
 
@@ -63,10 +63,10 @@ export function keptHeadersOf(response: HttpResponse): Headers {
  *
  * @param keep gets undefined if the answer has more than `maxBytes`
  */
-export function holdUntilKept(
+export function holdUntilStored(
   response: HttpResponse,
   maxBytes: number,
-  keep: (sent: SentAnswer | undefined) => Promise<void>,
+  keep: (sent: CapturedResponse | undefined) => Promise<void>,
 ): void {
   const node = nodeResponseOf(response);
   const [write, end] = [node.write.bind(node), node.end.bind(node)];
@@ -94,14 +94,14 @@ export function holdUntilKept(
       if (held) write(...held);
       end(...last);
     };
-    const sent = body.whole && sentAnswer(response, head ?? headOf(response), body.whole, maxBytes);
+    const sent = body.whole && capturedResponse(response, head ?? headOf(response), body.whole, maxBytes);
     void keep(sent).then(letGo, letGo);
     return node;
   };
 }
 
 function headOf(response: HttpResponse): Head {
-  return { status: response.statusCode, headers: keptHeadersOf(response) };
+  return { status: response.statusCode, headers: storedHeadersOf(response) };
 }
 
 /**
@@ -122,12 +122,12 @@ function rememberHead(node: NodeResponse): () => void {
   };
 }
 
-function sentAnswer(
+function capturedResponse(
   response: HttpResponse,
   { status, headers }: Head,
   sent: Buffer,
   maxBytes: number,
-): SentAnswer {
+): CapturedResponse {
   const { 'Content-Encoding': encoding, ...others } = headers;
   const decode = response.raw && DECODERS[String(encoding)];
   try {
@@ -152,13 +152,13 @@ const DECODERS: Readonly<Record<string, typeof gunzipSync>> = {
 };
 
 /** From now on, whatever anybody sends, the client gets `answer`. */
-export function sendInstead(response: HttpResponse, answer: SentAnswer): void {
+export function sendInstead(response: HttpResponse, answer: CapturedResponse): void {
   const { status, headers } = answer;
   const body = Buffer.from(answer.body as string);
   const node = nodeResponseOf(response);
   const prepare = (): void => {
     response.status(status);
-    for (const name of KEPT_HEADERS) if (!(name in headers)) response.removeHeader(name);
+    for (const name of STORED_HEADERS) if (!(name in headers)) response.removeHeader(name);
     for (const [name, value] of Object.entries(headers)) {
       if (response.raw) response.header(name, value);
       else node.setHeader(name, value); // Express would add a charset.

@@ -9,25 +9,25 @@ import {
   toTypedJson,
   UnkeptResult,
   type Attempt,
-  type FinalAnswers,
+  type FinalResults,
   type FinalErrors,
   type ResultClasses,
 } from '../../idempotency/index.js';
 import { EscapingLogger } from '../framework/escaping-logger.js';
 import { UNKEPT } from '../methods/app-services.js';
-import { isForEverybody } from '../requests/callers.js';
+import { isSharedByAllCallers } from '../requests/callers.js';
 import type { HttpResponse } from '../requests/http-request.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 import { exceptionFrom, failureOf, type HttpFailure } from './http-failure.js';
 import { LateResult, type LateResultCodec } from './late-result.js';
 import {
-  holdUntilKept,
+  holdUntilStored,
   isSent,
-  keptHeadersOf,
+  storedHeadersOf,
   onSend,
   sendInstead,
   type Headers,
-  type SentAnswer,
+  type CapturedResponse,
 } from './response-capture.js';
 
 /**
@@ -47,7 +47,7 @@ interface HttpAnswer {
 class SentBody {
   /** @param reader who got it: see `readerOf()` */
   constructor(
-    readonly body: SentAnswer['body'],
+    readonly body: CapturedResponse['body'],
     readonly reader: string,
   ) {}
 }
@@ -96,7 +96,7 @@ interface RequestTraits {
 }
 
 /** Keeps the answer to one request, or gives the one that was kept. */
-export class AnswerKeeper {
+export class ResponseRecorder {
   #attempt: Attempt | undefined;
   /** Set if this request has run the handler: what it returned, and what the record keeps of that. */
   #own: { readonly returned: unknown; readonly kept: unknown } | undefined;
@@ -109,7 +109,7 @@ export class AnswerKeeper {
   constructor(
     private readonly response: HttpResponse,
     private readonly method: IdempotentMethod,
-    private readonly answers: FinalAnswers,
+    private readonly answers: FinalResults,
     private readonly traits: RequestTraits,
   ) {
     this.#status = response.statusCode;
@@ -137,17 +137,17 @@ export class AnswerKeeper {
 
   /** Whether another request has done the work, and has not sent its answer yet. */
   isToFollow(answer: unknown): boolean {
-    return !this.#isOwn(answer) && isHttpAnswer(answer) && answer.value instanceof ToFollow;
+    return !this.#isOwn(answer) && isStoredResponse(answer) && answer.value instanceof ToFollow;
   }
 
   /** What Nest has to send: what the handler returned, or for a repetition what was kept of that. */
   give(answer: unknown): unknown {
     if (this.#isOwn(answer)) {
       this.#mark('created');
-      if (isHttpAnswer(answer)) this.#storeResponse(answer);
+      if (isStoredResponse(answer)) this.#storeResponse(answer);
       return this.#own?.returned;
     }
-    if (!isHttpAnswer(answer)) return this.#replay({}, answer); // It is from an operator, or from `onCrash`.
+    if (!isStoredResponse(answer)) return this.#replay({}, answer); // It is from an operator, or from `onCrash`.
     const { status, headers, value } = answer;
     if (value instanceof ToFollow) throw notKept(this.method);
     if (value instanceof SentBody) {
@@ -168,7 +168,7 @@ export class AnswerKeeper {
       await this.answers.put(this.#attempt, 'value', late, OWN_CLASSES);
     };
     if (this.#hasFailedOutside) putLate().catch((error: unknown) => this.#warnOfFailedPut(error));
-    this.#holdUntilKept(answer, (sent) => this.#putAnswer(answer, sent), putLate);
+    this.#holdUntilStored(answer, (sent) => this.#putAnswer(answer, sent), putLate);
   }
 
   /** Keeps an instance that no serializer has seen, for the retry of the same user. */
@@ -195,7 +195,7 @@ export class AnswerKeeper {
     } catch (cause) {
       throw notKept(this.method, cause);
     }
-    this.#holdUntilKept(answer, async (sent) => {
+    this.#holdUntilStored(answer, async (sent) => {
       if (sent) await this.answers.put(late.owner, 'value', asSent(sent, late.reader), OWN_CLASSES);
     });
     this.response.status(answer.status);
@@ -209,10 +209,10 @@ export class AnswerKeeper {
   /** Exceptions of the handler that are answers, such as 404. */
   readonly finalErrors: FinalErrors = {
     describe: (error) => {
-      const failure = failureOf(error, keptHeadersOf(this.response));
+      const failure = failureOf(error, storedHeadersOf(this.response));
       if (!failure) return undefined;
       this.#mark('created');
-      this.#holdUntilKept(failure, (sent) => this.#putFailure(failure, sent));
+      this.#holdUntilStored(failure, (sent) => this.#putFailure(failure, sent));
       return failure;
     },
     revive: (kept) => {
@@ -237,7 +237,7 @@ export class AnswerKeeper {
     // An instance is not stored: only its serializer knows what to hide.
     const value = content ?? (isReturnable(returned, this.classes) ? returned : new ToFollow());
     if (!isSent(this.response))
-      return { status: this.response.statusCode, headers: keptHeadersOf(this.response), value };
+      return { status: this.response.statusCode, headers: storedHeadersOf(this.response), value };
     // If the handler takes no response, it cannot have sent it. So an interceptor has given up waiting, and the client will ask again.
     const cannotSend = returned !== undefined && this.method.nestParameters.besideData.length === 0;
     if (!cannotSend && !this.#hasFailedOutside) return SENT_PAST_NEST;
@@ -247,13 +247,13 @@ export class AnswerKeeper {
   }
 
   /** Calls `put` with the answer that goes out, and ends it when `put` is done. */
-  #holdUntilKept(
+  #holdUntilStored(
     own: { readonly status: number },
-    put: (sent?: SentAnswer) => Promise<void>,
+    put: (sent?: CapturedResponse) => Promise<void>,
     onLaterFailure: () => Promise<void> = put,
   ): void {
     if (isSent(this.response)) return;
-    holdUntilKept(this.response, this.#maxBytes, async (sent) => {
+    holdUntilStored(this.response, this.#maxBytes, async (sent) => {
       // An interceptor or a serializer has failed after the handler. That error is not kept, since the next request may have more luck.
       const failedLater = sent && sent.status >= 400 && sent.status !== own.status;
       await (failedLater ? onLaterFailure() : put(sent)).catch((error: unknown) =>
@@ -271,10 +271,10 @@ export class AnswerKeeper {
     logger.warn(`${this.method.label} is done, and its response cannot be stored: ${why} ${UNKEPT}`);
   }
 
-  async #putAnswer(answer: HttpAnswer, sent?: SentAnswer): Promise<void> {
+  async #putAnswer(answer: HttpAnswer, sent?: CapturedResponse): Promise<void> {
     if (!this.#attempt || (sent && addsNothing(sent, answer))) return;
     // Interceptors may show each reader something else, so a repetition passes them again.
-    if (isForEverybody(this.method) && !(answer.value instanceof ToFollow)) return;
+    if (isSharedByAllCallers(this.method) && !(answer.value instanceof ToFollow)) return;
     if (sent && this.reader !== undefined)
       return this.answers.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);
     if (!(answer.value instanceof ToFollow)) return;
@@ -283,7 +283,7 @@ export class AnswerKeeper {
     await this.answers.put(this.#attempt, 'value', new UnkeptResult(why));
   }
 
-  async #putFailure(failure: HttpFailure, sent?: SentAnswer): Promise<void> {
+  async #putFailure(failure: HttpFailure, sent?: CapturedResponse): Promise<void> {
     const { reader } = this;
     if (!this.#attempt || !sent || reader === undefined) return;
     if (addsNothing(sent, { ...failure, value: failure.response })) return;
@@ -299,7 +299,7 @@ export class AnswerKeeper {
   }
 
   /** Sends an answer again as it was sent before. Interceptors run and see it, but what they make of it is dropped. */
-  #resend(sent: SentAnswer): unknown {
+  #resend(sent: CapturedResponse): unknown {
     sendInstead(this.response, { ...sent, headers: { 'Cache-Control': 'no-store', ...sent.headers } });
     return this.#replay({}, valueOf(sent.body));
   }
@@ -309,11 +309,11 @@ export class AnswerKeeper {
   }
 }
 
-function asSent({ status, headers, body }: SentAnswer, reader: string): HttpAnswer {
+function asSent({ status, headers, body }: CapturedResponse, reader: string): HttpAnswer {
   return { status, headers, value: new SentBody(body, reader) };
 }
 
-function isHttpAnswer(answer: unknown): answer is HttpAnswer {
+function isStoredResponse(answer: unknown): answer is HttpAnswer {
   if (typeof answer !== 'object' || answer === null || !('value' in answer)) return false;
   const { status, headers } = answer as Partial<HttpAnswer>;
   return typeof status === 'number' && typeof headers === 'object';
@@ -327,7 +327,7 @@ const AUTOMATIC_HEADERS = ['Content-Type', 'Content-Disposition', 'ETag'];
  *
  * That is so for most answers, which are the JSON of what the handler returned. Then the second step is left out, which saves a round trip.
  */
-function addsNothing(sent: SentAnswer, { status, headers, value }: HttpAnswer): boolean {
+function addsNothing(sent: CapturedResponse, { status, headers, value }: HttpAnswer): boolean {
   if (value instanceof ToFollow) return false;
   if (sent.status === 304) return true; // This client had the body already. The next one may not, and needs more than that.
   if (sent.status !== status) return false;
@@ -338,7 +338,7 @@ function addsNothing(sent: SentAnswer, { status, headers, value }: HttpAnswer): 
   return sent.body === text;
 }
 
-function valueOf(sent: SentAnswer['body']): unknown {
+function valueOf(sent: CapturedResponse['body']): unknown {
   try {
     return JSON.parse(sent as string);
   } catch {

@@ -3,14 +3,14 @@ import { defer, isObservable, Observable, of } from 'rxjs';
 import { mergeMap } from 'rxjs/operators';
 
 import {
-  beginHandOver,
+  beginReceivedTokens,
   globalSlot,
   labelledKey,
   LockConfigInvalidError,
   readOptions,
   TokenInvalidError,
   TokenRequiredError,
-  type OpenHandOver,
+  type OpenReceivedTokens,
   type TokenOrigin,
 } from '../../core/index.js';
 import { locksFor, standaloneLocks } from '../methods/app-services.js';
@@ -167,7 +167,7 @@ async function runWithToken(call: AcceptingCall): Promise<unknown> {
   if (token === undefined) return call.proceed(args);
   const handedOver = { key: labelledKey(method.keyOf(args)).key, token };
   await locks.acceptToken(handedOver, method.store);
-  return runHandedOver(beginHandOver([handedOver]), () => call.proceed(args));
+  return runWithReceivedTokens(beginReceivedTokens([handedOver]), () => call.proceed(args));
 }
 
 const isWaived = globalSlot<true>('tokenHeaderWaived');
@@ -206,10 +206,10 @@ function valueOf(header: TokenHeader | undefined, label: string): unknown {
 }
 
 /** If the handler returns an Observable, that runs under the token as well. */
-async function runHandedOver(handOver: OpenHandOver, handler: () => unknown): Promise<unknown> {
+async function runWithReceivedTokens(handOver: OpenReceivedTokens, handler: () => unknown): Promise<unknown> {
   try {
     const result = await handOver.run(handler);
-    if (isObservable(result)) return observeHandedOver(handOver, result);
+    if (isObservable(result)) return observeWithReceivedTokens(handOver, result);
     handOver.end();
     return result;
   } catch (error) {
@@ -218,7 +218,10 @@ async function runHandedOver(handOver: OpenHandOver, handler: () => unknown): Pr
   }
 }
 
-function observeHandedOver(handOver: OpenHandOver, source: Observable<unknown>): Observable<unknown> {
+function observeWithReceivedTokens(
+  handOver: OpenReceivedTokens,
+  source: Observable<unknown>,
+): Observable<unknown> {
   return new Observable((subscriber) => {
     subscriber.add(() => handOver.end());
     const inner = handOver.run(() =>

@@ -110,7 +110,7 @@ function templatesOf(keys: KeysSource): readonly KeyTemplate[] {
 /** A call of a method that returns a promise. Streams are in locked-streams.ts. */
 export function lockedPromise(call: LockedCall): Promise<unknown> {
   const work = async (lease: Lease): Promise<unknown> => {
-    const value = refuseStream(await runMethod(call, lease), call.method.label);
+    const value = rejectStream(await runMethod(call, lease), call.method.label);
     return call.pairedLock ? await call.pairedLock.beforeRelease(lease, value) : value;
   };
   return underLock(call, work, (answer) => answer);
@@ -144,7 +144,7 @@ export async function underLock<T>(
   } catch (error) {
     // With the lock in hand, the busy one is another lock that the method wanted.
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
-    return resultOf(answerBusy(method, args, locks, keys, error as BusyLock));
+    return resultOf(busyResult(method, args, locks, keys, error as BusyLock));
   }
 }
 
@@ -157,7 +157,7 @@ export function passedLease(
   return index === undefined ? leaseOf?.(...args) : (args[index] as Lease);
 }
 
-function answerBusy(
+function busyResult(
   { onBusy }: LockedMethod,
   args: readonly unknown[],
   locks: LockService,
@@ -183,7 +183,7 @@ export function runMethod(call: LockedCall, lease: Lease): unknown {
 }
 
 /** Refuses a result whose work begins only when somebody reads it. The lock has been given back by then. */
-function refuseStream(value: unknown, label: string): unknown {
+function rejectStream(value: unknown, label: string): unknown {
   if (typeof value !== 'object' || value === null) return value;
   if (isObservable(value)) {
     throw runsTooLate(

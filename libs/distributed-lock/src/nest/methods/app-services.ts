@@ -12,7 +12,7 @@ import {
   type LockService,
 } from '../../core/index.js';
 import {
-  FinalAnswers,
+  FinalResults,
   IdempotencyService,
   type IdempotencyDefaults,
   type IdempotencyEvent,
@@ -201,7 +201,7 @@ interface IdempotencySetting {
 /** What an application has for its `@Idempotent` methods. */
 export interface AppIdempotency {
   readonly service: IdempotencyService;
-  readonly answers: FinalAnswers;
+  readonly answers: FinalResults;
   readonly caller: CallerOfRequest | undefined;
   /** See {@link allowDirectCalls}. */
   allowsDirectCalls?: boolean;
@@ -255,7 +255,7 @@ export function provideIdempotency(
   service.subscribe(warnOfUnkept);
   service.subscribe(({ type, label }) => type === 'replayed' && locks.noteRepeat(label));
   service.subscribe((event) => reportRecordLoss(event, locks));
-  idempotencies.set(locks, { service, answers: new FinalAnswers(keeping), caller });
+  idempotencies.set(locks, { service, answers: new FinalResults(keeping), caller });
   return service;
 }
 

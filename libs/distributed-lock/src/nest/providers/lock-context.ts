@@ -3,7 +3,7 @@ import { Injectable } from '@nestjs/common';
 import {
   contextLeases,
   currentLease,
-  handedOverTokens,
+  receivedTokens,
   isLockKey,
   labelledKey,
   matchKey,
@@ -141,6 +141,6 @@ function heldKeyText(key: HeldKey | undefined): string | undefined {
   if (!isLockKey(key) || key.template.placeholders.length === 0) return labelledKey(key as KeyInput).key;
   const { template } = key;
   const held = contextLeases().filter(({ state }) => state.kind !== 'released');
-  const shown = [...held, ...handedOverTokens()].find((one) => matchKey(template, one.key));
+  const shown = [...held, ...receivedTokens()].find((one) => matchKey(template, one.key));
   return shown?.key ?? template.text;
 }

@@ -54,12 +54,12 @@ export function readerOf(
   app: AppIdempotency,
   request: CallerRequest,
 ): string | undefined {
-  if (!isForEverybody(method) || !credentialsOf(request)) return '';
+  if (!isSharedByAllCallers(method) || !credentialsOf(request)) return '';
   return app.caller ? tryCaller(app.caller, request) : userIdOf(request);
 }
 
 /** Whether the method has a business key and no `caller` option. */
-export function isForEverybody({ keyOf, options }: IdempotentMethod): boolean {
+export function isSharedByAllCallers({ keyOf, options }: IdempotentMethod): boolean {
   return keyOf !== undefined && options.caller === undefined;
 }
 

@@ -11,7 +11,7 @@ import {
   LockConfigInvalidError,
   type LockService,
   matchKey,
-  nextMoment,
+  nextSequenceNumber,
   type TokenCheck,
 } from '../../core/index.js';
 import {
@@ -37,7 +37,7 @@ const LOOK_MS = 1_000;
 /** A forced release takes the fence for blocked after this long. */
 const EVICT_MS = 1_000;
 
-type KeyInQuestion = Pick<TokenCheck, 'key' | 'store'>;
+type CheckedKey = Pick<TokenCheck, 'key' | 'store'>;
 
 /** Data that the locks of one key template protect. */
 export interface ProtectedData {
@@ -233,12 +233,12 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
       throw this.#explained(lease, error);
     }
     if (!raised) throw await this.#ask(lease, remainingMs(), (session) => this.rejection(session, lease));
-    this.raisedAt.set(lease, nextMoment());
+    this.raisedAt.set(lease, nextSequenceNumber());
     this.emitRaised(lease);
   }
 
   /** Called before each token that goes into the fence. */
-  protected requireVerified(about: KeyInQuestion): Promise<void> {
+  protected requireVerified(about: CheckedKey): Promise<void> {
     return this.verify().catch((error: unknown) => {
       throw this.#explained(about, error);
     });
@@ -285,7 +285,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
 
   /** On one of our own connections, so that no transaction of the application can roll it back. */
   async #ask<T>(
-    about: KeyInQuestion,
+    about: CheckedKey,
     timeoutMs: number,
     question: (session: OwnSession, remainingMs: number) => Promise<T>,
   ): Promise<T> {
@@ -296,7 +296,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     }
   }
 
-  #explained(about: KeyInQuestion, error: unknown): unknown {
+  #explained(about: CheckedKey, error: unknown): unknown {
     return isMissingTable(error) ? tableMissing(about, error, this.#options.creator) : error;
   }
 
@@ -316,11 +316,7 @@ export function isMissingTable(error: unknown): boolean {
   return /^(?:42P01|ER_NO_SUCH_TABLE)$/.test(driverCode(error)) || /no such table/.test(String(error));
 }
 
-function tableMissing(
-  { key, store }: KeyInQuestion,
-  cause: unknown,
-  creator: string,
-): LockConfigInvalidError {
+function tableMissing({ key, store }: CheckedKey, cause: unknown, creator: string): LockConfigInvalidError {
   return new LockConfigInvalidError(
     `The fence of "${key}" could not be checked: this database has no table lock_fence. The work did not start, and a lock ` +
       `taken for it was released. Create it in a migration: ${creator}.`,

@@ -3,7 +3,7 @@ export { FENCE_TABLE, type FenceRow, fenceTable, fenceTableSql } from './fence-t
 export { DatabaseFence, isMissingTable, type PinOwner, type ProtectedData } from './database-fence.js';
 export {
   idleLimitFor,
-  longestSilenceMs,
+  maxIdleMs,
   requireLevel,
   RolledBackAtCommitError,
   runPinned,

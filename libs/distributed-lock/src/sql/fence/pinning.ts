@@ -5,7 +5,7 @@ import { isSerializationFailure } from '../index.js';
 export const USUAL_IDLE_LIMIT_MS = 10_000;
 
 /** How long an owner may be silent inside a transaction: two thirds of its ttl. Nobody else gets its lock earlier. */
-export function longestSilenceMs({ hold }: Lease): number {
+export function maxIdleMs({ hold }: Lease): number {
   return (hold.claim.ttlMs * 2) / 3;
 }
 

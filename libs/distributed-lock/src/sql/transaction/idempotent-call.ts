@@ -1,5 +1,5 @@
 /* Ties the record of an idempotent call to the older transactions that it writes in. The fences of TypeORM and of the adapters use it. */
-import { nextMoment, type OuterTransaction, type WarnOnce } from '../../core/index.js';
+import { nextSequenceNumber, type OuterTransaction, type WarnOnce } from '../../core/index.js';
 import { type Dialect, mayHideWrite, writesOf } from '../index.js';
 import { KEEPS_RECORD, writeInOlderTransaction } from './errors.js';
 import type { Transaction } from './transaction.js';
@@ -14,7 +14,7 @@ export function effectOf(dialect: Dialect, sql: string): Effect {
 }
 
 export class IdempotentCall {
-  readonly begunAt = nextMoment();
+  readonly begunAt = nextSequenceNumber();
   over = false;
   #outer: Map<Transaction, Participant> | undefined;
 

@@ -1,7 +1,7 @@
 /* The locks and idempotency records that wait for the end of a transaction. Each `Transaction` has one. */
 import {
   type CommitHook,
-  nextMoment,
+  nextSequenceNumber,
   type OuterTransaction,
   RetainedLocks,
   type TransactionOutcome,
@@ -45,7 +45,7 @@ export class TransactionEnd {
   readonly savepointListeners: ((since: number) => void)[] = [];
   /** Set while records and locks are being settled. Never rejects. */
   settling: Promise<unknown> | undefined;
-  /** See `nextMoment()`. */
+  /** See `nextSequenceNumber()`. */
   at = Infinity;
   readonly #participants = new Set<Participant>();
   readonly #savepoints = new Map<string, number>();
@@ -72,7 +72,7 @@ export class TransactionEnd {
   afterStatement(sql: string): boolean {
     const [, verb, name] = SAVEPOINT.exec(sql)?.map((part) => part.toLowerCase()) ?? [];
     if (!name) return false;
-    if (verb === 'savepoint') this.#savepoints.set(name, nextMoment());
+    if (verb === 'savepoint') this.#savepoints.set(name, nextSequenceNumber());
     else this.#rolledBackTo(this.#savepoints.get(name) ?? 0);
     return verb !== 'savepoint';
   }
@@ -80,7 +80,7 @@ export class TransactionEnd {
   /** Records come first, so that the next owner of a lock finds them settled. Only the first call counts. */
   reach(outcome: TransactionOutcome): void {
     if (this.at !== Infinity) return;
-    this.at = nextMoment();
+    this.at = nextSequenceNumber();
     for (const cleanup of this.cleanups.splice(0)) cleanup();
     if (this.hasParticipants || !this.locks.isEmpty)
       this.settling = this.#settleSince(0, outcome).then(() => this.locks.release());

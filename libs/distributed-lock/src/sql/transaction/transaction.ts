@@ -10,7 +10,7 @@ import {
   type Hold,
   type Lease,
   markOutcomeUnknown,
-  nextMoment,
+  nextSequenceNumber,
   type TransactionOutcome,
 } from '../../core/index.js';
 import type { Dialect } from '../index.js';
@@ -33,8 +33,8 @@ const UNWIND_MS = 250;
 const TAKES_NO_SNAPSHOT = /^\s*(?:set|show|savepoint|release|rollback)\b(?![^]*\b(?:select|snapshot)\b)/i;
 
 export class Transaction {
-  /** Compared with `takenAt` of a lock, to tell which came first. All such points in time come from `nextMoment()`. */
-  begunAt = nextMoment();
+  /** Compared with `takenAt` of a lock, to tell which came first. All such points in time come from `nextSequenceNumber()`. */
+  begunAt = nextSequenceNumber();
   /** When the server responded to BEGIN. */
   confirmedAt = Infinity;
   readonly end = new TransactionEnd();
@@ -88,7 +88,7 @@ export class Transaction {
   // Transitions
 
   confirmBegin(): void {
-    if (!this.hasBegun) this.confirmedAt = nextMoment();
+    if (!this.hasBegun) this.confirmedAt = nextSequenceNumber();
     if (this.#state === 'beginning') this.#state = 'open';
   }
 
@@ -178,7 +178,7 @@ export class Transaction {
 
   /** Called before each statement that takes a snapshot. */
   noteRead(): void {
-    this.snapshotAt ??= nextMoment();
+    this.snapshotAt ??= nextSequenceNumber();
   }
 
   /** True if it began before the lock was acquired or resumed, so that the lock would be released before COMMIT. */

@@ -15,8 +15,8 @@ it('a command is sent although all queries that may wait are waiting', async () 
   await once(agent, 'listening');
   const url = new URL(`http://127.0.0.1:${(agent.address() as AddressInfo).port}`);
   const client = new ConsulClient({ url, maxConnections: 2 });
-  const waiting = client.askAndWait({ method: 'GET', path: 'kv/a?index=7' }, never).catch(String);
-  const alsoWaiting = client.askAndWait({ method: 'GET', path: 'kv/b?index=7' }, never).catch(String);
+  const waiting = client.sendBlocking({ method: 'GET', path: 'kv/a?index=7' }, never).catch(String);
+  const alsoWaiting = client.sendBlocking({ method: 'GET', path: 'kv/b?index=7' }, never).catch(String);
   const answer = await client.ask({ method: 'GET', path: 'kv/a' }, never);
   expect(answer).toEqual({ status: 200, body: 'yes', index: 7 });
   client.close();

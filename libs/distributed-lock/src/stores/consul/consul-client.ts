@@ -17,7 +17,7 @@ export interface ConsulRequest {
 }
 
 /** One answer over HTTP, whatever it says. */
-export interface ConsulAnswer {
+export interface ConsulResponse {
   readonly status: number;
   readonly body: string;
   /** The index that a blocking query goes on from; null where the answer has none. */
@@ -44,13 +44,13 @@ export class ConsulClient {
     return this.settings.url.origin;
   }
 
-  /** Whatever the agent says to a command. For `answerSignal` see {@link HttpClient.ask}. */
-  ask(request: ConsulRequest, signal: AbortSignal, answerSignal?: AbortSignal): Promise<ConsulAnswer> {
-    return this.#ask(this.#commands, request, signal, answerSignal);
+  /** Whatever the agent says to a command. For `responseSignal` see {@link HttpClient.ask}. */
+  ask(request: ConsulRequest, signal: AbortSignal, responseSignal?: AbortSignal): Promise<ConsulResponse> {
+    return this.#ask(this.#commands, request, signal, responseSignal);
   }
 
   /** The same for a query whose answer comes only when something has changed. */
-  askAndWait(request: ConsulRequest, signal: AbortSignal): Promise<ConsulAnswer> {
+  sendBlocking(request: ConsulRequest, signal: AbortSignal): Promise<ConsulResponse> {
     return this.#ask(this.#waiting, request, signal);
   }
 
@@ -63,8 +63,8 @@ export class ConsulClient {
     http: HttpClient,
     { method, path, body }: ConsulRequest,
     signal: AbortSignal,
-    answerSignal?: AbortSignal,
-  ): Promise<ConsulAnswer> {
+    responseSignal?: AbortSignal,
+  ): Promise<ConsulResponse> {
     const { url, token } = this.settings;
     const request = {
       method,
@@ -72,7 +72,7 @@ export class ConsulClient {
       headers: { ...(token && { 'x-consul-token': token }) },
       body: body && JSON.stringify(body),
     };
-    const answer = await http.ask(request, signal, answerSignal);
+    const answer = await http.ask(request, signal, responseSignal);
     const index = Number(answer.headers['x-consul-index']);
     return { status: answer.status, body: answer.body, index: Number.isSafeInteger(index) ? index : null };
   }
@@ -99,12 +99,12 @@ function says(message: RegExp): (error: unknown) => boolean {
   return (error) => error instanceof ConsulError && message.test(error.message);
 }
 
-export function errorOf({ status, body }: ConsulAnswer): ConsulError {
+export function errorOf({ status, body }: ConsulResponse): ConsulError {
   return new ConsulError(`HTTP status ${status}: ${body.trim().slice(0, 200) || 'no text'}`, status);
 }
 
 /** @throws {ConsulError} it is not JSON, so it is not Consul's */
-export function jsonOf({ body }: ConsulAnswer): unknown {
+export function jsonOf({ body }: ConsulResponse): unknown {
   try {
     return JSON.parse(body) as unknown;
   } catch {
@@ -113,7 +113,7 @@ export function jsonOf({ body }: ConsulAnswer): unknown {
 }
 
 /** @throws {ConsulError} it is no list, so it is not Consul's */
-export function listIn(answer: ConsulAnswer): readonly unknown[] {
+export function listIn(answer: ConsulResponse): readonly unknown[] {
   const list = jsonOf(answer);
   if (Array.isArray(list)) return list as readonly unknown[];
   throw notConsul(answer.body);

@@ -1,22 +1,22 @@
-import type { ConsulAnswer, ConsulRequest } from './consul-client.js';
+import type { ConsulResponse, ConsulRequest } from './consul-client.js';
 import { ConsulCommands } from './consul-commands.js';
 
 const signal = new AbortController().signal;
 
 /** Commands of an agent that gives these answers, one after the other. */
-function commandsWith(...answers: Partial<ConsulAnswer>[]): {
+function commandsWith(...answers: Partial<ConsulResponse>[]): {
   commands: ConsulCommands;
   asked: ConsulRequest[];
 } {
   const asked: ConsulRequest[] = [];
-  const ask = (request: ConsulRequest): Promise<ConsulAnswer> => {
+  const ask = (request: ConsulRequest): Promise<ConsulResponse> => {
     asked.push(request);
     return Promise.resolve({ status: 200, body: '', index: null, ...answers.shift() });
   };
-  return { commands: new ConsulCommands({ ask, askAndWait: ask }), asked };
+  return { commands: new ConsulCommands({ ask, sendBlocking: ask }), asked };
 }
 
-const refused = (...places: number[]): Partial<ConsulAnswer> => ({
+const refused = (...places: number[]): Partial<ConsulResponse> => ({
   status: 409,
   body: JSON.stringify({
     Results: null,
@@ -24,7 +24,7 @@ const refused = (...places: number[]): Partial<ConsulAnswer> => ({
   }),
 });
 /** What Consul says of keys that this session holds. */
-const heldBy = (Session: string, count: number): Partial<ConsulAnswer> => {
+const heldBy = (Session: string, count: number): Partial<ConsulResponse> => {
   const record = { KV: { Session, CreateIndex: 5, ModifyIndex: 5 } };
   return { body: JSON.stringify({ Results: Array.from({ length: count }, () => record), Errors: null }) };
 };

@@ -3,7 +3,7 @@ import {
   errorOf,
   jsonOf,
   listIn,
-  type ConsulAnswer,
+  type ConsulResponse,
   type ConsulClient,
 } from './consul-client.js';
 
@@ -39,12 +39,12 @@ export interface NewSession {
   readonly lockDelayMs: number;
 }
 
-export type LockAnswer =
+export type LockResponse =
   /** The index of the raft entry that made the key. */
-  { readonly kind: 'locked'; readonly createIndex: number } | LockRefusal;
+  { readonly kind: 'locked'; readonly createIndex: number } | LockRejection;
 
 /** `delayed`: by a lock-delay. `why` is Consul's text. */
-export interface LockRefusal {
+export interface LockRejection {
   readonly kind: 'refused';
   readonly delayed: boolean;
   readonly why: string;
@@ -57,7 +57,7 @@ const IMPOSSIBLE_TTL_MS = 0.000001;
 
 /** The commands of Consul that a lock is made of, with its answers read strictly. */
 export class ConsulCommands {
-  constructor(private readonly client: Pick<ConsulClient, 'ask' | 'askAndWait'>) {}
+  constructor(private readonly client: Pick<ConsulClient, 'ask' | 'sendBlocking'>) {}
 
   /** What is at the key; null when nothing is. */
   async read(name: string, signal: AbortSignal): Promise<KeyRecord | null> {
@@ -76,7 +76,7 @@ export class ConsulCommands {
     signal: AbortSignal,
   ): Promise<{ readonly index: number; readonly free: boolean }> {
     const path = `kv/${name}?index=${index}&wait=${waitMs}ms`;
-    const answer = await this.client.askAndWait({ method: 'GET', path }, signal);
+    const answer = await this.client.sendBlocking({ method: 'GET', path }, signal);
     const sessionId = recordIn(answer)?.sessionId ?? null;
     if (!answer.index) throw new ConsulError('the response to a query has no index');
     return { index: answer.index, free: sessionId === null };
@@ -96,11 +96,11 @@ export class ConsulCommands {
     }
   }
 
-  /** Begins a session that holds nothing yet. Once it is sent, only `answerSignal` ends the wait. @returns its id */
+  /** Begins a session that holds nothing yet. Once it is sent, only `responseSignal` ends the wait. @returns its id */
   async createSession(
     { name, ttlMs, lockDelayMs }: NewSession,
     signal: AbortSignal,
-    answerSignal = signal,
+    responseSignal = signal,
   ): Promise<string> {
     const body = {
       Name: name,
@@ -110,7 +110,7 @@ export class ConsulCommands {
       NodeChecks: [], // by default a session ends with a health check of the node, and for that one lost message is enough
     };
     const request = { method: 'PUT', path: 'session/create', body } as const;
-    const answer = await this.client.ask(request, signal, answerSignal);
+    const answer = await this.client.ask(request, signal, responseSignal);
     if (answer.status !== 200) throw errorOf(answer);
     const { ID } = jsonOf(answer) as { readonly ID?: unknown };
     if (typeof ID === 'string' && /^[\w-]+$/.test(ID)) return ID;
@@ -140,7 +140,7 @@ export class ConsulCommands {
     ownerId: string,
     leftover: KeyRecord | null,
     signal: AbortSignal,
-  ): Promise<LockAnswer> {
+  ): Promise<LockResponse> {
     const replaced = leftover ? [step.deleteUnchanged(key.name, leftover.modifyIndex)] : [];
     const made = [step.absent(key.name), step.lock(key, ownerId), step.get(key.name)];
     const answer = await this.#transact([...replaced, ...made], signal);
@@ -194,7 +194,7 @@ export class ConsulCommands {
     return this.#heldOfPart(others, signal); // a refusal names some keys that are not held, and perhaps not all
   }
 
-  async #transact(steps: readonly object[], signal: AbortSignal): Promise<TransactionAnswer> {
+  async #transact(steps: readonly object[], signal: AbortSignal): Promise<TransactionResponse> {
     return transactionIn(
       await this.client.ask({ method: 'PUT', path: 'txn?consistent', body: steps }, signal),
     );
@@ -207,7 +207,7 @@ function heldIn(sessionId: string, record: KeyRecord | undefined): KeyRecord {
   throw new ConsulError('the response to a transaction lacks its results');
 }
 
-type TransactionAnswer =
+type TransactionResponse =
   | { readonly kind: 'done'; readonly records: readonly KeyRecord[] }
   /** Nothing of it was done. `failed` are places of steps, `why` is Consul's text. */
   | { readonly kind: 'refused'; readonly failed: readonly number[]; readonly why: string };
@@ -227,7 +227,7 @@ interface RawTransaction {
 }
 
 /** @throws {ConsulError} it was refused for another reason than the state of the keys */
-export function transactionIn(answer: ConsulAnswer): TransactionAnswer {
+export function transactionIn(answer: ConsulResponse): TransactionResponse {
   if (answer.status !== 200 && answer.status !== 409) throw errorOf(answer);
   const { Results, Errors } = (jsonOf(answer) ?? {}) as RawTransaction;
   const errors = Errors ?? [];
@@ -240,7 +240,7 @@ export function transactionIn(answer: ConsulAnswer): TransactionAnswer {
 }
 
 /** The answer to a read: null when nothing is at the key. */
-export function recordIn(answer: ConsulAnswer): KeyRecord | null {
+export function recordIn(answer: ConsulResponse): KeyRecord | null {
   // Believed only from Consul, which sends an index. A proxy's 404 would end a lease that is still held.
   if (answer.status === 404 && answer.index !== null) return null;
   if (answer.status !== 200) throw errorOf(answer);

@@ -32,7 +32,7 @@ import {
   ConsulCommands,
   type HeldKey,
   type KeyRecord,
-  type LockRefusal,
+  type LockRejection,
   type TtlLimits,
 } from './consul-commands.js';
 import { Attempts, HoldSessions } from './hold-sessions.js';
@@ -202,7 +202,7 @@ class ConsulStore implements LockStore {
     return this.#refused(claim, answer, signal);
   }
 
-  async #refused(claim: Claim, { delayed, why }: LockRefusal, signal: AbortSignal): Promise<Grant | Busy> {
+  async #refused(claim: Claim, { delayed, why }: LockRejection, signal: AbortSignal): Promise<Grant | Busy> {
     if (delayed) {
       this.#pauseAfterDelay(claim.key);
       return BUSY;

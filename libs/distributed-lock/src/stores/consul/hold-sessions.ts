@@ -13,7 +13,7 @@ import type { ConsulCommands } from './consul-commands.js';
  * When an acquire gives up before its session is made, we wait this long for the answer, in order to end the session. That occupies a
  * connection, which renewals may need. They have more time than this if the ttl is at least 10 s.
  */
-const LATE_ANSWER_MS = 5_000;
+const LATE_RESPONSE_MS = 5_000;
 /** Servers keep a session for two ttls. */
 const TTLS_KEPT = 2;
 
@@ -38,7 +38,7 @@ export class HoldSessions {
   /** Begins a session. If `signal` aborts before the answer has come, the session is ended when it comes. */
   async begin(name: string, ttlMs: number, signal: AbortSignal): Promise<string> {
     const session = { name: `lock ${name.slice(0, 200)}`, ttlMs, lockDelayMs: this.lockDelayMs };
-    const answered = this.commands.createSession(session, signal, AbortSignal.timeout(LATE_ANSWER_MS));
+    const answered = this.commands.createSession(session, signal, AbortSignal.timeout(LATE_RESPONSE_MS));
     try {
       return await withinTime(systemClock, Infinity, () => answered, { signals: [signal] });
     } catch (error) {
@@ -48,7 +48,7 @@ export class HoldSessions {
   }
 
   /** Ends a session that holds nothing. Never rejects: the session also ends by itself. */
-  async end(sessionId: string, signal = AbortSignal.timeout(LATE_ANSWER_MS)): Promise<void> {
+  async end(sessionId: string, signal = AbortSignal.timeout(LATE_RESPONSE_MS)): Promise<void> {
     await this.commands.destroySession(sessionId, signal).catch(() => undefined);
   }
 

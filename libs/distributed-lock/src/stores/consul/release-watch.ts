@@ -12,7 +12,7 @@ import type { ConsulCommands } from './consul-commands.js';
 /** A query ends after this time and is sent again, so that we notice a connection which broke in silence. */
 const QUERY_MS = 20_000;
 /** Consul adds up to a sixteenth to the time that it was given. */
-const ANSWER_MS = QUERY_MS * (1 + 1 / 16) + 3_000;
+const RESPONSE_TIMEOUT_MS = QUERY_MS * (1 + 1 / 16) + 3_000;
 /** While a key is not there, each change of another key ends the query. */
 const BETWEEN_LOOKS_MS = 50;
 
@@ -115,7 +115,7 @@ class WatchedKey {
 
   #query(index: number, stop: AbortSignal): Promise<{ readonly index: number; readonly free: boolean }> {
     const query = { index, waitMs: QUERY_MS };
-    return withDeadline(ANSWER_MS, (late) =>
+    return withDeadline(RESPONSE_TIMEOUT_MS, (late) =>
       this.commands.readChange(this.name, query, AbortSignal.any([stop, late])),
     );
   }

@@ -8,12 +8,12 @@ const ENDED = '4';
 function gatewayThatAnswers(most: number): { readonly requests: number[]; readonly commands: EtcdCommands } {
   const requests: number[] = [];
   const answerTo = ({ ID }: { readonly ID: string }): object => (ID === ENDED ? { ID } : { ID, TTL: '60' });
-  const askEach = (_path: string, asked: readonly object[]): Promise<object[]> => {
+  const sendEach = (_path: string, asked: readonly object[]): Promise<object[]> => {
     requests.push(asked.length);
     return Promise.resolve((asked as { readonly ID: string }[]).slice(0, most).map(answerTo));
   };
   const ask = (): Promise<object> => Promise.reject(new Error('no other command'));
-  return { requests, commands: new EtcdCommands({ ask, askEach }) };
+  return { requests, commands: new EtcdCommands({ ask, sendEach }) };
 }
 
 describe('renewals of leases on etcd', () => {

@@ -19,7 +19,7 @@ export interface TakenKey {
 
 /** The commands of etcd that a lock is made of, with its answers read strictly. */
 export class EtcdCommands {
-  constructor(private readonly gateway: Pick<Gateway, 'ask' | 'askEach'>) {}
+  constructor(private readonly gateway: Pick<Gateway, 'ask' | 'sendEach'>) {}
 
   /** What is at each key. A majority agrees to the answer. At most 100 keys: etcd takes 128 operations in one transaction. */
   async read(keys: readonly string[], signal: AbortSignal): Promise<(KeyRecord | null)[]> {
@@ -73,8 +73,8 @@ export class EtcdCommands {
     const kept = new Map<string, number>();
     for (let missing = leaseIds; missing.length > 0; missing = leaseIds.filter((id) => !kept.has(id))) {
       const commands = missing.map((ID) => ({ ID }));
-      const answers = await this.gateway.askEach('lease/keepalive', commands, signal);
-      for (const answer of answers) kept.set(String((answer as LeaseAnswer).ID), secondsIn(answer));
+      const answers = await this.gateway.sendEach('lease/keepalive', commands, signal);
+      for (const answer of answers) kept.set(String((answer as LeaseResponse).ID), secondsIn(answer));
       if (!missing.some((id) => kept.has(id)))
         throw new EtcdError('lease/keepalive returned none of its leases');
     }
@@ -97,12 +97,12 @@ export class EtcdCommands {
     }
   }
 
-  async #transact(command: object, signal: AbortSignal): Promise<TransactionAnswer> {
+  async #transact(command: object, signal: AbortSignal): Promise<TransactionResponse> {
     return await this.gateway.ask('kv/txn', command, signal);
   }
 }
 
-interface TransactionAnswer {
+interface TransactionResponse {
   readonly succeeded?: unknown;
   readonly responses?: readonly { readonly response_range?: { readonly kvs?: readonly RawRecord[] } }[];
 }
@@ -113,12 +113,12 @@ interface RawRecord {
   readonly lease?: string;
 }
 
-interface LeaseAnswer {
+interface LeaseResponse {
   readonly ID?: string;
   readonly TTL?: string;
 }
 
-function recordIn({ responses = [] }: TransactionAnswer, at: number): KeyRecord | null {
+function recordIn({ responses = [] }: TransactionResponse, at: number): KeyRecord | null {
   const raw = responses[at]?.response_range?.kvs?.[0];
   if (!raw) return null;
   return {
@@ -129,7 +129,7 @@ function recordIn({ responses = [] }: TransactionAnswer, at: number): KeyRecord 
 }
 
 /** The gateway leaves zeros out. */
-const secondsIn = (answer: object): number => Number((answer as LeaseAnswer).TTL ?? 0);
+const secondsIn = (answer: object): number => Number((answer as LeaseResponse).TTL ?? 0);
 
 const rangeOf = (key: string): object => ({ request_range: { key: base64(key) } });
 

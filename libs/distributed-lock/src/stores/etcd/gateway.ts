@@ -62,7 +62,7 @@ export class Gateway {
 
   /** The answer to a command that has exactly one. */
   async ask(path: string, command: object, signal: AbortSignal): Promise<object> {
-    const [answer] = await this.askEach(path, [command], signal);
+    const [answer] = await this.sendEach(path, [command], signal);
     if (!answer) throw new EtcdError(`${path} returned an empty response`);
     return answer;
   }
@@ -71,7 +71,7 @@ export class Gateway {
    * An answer for each of `commands`, in order, for the streaming calls, which take several in one request. The last ones may
    * be missing: the gateway's HTTP server stops reading a request that comes in pieces once it has begun to answer it.
    */
-  async askEach(path: string, commands: readonly object[], signal: AbortSignal): Promise<object[]> {
+  async sendEach(path: string, commands: readonly object[], signal: AbortSignal): Promise<object[]> {
     const body = commands.map((command) => JSON.stringify(command)).join('\n');
     const answers = await this.#withLogin((token) => this.#post(path, body, token, signal), signal);
     return answers.map((line) => line.result ?? line);

@@ -8,7 +8,7 @@ import {
   type RedisTarget,
 } from './server/index.js';
 
-const ASK_MS = 5_000;
+const QUERY_TIMEOUT_MS = 5_000;
 
 /**
  * Looks for what makes locks unsafe on a server, or on the masters of a cluster, beyond what `open()` of the store rejects.
@@ -57,8 +57,8 @@ async function inspectMaster(
 }
 
 async function clockAheadMs(master: Pick<RedisConnection, 'send'>): Promise<number> {
-  const askedAtMs = systemClock.wallMs();
-  const time = await master.send(ASK_MS, (client) => client.eval("return redis.call('TIME')", 0));
+  const sentAtMs = systemClock.wallMs();
+  const time = await master.send(QUERY_TIMEOUT_MS, (client) => client.eval("return redis.call('TIME')", 0));
   const [seconds, micros] = time as [unknown, unknown];
-  return Number(seconds) * 1_000 + Number(micros) / 1_000 - (askedAtMs + systemClock.wallMs()) / 2;
+  return Number(seconds) * 1_000 + Number(micros) / 1_000 - (sentAtMs + systemClock.wallMs()) / 2;
 }

@@ -32,7 +32,7 @@ import {
   type RedisScript,
 } from './server/index.js';
 
-interface KeyPrefixOfAnswers {
+interface RecordKeyPrefix {
   /** The key prefix, after the client's own. Default `idempotency:`. */
   readonly keyPrefix?: string;
 }
@@ -40,7 +40,7 @@ interface KeyPrefixOfAnswers {
 type WhereRedisIs<Options> = Options extends unknown ? Omit<Options, 'minReplicas' | 'keyPrefix'> : never;
 
 /** Options as for `redisStore()`, without `minReplicas`. */
-export type RedisIdempotencyStoreOptions = KeyPrefixOfAnswers & WhereRedisIs<RedisStoreOptions>;
+export type RedisIdempotencyStoreOptions = RecordKeyPrefix & WhereRedisIs<RedisStoreOptions>;
 
 /** Shorter leases would be over before a busy network has answered. */
 const MIN_LEASE_MS = 20;

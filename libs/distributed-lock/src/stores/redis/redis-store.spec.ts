@@ -7,7 +7,7 @@ const request = { key: 'invoice:1', ownerId: 'a', keepForMs: 0 };
 /** Nobody listens on port 1. */
 const NOWHERE = { host: '127.0.0.1', port: 1 };
 /** Longer than the test timeout. */
-const PATIENCE_MS = 600_000;
+const TIMEOUT_MS = 600_000;
 
 /** A client whose every script answers `reply`. */
 function answering(reply: unknown): RedisClient {
@@ -141,7 +141,7 @@ describe('redisStore', () => {
     'says why %s cannot be reached, and does not wait for its time to be over',
     async (_, place, why) => {
       const store = redisStore(place);
-      const refusal = await store.tryAcquire(claim, PATIENCE_MS).catch((error: unknown) => error);
+      const refusal = await store.tryAcquire(claim, TIMEOUT_MS).catch((error: unknown) => error);
       expect((refusal as { cause?: unknown }).cause).toMatchObject({ message: expect.stringMatching(why) });
       await store.close();
     },

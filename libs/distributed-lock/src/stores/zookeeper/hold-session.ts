@@ -110,7 +110,7 @@ export class HoldSession implements Slotted {
 const TRIES = 6;
 const LONGEST_PAUSE_MS = 30;
 /** How long the first try waits for an answer. Each further one waits twice as long, because the server may only be slow. */
-const FIRST_PATIENCE_MS = 500;
+const FIRST_TIMEOUT_MS = 500;
 
 /**
  * Repeats `step` when its connection was broken. The connection may have broken long ago, or somebody else uses the session, which ends it.
@@ -121,7 +121,7 @@ const FIRST_PATIENCE_MS = 500;
  */
 export async function again<T>(signal: AbortSignal, step: (signal: AbortSignal) => Promise<T>): Promise<T> {
   for (let tries = 1; ; tries += 1) {
-    const silence = AbortSignal.timeout(backoffMs({ firstMs: FIRST_PATIENCE_MS }, tries - 1));
+    const silence = AbortSignal.timeout(backoffMs({ firstMs: FIRST_TIMEOUT_MS }, tries - 1));
     try {
       return await step(AbortSignal.any([signal, silence]));
     } catch (error) {

@@ -91,7 +91,7 @@ export async function createRoot(connection: ZkConnection, root: string, signal:
  * A server that has lost the others may still read what is no longer so. Therefore a transaction goes first. It changes nothing, but the
  * leader and a majority have to agree to it.
  */
-export async function askOwnNode(
+export async function readOwnNode(
   connection: ZkConnection,
   path: string,
   signal: AbortSignal,

@@ -21,7 +21,7 @@ import {
 } from './zk-protocol.js';
 
 /** After so much silence, another connection is tried. */
-const PATIENCE_MS = 3_000;
+const TIMEOUT_MS = 3_000;
 const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 
 interface Watched {
@@ -118,13 +118,13 @@ export class NodeReader {
 
   async #ask(type: number, path: string, watch: boolean): Promise<JuteReader> {
     const connection = await this.#connected();
-    return withDeadline(PATIENCE_MS, (signal) => connection.ask(type, pathAndWatch(path, watch), signal));
+    return withDeadline(TIMEOUT_MS, (signal) => connection.ask(type, pathAndWatch(path, watch), signal));
   }
 
   #connected(): Promise<ZkConnection> {
     if (this.#closed) return Promise.reject(new Error('this ZooKeeper store is closed'));
     if (this.#connection?.open) return Promise.resolve(this.#connection);
-    this.#connecting ??= withDeadline(PATIENCE_MS, this.connect)
+    this.#connecting ??= withDeadline(TIMEOUT_MS, this.connect)
       .then((connection) => this.#begin(connection))
       .finally(() => (this.#connecting = undefined));
     return this.#connecting;
@@ -147,7 +147,7 @@ export class NodeReader {
     if (connection !== this.#connection || !connection.open) return; // there is a newer one, with pings of its own
     clearTimeout(this.#nextPing);
     const ping = async (): Promise<void> => {
-      await withDeadline(PATIENCE_MS, (signal) => connection.ping(signal)).catch(() => undefined);
+      await withDeadline(TIMEOUT_MS, (signal) => connection.ping(signal)).catch(() => undefined);
       this.#pingLater(connection);
     };
     this.#nextPing = setTimeout(() => void ping(), connection.timeoutMs / 3).unref();

@@ -23,7 +23,7 @@ import {
   type RenewalAnswer,
 } from '../../core/index.js';
 import { again, ConnectionSlots, HoldSession, type OpenConnection } from './hold-session.js';
-import { askOwnNode, createLockNode, createRoot, endSession, ownerOf, pathOf } from './lock-node.js';
+import { readOwnNode, createLockNode, createRoot, endSession, ownerOf, pathOf } from './lock-node.js';
 import { NodeReader } from './node-reader.js';
 import { isSessionEnded, ZkConnection, type ZkHost } from './zk-connection.js';
 import {
@@ -287,7 +287,7 @@ class ZooKeeperStore implements LockStore {
     const path = this.#pathOf(owner);
     try {
       return await again(signal, (one) =>
-        session.use(timeoutMs, one, (connection) => askOwnNode(connection, path, one)),
+        session.use(timeoutMs, one, (connection) => readOwnNode(connection, path, one)),
       );
     } catch (error) {
       if (!isSessionEnded(error)) throw error;

@@ -11,7 +11,7 @@ import {
   LONG_MS,
   newKey,
   outlive,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   renewOne,
   shortTtlMs,
   SLACK_MS,
@@ -51,7 +51,7 @@ export const exclusionCases: readonly ConformanceCase[] = [
         await take(stores[0], claim);
         await outlive(harness, claim);
         const contenders = stores.flatMap((store) => Array.from({ length: 5 }, () => store));
-        const giveUpAtMs = performance.now() + PATIENCE_MS;
+        const giveUpAtMs = performance.now() + TIMEOUT_MS;
         let grants = 0;
         // Its place may look at what has ended only now and then: all ask together until the key is free.
         while (grants === 0) {
@@ -90,7 +90,7 @@ export const exclusionCases: readonly ConformanceCase[] = [
       withStores(harness, 2, async (holder, other) => {
         const key = newKey();
         // A store that waited would get the key when it expires, within the timeout of the attempt.
-        await take(holder, claimOn(key, PATIENCE_MS / 3));
+        await take(holder, claimOn(key, TIMEOUT_MS / 3));
         await findTaken(other, key);
       }),
   },

@@ -9,7 +9,7 @@ import {
   LONG_MS,
   newKey,
   pauseBeyond,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   renewOne,
   shortTtlMs,
   take,
@@ -60,7 +60,7 @@ export const permitCases: readonly ConformanceCase[] = [
       withPermits(harness, async (one, other) => {
         const claim = permitOn(newKey(), 2);
         assert.equal(await take(one, claim), await take(other, { ...claim, ttlMs: shortTtlMs(one) }));
-        const found = await one.look?.(claim.key, PATIENCE_MS);
+        const found = await one.look?.(claim.key, TIMEOUT_MS);
         assert.ok(Number(found?.remainingMs) > shortTtlMs(one), `${found?.remainingMs} ms remain`);
         await take(one, permitOn(claim.key, 2));
         assert.equal((await tryFor(one, permitOn(claim.key, 2))).kind, 'busy');
@@ -107,7 +107,7 @@ export const permitCases: readonly ConformanceCase[] = [
         claims.push({ ...(claims[0] as Claim), ownerId: claimOn('').ownerId });
         const tokens: number[] = [];
         for (const claim of claims) tokens.push(await take(one, claim));
-        const found = await other.look?.(claims[0]?.key ?? '', PATIENCE_MS);
+        const found = await other.look?.(claims[0]?.key ?? '', TIMEOUT_MS);
         const holders = found ? [found, ...(found.others ?? [])] : [];
         assert.deepEqual(
           holders.map(({ ownerId, token, permits }) => ({ ownerId, token, permits })),

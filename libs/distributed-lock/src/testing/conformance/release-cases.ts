@@ -10,7 +10,7 @@ import {
   LONG_MS,
   newKey,
   outlive,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   renewOne,
   shortTtlMs,
   SLACK_MS,
@@ -26,14 +26,14 @@ export const releaseCases: readonly ConformanceCase[] = [
       withStores(harness, 2, async (one, other) => {
         const claim = claimOn(newKey());
         if (!other.look) return;
-        assert.equal(await other.look(claim.key, PATIENCE_MS), null);
+        assert.equal(await other.look(claim.key, TIMEOUT_MS), null);
         const token = await take(one, claim);
-        const found = await other.look(claim.key, PATIENCE_MS);
+        const found = await other.look(claim.key, TIMEOUT_MS);
         assert.deepEqual([found?.ownerId, found?.token], [claim.ownerId, token]);
         assertRemaining(harness, found?.remainingMs ?? null, { moreThan: 0, atMost: LONG_MS });
-        assert.ok((found?.heldMs ?? 0) <= PATIENCE_MS, `held for ${found?.heldMs} ms`);
+        assert.ok((found?.heldMs ?? 0) <= TIMEOUT_MS, `held for ${found?.heldMs} ms`);
         await giveBack(one, claim, one.keepsReleasedKeys ? LONG_MS : 0);
-        const kept = await other.look(claim.key, PATIENCE_MS);
+        const kept = await other.look(claim.key, TIMEOUT_MS);
         assert.deepEqual(kept && [kept.ownerId, kept.token], one.keepsReleasedKeys ? ['', null] : null);
       }),
   },

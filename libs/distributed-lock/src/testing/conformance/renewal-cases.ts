@@ -10,7 +10,7 @@ import {
   giveBack,
   LONG_MS,
   newKey,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   outlive,
   pauseBeyond,
   renewOne,
@@ -110,7 +110,7 @@ export const renewalCases: readonly ConformanceCase[] = [
         });
         const expected = batch.map((_, i) => (i % 3 === 1 || i === 5 ? 'lost' : 'renewed'));
         const sentAtMs = performance.now();
-        assert.deepEqual(await one.renew(batch, PATIENCE_MS), expected);
+        assert.deepEqual(await one.renew(batch, TIMEOUT_MS), expected);
         for (const [i, { key, ttlMs }] of batch.entries()) {
           if (expected[i] === 'lost') continue;
           const remainingMs = await findTaken(other, key);
@@ -127,10 +127,10 @@ export const renewalCases: readonly ConformanceCase[] = [
         for (let i = 0; i < claims.length; i += 5)
           await Promise.all(claims.slice(i, i + 5).map((claim) => take(store, claim)));
         assert.deepEqual(
-          await store.renew(claims, PATIENCE_MS),
+          await store.renew(claims, TIMEOUT_MS),
           Array.from(claims, () => 'renewed'),
         );
-        assert.deepEqual(await store.renew([], PATIENCE_MS), []);
+        assert.deepEqual(await store.renew([], TIMEOUT_MS), []);
       }),
   },
 ];

@@ -8,7 +8,7 @@ import type { LockStoreHarness } from './conformance-case.js';
 /** Longer than any case runs, and no longer than any place keeps a lease: what is taken for it is taken throughout. */
 export const LONG_MS = 120_000;
 /** How long a case listens for one answer. */
-export const PATIENCE_MS = 30_000;
+export const TIMEOUT_MS = 30_000;
 /** How late a place may notice what is due. */
 export const SLACK_MS = 1_000;
 
@@ -47,7 +47,7 @@ interface Stores {
 }
 
 export function tryFor(store: LockStore, claim: Claim): Promise<Grant | Busy> {
-  return store.tryAcquire(claim, PATIENCE_MS);
+  return store.tryAcquire(claim, TIMEOUT_MS);
 }
 
 /** Takes the key, which has to be free, and gives the token. */
@@ -74,11 +74,11 @@ export async function findFree(harness: LockStoreHarness, store: LockStore, key:
 }
 
 export function giveBack(store: LockStore, { key, ownerId, permits }: Claim, keepForMs = 0): Promise<string> {
-  return store.release({ key, ownerId, keepForMs, permits }, PATIENCE_MS);
+  return store.release({ key, ownerId, keepForMs, permits }, TIMEOUT_MS);
 }
 
 export async function renewOne(store: LockStore, claim: Claim): Promise<string | undefined> {
-  const answers = await store.renew([claim], PATIENCE_MS);
+  const answers = await store.renew([claim], TIMEOUT_MS);
   assert.equal(answers.length, 1);
   return answers[0];
 }
@@ -104,7 +104,7 @@ export function pauseBeyond(harness: LockStoreHarness, { ttlMs }: Claim): Promis
 /** Waits until a grant that nobody renews has ended: where the place can be looked into, until it has ended there. */
 export async function outlive(harness: LockStoreHarness, claim: Claim): Promise<void> {
   await pauseBeyond(harness, claim);
-  const giveUpAtMs = performance.now() + PATIENCE_MS;
+  const giveUpAtMs = performance.now() + TIMEOUT_MS;
   while (harness.peek && (await harness.peek(claim.key)) === 'taken') {
     assert.ok(performance.now() < giveUpAtMs, `"${claim.key}" stays taken`);
     await pause(10);

@@ -10,7 +10,7 @@ import {
   giveBack,
   LONG_MS,
   newKey,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   pause,
   pauseBeyond,
   shortTtlMs,
@@ -140,7 +140,7 @@ async function answersAgain(command: () => Promise<unknown>): Promise<void> {
     try {
       return void (await command());
     } catch (error) {
-      if (performance.now() - startedAtMs > PATIENCE_MS) throw error;
+      if (performance.now() - startedAtMs > TIMEOUT_MS) throw error;
       await pause(50); // the connection is still on its way back
     }
   }

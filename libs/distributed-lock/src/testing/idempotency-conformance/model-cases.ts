@@ -13,7 +13,7 @@ import {
   lapsed,
   LONG_MS,
   newId,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   resultOf,
   withStores,
 } from './steps.js';
@@ -48,17 +48,15 @@ function randomStep(below: (limit: number) => number): Step {
   ];
   const ending = endings[below(endings.length)] ?? abandoned;
   const steps: readonly Step[] = [
-    (store, id) => store.claim(claimOn(id, terms), PATIENCE_MS),
-    (store, id) => store.claim(claimOn(id, terms), PATIENCE_MS),
-    (store, id) => store.renew({ id, ownerId, leaseMs: LONG_MS, keepMs: LONG_MS }, PATIENCE_MS),
-    (store, id) => store.settle(id, ownerId, ending, PATIENCE_MS),
-    (store, id) => store.settle(id, ownerId, ending, PATIENCE_MS),
+    (store, id) => store.claim(claimOn(id, terms), TIMEOUT_MS),
+    (store, id) => store.claim(claimOn(id, terms), TIMEOUT_MS),
+    (store, id) => store.renew({ id, ownerId, leaseMs: LONG_MS, keepMs: LONG_MS }, TIMEOUT_MS),
+    (store, id) => store.settle(id, ownerId, ending, TIMEOUT_MS),
+    (store, id) => store.settle(id, ownerId, ending, TIMEOUT_MS),
     below(4) === 0
-      ? (store, id) => store.resolve(id, resultOf('"op"'), LONG_MS, PATIENCE_MS)
-      : (store, id) => store.read(id, PATIENCE_MS),
-    below(4) === 0
-      ? (store, id) => store.forget(id, PATIENCE_MS)
-      : (store, id) => store.read(id, PATIENCE_MS),
+      ? (store, id) => store.resolve(id, resultOf('"op"'), LONG_MS, TIMEOUT_MS)
+      : (store, id) => store.read(id, TIMEOUT_MS),
+    below(4) === 0 ? (store, id) => store.forget(id, TIMEOUT_MS) : (store, id) => store.read(id, TIMEOUT_MS),
   ];
   return steps[below(steps.length)] as Step;
 }

@@ -11,7 +11,7 @@ import {
   lapsed,
   LONG_MS,
   newId,
-  PATIENCE_MS,
+  TIMEOUT_MS,
   pause,
   read,
   resultOf,
@@ -27,7 +27,7 @@ export const operatorCases: readonly IdempotencyConformanceCase[] = [
     run: (harness) =>
       withStores(harness, async (one, other) => {
         const resolve = (id: string, keepMs = LONG_MS): Promise<string> =>
-          other.resolve(id, resultOf('"found"'), keepMs, PATIENCE_MS);
+          other.resolve(id, resultOf('"found"'), keepMs, TIMEOUT_MS);
         assert.equal(await resolve(newId()), 'refused');
         for (const ending of [lapsed(true), abandoned]) {
           const claim = claimOn(newId());
@@ -58,7 +58,7 @@ export const operatorCases: readonly IdempotencyConformanceCase[] = [
         const claim = claimOn(newId(), { leaseMs: 30 });
         await take(one, claim);
         await pause(100);
-        assert.equal(await other.resolve(claim.id, resultOf('"found"'), LONG_MS, PATIENCE_MS), 'resolved');
+        assert.equal(await other.resolve(claim.id, resultOf('"found"'), LONG_MS, TIMEOUT_MS), 'resolved');
         assert.equal(await settle(one, claim, done('"late"')), 'refused');
         await assertDone(one, claim.id, '"found"');
       }),
@@ -67,7 +67,7 @@ export const operatorCases: readonly IdempotencyConformanceCase[] = [
     name: 'forgets any record but a running one, and never lets the fence of its successor fall',
     run: (harness) =>
       withStores(harness, async (one, other) => {
-        const forget = (id: string): Promise<string> => other.forget(id, PATIENCE_MS);
+        const forget = (id: string): Promise<string> => other.forget(id, TIMEOUT_MS);
         assert.equal(await forget(newId()), 'absent');
         for (const ending of [done('1'), abandoned, lapsed(true), freed(true)]) {
           const claim = claimOn(newId());
@@ -120,8 +120,8 @@ export const operatorCases: readonly IdempotencyConformanceCase[] = [
         await pause(200);
         for (const [i, { id }] of [answered, given, failed].entries()) {
           assert.equal(await read(other, id), null);
-          assert.equal(await other.forget(id, PATIENCE_MS), 'absent');
-          assert.equal(await other.resolve(id, resultOf('2'), LONG_MS, PATIENCE_MS), 'refused');
+          assert.equal(await other.forget(id, TIMEOUT_MS), 'absent');
+          assert.equal(await other.resolve(id, resultOf('2'), LONG_MS, TIMEOUT_MS), 'refused');
           const next = await take(other, claimOn(id, { fingerprint: '1:other' }));
           assert.deepEqual([next.attempt, next.takenOver], [1, false]);
           assert.ok(next.fence > (fences[i] as number));
@@ -132,7 +132,7 @@ export const operatorCases: readonly IdempotencyConformanceCase[] = [
     name: 'purges what has expired, in batches, and nothing else',
     run: (harness) =>
       withStores(harness, async (one, other) => {
-        while ((await one.purge(1_000, PATIENCE_MS)) > 0);
+        while ((await one.purge(1_000, TIMEOUT_MS)) > 0);
         const alive = [claimOn(newId()), claimOn(newId()), claimOn(newId()), claimOn(newId())] as const;
         for (const claim of alive) await take(one, claim);
         await settle(one, alive[1], done('1'));
@@ -144,8 +144,8 @@ export const operatorCases: readonly IdempotencyConformanceCase[] = [
           await settle(one, claim, done('1', 20));
         }
         await pause(150);
-        const batches = [await other.purge(3, PATIENCE_MS)];
-        while (batches.at(-1) !== 0) batches.push(await one.purge(3, PATIENCE_MS));
+        const batches = [await other.purge(3, TIMEOUT_MS)];
+        while (batches.at(-1) !== 0) batches.push(await one.purge(3, TIMEOUT_MS));
         assert.ok(Math.max(...batches) <= 3, `batches of ${batches.join(', ')}`);
         const deleted = batches.reduce((sum, count) => sum + count);
         // Records of others in the same place may have expired meanwhile.

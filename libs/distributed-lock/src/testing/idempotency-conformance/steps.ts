@@ -20,7 +20,7 @@ export const LONG_MS = 600_000;
 /** A lease that a case can wait for. */
 export const SHORT_MS = 400;
 /** How long a case listens for one answer. */
-export const PATIENCE_MS = 30_000;
+export const TIMEOUT_MS = 30_000;
 /** How late a store may notice what is due. */
 export const SLACK_MS = 1_500;
 
@@ -68,7 +68,7 @@ export async function withStores(
 }
 
 export function ask(store: IdempotencyStore, claim: RecordClaim): Promise<ClaimAnswer> {
-  return store.claim(claim, PATIENCE_MS);
+  return store.claim(claim, TIMEOUT_MS);
 }
 
 /** Claims the record, which has to be possible. */
@@ -93,16 +93,16 @@ export function settle(
   { id, ownerId }: RecordClaim,
   ending: RecordEnding | FinalAnswer,
 ): Promise<string> {
-  return store.settle(id, ownerId, ending, PATIENCE_MS);
+  return store.settle(id, ownerId, ending, TIMEOUT_MS);
 }
 
 export function renew(store: IdempotencyStore, claim: RecordClaim, leaseMs = claim.leaseMs): Promise<string> {
   const { id, ownerId, keepMs } = claim;
-  return store.renew({ id, ownerId, leaseMs, keepMs }, PATIENCE_MS);
+  return store.renew({ id, ownerId, leaseMs, keepMs }, TIMEOUT_MS);
 }
 
 export function read(store: IdempotencyStore, id: string): Promise<StoredRecord | null> {
-  return store.read(id, PATIENCE_MS);
+  return store.read(id, TIMEOUT_MS);
 }
 
 export async function stateOf(store: IdempotencyStore, id: string): Promise<string | undefined> {

@@ -2,7 +2,7 @@ import {
   type HandedOverToken,
   labelledKey,
   LockConfigInvalidError,
-  withHandedOver,
+  withReceivedTokens,
 } from '../../core/index.js';
 
 /**
@@ -29,7 +29,7 @@ export async function withExpectedLockToken<T>(
   tokens: Readonly<Record<string, number>>,
   work: () => Promise<T> | T,
 ): Promise<T> {
-  return withHandedOver(expectedTokens(tokens), work);
+  return withReceivedTokens(expectedTokens(tokens), work);
 }
 
 function expectedTokens(tokens: Readonly<Record<string, unknown>> | undefined): readonly HandedOverToken[] {

@@ -65,16 +65,16 @@ import { RunnerGuard } from './guarded-runner.js';
 import { GuardExpressions } from './hooks/guard-expression.js';
 import { keepsItsValues, PreparedStatements } from './hooks/prepared-statements.js';
 import { installOnEachInitialize } from './hooks/reinitialize.js';
-import { followBuilders } from './hooks/typeorm-hooks.js';
+import { interceptBuilders } from './hooks/typeorm-hooks.js';
 import { GuardPolicy, NO_STORE } from './policy/guard-policy.js';
-import { checkCascade, Refusals } from './policy/violations.js';
+import { checkCascade, Violations } from './policy/violations.js';
 import { WriteTokens } from './policy/write-tokens.js';
-import { type ReadBeforeLock, RowReadings } from './reads/read-tracker.js';
+import { type ReadBeforeLock, ReadTracker } from './reads/read-tracker.js';
 import { IdleLimits } from './transactions/idle-transactions.js';
 import { Transactions } from './transactions/transactions.js';
 import { BuilderGuards } from './writes/builder-guards.js';
 import { EntityManagers } from './writes/entity-managers.js';
-import type { SharedByGuards } from './writes/guard-dependencies.js';
+import type { GuardDependencies } from './writes/guard-dependencies.js';
 import { JunctionGuard } from './writes/junction-guard.js';
 import { FencedReads, RowStamps } from './writes/row-stamps.js';
 import { SingleSaves } from './writes/single-saves.js';
@@ -182,7 +182,7 @@ export interface DataSourceGuard {
   /** Gets each instance of a replayed result. */
   readonly noteReplayed: (row: object) => void;
   /** A unique key has kept `insertOnce()` from inserting a row again. */
-  tellInsertPrevented(metadata: EntityMetadata): void;
+  emitInsertPrevented(metadata: EntityMetadata): void;
 }
 
 const guards = new WeakMap<DataSource, DataSourceGuard>();
@@ -288,7 +288,7 @@ function install(
   const idleLimits = new IdleLimits(dialect, transactions, idleLimitMs, new SessionWatch(locks.events));
   const staleSessions = new StaleSessions(databaseOf(dataSource), idleLimits, locks.events);
   const tenantKeys = new TenantKeys(locks, tenant);
-  const refusals = new Refusals(locks, tenantKeys, policy, (key) => fence.newestOwner(key));
+  const refusals = new Violations(locks, tenantKeys, policy, (key) => fence.newestOwner(key));
   const fence: DataSourceFence = new DataSourceFence({
     dataSource,
     dialect,
@@ -312,7 +312,7 @@ function install(
           (runner) => transactions.of(runner) !== undefined,
         )
       : undefined;
-  const shared: SharedByGuards = {
+  const shared: GuardDependencies = {
     dataSource,
     dialect,
     entities,
@@ -321,13 +321,13 @@ function install(
     writeTokens: new WriteTokens(
       tenantKeys,
       (lease) => fence.concerns(lease),
-      (entity, token) => refusals.tellStale(entity, token),
+      (entity, token) => refusals.emitStaleWrite(entity, token),
       policy,
     ),
     expressions: new GuardExpressions(dialect, table, prepared),
     tenantKeys,
     transactions,
-    readings: new RowReadings(fence, refusals, transactions),
+    readings: new ReadTracker(fence, refusals, transactions),
     fence,
     policy,
     refusals,
@@ -344,7 +344,7 @@ function install(
   singleSaves.ignoreSubscribers(dataSource.subscribers.slice(foreignSubscribers));
   bypassQueryCacheUnderLocks(dataSource);
   const reads = new FencedReads(shared, stamps);
-  const tellInsertPrevented = ({ name }: EntityMetadata): void =>
+  const emitInsertPrevented = ({ name }: EntityMetadata): void =>
     locks.events.emit({ type: 'insert-prevented', key: name, template: name, store: NO_STORE, entity: name });
   const noteReplayed = (row: object): void => {
     const entity = entities.find(({ target }) => target === row.constructor);
@@ -359,14 +359,14 @@ function install(
     idleLimits,
     entityOf,
     noteReplayed,
-    tellInsertPrevented,
+    emitInsertPrevented,
   };
   return guard;
 }
 
 /** Before TypeORM writes, it tells its subscribers, and builds the statement with a query builder. Guards come in by both ways. */
 function putGuardsIntoWrites(
-  shared: SharedByGuards,
+  shared: GuardDependencies,
   singleSaves: SingleSaves,
 ): {
   stamps: RowStamps;
@@ -383,7 +383,7 @@ function putGuardsIntoWrites(
   const junctions = new JunctionGuard(shared, stamps, access);
   const builders = new BuilderGuards(shared, access, tokenValues, junctions);
   dataSource.subscribers.push(...writeGuards, junctions);
-  followBuilders(dataSource, {
+  interceptBuilders(dataSource, {
     write: (builder, method) => builders.follow(builder, method),
     read: (loaded, query) => {
       const fenced = loaded.find(entityOf);
@@ -397,7 +397,7 @@ function putGuardsIntoWrites(
 
 /** Puts `runners` before every statement, whoever sends it. */
 function guardStatements(
-  { dataSource, dialect, entities, transactions }: SharedByGuards,
+  { dataSource, dialect, entities, transactions }: GuardDependencies,
   runners: RunnerGuard,
 ): void {
   // A statement on a parent table fires the write trigger too, if it cascades.

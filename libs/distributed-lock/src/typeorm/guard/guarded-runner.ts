@@ -5,7 +5,7 @@ import type { StaleSessions } from '../../sql/fence/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
 import { Statement } from './connection/statement.js';
 import { bypassesQueue, bypassQueue } from './connection/statement-queue.js';
-import { isAboutToken, isLaxSession, isRefusedNull } from './hooks/guard-expression.js';
+import { isAboutToken, isLaxSession, isNotNullViolation } from './hooks/guard-expression.js';
 import type { PreparedStatements } from './hooks/prepared-statements.js';
 import type { GuardedWrite } from './resume/outer-transactions.js';
 import { IdempotentWrites } from './transactions/idempotent-writes.js';
@@ -15,7 +15,7 @@ import { Rollbacks } from './transactions/rollbacks.js';
 import { TransactionOwners } from './transactions/transaction-owners.js';
 import type { Isolation } from './transactions/transactions.js';
 import type { BuilderGuards } from './writes/builder-guards.js';
-import type { SharedByGuards } from './writes/guard-dependencies.js';
+import type { GuardDependencies } from './writes/guard-dependencies.js';
 import type { StatementCheck } from './writes/statement-check.js';
 
 type Query = (sql: string, ...rest: unknown[]) => Promise<unknown>;
@@ -50,7 +50,7 @@ export class RunnerGuard {
   readonly #owners: TransactionOwners;
 
   constructor(
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     private readonly options: RunnerGuardOptions,
   ) {
     this.#idempotentWrites = new IdempotentWrites(shared.transactions);
@@ -282,8 +282,8 @@ export class RunnerGuard {
   #explained(statement: Statement, error: unknown): unknown {
     const { expressions, refusals, writeTokens } = this.shared;
     const { check, builders } = this.options;
-    const isRefusedDelete = builders.isRefusal(error);
-    if (!isRefusedDelete && !isRefusedNull(error) && !isLaxSession(error)) return error;
+    const isRefusedDelete = builders.isRejection(error);
+    if (!isRefusedDelete && !isNotNullViolation(error) && !isLaxSession(error)) return error;
     const entity = check.guardedEntity(statement);
     if (!entity) return error;
     if (isLaxSession(error)) return refusals.laxSession(entity, error);

@@ -1,7 +1,7 @@
 import type { EntityManager, QueryRunner } from 'typeorm';
 
 import { type Lease } from '../../core/index.js';
-import { longestSilenceMs, requireLevel, runPinned } from '../../sql/fence/index.js';
+import { maxIdleMs, requireLevel, runPinned } from '../../sql/fence/index.js';
 import type { DataSourceGuard } from './guard-data-source.js';
 import type { Isolation } from './transactions/transactions.js';
 
@@ -41,7 +41,7 @@ export async function pinnedTransaction<T>(
       isolation === undefined ? beginner.transaction(body) : beginner.transaction(isolation, body),
     async pin(manager): Promise<void> {
       const runner = manager.queryRunner as QueryRunner;
-      await guard.idleLimits.pinned(runner, Math.min(idleLimitMs, ...leases.map(longestSilenceMs)));
+      await guard.idleLimits.pinned(runner, Math.min(idleLimitMs, ...leases.map(maxIdleMs)));
       for (const lease of leases) await guard.fence.pin(runner, lease);
     },
     work: (manager) => work(manager, manager.queryRunner as QueryRunner),

@@ -5,7 +5,7 @@ import {
   LockConfigInvalidError,
   LockTimeoutError,
   numberRules,
-  unlessAnswered,
+  onResponseTimeout,
 } from '../../core/index.js';
 import { countdown, driverCode, retryTransient, withMysqlLockLimit } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
@@ -63,7 +63,7 @@ export function transactionWithin<T>(
   const leftMs = countdown(timeoutMs);
   return new Promise<T>((resolve, reject) => {
     let late: LockTimeoutError | undefined;
-    const connected = unlessAnswered(Math.max(timeoutMs, SHORTEST_CONNECT_MS), () =>
+    const connected = onResponseTimeout(Math.max(timeoutMs, SHORTEST_CONNECT_MS), () =>
       reject((late = noConnection(timeoutMs))),
     );
     const entered = (inner: EntityManager): Promise<T> => {
@@ -83,7 +83,7 @@ export function transactionWithin<T>(
 export function connectWithin(runner: QueryRunner, timeoutMs: number): Promise<void> {
   return new Promise((resolve, reject) => {
     let late = false;
-    const answered = unlessAnswered(Math.max(timeoutMs, SHORTEST_CONNECT_MS), () => {
+    const answered = onResponseTimeout(Math.max(timeoutMs, SHORTEST_CONNECT_MS), () => {
       late = true;
       reject(noConnection(timeoutMs));
     });

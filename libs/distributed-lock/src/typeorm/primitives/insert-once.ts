@@ -70,7 +70,7 @@ export async function insertOnce<E extends ObjectLiteral>(
     }
     const row = await whatIsThere(repository, attempt);
     if (row) {
-      guardOf(dataSourceOf(repository.manager))?.tellInsertPrevented(repository.metadata);
+      guardOf(dataSourceOf(repository.manager))?.emitInsertPrevented(repository.metadata);
       return { inserted: false, row };
     }
   }

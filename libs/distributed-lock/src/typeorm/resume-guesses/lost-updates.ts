@@ -8,7 +8,7 @@
  *
  * No statement shows which read its values come from. A write after a new read passes, because correct programs send just that.
  */
-import { type Hold, nextMoment } from '../../core/index.js';
+import { type Hold, nextSequenceNumber } from '../../core/index.js';
 import type { GuardPort, ObservedStatement, OpenTransaction } from './guard-port.js';
 import { overwrites, type RowChange } from './row-changes.js';
 import { tablesNamedIn } from './table-names.js';
@@ -99,7 +99,7 @@ export class LostUpdates {
     if (this.#mayHaveMissed(reads, change) && this.#ownChanges.some((own) => overwrites(change, own)))
       return true;
     const changes = this.#guestChanges.get(hold) ?? [];
-    changes.push({ by: resumption, change, at: nextMoment() });
+    changes.push({ by: resumption, change, at: nextSequenceNumber() });
     this.#guestChanges.set(hold, changes);
     return false;
   }
@@ -122,7 +122,7 @@ export class LostUpdates {
   }
 
   #noteOwnRead({ sql, leases }: ObservedStatement): void {
-    const at = nextMoment();
+    const at = nextSequenceNumber();
     this.#firstReadAt = Math.min(this.#firstReadAt, at);
     if (this.#guestChanges.size === 0 || leases.every(({ over }) => over)) return;
     for (const table of tablesNamedIn(sql)) this.#lastReadAt.set(table, at);

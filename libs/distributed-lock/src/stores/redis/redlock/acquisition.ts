@@ -10,7 +10,7 @@ import {
 } from '../../../core/index.js';
 import { Ballot } from './ballot.js';
 import { majorityOf, poll } from './poll.js';
-import type { GrantAnswer, RedlockNode } from './redlock-node.js';
+import type { GrantResponse, RedlockNode } from './redlock-node.js';
 import { tooFewVotes } from './too-few-votes.js';
 
 /**
@@ -19,11 +19,11 @@ import { tooFewVotes } from './too-few-votes.js';
  */
 export const LONGEST_ACQUISITION_MS = 5_000;
 /** A server that is slower does not hold up what the others can decide without it. */
-const PATIENCE_MS = 500;
+const TIMEOUT_MS = 500;
 /** Contenders that come at the same time agree after one or two; more are needed only when others come in between. */
 const MOST_ROUNDS = 8;
 const ROUND_PAUSES: BackoffPolicy = { firstMs: 1, maxMs: 16 };
-const GIVE_BACK_TIMEOUT_MS = 1_000;
+const RELEASE_TIMEOUT_MS = 1_000;
 
 /**
  * One acquisition: a majority has to grant the key, and then to agree on the token before anybody is told of it.
@@ -33,7 +33,7 @@ const GIVE_BACK_TIMEOUT_MS = 1_000;
  * the later grant began with a higher fence: so tokens differ and rise, whatever clocks, delays and expiry do.
  */
 export class Acquisition {
-  readonly #asked = new Map<RedlockNode, Promise<GrantAnswer>>();
+  readonly #asked = new Map<RedlockNode, Promise<GrantResponse>>();
   readonly #ballot: Ballot;
   readonly #startedAtMs = systemClock.monotonicMs();
   readonly #limitMs: number;
@@ -78,7 +78,7 @@ export class Acquisition {
       this.#asked.set(node, answer);
       return answer.then((given) => this.#ballot.note(node, given));
     });
-    await poll(asked, () => this.#ballot.decided, Math.min(this.#leftMs / 2, PATIENCE_MS));
+    await poll(asked, () => this.#ballot.decided, Math.min(this.#leftMs / 2, TIMEOUT_MS));
     if (!this.#ballot.heard) await poll(asked, () => this.#ballot.heard, this.#leftMs);
   }
 
@@ -100,7 +100,7 @@ export class Acquisition {
   }
 
   /** Whether the server agrees to the token: it granted the key with it, or has taken it over since. */
-  async #raise(node: RedlockNode, asked: Promise<GrantAnswer>, token: number): Promise<boolean> {
+  async #raise(node: RedlockNode, asked: Promise<GrantResponse>, token: number): Promise<boolean> {
     const answer = await asked;
     if (answer.kind !== 'granted') return false;
     if (answer.fence >= token) return answer.fence === token;
@@ -112,7 +112,7 @@ export class Acquisition {
     for (const [node, asked] of this.#asked) {
       void asked.then(({ kind }) => {
         if (kind !== 'granted' && kind !== 'silent') return;
-        return node.withdraw(this.claim, GIVE_BACK_TIMEOUT_MS);
+        return node.withdraw(this.claim, RELEASE_TIMEOUT_MS);
       });
     }
   }

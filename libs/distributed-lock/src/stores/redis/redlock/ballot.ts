@@ -1,17 +1,17 @@
 import type { Busy } from '../../../core/index.js';
 import { majorityOf } from './poll.js';
-import type { Granted, GrantAnswer, RedlockNode, Taken } from './redlock-node.js';
+import type { Granted, GrantResponse, RedlockNode, Taken } from './redlock-node.js';
 
 /** What servers have answered to one owner that asks for one key. */
 export class Ballot {
-  readonly #answers = new Map<RedlockNode, GrantAnswer>();
+  readonly #answers = new Map<RedlockNode, GrantResponse>();
   readonly #majority: number;
 
   constructor(private readonly servers: number) {
     this.#majority = majorityOf(servers);
   }
 
-  note(node: RedlockNode, answer: GrantAnswer): void {
+  note(node: RedlockNode, answer: GrantResponse): void {
     this.#answers.set(node, answer);
   }
 
@@ -20,7 +20,7 @@ export class Ballot {
     this.#answers.delete(node);
   }
 
-  answerOf(node: RedlockNode): GrantAnswer | undefined {
+  answerOf(node: RedlockNode): GrantResponse | undefined {
     return this.#answers.get(node);
   }
 

@@ -3,11 +3,11 @@ import { randomBytes } from 'node:crypto';
 import { jittered, LockConfigInvalidError, systemClock } from '../../../core/index.js';
 import { LONGEST_ACQUISITION_MS } from './acquisition.js';
 import { majorityOf, poll } from './poll.js';
-import { wrongSize, type LookAnswer, type RedlockNode } from './redlock-node.js';
+import { wrongSize, type LookResponse, type RedlockNode } from './redlock-node.js';
 import { tooFewVotes, type Said } from './too-few-votes.js';
 
-type Member = Extract<LookAnswer, { kind: 'member' }>;
-type Joining = Extract<LookAnswer, { kind: 'joining' }>;
+type Member = Extract<LookResponse, { kind: 'member' }>;
+type Joining = Extract<LookResponse, { kind: 'joining' }>;
 type Found<A> = readonly (readonly [RedlockNode, A])[];
 
 const LOOK_TIMEOUT_MS = 2_000;
@@ -27,7 +27,7 @@ const MOST_TRIES = 4;
 export class Membership {
   /** When this process first saw the present emptiness of a server. */
   readonly #seen = new Map<RedlockNode, { readonly id: string; readonly atMs: number }>();
-  #round: Promise<Found<LookAnswer>> | undefined;
+  #round: Promise<Found<LookResponse>> | undefined;
   #timer: NodeJS.Timeout | undefined;
   #closed = false;
 
@@ -65,7 +65,7 @@ export class Membership {
   /** Does not wait for a server that is away. */
   async #majorityVotes(): Promise<boolean> {
     const asked = this.nodes.map((node) => this.#lookAt(node));
-    const votes = (found: Found<LookAnswer>): boolean =>
+    const votes = (found: Found<LookResponse>): boolean =>
       found.filter(([, answer]) => answer.kind === 'member' && answer.servers === this.nodes.length).length >=
       majorityOf(this.nodes.length);
     const established = votes(await poll(asked, votes));
@@ -78,12 +78,12 @@ export class Membership {
   }
 
   /** Lets in who may come in now, and looks what came of it. */
-  #admit(): Promise<Found<LookAnswer>> {
+  #admit(): Promise<Found<LookResponse>> {
     this.#round ??= this.#admitDue().finally(() => (this.#round = undefined));
     return this.#round;
   }
 
-  async #admitDue(): Promise<Found<LookAnswer>> {
+  async #admitDue(): Promise<Found<LookResponse>> {
     const startedAtMs = systemClock.monotonicMs();
     const found = await this.#look();
     const joining = found.filter(
@@ -95,7 +95,7 @@ export class Membership {
     return this.#look();
   }
 
-  async #letInDue(startedAtMs: number, found: Found<LookAnswer>, joining: Found<Joining>): Promise<void> {
+  async #letInDue(startedAtMs: number, found: Found<LookResponse>, joining: Found<Joining>): Promise<void> {
     const members = found.flatMap(([, answer]) => (answer.kind === 'member' ? [answer] : []));
     const longestMs = Math.max(LONGEST_ACQUISITION_MS, ...members.map((member) => member.longestMs));
     const waitMs = longestMs * (1 + DRIFT_SHARE) + MARGIN_MS;
@@ -110,7 +110,7 @@ export class Membership {
    * forgotten it. Where too few remember, their clocks, which tokens begin with, are the best that is left; but not while a
    * server that remembers may only be away.
    */
-  #highOf(members: readonly Member[], joining: Found<Joining>, found: Found<LookAnswer>): number | null {
+  #highOf(members: readonly Member[], joining: Found<Joining>, found: Found<LookResponse>): number | null {
     const known = members.map(({ high }) => high);
     if (members.length >= majorityOf(this.nodes.length)) return Math.max(...known);
     if (found.some(([, { kind }]) => kind === 'silent')) return null;
@@ -129,14 +129,14 @@ export class Membership {
     await Promise.all(first.map(([node, { id }]) => this.#letIn(node, id, high, 0)));
   }
 
-  async #look(): Promise<Found<LookAnswer>> {
+  async #look(): Promise<Found<LookResponse>> {
     const found = await Promise.all(this.nodes.map((node) => this.#lookAt(node)));
     for (const [node, answer] of found)
       if (answer.kind === 'member') requireSize(node, answer.servers, this.nodes.length);
     return found;
   }
 
-  async #lookAt(node: RedlockNode): Promise<readonly [RedlockNode, LookAnswer]> {
+  async #lookAt(node: RedlockNode): Promise<readonly [RedlockNode, LookResponse]> {
     const answer = await node.look(randomBytes(16).toString('hex'), LOOK_TIMEOUT_MS);
     if (answer.kind === 'joining' && this.#seen.get(node)?.id !== answer.id)
       this.#seen.set(node, { id: answer.id, atMs: systemClock.monotonicMs() });
@@ -171,7 +171,7 @@ export class Membership {
 }
 
 /** Who waits to be let in is, for all others, outside. */
-function saidBy(answer: LookAnswer | undefined): Said {
+function saidBy(answer: LookResponse | undefined): Said {
   return answer?.kind === 'joining' ? { kind: 'outside' } : answer;
 }
 

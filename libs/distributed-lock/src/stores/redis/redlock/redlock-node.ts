@@ -39,23 +39,23 @@ export interface Taken {
   /** Negative when the server cannot tell. */
   readonly remainingMs: number;
 }
-export type GrantAnswer = Granted | Taken | Outside | Silent;
-export type RaiseAnswer = { readonly kind: 'raised' | 'refused' } | Outside | Silent;
-export type RenewAnswer =
+export type GrantResponse = Granted | Taken | Outside | Silent;
+export type RaiseResponse = { readonly kind: 'raised' | 'refused' } | Outside | Silent;
+export type RenewResponse =
   { readonly kind: 'renewals'; readonly renewed: readonly boolean[] } | Outside | Silent;
-export interface HeldAnswer {
+export interface HeldResponse {
   readonly kind: 'held';
   readonly holder: string;
   readonly remainingMs: number;
   readonly fence: number;
 }
-export type HolderAnswer = HeldAnswer | { readonly kind: 'free' } | Outside | Silent;
+export type HolderResponse = HeldResponse | { readonly kind: 'free' } | Outside | Silent;
 export type ReleaseVote = { readonly kind: 'released' | 'not-owner' } | Silent;
-export type LookAnswer =
+export type LookResponse =
   | { readonly kind: 'member'; readonly servers: number; readonly high: number; readonly longestMs: number }
   | { readonly kind: 'joining'; readonly id: string; readonly clockUs: number }
   | Silent;
-export type AdmitAnswer = { readonly kind: 'member' | 'changed' } | Silent;
+export type AdmitResponse = { readonly kind: 'member' | 'changed' } | Silent;
 
 /** Keeps the last fence for this long after the last grant, so that keys do not pile up. */
 const FENCE_RETENTION_MS = 30 * 24 * 60 * 60 * 1_000;
@@ -95,7 +95,7 @@ export class RedlockNode {
     this.#watch = new ReleaseWatch(link);
   }
 
-  grant({ key, ownerId, ttlMs }: Claim, timeoutMs: number): Promise<GrantAnswer> {
+  grant({ key, ownerId, ttlMs }: Claim, timeoutMs: number): Promise<GrantResponse> {
     const { owner, fence } = redisKeys(this.keyPrefix, key);
     const times = [ttlMs, ttlMs + FENCE_RETENTION_MS].map(wholeMs);
     return this.#ask(
@@ -113,7 +113,7 @@ export class RedlockNode {
     );
   }
 
-  raise({ key, ownerId, ttlMs }: Claim, token: number, timeoutMs: number): Promise<RaiseAnswer> {
+  raise({ key, ownerId, ttlMs }: Claim, token: number, timeoutMs: number): Promise<RaiseResponse> {
     const { owner, fence } = redisKeys(this.keyPrefix, key);
     const args = [this.#size, ownerId, String(token), wholeMs(ttlMs + FENCE_RETENTION_MS)];
     return this.#ask(RAISE, [this.#self, owner, fence], args, timeoutMs, ([word]) => ({
@@ -121,7 +121,7 @@ export class RedlockNode {
     }));
   }
 
-  renew(claims: readonly Claim[], timeoutMs: number): Promise<RenewAnswer> {
+  renew(claims: readonly Claim[], timeoutMs: number): Promise<RenewResponse> {
     const owners = claims.map(({ key }) => redisKeys(this.keyPrefix, key).owner);
     const grants = claims.flatMap(({ ownerId, ttlMs }) => [ownerId, wholeMs(ttlMs)]);
     return this.#ask(RENEW, [this.#self, ...owners], [this.#size, ...grants], timeoutMs, (reply) => ({
@@ -130,10 +130,10 @@ export class RedlockNode {
     }));
   }
 
-  holder(key: string, timeoutMs: number): Promise<HolderAnswer> {
+  holder(key: string, timeoutMs: number): Promise<HolderResponse> {
     const { owner, fence } = redisKeys(this.keyPrefix, key);
     const keys = [this.#self, owner, fence];
-    return this.#ask(HOLDER, keys, [this.#size], timeoutMs, ([word, ...said]): HolderAnswer => {
+    return this.#ask(HOLDER, keys, [this.#size], timeoutMs, ([word, ...said]): HolderResponse => {
       if (word !== 'held') return { kind: 'free' };
       return { kind: 'held', holder: String(said[0]), remainingMs: Number(said[1]), fence: Number(said[2]) };
     });
@@ -158,8 +158,8 @@ export class RedlockNode {
     return this.#release(redisKeys(this.keyPrefix, key).owner, [ownerId, '0', ''], timeoutMs);
   }
 
-  async look(newId: string, timeoutMs: number): Promise<LookAnswer> {
-    const answer = await this.#ask(LOOK, [this.#self], [newId], timeoutMs, (reply): LookAnswer => {
+  async look(newId: string, timeoutMs: number): Promise<LookResponse> {
+    const answer = await this.#ask(LOOK, [this.#self], [newId], timeoutMs, (reply): LookResponse => {
       const [word, first, second, third] = reply;
       if (word === 'joining') return { kind: 'joining', id: String(first), clockUs: Number(second) };
       const [servers, high, longestMs] = [first, second, third].map(Number) as [number, number, number];
@@ -169,9 +169,9 @@ export class RedlockNode {
     return answer.kind === 'outside' ? { kind: 'silent', cause: answer } : answer;
   }
 
-  async admit(id: string, high: number, longestMs: number, timeoutMs: number): Promise<AdmitAnswer> {
+  async admit(id: string, high: number, longestMs: number, timeoutMs: number): Promise<AdmitResponse> {
     const args = [this.#size, id, String(high), wholeMs(longestMs)];
-    const answer = await this.#ask(ADMIT, [this.#self], args, timeoutMs, ([word]): AdmitAnswer => ({
+    const answer = await this.#ask(ADMIT, [this.#self], args, timeoutMs, ([word]): AdmitResponse => ({
       kind: word === 'member' ? 'member' : 'changed',
     }));
     return answer.kind === 'outside' ? { kind: 'changed' } : answer;

@@ -24,10 +24,10 @@ import { Membership } from './membership.js';
 import { majorityOf, poll } from './poll.js';
 import {
   RedlockNode,
-  type HeldAnswer,
-  type HolderAnswer,
+  type HeldResponse,
+  type HolderResponse,
   type ReleaseVote,
-  type RenewAnswer,
+  type RenewResponse,
 } from './redlock-node.js';
 import { linksOf, prefixOf, type RedlockStoreOptions } from './redlock-options.js';
 import { tooFewVotes, type Said } from './too-few-votes.js';
@@ -116,9 +116,9 @@ class RedlockStore implements LockStore {
   }
 
   async tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
-    const askedAtMs = systemClock.monotonicMs();
+    const sentAtMs = systemClock.monotonicMs();
     await this.#begin();
-    const leftMs = timeoutMs - (systemClock.monotonicMs() - askedAtMs);
+    const leftMs = timeoutMs - (systemClock.monotonicMs() - sentAtMs);
     return new Acquisition(this.#nodes, claim, leftMs).run();
   }
 
@@ -194,7 +194,7 @@ class RedlockStore implements LockStore {
     }
   }
 
-  async #poll<A extends RenewAnswer | ReleaseVote | HolderAnswer>(
+  async #poll<A extends RenewResponse | ReleaseVote | HolderResponse>(
     ask: (node: RedlockNode) => Promise<A>,
     decided: (answers: readonly A[]) => boolean,
   ): Promise<ReadonlyMap<RedlockNode, A>> {
@@ -223,13 +223,13 @@ class RedlockStore implements LockStore {
   }
 }
 
-const isHeld = (answer: HolderAnswer): answer is HeldAnswer => answer.kind === 'held';
+const isHeld = (answer: HolderResponse): answer is HeldResponse => answer.kind === 'held';
 
 /** A released key that stays taken for a while is the same everywhere. */
-const grantIn = ({ holder, fence }: HeldAnswer): string => (holder === '' ? '' : `${holder} ${fence}`);
+const grantIn = ({ holder, fence }: HeldResponse): string => (holder === '' ? '' : `${holder} ${fence}`);
 
 /** Yes, no, or nothing that can be relied on. */
-function renewedBy(vote: RenewAnswer, i: number): boolean | null {
+function renewedBy(vote: RenewResponse, i: number): boolean | null {
   if (vote.kind === 'silent') return null;
   return vote.kind === 'renewals' && vote.renewed[i] === true;
 }

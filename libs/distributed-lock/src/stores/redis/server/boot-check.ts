@@ -169,7 +169,7 @@ export async function readInfo(
   link: Pick<RedisConnection, 'address' | 'send' | 'seeds'>,
 ): Promise<ServerInfo> {
   try {
-    const info = await askInfo(link);
+    const info = await fetchInfo(link);
     const lines = info
       .split(/\r?\n/)
       .map((line): [string, string] => [line.split(':', 1).join(), line.replace(/^.*?:/, '')]);
@@ -185,7 +185,7 @@ async function seedFailure(link: Pick<RedisConnection, 'seeds'>): Promise<unknow
   const seeds = link.seeds?.();
   if (!seeds) return undefined;
   try {
-    await Promise.any(seeds.map(askInfo));
+    await Promise.any(seeds.map(fetchInfo));
     return undefined;
   } catch (error) {
     return error;
@@ -195,7 +195,7 @@ async function seedFailure(link: Pick<RedisConnection, 'seeds'>): Promise<unknow
 }
 
 /** Twice at most: on a machine that is busy starting up, the first connection may have been given up while it was made. */
-async function askInfo(link: Pick<RedisConnection, 'send'>): Promise<string> {
+async function fetchInfo(link: Pick<RedisConnection, 'send'>): Promise<string> {
   const ask = (): Promise<string> => link.send(BOOT_TIMEOUT_MS, (client) => client.info());
   const once = (): Promise<string> => withinTime(systemClock, BOOT_TIMEOUT_MS, ask); // an application's client may queue for ever
   try {

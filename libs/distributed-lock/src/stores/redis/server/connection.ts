@@ -8,7 +8,7 @@ import {
   jittered,
   LockConfigInvalidError,
   sanitizedError,
-  unlessAnswered,
+  onResponseTimeout,
   type BackoffPolicy,
 } from '../../../core/index.js';
 import { serverOptions, sharesLoginWithSentinels, type RedisAccess } from './client-options.js';
@@ -339,7 +339,7 @@ class ManagedConnection implements RedisConnection {
     // A frozen server accepts connections, but never completes the handshake.
     client.on(
       'connect',
-      () => (this.#cancelHandshakeTimeout = unlessAnswered(CONNECT_TIMEOUT_MS, () => this.#drop())),
+      () => (this.#cancelHandshakeTimeout = onResponseTimeout(CONNECT_TIMEOUT_MS, () => this.#drop())),
     );
     client.on('ready', () => this.#cancelHandshakeTimeout?.());
     client.on('close', () => {
@@ -352,7 +352,7 @@ class ManagedConnection implements RedisConnection {
     if (this.client.status !== 'ready') await this.#connecting.ready(timeoutMs);
     const reply = command(this.client); // sent before the timer is set, which takes time as well
     // Without a reply the connection may be half-open, which TCP detects only minutes later.
-    const cancelTimeout = unlessAnswered(Math.max(timeoutMs, MIN_REPLY_TIMEOUT_MS), () => this.#drop());
+    const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_REPLY_TIMEOUT_MS), () => this.#drop());
     try {
       return await reply;
     } catch (error) {

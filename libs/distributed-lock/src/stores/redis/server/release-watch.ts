@@ -1,7 +1,7 @@
 /* Release notifications of the Redis and Redlock stores: one Pub/Sub channel per lock that has waiters. Expired leases are not notified. */
 import {
   ReleaseSubscription,
-  unlessAnswered,
+  onResponseTimeout,
   type BackoffPolicy,
   type KeyWatch,
   type SubscriberConnection,
@@ -93,7 +93,7 @@ export class ReleaseWatch {
 
   #pingLater(subscriber: RedisSubscriber): void {
     const ping = async (): Promise<void> => {
-      const responded = unlessAnswered(PING_TIMEOUT_MS, () => subscriber.disconnect());
+      const responded = onResponseTimeout(PING_TIMEOUT_MS, () => subscriber.disconnect());
       await subscriber.ping().catch(() => undefined); // a broken connection emits 'end'
       responded();
       if (this.#subscriber === subscriber) this.#pingLater(subscriber);

@@ -103,7 +103,7 @@ async function confirmed(
  * Runs a script about several keys. Its reply has one answer for each, in order: see {@link answersIn}. An `Error` in it rejects that
  * question alone. `alone` is true where each key has to have a command of its own.
  */
-export type AskTogether = (
+export type SendBatch = (
   keys: string[],
   args: string[],
   timeoutMs: number,
@@ -146,7 +146,7 @@ export class ScriptBatches {
    * @param isUrgent false for questions that come in groups: the first then waits for the others
    */
   constructor(
-    private readonly send: AskTogether,
+    private readonly send: SendBatch,
     private alone = false,
     private readonly mostTogether = MOST_TOGETHER,
     private readonly isUrgent = true,

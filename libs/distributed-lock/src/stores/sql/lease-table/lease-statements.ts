@@ -27,7 +27,7 @@ export interface LeaseStatements {
   release(session: Session, request: ReleaseRequest): Promise<boolean>;
   look(session: Session, key: string): Promise<Holder | null>;
   updateWaitQueue(session: Session, change: WaitQueueChange): Promise<WaitQueueState>;
-  /** Free, with a token that is older than {@link KEPT_FOR_MICROS}. */
+  /** Free, with a token that is older than {@link RETENTION_MICROS}. */
   readonly oldRows: OldRows;
   readonly batched?: BatchedLeases;
 }
@@ -45,7 +45,7 @@ export function acquireResponseOf(row: Row | undefined): Grant | Busy {
 }
 
 /** A day: longer than a clock is set back, which must not make a token fall whose row is gone. */
-export const KEPT_FOR_MICROS = 86_400_000_000;
+export const RETENTION_MICROS = 86_400_000_000;
 
 export interface Row {
   readonly [column: string]: unknown;

@@ -5,7 +5,7 @@ import {
   type BatchedLeases,
   grantName,
   holderIn,
-  KEPT_FOR_MICROS,
+  RETENTION_MICROS,
   type LeaseStatements,
   lookStatement,
   type Row,
@@ -19,7 +19,7 @@ const MICROS_PER_MS = 1_000;
 /** Columns as on PostgreSQL, with the time as a number. Keys and owner ids are bytes: collations find different texts equal. */
 export function mysqlStatements(name: string): LeaseStatements {
   const table = `\`${name}\``;
-  const isOld = `expires_at_us <= ${NOW} AND token < ${NOW} - ${KEPT_FOR_MICROS}`;
+  const isOld = `expires_at_us <= ${NOW} AND token < ${NOW} - ${RETENTION_MICROS}`;
   return {
     oldRows: { dialect: 'mysql', table, isOld, isStillOld: isOld },
     create: [

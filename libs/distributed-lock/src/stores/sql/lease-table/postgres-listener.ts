@@ -27,7 +27,7 @@ const CHANNEL = 'nestjs_distributed_lock_lease';
 const RECONNECTS: BackoffPolicy = { firstMs: 200, maxMs: 5_000 };
 /** Only a ping detects a frozen or unreachable server. */
 const PING_MS = 10_000;
-const ANSWER_MS = 2_000;
+const RESPONSE_TIMEOUT_MS = 2_000;
 
 export class PostgresListener {
   readonly #subscription = new ReleaseSubscription({
@@ -129,7 +129,7 @@ function digest(text: string): Buffer {
 async function ask(session: SqlSession, sql: string): Promise<readonly { readonly pid?: unknown }[]> {
   return withinTime(
     systemClock,
-    ANSWER_MS,
+    RESPONSE_TIMEOUT_MS,
     () => session.query(sql) as Promise<readonly { pid?: unknown }[]>,
   );
 }

@@ -5,7 +5,7 @@ import {
   type BatchedLeases,
   grantName,
   holderIn,
-  KEPT_FOR_MICROS,
+  RETENTION_MICROS,
   type LeaseStatements,
   lookStatement,
   rowsOf,
@@ -38,7 +38,7 @@ export function postgresStatements(table: string): LeaseStatements {
     tells = driverCode(error) === QUEUE_FULL;
     return release();
   }
-  const isOld = `expires_at <= ${NOW} AND token < ${NOW_MICROS} - ${KEPT_FOR_MICROS}`;
+  const isOld = `expires_at <= ${NOW} AND token < ${NOW_MICROS} - ${RETENTION_MICROS}`;
   return {
     oldRows: { dialect: 'postgres', table, isOld, isStillOld: isOld },
     // Rows change often and no index covers what changes: free space in the page keeps such updates cheap.

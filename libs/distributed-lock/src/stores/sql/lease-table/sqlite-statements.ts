@@ -4,7 +4,7 @@ import {
   grantName,
   grantOf,
   holderIn,
-  KEPT_FOR_MICROS,
+  RETENTION_MICROS,
   type LeaseStatements,
   lookStatement,
   rowsOf,
@@ -16,7 +16,7 @@ const NOW = NOW_MS.sqlite;
 /** Columns as on PostgreSQL, with the time as a number. The driver is synchronous: a second statement costs no round trip. */
 export function sqliteStatements(table: string): LeaseStatements {
   const acquire = acquireStatement(table);
-  const isOld = `expires_at_ms <= ${NOW} AND token < ${NOW} * 1000 - ${KEPT_FOR_MICROS}`;
+  const isOld = `expires_at_ms <= ${NOW} AND token < ${NOW} * 1000 - ${RETENTION_MICROS}`;
   return {
     oldRows: { dialect: 'sqlite', table, isOld, isStillOld: isOld },
     create: [

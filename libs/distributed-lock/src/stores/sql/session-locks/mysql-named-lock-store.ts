@@ -100,7 +100,7 @@ class NamedLocks implements SessionLocks {
     return Number(row?.['freed']) === 1;
   }
 
-  async evictSilent(session: LockSession, name: string): Promise<boolean> {
+  async evictIdle(session: LockSession, name: string): Promise<boolean> {
     const [row] = await rowsOf(session, SILENT_HOLDER, [name, SILENT_SECONDS]);
     if (!row) return false;
     await session.query(`KILL ${Number(row['id'])}`).catch((error: unknown) => {

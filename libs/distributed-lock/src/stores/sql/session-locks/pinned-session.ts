@@ -1,4 +1,4 @@
-import { type Claim, type KeyWatch, unlessAnswered } from '../../../core/index.js';
+import { type Claim, type KeyWatch, onResponseTimeout } from '../../../core/index.js';
 import {
   countdown,
   cut,
@@ -49,9 +49,9 @@ export interface SessionLocks {
   /** False when the session did not have it, which should not be. Wakes those who wait for it. */
   unlock(session: LockSession, name: string): Promise<boolean>;
   /** Wakes those who wait for a lock that went with a former connection. Absent where they wait for the lock itself. */
-  tellFree?(session: LockSession, name: string): Promise<void>;
+  notifyReleased?(session: LockSession, name: string): Promise<void>;
   /** Ends the connection that has the lock if it is one of ours and says nothing, as that of a stopped process. */
-  evictSilent(session: LockSession, name: string): Promise<boolean>;
+  evictIdle(session: LockSession, name: string): Promise<boolean>;
   watch(name: string, wake: () => void): KeyWatch;
   close(): Promise<void>;
 }
@@ -140,7 +140,7 @@ export class SessionPin {
 }
 
 /** Dropping the connection costs more than waiting for a server that is only slow. */
-const SHORTEST_PATIENCE_MS = 1_000;
+const MIN_TIMEOUT_MS = 1_000;
 
 /** A connection and the locks that it has. Both end together. */
 export class PinnedSession implements LockSession {
@@ -192,7 +192,7 @@ export class PinnedSession implements LockSession {
     if (this.ended)
       throw new Error('the connection that has the locks has ended. The next command opens another');
     if (timeoutMs <= 0) throw new Error('the connection that has the locks was busy for too long');
-    const answered = unlessAnswered(Math.max(timeoutMs, SHORTEST_PATIENCE_MS), () => void this.end());
+    const answered = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => void this.end());
     try {
       return await work();
     } catch (error) {

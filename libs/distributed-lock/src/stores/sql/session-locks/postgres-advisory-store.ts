@@ -83,11 +83,11 @@ export class AdvisoryLocks implements SessionLocks {
     return row?.['freed'] === true;
   }
 
-  async tellFree(session: LockSession, name: string): Promise<void> {
+  async notifyReleased(session: LockSession, name: string): Promise<void> {
     await session.query(`SELECT pg_notify('${CHANNEL}', $1::text)`, [name]);
   }
 
-  async evictSilent(session: LockSession, name: string): Promise<boolean> {
+  async evictIdle(session: LockSession, name: string): Promise<boolean> {
     const rows = await rowsOf(session, EVICT, [name, SESSION_NAME, SILENT_MS]);
     return rows.length > 0;
   }

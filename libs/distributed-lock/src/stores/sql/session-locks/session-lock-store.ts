@@ -88,7 +88,7 @@ export class SessionLockStore implements LockStore {
       if (got) return this.#leaseUnderLock(session, name, stored, remainingMs());
       // Sent twice, and the connection that took the first is not gone yet.
       if (ownerId === stored.ownerId && leftMs > 0) return this.#row(session, stored, remainingMs());
-      const soon = leftMs >= -LATE_UNLOCK_MS || (await this.#locks.evictSilent(session, name));
+      const soon = leftMs >= -LATE_UNLOCK_MS || (await this.#locks.evictIdle(session, name));
       return { kind: 'busy', retryAfterMs: soon ? SOON_MS : LATER_MS };
     });
   }
@@ -114,7 +114,7 @@ export class SessionLockStore implements LockStore {
     return this.#pin.run(timeoutMs, async (session, remainingMs) => {
       const done = await retryTransient(remainingMs(), () => this.#leases.release(session, stored));
       if (session.held.has(name)) await this.#drop(session, name, grantName(stored.ownerId, stored.key));
-      else if (done) await this.#locks.tellFree?.(session, name);
+      else if (done) await this.#locks.notifyReleased?.(session, name);
       return done ? 'released' : 'not-owner';
     });
   }

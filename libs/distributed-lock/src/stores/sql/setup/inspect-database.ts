@@ -13,7 +13,7 @@ import {
 import { DEFAULT_IDEMPOTENCY_TABLE } from '../idempotency-table/index.js';
 import { PROCESS_TABLE } from '../lease-table/index.js';
 
-const ASK_MS = 5_000;
+const QUERY_TIMEOUT_MS = 5_000;
 
 /** `open()` of the store looks at the table of the locks itself. */
 const TABLES = {
@@ -36,7 +36,7 @@ export async function inspectDatabase(
 ): Promise<ServerReport> {
   const own = new OwnConnections(database, 1);
   try {
-    return await own.run(ASK_MS, (session) => inspect(session, database, address, keeps));
+    return await own.run(QUERY_TIMEOUT_MS, (session) => inspect(session, database, address, keeps));
   } finally {
     await own.close();
   }
@@ -49,11 +49,11 @@ async function inspect(
   keeps: InspectionTerms['keeps'],
 ): Promise<ServerReport> {
   const dialect = database.dialect;
-  const askedAtMs = systemClock.wallMs();
+  const sentAtMs = systemClock.wallMs();
   const [told = {}] = (await session.query(
     `SELECT ${NOW_MS[dialect]} AS now_ms, ${SETTINGS[dialect]}`,
   )) as Readonly<Record<string, unknown>>[];
-  const clockAheadMs = Number(told['now_ms']) - (askedAtMs + systemClock.wallMs()) / 2;
+  const clockAheadMs = Number(told['now_ms']) - (sentAtMs + systemClock.wallMs()) / 2;
   const findings: string[] = [];
   if (keeps === 'fences' && Number(told['standby']) === 1) {
     findings.push(`${address} is read-only. It cannot record new owners. Connect to the primary.`);

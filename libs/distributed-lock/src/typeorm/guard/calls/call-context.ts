@@ -6,7 +6,7 @@ import type { QueryRunner } from 'typeorm';
 import {
   contextLeases,
   globalSlot,
-  handedOverTokens,
+  receivedTokens,
   LockConfigInvalidError,
   type HandedOverToken,
   type Lease,
@@ -72,7 +72,7 @@ export function demandsToken({ unfencedWrites }: FencedEntity): boolean {
 }
 
 function heldHere(): readonly (Lease | HandedOverToken)[] {
-  return [...contextLeases(), ...handedOverTokens()];
+  return [...contextLeases(), ...receivedTokens()];
 }
 
 function requireReason(reason: unknown): void {

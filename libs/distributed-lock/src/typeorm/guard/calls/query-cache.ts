@@ -1,6 +1,6 @@
 import type { DataSource } from 'typeorm';
 
-import { contextLeases, handedOverTokens } from '../../../core/index.js';
+import { contextLeases, receivedTokens } from '../../../core/index.js';
 import { override } from '../../database/index.js';
 import { currentPersistCall } from './call-context.js';
 
@@ -15,7 +15,7 @@ export function bypassQueryCacheUnderLocks({ queryResultCache: cache }: DataSour
 function isUnderLock(): boolean {
   return (
     contextLeases().some(({ state }) => state.kind !== 'released') ||
-    handedOverTokens().length > 0 ||
+    receivedTokens().length > 0 ||
     currentPersistCall()?.expectedLockToken !== undefined
   );
 }

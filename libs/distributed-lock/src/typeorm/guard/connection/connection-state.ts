@@ -13,7 +13,7 @@ export interface Rollback {
   hasReturned: boolean;
 }
 
-/** The point in time whose data the result of a statement shows. See `nextMoment()`. */
+/** The point in time whose data the result of a statement shows. See `nextSequenceNumber()`. */
 export interface ReadPoint {
   readonly at: number;
 }

@@ -70,7 +70,7 @@ export class GuardedTransaction extends Transaction {
   // Its idle limit
 
   /** The server may end it after this long without a statement. `IdleLimits` also looks at the locks. */
-  longestSilenceMs = Infinity;
+  maxIdleMs = Infinity;
   heartbeatMs = Infinity;
   isWatched = false;
 

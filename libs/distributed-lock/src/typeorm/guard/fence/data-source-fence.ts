@@ -5,7 +5,7 @@ import {
   LockConfigInvalidError,
   LockInsideTransactionError,
   type LockService,
-  nextMoment,
+  nextSequenceNumber,
   type OuterTransaction,
   StoreUnavailableError,
   type TokenCheck,
@@ -23,7 +23,7 @@ import { databaseOf } from '../../database/index.js';
 import { type FencedEntity } from '../../fence/index.js';
 import { unguarded } from '../connection/driver-query.js';
 import type { WriteToken } from '../hooks/guard-expression.js';
-import type { Refusals } from '../policy/violations.js';
+import type { Violations } from '../policy/violations.js';
 import { OuterTransactions } from '../resume/outer-transactions.js';
 import { DataSourceResumeRules, PASS_MANAGER, type ResumeOptions } from '../resume/resume-rules.js';
 import type { IdleLimits } from '../transactions/idle-transactions.js';
@@ -43,7 +43,7 @@ interface DataSourceFenceOptions extends ResumeOptions {
   readonly entities: readonly FencedEntity[];
   readonly locks: LockService;
   readonly tenantKeys: TenantKeys;
-  readonly refusals: Refusals;
+  readonly refusals: Violations;
   readonly transactions: Transactions;
   readonly idleLimits: IdleLimits;
   readonly staleSessions: StaleSessions;
@@ -177,7 +177,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   protected reportStale(entity: FencedEntity, token: TokenCheck): Promise<unknown> {
-    this.options.refusals.tellStale(entity, { ...token, ownerId: null, lease: null });
+    this.options.refusals.emitStaleWrite(entity, { ...token, ownerId: null, lease: null });
     return this.options.refusals.told;
   }
 
@@ -196,8 +196,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   async #raiseInside({ runner, end }: Transaction, lease: Lease): Promise<void> {
     const session = unguarded(runner);
     if (!(await this.rows.raise(session, lease))) throw await this.rejection(session, lease);
-    this.raisedAt.set(lease, nextMoment());
-    end.join(nextMoment()).defer({
+    this.raisedAt.set(lease, nextSequenceNumber());
+    end.join(nextSequenceNumber()).defer({
       beforeCommit: () => undefined,
       settle: (outcome) => Promise.resolve(void (outcome === 'committed' || this.raisedAt.delete(lease))),
     });

@@ -301,9 +301,9 @@ export function isLaxSession(error: unknown): boolean {
 }
 
 /** A NOT NULL column has refused NULL, in the words of PostgreSQL, SQLite and MySQL. */
-const REFUSED_NULL = /^(?:23502|SQLITE_CONSTRAINT_NOTNULL|ER_BAD_NULL_ERROR)$/;
+const NOT_NULL_VIOLATION = /^(?:23502|SQLITE_CONSTRAINT_NOTNULL|ER_BAD_NULL_ERROR)$/;
 
-interface RefusedNull {
+interface NotNullViolation {
   readonly message: string;
   /** PostgreSQL only. */
   readonly table?: string;
@@ -315,13 +315,13 @@ interface RefusedNull {
 }
 
 /** True when the database refused a write because of a NULL. It may be that of a guard, or one of the user's. */
-export function isRefusedNull(error: unknown): boolean {
-  return REFUSED_NULL.test(driverCode(error));
+export function isNotNullViolation(error: unknown): boolean {
+  return NOT_NULL_VIOLATION.test(driverCode(error));
 }
 
 /** True when the NULL was that of a guard: it stood in the token column. */
 export function isAboutToken(entity: FencedEntity, error: unknown): boolean {
-  const { driverError } = error as { readonly driverError: RefusedNull };
+  const { driverError } = error as { readonly driverError: NotNullViolation };
   const { metadata, tokenColumn } = entity;
   const storage = tokenStorageOf(entity);
   const { table, column } = storage ?? { table: metadata.tableName, column: tokenColumn.databaseName };

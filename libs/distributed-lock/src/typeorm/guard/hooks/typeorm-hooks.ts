@@ -53,7 +53,7 @@ export interface RelationBuilder {
 
 export type WriteMethod = 'update' | 'delete' | 'softDelete' | 'restore' | 'insert';
 
-interface BuilderFollowers {
+interface BuilderInterceptors {
   /** Gets a builder that writes, before user code or TypeORM does. */
   write(builder: StatementBuilder, method: WriteMethod): void;
   /** Runs a query that loads entities. */
@@ -76,7 +76,7 @@ type Reader = Pick<AnyBuilder, 'expressionMap' | 'getMany'> & {
 };
 
 /** Shows the query builders of a DataSource to `followers`. TypeORM uses one for every read and write, also in `find()` and `save()`. */
-export function followBuilders(dataSource: DataSource, followers: BuilderFollowers): void {
+export function interceptBuilders(dataSource: DataSource, followers: BuilderInterceptors): void {
   const write =
     (method: WriteMethod) =>
     (_builder: AnyBuilder, begin: Method<StatementBuilder>, ...args: unknown[]): StatementBuilder => {

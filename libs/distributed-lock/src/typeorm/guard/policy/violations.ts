@@ -26,7 +26,7 @@ export interface AttemptedWrite {
  *
  * Each error says what was written, whether it was sent, and what to do. Most of them are reported as events, too.
  */
-export class Refusals {
+export class Violations {
   /** Resolves when listeners have heard of all late writes so far. Whoever can wait for it throws its error after that. */
   told: Promise<unknown> = Promise.resolve();
 
@@ -91,7 +91,7 @@ export class Refusals {
 
   /** Somebody has removed the row since this owner read it. */
   rowIsGone(entity: FencedEntity, tokens: readonly WriteToken[]): FencedOutError {
-    for (const writeToken of tokens) this.tellStale(entity, writeToken);
+    for (const writeToken of tokens) this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
       `The row of ${entity.name} under ${listed(tokens)} is not there (any more): another writer has deleted it. ` +
         'Nothing was written, and the transaction will not commit.',
@@ -101,7 +101,7 @@ export class Refusals {
 
   /** The fence knows a newer owner. */
   stale(entity: FencedEntity, writeToken: WriteToken): FencedOutError {
-    this.tellStale(entity, writeToken);
+    this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
       `The lock ${listed([writeToken])} has a newer owner, so what was read of ${entity.name} under it may be old. Nothing was ` +
         'written, and its transaction will not commit. Stop here and read the data again.',
@@ -116,7 +116,7 @@ export class Refusals {
       'Read the row again inside this lock. If a queue started this late, in the call of a newer owner, await it in its own call.';
     const problem = `wrote a row that was read under an earlier lock${placeOf(read)}`;
     this.policy.enforce({ ...write, kind: 'stale-write', problem, fix }, () => {
-      this.tellStale(entity, writeTokenOf(lease));
+      this.emitStaleWrite(entity, writeTokenOf(lease));
       return new FencedOutError(
         `A row of ${entity.name} was read under an earlier lock on "${lease.key}"${placeOf(read)}, and others may have changed it since. ` +
           `${path} would undo their changes, so it was not sent. ${fix}`,
@@ -155,7 +155,7 @@ export class Refusals {
           `It changed nothing. ${missingLock({ entity }).fix}`,
         cause,
       );
-    for (const writeToken of tokens) this.tellStale(entity, writeToken);
+    for (const writeToken of tokens) this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
       `The database rejected a write to ${entity.name} under ${listed(tokens)}: a newer owner has the lock, or the statement ` +
         'reached a row that the lock does not protect. It changed nothing, and its transaction will not commit. ' +
@@ -189,16 +189,16 @@ export class Refusals {
   }
 
   /** Tells listeners of a late write, as soon as the fence has said who had taken over. See {@link told}. */
-  tellStale(entity: FencedEntity, writeToken: WriteToken): void {
+  emitStaleWrite(entity: FencedEntity, writeToken: WriteToken): void {
     const heldMs = writeToken.lease?.heldMs ?? null;
     const telling = this.newestOwner(writeToken.qualifiedKey)
       .catch(() => null)
-      .then((newest) => this.tellLate('stale-write-refused', entity, writeToken, newest, heldMs));
+      .then((newest) => this.emitLateWrite('stale-write-refused', entity, writeToken, newest, heldMs));
     this.told = this.told.then(() => telling);
   }
 
   /** @param newest who has the key by now, if that is known */
-  tellLate(
+  emitLateWrite(
     type: 'stale-write-refused' | 'stale-write-passed',
     { name, template }: FencedEntity,
     { key, token, ownerId, lease }: WriteToken,

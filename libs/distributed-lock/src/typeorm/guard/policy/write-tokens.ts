@@ -2,8 +2,8 @@ import {
   contextLeases,
   FencedOutError,
   type HandedOverToken,
-  handedOverToken,
-  handedOverTokens,
+  receivedToken,
+  receivedTokens,
   type Lease,
   leasesOn,
   MANY_KEYS,
@@ -75,7 +75,7 @@ export class WriteTokens {
 
   /** A shortcut for {@link forEntity} under many keys: the tokens of just these. Undefined unless all are held and reliable. */
   forKeys(entity: FencedEntity, keys: readonly string[]): readonly WriteToken[] | undefined {
-    if (contextLeases().length < MANY_KEYS || handedOverTokens().length > 0) return undefined;
+    if (contextLeases().length < MANY_KEYS || receivedTokens().length > 0) return undefined;
     const isUsable = reliability();
     const found = [...new Set(keys)].map((key) => this.#leasesOf(entity, key).filter(isUsable));
     const isComplete = found.length > 0 && found.every(({ length }) => length === 1);
@@ -145,7 +145,7 @@ export class WriteTokens {
   /** The token that was handed over for this key: with `save()`, or to the work around it. */
   #expectedFor(entity: FencedEntity, key: string): number | undefined {
     const given = currentPersistCall()?.expectedLockToken;
-    const around = !isUnfenced() ? handedOverToken(key)?.token : undefined;
+    const around = !isUnfenced() ? receivedToken(key)?.token : undefined;
     if (given !== undefined && around !== undefined && given !== around)
       this.#conflict(
         entity,
@@ -170,7 +170,7 @@ export class WriteTokens {
 
   /** Only for keys that are not locked here. A lock brings its own token, and the one that was handed over has to be the same. */
   #handedOverFor(entity: FencedEntity): readonly WriteToken[] {
-    const given = handedOverTokensOf(entity);
+    const given = receivedTokensOf(entity);
     if (given.length === 0) return [];
     const held = this.#leasesOf(entity).filter(isNotReleased);
     return given.flatMap(({ key, token }) => {
@@ -212,7 +212,7 @@ function isNotReleased(lease: Lease): boolean {
   return lease.state.kind !== 'released';
 }
 
-function handedOverTokensOf({ template }: FencedEntity): readonly HandedOverToken[] {
+function receivedTokensOf({ template }: FencedEntity): readonly HandedOverToken[] {
   if (isUnfenced()) return [];
-  return handedOverTokens().filter(({ key }) => matchKey(template, key) !== null);
+  return receivedTokens().filter(({ key }) => matchKey(template, key) !== null);
 }

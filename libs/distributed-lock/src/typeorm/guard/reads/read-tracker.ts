@@ -1,6 +1,6 @@
 import type { DataSource, QueryRunner } from 'typeorm';
 
-import { contextLeases, type Lease, leasesOn, nextMoment } from '../../../core/index.js';
+import { contextLeases, type Lease, leasesOn, nextSequenceNumber } from '../../../core/index.js';
 import { dialectOf, override, dataSourceOf } from '../../database/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
@@ -16,7 +16,7 @@ import type { Statement } from '../connection/statement.js';
 import type { DataSourceFence } from '../fence/data-source-fence.js';
 import type { WriteToken } from '../hooks/guard-expression.js';
 import { columnValue, rowIdOf } from '../hooks/row-identity.js';
-import type { AttemptedWrite, Refusals } from '../policy/violations.js';
+import type { AttemptedWrite, Violations } from '../policy/violations.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
 import { WrittenValues } from './stale-values.js';
 
@@ -50,15 +50,15 @@ const followed = new WeakSet<object>();
  *
  * The fence cannot see this, because the token is the newest one. Loaded objects are tracked by identity, copies by primary key.
  */
-export class RowReadings {
+export class ReadTracker {
   /** Tells the rows of different DataSources apart. */
-  readonly #source = nextMoment();
+  readonly #source = nextSequenceNumber();
   /** For the other rows of the same query. */
   #latest: { readonly sent?: ReadPoint; readonly reading: Reading } = { reading: readingAt(0) };
 
   constructor(
     private readonly fence: DataSourceFence,
-    private readonly refusals: Refusals,
+    private readonly refusals: Violations,
     private readonly transactions: Transactions,
   ) {}
 
@@ -66,12 +66,12 @@ export class RowReadings {
   beforeStatement({ runner, connection }: Statement): void {
     const { transaction } = connection;
     const isOld = transaction && seesOneSnapshot(dataSourceOf(runner), transaction);
-    connection.readPoint = { at: (isOld ? transaction.snapshotAt : undefined) ?? nextMoment() };
+    connection.readPoint = { at: (isOld ? transaction.snapshotAt : undefined) ?? nextSequenceNumber() };
   }
 
   /** `row` has just been read or written through `runner`. */
   read(row: object, runner: QueryRunner): void {
-    const sent = this.transactions.connectionOf(runner).readPoint ?? { at: nextMoment() };
+    const sent = this.transactions.connectionOf(runner).readPoint ?? { at: nextSequenceNumber() };
     if (this.#latest.sent !== sent || this.#latest.reading.site !== currentQuerySite())
       this.#latest = { sent, reading: readingAt(sent.at) };
     readings.set(row, this.#latest.reading);
@@ -184,7 +184,7 @@ function readingAt(at: number): Reading {
   const under = contextLeases();
   return {
     at,
-    loadedAt: nextMoment(),
+    loadedAt: nextSequenceNumber(),
     under,
     atWork: under.some(({ over }) => over) ? under.filter(({ over }) => !over) : under,
     site: currentQuerySite(),
@@ -233,7 +233,7 @@ export function followReload({ target }: FencedEntity): void {
   if (!reload || followed.has(prototype)) return;
   followed.add(prototype);
   override(prototype, 'reload', async function (this: object) {
-    const reading = readingAt(nextMoment());
+    const reading = readingAt(nextSequenceNumber());
     await reload.call(this as never);
     readings.set(this, reading);
   });

@@ -8,7 +8,7 @@ import {
   isProvisional,
   type Lease,
   LockInsideTransactionError,
-  nextMoment,
+  nextSequenceNumber,
   OutsideTransactionError,
   withinTime,
 } from '../../../core/index.js';
@@ -109,7 +109,8 @@ export class ResumedCalls {
         isGuess ? lostUpdates?.beforeGuest(guest, statement) : lostUpdates?.beforeOwn(statement, 'elsewhere')
       )
         this.#rejectOverwrite(statement);
-      if (statement.write && !other.isGuarded) other.transaction.freshSince.set(lease.hold, nextMoment());
+      if (statement.write && !other.isGuarded)
+        other.transaction.freshSince.set(lease.hold, nextSequenceNumber());
     }
   }
 

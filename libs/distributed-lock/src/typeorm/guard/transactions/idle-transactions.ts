@@ -2,13 +2,13 @@ import type { DataSource, QueryRunner } from 'typeorm';
 
 import {
   contextLeases,
-  handedOverTokens,
+  receivedTokens,
   isLive,
   type Lease,
   LockConfigInvalidError,
   requireDurationMs,
 } from '../../../core/index.js';
-import { idleLimitFor, longestSilenceMs, USUAL_IDLE_LIMIT_MS } from '../../../sql/fence/index.js';
+import { idleLimitFor, maxIdleMs, USUAL_IDLE_LIMIT_MS } from '../../../sql/fence/index.js';
 import {
   controlOf,
   type Dialect,
@@ -24,7 +24,7 @@ import type { GuardPolicy } from '../policy/guard-policy.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
 import type { Transaction, Transactions } from './transactions.js';
 
-/** As {@link longestSilenceMs}, for a lock without a ttl. Undefined: for ever. */
+/** As {@link maxIdleMs}, for a lock without a ttl. Undefined: for ever. */
 export function usualIdleLimitMs(limits: IdleLimits | undefined): number | undefined {
   return limits ? limits.usualMs : USUAL_IDLE_LIMIT_MS;
 }
@@ -141,7 +141,7 @@ export class IdleLimits {
     if (transaction.heartbeatMs <= everyMs) return false;
     transaction.heartbeatMs = everyMs;
     const timer = setTimeout(() => {
-      const { runner, owners, isActive, longestSilenceMs: pinnedMs } = transaction;
+      const { runner, owners, isActive, maxIdleMs: pinnedMs } = transaction;
       const isOwner = owners.size > 0 && [...owners].every(({ state }) => isLive(state));
       if (!isOwner || !isActive || pinnedMs !== Infinity || this.limitMs !== undefined) return;
       transaction.noteActivity(Infinity);
@@ -158,7 +158,7 @@ export class IdleLimits {
   async pinned(runner: QueryRunner, silenceMs: number): Promise<void> {
     const transaction = this.transactions.of(runner);
     if (!transaction) return;
-    transaction.longestSilenceMs = Math.min(transaction.longestSilenceMs, silenceMs);
+    transaction.maxIdleMs = Math.min(transaction.maxIdleMs, silenceMs);
     if (this.dialect !== 'postgres') return;
     // In the same statement we ask for the isolation level, which may be a default of the server, the database or the user.
     const level = ", current_setting('transaction_isolation') AS level";
@@ -172,9 +172,9 @@ export class IdleLimits {
   /** Undefined: no limit, because there is no lock, or because nobody wants one. */
   #limitOf(transaction: Transaction | undefined): number | undefined {
     const neededMs = Math.min(
-      transaction?.longestSilenceMs ?? Infinity,
-      ...leasesOf(transaction).map(longestSilenceMs),
-      handedOverTokens().length > 0 ? USUAL_IDLE_LIMIT_MS : Infinity,
+      transaction?.maxIdleMs ?? Infinity,
+      ...leasesOf(transaction).map(maxIdleMs),
+      receivedTokens().length > 0 ? USUAL_IDLE_LIMIT_MS : Infinity,
     );
     return idleLimitFor(this.limitMs, neededMs);
   }

@@ -7,7 +7,7 @@ import type { Transaction, Transactions } from './transactions.js';
 /** The default of pg and mysql2. */
 const DRIVER_POOL_SIZE = 10;
 /** A statement is refused when nothing has moved for so long. */
-const PATIENCE_MS = 500;
+const TIMEOUT_MS = 500;
 
 /** A statement that waits for a connection, while the code that sent it runs in open transactions with other connections. */
 interface Wait {
@@ -88,7 +88,7 @@ export class PoolWaits {
       return;
     }
     // The connection that a refusal has freed may go to the next transaction of the same kind. Then there is no need to wait again.
-    const isKnown = performance.now() - this.#refusedAtMs < PATIENCE_MS;
+    const isKnown = performance.now() - this.#refusedAtMs < TIMEOUT_MS;
     const { policy } = this.transactions;
     const isStuck = (): boolean => blocking.every(({ over }) => !over);
     const reject = (): void => {
@@ -106,7 +106,7 @@ export class PoolWaits {
           fix: 'Use the manager of the transaction, or increase poolSize.',
         });
     };
-    this.#suspicion ??= setTimeout(policy.observing ? report : reject, isKnown ? 0 : PATIENCE_MS);
+    this.#suspicion ??= setTimeout(policy.observing ? report : reject, isKnown ? 0 : TIMEOUT_MS);
   }
 
   #refuseNewest(): void {

@@ -6,7 +6,7 @@ import {
   FencedOutError,
   type Lease,
   markOutcomeUnknown,
-  nextMoment,
+  nextSequenceNumber,
   oncePerList,
   type OuterTransaction,
   OutsideTransactionError,
@@ -232,7 +232,7 @@ export class Transactions {
   /** BEGIN had to wait for a fence, and is sent only now. */
   beginsNow(runner: QueryRunner): void {
     const transaction = this.of(runner);
-    if (transaction) transaction.begunAt = nextMoment();
+    if (transaction) transaction.begunAt = nextSequenceNumber();
   }
 
   /** Without `outcome`, it has rolled back unless a COMMIT was sent. */
@@ -359,7 +359,7 @@ export class Transactions {
     const transaction = this.of(runner);
     if (!transaction) return;
     transaction.recordStage = 'open';
-    transaction.recordSince = nextMoment();
+    transaction.recordSince = nextSequenceNumber();
     this.connectionOf(runner).lastIdempotent = transaction;
   }
 

@@ -14,7 +14,7 @@ import {
   type WriteMethod,
 } from '../hooks/typeorm-hooks.js';
 import type { AttemptedWrite } from '../policy/violations.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 import type { JunctionGuard } from './junction-guard.js';
 import type { WriteAccess } from './write-access.js';
 import { copyUpdatedValues, type TokenValues } from './write-guard.js';
@@ -38,7 +38,7 @@ export class BuilderGuards {
   };
 
   constructor(
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     private readonly access: WriteAccess,
     private readonly tokenValues: TokenValues,
     private readonly junctions: JunctionGuard,
@@ -58,7 +58,7 @@ export class BuilderGuards {
   }
 
   /** True when the database rejected a DELETE or an INSERT IGNORE because of its guard. */
-  isRefusal(error: unknown): boolean {
+  isRejection(error: unknown): boolean {
     return error instanceof Error && error.message.includes(this.#nonce);
   }
 

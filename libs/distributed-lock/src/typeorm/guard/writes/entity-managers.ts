@@ -7,7 +7,7 @@ import { type PersistCall, runPersistCall } from '../calls/call-context.js';
 import { WriteCall } from '../calls/write-call.js';
 import type { WriteToken } from '../hooks/guard-expression.js';
 import type { PresumedRow } from '../presumed-rows/presumed-row.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 import type { SaveArguments, SingleSaves } from './single-saves.js';
 
 type PersistMethod = 'save' | 'remove' | 'softRemove' | 'recover';
@@ -29,7 +29,7 @@ export class EntityManagers {
 
   /** @param turns on SQLite, calls that write share one connection, one after the other */
   constructor(
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     private readonly turns: Turns,
     private readonly singleSaves: SingleSaves,
   ) {}

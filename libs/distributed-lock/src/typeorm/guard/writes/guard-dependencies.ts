@@ -5,13 +5,13 @@ import type { FencedEntity, FencedJunction } from '../../fence/index.js';
 import type { DataSourceFence } from '../fence/data-source-fence.js';
 import type { GuardExpressions } from '../hooks/guard-expression.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
-import type { Refusals } from '../policy/violations.js';
+import type { Violations } from '../policy/violations.js';
 import type { WriteTokens } from '../policy/write-tokens.js';
-import type { RowReadings } from '../reads/read-tracker.js';
+import type { ReadTracker } from '../reads/read-tracker.js';
 import type { Transactions } from '../transactions/transactions.js';
 
 /** What the guards of one DataSource have in common. Most of it answers one question. */
-export interface SharedByGuards {
+export interface GuardDependencies {
   readonly dataSource: DataSource;
   readonly dialect: Dialect;
   readonly entities: readonly FencedEntity[];
@@ -28,11 +28,11 @@ export interface SharedByGuards {
   /** Which transaction does this write go into, and may it? */
   readonly transactions: Transactions;
   /** Was the row read before its lock was taken? */
-  readonly readings: RowReadings;
+  readonly readings: ReadTracker;
   /** Does the database know the newest owner? */
   readonly fence: DataSourceFence;
   /** Is a violation rejected or only reported? */
   readonly policy: GuardPolicy;
   /** What does the error say? */
-  readonly refusals: Refusals;
+  readonly refusals: Violations;
 }

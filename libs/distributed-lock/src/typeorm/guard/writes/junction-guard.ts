@@ -11,7 +11,7 @@ import { currentPersistCall, isUnfenced, runPersistCall, type Stamp } from '../c
 import { currentWriteCall, WriteCall, type WriteStatement } from '../calls/write-call.js';
 import type { RelationBuilder } from '../hooks/typeorm-hooks.js';
 import { newPersistCall } from './entity-managers.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 import type { RowStamps } from './row-stamps.js';
 import type { WriteAccess } from './write-access.js';
 
@@ -20,7 +20,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
   readonly #junctions: ReadonlyMap<EntityMetadata | undefined, FencedJunction>;
 
   constructor(
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     private readonly stamps: RowStamps,
     private readonly access: WriteAccess,
   ) {

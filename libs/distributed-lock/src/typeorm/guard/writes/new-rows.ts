@@ -1,10 +1,10 @@
 import type { QueryRunner } from 'typeorm';
 
-import { nextMoment } from '../../../core/index.js';
+import { nextSequenceNumber } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import type { NewRow } from '../connection/transaction.js';
 import { primaryKeyOf, rowIdOf } from '../hooks/row-identity.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 
 /** Bounds the size of a statement whose criteria do not name its rows. */
 const MOST_LISTED = 500;
@@ -13,7 +13,7 @@ export type { NewRow };
 
 /** The rows that each open transaction has inserted. No other session sees them, so they need no lock. */
 export class NewRows {
-  constructor(private readonly shared: Pick<SharedByGuards, 'transactions'>) {}
+  constructor(private readonly shared: Pick<GuardDependencies, 'transactions'>) {}
 
   add(runner: QueryRunner, entity: FencedEntity, row: object, key: string | null): void {
     const [id, primaryKey] = [rowIdOf(entity, row), primaryKeyOf(entity, row)];
@@ -22,7 +22,7 @@ export class NewRows {
         table: entity.metadata.tablePath,
         primaryKey,
         key,
-        insertedAt: nextMoment(),
+        insertedAt: nextSequenceNumber(),
       });
   }
 

@@ -9,7 +9,7 @@ import type { WriteToken } from '../hooks/guard-expression.js';
 import { positional } from '../hooks/typeorm-hooks.js';
 import type { AttemptedWrite } from '../policy/violations.js';
 import { notePassed, unlessPassed } from '../transactions/checked-fences.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 import type { WriteProbes } from './write-probes.js';
 
 /** The statement that a stamp is sent before. */
@@ -22,7 +22,7 @@ type Following = Pick<Stamp, 'table' | 'verb'>;
  */
 export class RowStamps {
   constructor(
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     private readonly probes: WriteProbes,
   ) {}
 
@@ -127,7 +127,7 @@ const STAMPED = 'stamped_row';
 /** Reads a row and stamps it in one step, for `readAndFence(Invoice, id)`. */
 export class FencedReads {
   constructor(
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     private readonly stamps: RowStamps,
   ) {}
 

@@ -13,7 +13,7 @@ import { isReliable } from '../policy/write-tokens.js';
 import { type EntityPlan, planOf } from '../presumed-rows/entity-plan.js';
 import { Mismatches } from '../presumed-rows/mismatches.js';
 import { MISMATCH, PresumedRow, valuesOf } from '../presumed-rows/presumed-row.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 
 /** The arguments of `save()`. */
 export interface SaveArguments {
@@ -60,7 +60,7 @@ export class SingleSaves {
   readonly #ownSubscribers = new Set<EntitySubscriberInterface>();
 
   constructor(
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     isEnabled: boolean,
   ) {
     const { dataSource, dialect, entities, policy } = shared;

@@ -7,7 +7,7 @@ import { currentPersistCall, type Stamp } from '../calls/call-context.js';
 import { currentStatement } from '../calls/write-call.js';
 import type { Statement } from '../connection/statement.js';
 import type { BuilderGuards } from './builder-guards.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 import type { WriteProbes } from './write-probes.js';
 
 /** Runs just before a statement: a stamp or a probe. */
@@ -37,7 +37,7 @@ export class StatementCheck {
   readonly #mention: RegExp;
 
   constructor(
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     private readonly builders: BuilderGuards,
     private readonly probes: WriteProbes,
   ) {

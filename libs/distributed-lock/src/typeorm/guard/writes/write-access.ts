@@ -7,7 +7,7 @@ import type { RowList, WriteToken } from '../hooks/guard-expression.js';
 import { rowsNamedBy } from '../hooks/row-identity.js';
 import { type AttemptedWrite, missingLock } from '../policy/violations.js';
 import { notePassed, unlessPassed } from '../transactions/checked-fences.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 import { type NewRow, NewRows } from './new-rows.js';
 import { WriteProbes } from './write-probes.js';
 
@@ -38,7 +38,7 @@ export class WriteAccess {
   readonly newRows: NewRows;
   readonly probes: WriteProbes;
 
-  constructor(private readonly shared: SharedByGuards) {
+  constructor(private readonly shared: GuardDependencies) {
     this.newRows = new NewRows(shared);
     this.probes = new WriteProbes(shared);
   }

@@ -15,7 +15,7 @@ import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, isUnfenced, type Stamp } from '../calls/call-context.js';
 import { type StatementBuilder } from '../hooks/typeorm-hooks.js';
 import { followReload } from '../reads/read-tracker.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 import type { RowStamps } from './row-stamps.js';
 import type { SingleSaves } from './single-saves.js';
 import type { TokenValue, WriteAccess } from './write-access.js';
@@ -28,7 +28,7 @@ import type { TokenValue, WriteAccess } from './write-access.js';
 export class WriteGuard implements EntitySubscriberInterface {
   constructor(
     private readonly entity: FencedEntity,
-    private readonly shared: SharedByGuards,
+    private readonly shared: GuardDependencies,
     private readonly tokenValues: TokenValues,
     private readonly stamps: RowStamps,
     private readonly access: WriteAccess,

@@ -8,14 +8,14 @@ import type { WriteToken } from '../hooks/guard-expression.js';
 import { positional, type StatementBuilder } from '../hooks/typeorm-hooks.js';
 import { missingLock } from '../policy/violations.js';
 import { isReliable } from '../policy/write-tokens.js';
-import type { SharedByGuards } from './guard-dependencies.js';
+import type { GuardDependencies } from './guard-dependencies.js';
 
 /**
  * Reads that find out what the database would have rejected, where a rule is reported and not enforced. A takeover between the read and
  * the write is missed, so the true count may be higher.
  */
 export class WriteProbes {
-  constructor(private readonly shared: SharedByGuards) {}
+  constructor(private readonly shared: GuardDependencies) {}
 
   /** Reports a write of an owner that has lost one of these locks. */
   async staleOwner(entity: FencedEntity, tokens: readonly WriteToken[]): Promise<void> {
@@ -35,7 +35,7 @@ export class WriteProbes {
           problem: 'came after its lock had ended',
           fix: 'Await the write inside the locked method. If the process was paused, enforcement prevents this lost update.',
         });
-      if (isTakenOver) return refusals.tellLate('stale-write-passed', entity, writeToken, newest);
+      if (isTakenOver) return refusals.emitLateWrite('stale-write-passed', entity, writeToken, newest);
     }
   }
 
