@@ -114,7 +114,7 @@ function describe(frame: NodeJS.CallSite, line = ''): string {
 /** The direct caller, even if it is in a dependency, and then the application's own frames. */
 function callersIn(frames: readonly NodeJS.CallSite[]): NodeJS.CallSite[] {
   const fileOf = (frame: NodeJS.CallSite | undefined): string => frame?.getFileName() ?? '';
-  const ownFolder = fileOf(frames[0]).replace(/(?:typeorm[\\/]guard[\\/])?[^\\/]*$/, '');
+  const ownFolder = fileOf(frames[0]).replace(/(?:typeorm[\\/]guard[\\/]hooks[\\/])?[^\\/]*$/, '');
   const callers = frames.filter(
     (frame) => !FRAMEWORK.test(fileOf(frame)) && !fileOf(frame).startsWith(ownFolder),
   );
