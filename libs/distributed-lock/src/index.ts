@@ -1,3 +1,5 @@
+// The main entry point, `nestjs-distributed-lock`. Applications import from here.
+
 export {
   currentLease,
   didNotRun,

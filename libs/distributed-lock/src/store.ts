@@ -1,7 +1,6 @@
-/*
- * The entry point `nestjs-distributed-lock/store`, for authors of lock stores and idempotency stores. It does not load NestJS. The
- * conformance suites are in `nestjs-distributed-lock/testing`.
- */
+// The entry point `nestjs-distributed-lock/store`, for authors of lock stores and idempotency stores. It does not load
+// NestJS. Start reading at core/store/store.ts. The conformance suites are in `nestjs-distributed-lock/testing`.
+
 export {
   LockConfigInvalidError,
   type Busy,

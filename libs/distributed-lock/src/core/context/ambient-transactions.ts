@@ -1,4 +1,4 @@
-/* Reports locks and records that end inside a transaction which no fence tracks. `Hold` and `Fences` call it. */
+// Warns when a lock or an idempotent call ends inside a transaction that no fence tracks. `Hold` and `Fences` call it.
 
 /** A library that keeps its transaction in the async context. */
 export interface AmbientSource {
@@ -13,7 +13,7 @@ export interface AmbientSource {
 /** The transaction libraries of one application. Each source warns once. */
 export class AmbientTransactions {
   readonly hosts: object[] = [];
-  /** True if a library hands the transaction of a transactional idempotent call to the repositories. */
+  /** True if a library passes the transaction of a transactional idempotent call on to the repositories. */
   sharesRecordTransactions = false;
   readonly #unreported = new Set<AmbientSource>();
   readonly #tracked = new WeakSet<object>();

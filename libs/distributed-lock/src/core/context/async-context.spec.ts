@@ -12,7 +12,7 @@ describe('a call chain', () => {
   const chain = new AsyncContext<Part>();
   const names = (): string => chain.parts.map(({ name }) => name).join(' ');
 
-  it('shows what code is inside of, innermost first, also after an await', async () => {
+  it('lists the enclosing parts, innermost first, also after an await', async () => {
     await chain.run(part('outer'), () =>
       chain.run(part('inner'), async () => {
         await settled();
@@ -22,7 +22,7 @@ describe('a call chain', () => {
     expect(names()).toBe('');
   });
 
-  it('leaves out what was over when the next part began', () => {
+  it('drops the parts that had ended when the next part began', () => {
     const [first, second] = [part('first'), part('second')];
     chain.run(first, () =>
       chain.run(second, () => {
@@ -33,14 +33,14 @@ describe('a call chain', () => {
     );
   });
 
-  it('goes on from a place that was kept', () => {
-    const kept = chain.run(part('caller'), () => chain.current);
+  it('continues from a saved frame', () => {
+    const saved = chain.run(part('caller'), () => chain.current);
     chain.run(part('somebody else'), () =>
-      chain.runFrom(kept, part('work'), () => expect(names()).toBe('work caller')),
+      chain.runFrom(saved, part('work'), () => expect(names()).toBe('work caller')),
     );
   });
 
-  it('is nowhere outside', () => {
+  it('is empty outside every part', () => {
     chain.run(part('outer'), () => chain.runOutside(() => expect(names()).toBe('')));
   });
 });

@@ -1,16 +1,19 @@
+// Wraps `AsyncLocalStorage` as a chain of nested scopes. Holds, executions and requests store their scopes in it.
+
 import { globalSlot, type GlobalSlotName } from '../runtime/global-slots.js';
 import { AsyncLocalStorage } from '../runtime/platform.js';
 
 /**
- * Remembers what code runs inside of, also after an `await`: locks, transactions, idempotent calls.
+ * Tracks the scopes ("parts") that enclose the running code, also after an `await`: locks, transactions, idempotent
+ * calls.
  *
  * ```ts
  * const chain = new AsyncContext<Transaction>();
  * await chain.run(transaction, () => save()); // in save(), chain.parts is [transaction]
  * ```
  *
- * It can be wrong where a queue, a socket or an event emitter starts a function: that may happen in the chain of another caller. So it is
- * good enough to find a token or to give a warning, but it never decides who gets a lock.
+ * A queue, a socket or an event emitter may start a function in the chain of another caller. So the chain is used to
+ * find a token or to warn, but never to decide who gets a lock.
  */
 export class AsyncContext<Part extends { readonly over: boolean }> {
   readonly #storage: AsyncLocalStorage<Frame<Part> | undefined>;
@@ -21,51 +24,53 @@ export class AsyncContext<Part extends { readonly over: boolean }> {
     this.#storage = slot ? (slot.value ??= new AsyncLocalStorage()) : new AsyncLocalStorage();
   }
 
-  /** The innermost frame of the present chain. Keep it to continue from here later, with {@link runFrom}. */
+  /** The innermost frame of the current chain. Save it to continue from here later, with {@link runFrom}. */
   get current(): Frame<Part> | undefined {
     return this.#storage.getStore();
   }
 
-  /** What this code runs inside of, innermost first. A part may be over, if it did not wait for this code. */
+  /** The parts that enclose this code, innermost first. A part may have ended, if it did not await this code. */
   get parts(): readonly Part[] {
     const parts: Part[] = [];
     for (let frame = this.current; frame; frame = frame.outer) parts.push(frame.part);
     return parts;
   }
 
-  /** Runs `work` inside of `part`, which itself is inside of the present chain. */
+  /** Runs `work` with `part` added to the current chain. */
   run<T>(part: Part, work: () => T): T {
     return this.runFrom(this.current, part, work);
   }
 
-  /** As {@link run}, but `part` is inside of another chain, whose {@link current} was kept. */
+  /** As {@link run}, but adds `part` to another chain, whose {@link current} frame was saved earlier. */
   runFrom<T>(outer: Frame<Part> | undefined, part: Part, work: () => T): T {
     return this.#storage.run({ part, outer: withoutEnded(outer) }, work);
   }
 
-  /** Puts all that follows in the present chain inside of `part`. For things without a callback, such as BEGIN and COMMIT. */
+  /** Adds `part` for the rest of the current async flow. For scopes without a callback, such as BEGIN to COMMIT. */
   enter(part: Part): void {
     this.#storage.enterWith({ part, outer: withoutEnded(this.current) });
   }
 
-  /** Until then, a chain that was used slows down every promise of the process. */
+  /** Disables the storage. While it is enabled, it slows down every promise of the process. */
   close(): void {
     this.#storage.disable();
   }
 
-  /** Runs `work` inside of nothing. Timers and promises that it makes do not keep the present chain in memory. */
+  /** Runs `work` with an empty chain, so that its timers and promises do not keep the current chain in memory. */
   runOutside<T>(work: () => T): T {
     return this.current ? this.#storage.run(undefined, work) : work();
   }
 }
 
-/** One thing that code runs inside of. `outer` is what that runs inside of in its turn. */
+/** One link of the chain. `outer` is the enclosing frame. */
 export interface Frame<Part> {
   readonly part: Part;
   readonly outer: Frame<Part> | undefined;
 }
 
-/** Leaves out the parts that are over. Code that starts its own next round would otherwise make the chain longer each time. */
+/**
+ * Removes the parts that have ended. Otherwise code that schedules its own next run would grow the chain without limit.
+ */
 function withoutEnded<Part extends { readonly over: boolean }>(
   frame: Frame<Part> | undefined,
 ): Frame<Part> | undefined {
@@ -76,8 +81,8 @@ function withoutEnded<Part extends { readonly over: boolean }>(
 }
 
 /**
- * The leases that code runs under, and the tokens that were handed over to it. There is one chain for the process, even with two copies
- * of the package. See `../holds/context.ts` for what is read from it.
+ * The leases that code runs under, and the fencing tokens that it has received. There is one chain for the process,
+ * even with two copies of the package. `../holds/context.ts` reads it.
  */
 export const contextChain = new AsyncContext<{ readonly over: boolean }>('context');
 

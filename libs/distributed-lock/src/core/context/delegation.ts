@@ -1,8 +1,7 @@
-/*
- * Reads from a function's source whether it only delegates. In doubt it does not, and the outcome of its call is unknown.
- *
- * This is the fallback for work without the option `onlyDelegates`. Do not teach it more forms of delegation: recommend the option.
- */
+// Reads a function's source to decide whether it only delegates to one other call. In doubt it does not, and the
+// outcome of its call is unknown. `runOnce()` and `@Idempotent` use it for work without the option `onlyDelegates`.
+//
+// Do not add more forms of delegation here: recommend the option.
 
 const STRINGS_AND_COMMENTS = /(["'`])(?:\\.|(?!\1)[^\\])*\1|\/\/.*|\/\*[^]*?\*\//g;
 const SUBSTITUTIONS = /(?<=\$\{)[^}]*/g;
@@ -10,12 +9,12 @@ const COVERAGE_COUNTERS = /\bcov_\w+\(\)[.\w[\]]*\+\+/g;
 /** What tsc and swc wrap around the body of an async function, for targets before ES2017. */
 const ASYNC_WRAPPER =
   /^[\s{]*(?:return )?(?:\(0, |\w+\.)*(?:__awaiter|_async_to_generator)\b[^{]*?function\s*\*\s*(\([^]*\})\s*\)(?:\.\w+\([^()]*\)|\(\))?[\s;}]*$/;
-/** With its parameters, unless a default value makes a call. */
+/** The function's head with its parameters. They are left in if a default value makes a call. */
 const SIGNATURE = /^[^(=]*(?:\([^()]*\)(?:\s*=>)?|\(|=>)/;
 /** Keywords, constructors, conversions and logging. */
 const HARMLESS_CALLS =
   /\b(?:if|catch|return|await|yield|async|new (?!Promise\b)[\w$.]+|Number|String|BigInt|parseInt|parseFloat|(?:[lL]ogger|console)\.\w+)\s*\(/g;
-/** What compilers make of object spread, and the temporary variables of `?.` and `??`. */
+/** The compiled form of object spread, and the temporary variables of `?.` and `??`. */
 const COMPILED_SYNTAX = /\b(?:Object\.assign\()+(?=\{)|\b_object_spread\w*\(|(?<=\()_[\w$]+ =(?= )/g;
 const DECLARATIONS = /\b(?:const|let|var)\b[^=;]*=/g;
 const ASSIGNMENT = /\+\+|--|[^=!<>]=(?![=>])/;
@@ -52,7 +51,7 @@ function withoutAsyncWrapper(body: string): string {
 
 /** Removes arrow functions that are arguments, such as the work of `withLock()`. */
 function withoutCallbacks(code: string): string {
-  let kept = '';
+  let remaining = '';
   let depth = 0;
   let callbackDepth = Infinity;
   for (const token of code.split(/(=>|[()])/)) {
@@ -61,7 +60,7 @@ function withoutCallbacks(code: string): string {
     else if (token === '=>' && depth > 0) callbackDepth = Math.min(callbackDepth, depth);
     if (depth >= callbackDepth) continue;
     callbackDepth = Infinity;
-    kept += token;
+    remaining += token;
   }
-  return kept;
+  return remaining;
 }

@@ -1,3 +1,6 @@
+// Tracks running work as a tree, so that terminating a call also terminates its nested calls. `Hold`, `Lifecycle` and
+// `IdempotencyService` create an `Execution` for each piece of work.
+
 import type { Clock } from '../runtime/clock.js';
 import type { LeaseLostError } from '../runtime/errors.js';
 import { nextTurn } from '../runtime/platform.js';
@@ -20,7 +23,8 @@ interface ContextPart {
 /**
  * One piece of admitted work: a held lock, an idempotent call, a scheduled run or a leader's term. Executions nest as their calls do.
  *
- * Termination travels inward through this tree. It travels outward as a rejection, so it reaches only callers that await the call.
+ * Termination propagates to nested executions through this tree. It propagates outward as a rejection, so it reaches
+ * only callers that await the call.
  */
 export class Execution {
   over = false;
@@ -51,8 +55,9 @@ export class Execution {
   }
 
   /**
-   * A call in its first TTL is not what hangs, and behind a queue it may belong to another caller. Terminating it would let a retry run
-   * concurrently with a healthy payment.
+   * Delays an inherited termination until this call has run for one TTL. A younger call is not the one that hangs, and
+   * behind a queue it may belong to another caller. Terminating it would let a retry run concurrently with a healthy
+   * payment.
    */
   #afterFirstTtl({ clock, ttlMs }: OwnLease): TerminationListener {
     const untilMs = clock.monotonicMs() + ttlMs;

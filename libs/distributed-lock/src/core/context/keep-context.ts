@@ -1,3 +1,6 @@
+// The public `keepContext()`, which carries the async context through queues, limiters and event emitters. Applications
+// call it.
+
 import { AsyncResource, EventEmitter } from '../runtime/platform.js';
 
 type Callable = (...args: unknown[]) => unknown;
@@ -56,7 +59,7 @@ export const isContextKept = (object: unknown): boolean => proxies.has(object as
 /** Whether this process has called {@link keepContext} at all. */
 export const contextWasKept = (): boolean => wasCalled;
 
-/** From the bound function to the one that the caller handed over. */
+/** Maps each bound function to the caller's original. */
 const originals = new WeakMap<Callable, Callable>();
 
 /** As `AsyncResource.bind()`, but much faster, and a worker can still read the name and the properties of the function. */

@@ -1,3 +1,6 @@
+// The core's part of a graceful shutdown: stop admitting calls, wait for admitted work (the "drain"), then clean up.
+// `LockService` and `IdempotencyService` call it. nest/shutdown.ts lists the steps of the whole shutdown.
+
 import type { Clock } from '../runtime/clock.js';
 import { ShuttingDownError } from '../runtime/errors.js';
 import { Wait } from '../runtime/wait.js';
@@ -18,7 +21,7 @@ class Period {
   };
 }
 
-/** Admission and graceful shutdown, shared by the locks, idempotent calls, scheduled runs and leaders of one application. */
+/** Shared by the locks, idempotent calls, scheduled runs and leaders of one application. */
 export class Lifecycle {
   #period = new Period();
   #isClosed = false;
@@ -36,7 +39,10 @@ export class Lifecycle {
     return this.#period.graceOver.signal;
   }
 
-  /** Aborts when a call made here may no longer start. A nested call has the grace period of the work around it. */
+  /**
+   * Returns the signal that aborts when the current code may no longer start a call. New work is rejected as soon as a
+   * drain begins. Calls nested in admitted work may start until the grace period ends.
+   */
   admission(): AbortSignal {
     const caller = currentExecution();
     if (caller) return caller.isCutShort ? caller.graceOver : this.graceOver;
@@ -88,7 +94,7 @@ export class Lifecycle {
     }
   }
 
-  /** `cleanUp` ends what is still held at the end of each drain. It must not reject. */
+  /** Registers `cleanUp`, which runs at the end of each drain and ends what is still held. It must not reject. */
   afterGrace(cleanUp: () => Promise<unknown> | void): void {
     this.#cleanUps.push(cleanUp);
   }
@@ -98,7 +104,7 @@ export class Lifecycle {
     return (this.#period.drained ??= this.#drain(this.#period, graceMs));
   }
 
-  /** Admits calls again after a drain, unless it was that of {@link close}. */
+  /** Admits calls again after a drain, unless {@link close} was called. */
   resume(): void {
     if (!this.#isClosed && this.graceOver.aborted) this.#period = new Period();
   }

@@ -1,11 +1,16 @@
+// Corrects the `outcome` of an error as it propagates through nested calls: it must describe the call that the error is
+// leaving. `Hold` and the idempotent attempts call it. See docs/adr/0026-one-life-cycle.md.
+
 import { nextSequenceNumber } from '../runtime/clock.js';
 import { didNotRun, hasCode, isLockError, type LeaseLostError } from '../runtime/errors.js';
 import { contextChain } from './async-context.js';
 import { Execution } from './execution.js';
 
-/* An outcome describes the call that the error leaves. See docs/adr/0026-one-life-cycle.md. */
 
-/** The error of a body that has started. A nested call, local or remote, may have reported `not-started`. That is not true of this one. */
+/**
+ * The error to throw for a body that has started. A nested call, local or remote, may have reported `not-started`,
+ * which is false for the enclosing call.
+ */
 export function errorOfStartedWork(error: unknown): unknown {
   if (!didNotRun(error)) return error;
   const message = `${(error as Partial<Error>).message ?? ''} The enclosing call had already started, so its outcome is unknown.`;
@@ -29,7 +34,10 @@ export function markOutcomeUnknown<E>(error: E): E {
 
 const leftOnlyIdempotentBodies = new WeakSet<object>();
 
-/** True if a nested call did not start, and all started work around it has a record. A redelivery is then up to `onCrash`, as after a crash. */
+/**
+ * True if a nested call did not start, and every started call that encloses it is idempotent. `onCrash` then decides
+ * what a redelivery does, as after a crash.
+ */
 export function isCoveredByRecord(error: object): boolean {
   return leftOnlyIdempotentBodies.has(error);
 }
@@ -51,16 +59,16 @@ export function resultUnderLock<T>(result: WorkResult<T>, loss: LeaseLostError |
 export class Body extends Execution {
   /** The option `onlyDelegates`. */
   onlyDelegates: boolean | undefined;
-  /** Used without that option: whether the user's source begins with one call and nothing else. */
+  /** The fallback for that option: whether the user's source begins with one call and nothing else. */
   startsWithOneCall: () => boolean = () => false;
   /** True if a nested call failed after the grace period. The result is then incomplete, even if the body caught the error. */
   wasInterrupted = false;
   /** See {@link markOutcomeUnknown}. */
   hasUnknownEffect = false;
-  /** The moment of the body's first `await`. */
+  /** The sequence number at the body's first `await`. */
   #yieldedAt = Infinity;
   #nestedCalls = 0;
-  /** One for each nested call that did not start. */
+  /** The errors of the nested calls that did not start. */
   #rejections: unknown[] | undefined;
   #errorOfImmediateCall: unknown;
 

@@ -1,3 +1,6 @@
+// Tracks the current request and whether it has had effects. nest/transports/request-context.ts opens the scope, and
+// `Lifecycle` and `Hold` use it.
+
 import { AsyncContext } from './async-context.js';
 import { currentExecution, type Execution } from './execution.js';
 

@@ -23,7 +23,7 @@ describe('the tenant of a key', () => {
   });
 
   it.each([undefined, null, '', 7, 'a\uD83D', 'a'.repeat(2_000)])(
-    'refuses the call when it is %p: the tenant would be anybody’s guess',
+    'rejects the call when it is %p, because the tenant is unknown',
     async (tenant) => {
       const { store, locks } = lockBench({ tenant: () => tenant as string });
       const work = jest.fn();
@@ -53,7 +53,7 @@ describe('the tenant of a key', () => {
     expect(one.locks.qualify('c')).not.toBe(two.locks.qualify('b:c'));
   });
 
-  it.each(['', 7, null, 'a\uD83D'])('refuses %p as a namespace when the service is made', (namespace) => {
+  it.each(['', 7, null, 'a\uD83D'])('rejects %p as a namespace when the service is made', (namespace) => {
     const { store } = lockBench();
     const make = (): LockService =>
       new LockService({ stores: { default: store }, namespace: namespace as string });

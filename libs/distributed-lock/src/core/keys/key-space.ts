@@ -1,3 +1,6 @@
+// Prefixes the user's key with namespace and tenant. `LockService` and `IdempotencyService` qualify every key here
+// before a store or a fence sees it.
+
 import { LockConfigInvalidError, LockKeyInvalidError } from '../runtime/errors.js';
 import { canonicalText, escapeValue, hasLoneSurrogate, requireKey } from './key-text.js';
 import { tenantResolverOf } from './scope.js';
@@ -14,7 +17,6 @@ export interface KeySpaceOptions {
   readonly scope?: () => string | undefined;
 }
 
-/** Puts namespace and tenant before the user's key. Stores and fences know the key by this longer name. */
 export class KeySpace {
   readonly #currentTenant: KeySpaceOptions['tenant'];
 
@@ -33,7 +35,7 @@ export class KeySpace {
   }
 
   /**
-   * @param tenant null: the work belongs to no tenant. Undefined: it belongs to that of the present call
+   * @param tenant null: the work belongs to no tenant. Undefined: it belongs to the current tenant
    * @throws {LockKeyInvalidError} it is unknown which tenant the key belongs to
    * @throws {LockConfigInvalidError} `tenant` is a name, and the application has no tenants
    */
@@ -50,7 +52,7 @@ export class KeySpace {
       : qualifyKey(key, namespace, tenant);
   }
 
-  /** As {@link qualify}, for a tenant that {@link tenantOf} has named. */
+  /** As {@link qualify}, for a tenant that {@link tenantOf} has returned. */
   within(tenant: string | null | undefined, key: string): string {
     const qualified = qualifyKey(key, this.options.namespace, tenant);
     return qualified === key ? key : requireKey(qualified);
@@ -61,7 +63,9 @@ export class KeySpace {
     return qualifiedKey.startsWith(qualifyKey('', this.options.namespace, undefined));
   }
 
-  /** Undefined if the application has no tenants, null for work that belongs to none of them. @throws as {@link qualify} */
+  /**
+   * Undefined if the application has no tenants, null for work that belongs to no tenant. @throws as {@link qualify}
+   */
   tenantOf(key: string, named: string | null | undefined): string | null | undefined {
     if (!this.#currentTenant) {
       if (typeof named === 'string') throw noTenants(named);

@@ -1,3 +1,6 @@
+// Parses key templates such as `invoice:<id>`, renders keys from them, and matches keys against them. `lockKey()`, the
+// decorators and the TypeORM guard use it.
+
 import { LockConfigInvalidError, LockKeyInvalidError } from '../runtime/errors.js';
 import { escapePattern } from '../runtime/escape-pattern.js';
 import {
@@ -23,7 +26,7 @@ export interface Placeholder {
   readonly path: readonly string[];
 }
 
-/** A template in its parts. `a:<b>:<c>` has the literals 'a:', ':' and '': always one more than there are placeholders. */
+/** A parsed template. `a:<b>:<c>` has the literals 'a:', ':' and '': always one more than there are placeholders. */
 export interface KeyTemplate {
   readonly text: string;
   readonly literals: readonly string[];
@@ -62,12 +65,12 @@ const IN_BRACES = /[$#]?\{\{? ?([\w$.]+) ?\}\}?/g;
 
 function checkLiterals(text: string, literals: readonly string[]): void {
   if (text === '') rejectTemplate(text, 'it is empty');
-  const odd = /[{}#%>\p{Cc}\p{Cs}]/u.exec(literals.join(''));
-  if (odd) {
-    const meant = text.replace(IN_BRACES, '<$1>');
+  const forbidden = /[{}#%>\p{Cc}\p{Cs}]/u.exec(literals.join(''));
+  if (forbidden) {
+    const suggested = text.replace(IN_BRACES, '<$1>');
     rejectTemplate(
       text,
-      `it may not contain ${JSON.stringify(odd[0])}${meant === text ? '' : `. Write '${meant}'`}`,
+      `it may not contain ${JSON.stringify(forbidden[0])}${suggested === text ? '' : `. Write '${suggested}'`}`,
     );
   }
   if (literals.slice(1, -1).some((literal) => literal === '' || PLAIN.test(literal))) {
@@ -143,12 +146,12 @@ export function matchKey(template: KeyTemplate, key: string): readonly string[] 
     : null;
 }
 
-/** They are kept, because each guarded statement needs one. */
+/** Cached, because each guarded statement needs a pattern. */
 const patterns = new WeakMap<KeyTemplate, RegExp>();
 
 function patternOf(template: KeyTemplate): RegExp {
-  const made = patterns.get(template);
-  if (made) return made;
+  const cached = patterns.get(template);
+  if (cached) return cached;
   const pattern = new RegExp(`^${template.literals.map(escapePattern).join('([A-Za-z0-9_.%-]+)')}$`);
   patterns.set(template, pattern);
   return pattern;

@@ -1,8 +1,9 @@
+// Validates, escapes and normalizes the text of keys. The other files of this folder build on it.
+
 import { LockKeyInvalidError } from '../runtime/errors.js';
 
-/* The text of a key: validation, escaping and Unicode normalization. */
 
-const LONGEST_KEY = 1_024;
+const MAX_KEY_LENGTH = 1_024;
 
 /** @throws {LockKeyInvalidError} the key is empty, too long or not well-formed text */
 export function requireKey(key: unknown): string {
@@ -11,9 +12,9 @@ export function requireKey(key: unknown): string {
       `A lock key must be a non-empty string, not ${describeValue(key)}. Nothing was locked.`,
     );
   }
-  if (key.length > LONGEST_KEY) {
+  if (key.length > MAX_KEY_LENGTH) {
     throw new LockKeyInvalidError(
-      `A lock key may have ${LONGEST_KEY} characters, this one has ${key.length}. Nothing was locked. Lock a hash of it.`,
+      `A lock key may have ${MAX_KEY_LENGTH} characters, this one has ${key.length}. Nothing was locked. Lock a hash of it.`,
     );
   }
   if (hasLoneSurrogate(key)) {
@@ -52,7 +53,7 @@ export function unescapeValue(escaped: string): string | null {
 const ASCII = /^[\0-\x7f]*$/;
 let lastAscii = '';
 
-/** It remembers the last text, because each key is looked at several times. */
+/** Caches the last ASCII text, because each key is checked several times. */
 function isAscii(text: string): boolean {
   if (text === lastAscii) return true;
   if (!ASCII.test(text)) return false;
@@ -63,21 +64,21 @@ function isAscii(text: string): boolean {
 const UUID_LENGTH = 36;
 /** A uuid that is not a part of a longer value. */
 const UUID = /(?<![\w.%-])[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}(?![\w.%-])/gi;
-/** A letter with its accents, or the parts of a Korean syllable. */
-const IN_PARTS = /[^\p{M}\u1161-\u11ff][\p{M}\u1161-\u11ff]+/gu;
+/** A decomposed character: a letter with combining accents, or the parts of a Korean syllable. */
+const DECOMPOSED = /[^\p{M}\u1161-\u11ff][\p{M}\u1161-\u11ff]+/gu;
 
 /**
- * One spelling for all that mean the same: uuids in small letters, and "é" as one character. Otherwise two requests for one row would have
- * two keys, and both would get the lock.
+ * Returns the canonical spelling: UUIDs in lower case, and "é" as one character. Otherwise two requests for one row
+ * would have two keys, and both would get a lock.
  */
 export function canonicalText(text: string): string {
   // Normalising takes quadratic time, and joins at most four characters into one. Longer text is rejected as a key anyway.
-  if (text.length > 4 * LONGEST_KEY) return text;
-  const joined = isAscii(text) ? text : text.replace(IN_PARTS, joinParts);
+  if (text.length > 4 * MAX_KEY_LENGTH) return text;
+  const joined = isAscii(text) ? text : text.replace(DECOMPOSED, joinParts);
   return joined.length < UUID_LENGTH ? joined : joined.replace(UUID, (uuid) => uuid.toLowerCase());
 }
 
-/** NFC, except where that takes a character apart, as it does in Bengali: the row is stored with the whole character. */
+/** NFC, except where NFC decomposes a character, as in Bengali: the row is stored with the composed character. */
 function joinParts(parts: string): string {
   const joined = parts.normalize('NFC');
   return joined.length > parts.length ? parts : joined;
@@ -90,7 +91,7 @@ export function spellingsOf(value: string): readonly string[] {
   return [value, ...others.filter((other) => other !== value && canonicalText(other) === value)];
 }
 
-/** True for text with half of a surrogate pair, which no store can keep. */
+/** True for text with half of a surrogate pair, which no store can represent. */
 export function hasLoneSurrogate(text: string): boolean {
   return !isAscii(text) && /\p{Surrogate}/u.test(text);
 }

@@ -1,10 +1,12 @@
+// Warns when a hand-written key and a template would give one resource two different locks. keys.ts calls it.
+
 import { warn } from '../runtime/platform.js';
 import { WarnOnce } from '../runtime/warn-once.js';
 import { matchKey, type KeyTemplate } from './key-template.js';
 import { escapeValue } from './key-text.js';
 
 /** Far more than an application has, unless it makes templates from data. */
-const MOST_TEMPLATES = 1_000;
+const MAX_TEMPLATES = 1_000;
 /** The templates that `lockKey()` has made in this process, by their text. */
 const knownTemplates = new Map<string, KeyTemplate>();
 /** One warning for each template is enough to find the code. */
@@ -12,18 +14,19 @@ const warned = new WarnOnce();
 
 export function registerTemplate(template: KeyTemplate): void {
   const { text } = template;
-  if (knownTemplates.size < MOST_TEMPLATES && !knownTemplates.has(text)) knownTemplates.set(text, template);
+  if (knownTemplates.size < MAX_TEMPLATES && !knownTemplates.has(text)) knownTemplates.set(text, template);
 }
 
 /**
- * Warns when one row may have two locks: `slot:10:30` was written by hand, and `lockKey('slot:<time>')` makes `slot:10%3A30` of the same
- * time. It is no error, because `invoice:42:lines` beside `invoice:<id>` may well be another lock on purpose.
+ * Warns when one row may have two locks: `slot:10:30` was written by hand, and `lockKey('slot:<time>')` renders the
+ * same time as `slot:10%3A30`. It is not an error, because `invoice:42:lines` may deliberately be another lock than
+ * `invoice:<id>`.
  */
 export function warnOfTwoKeys(key: string): void {
   if (knownTemplates.size === 0) return;
   const lookAlikes = new Map<KeyTemplate, readonly string[]>();
   for (const template of knownTemplates.values()) {
-    const values = valuesByHand(template, key);
+    const values = rawValues(template, key);
     if (values && matchKey(template, key)) return;
     if (values && warned.isDue(template)) lookAlikes.set(template, values);
   }
@@ -32,8 +35,8 @@ export function warnOfTwoKeys(key: string): void {
   }
 }
 
-/** What stands between the literals, whatever it is made of. Null when the key does not look like this template. */
-function valuesByHand({ literals }: KeyTemplate, key: string): readonly string[] | null {
+/** The unescaped text between the template's literals. Null if the key does not resemble the template. */
+function rawValues({ literals }: KeyTemplate, key: string): readonly string[] | null {
   if (!key.startsWith(literals[0] as string)) return null;
   const [first = '', ...others] = literals;
   let from = first.length;

@@ -38,7 +38,7 @@ describe('a rendered key', () => {
     expect(render('<a>:<b>', ['x:y', 'z'])).not.toBe(render('<a>:<b>', ['x', 'y:z']));
   });
 
-  it('gives its values back', () => {
+  it('can be parsed back into its values', () => {
     const property = fc.property(templates, text, text, (template, a, b) => {
       expect(matchKey(parseKeyTemplate(template), render(template, [a, b]))).toEqual(
         [a, b].map(canonicalText),
@@ -112,14 +112,14 @@ describe('a rendered key', () => {
     ['a function', () => '42'],
     ['a symbol', Symbol('42')],
     ['half of a surrogate pair', 'a\uD83D'],
-  ])('of %s is refused, naming template and part', (_, value) => {
+  ])('of %s is rejected, naming template and part', (_, value) => {
     expect(() => lockKey('invoice:<id>')({ id: value as KeyPart })).toThrow(
       expect.objectContaining({ code: 'LOCK_KEY_INVALID', outcome: 'not-started' }),
     );
     expect(() => lockKey('invoice:<id>')({ id: value as KeyPart })).toThrow(/"invoice:<id>".*<id>/);
   });
 
-  it('follows a path into its values, and refuses one that leads nowhere', () => {
+  it('follows a path into its values, and rejects one that leads nowhere', () => {
     const key = lockKey('t:<invoice.tenant.id>');
     expect(key({ invoice: { tenant: { id: 7 } } })).toBe('t:7');
     expect(() => key({ invoice: {} } as never)).toThrow(
@@ -181,7 +181,7 @@ describe('one row', () => {
     fc.assert(property, { seed, numRuns: 400 });
   });
 
-  it('is told of when a key by hand names it in another way than a template', () => {
+  it('causes a warning when a hand-written key spells it differently from a template', () => {
     const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     labelledKey('slot:10:30'); // nothing here makes such keys
     const SlotKey = lockKey('slot:<time>');
@@ -190,7 +190,7 @@ describe('one row', () => {
     expect(warn).not.toHaveBeenCalled();
     labelledKey('slot:10:30');
     labelledKey('slot:11:30');
-    labelledKey(`slot:${'漢'.repeat(1_000)}`); // the template would refuse it, as too long
+    labelledKey(`slot:${'漢'.repeat(1_000)}`); // the template would reject it, as too long
     expect(warn.mock.calls).toEqual([
       [expect.stringMatching(/"slot:10%3A30".*lockKey\('slot:<time>'\)\(\{ time: … \}\)/), expect.anything()],
     ]);
@@ -233,12 +233,12 @@ describe('a template', () => {
     ['<a><b>', 'separator'],
     ['<a>-<b>', 'separator'],
     ['<a>x1_.<b>', 'separator'],
-  ])('%j is refused, and says why', (template, why) => {
+  ])('%j is rejected, and says why', (template, why) => {
     expect(() => lockKey(template)).toThrow(expect.objectContaining({ code: 'LOCK_CONFIG_INVALID' }));
     expect(() => lockKey(template)).toThrow(why);
   });
 
-  it('is taken apart into literals and placeholders', () => {
+  it('is parsed into literals and placeholders', () => {
     expect(parseKeyTemplate('t:<0.id>/<name>')).toEqual({
       text: 't:<0.id>/<name>',
       literals: ['t:', '/', ''],
@@ -250,7 +250,7 @@ describe('a template', () => {
   });
 });
 
-describe('what takes the place of a key', () => {
+describe('a key argument', () => {
   it('is text, a template without placeholders, or a rendered key with its template', () => {
     expect(labelledKey('invoice:42:x')).toEqual({ key: 'invoice:42:x', template: 'invoice:…' });
     expect(labelledKey('nightly')).toEqual({ key: 'nightly', template: 'nightly' });
@@ -259,7 +259,7 @@ describe('what takes the place of a key', () => {
     expect(labelledKey(labelled)).toEqual(labelled);
   });
 
-  it('is refused as a template that has to be rendered first', () => {
+  it('is rejected as a template that has to be rendered first', () => {
     expect(() => labelledKey(lockKey('invoice:<id>') as unknown as KeyInput)).toThrow(
       'Pass the key that it makes: Key({ id: … })',
     );
@@ -274,7 +274,7 @@ describe('what takes the place of a key', () => {
     ['undefined', {}],
     ['an empty string', { key: '', template: 't' }],
     ['a value of type function', () => 'k'],
-  ])('is refused as %s, before anything is locked', async (said, input) => {
+  ])('is rejected as %s, before anything is locked', async (said, input) => {
     const locks = new LockService({ stores: { default: memoryStore() } });
     const work = jest.fn();
     const call = locks.withLock(input as string, work);
@@ -287,7 +287,7 @@ describe('what takes the place of a key', () => {
   it.each([
     ['k\uDC00', 'surrogate'],
     ['k'.repeat(1_025), '1025'],
-  ])('is refused as text that no store could keep (%#)', (key, said) => {
+  ])('is rejected as text that no store could store (%#)', (key, said) => {
     expect(() => labelledKey(key)).toThrow(said);
   });
 });

@@ -1,3 +1,6 @@
+// The public `lockKey()`, and the conversion of any key argument into a key and its label. `LockService` and
+// `IdempotencyService` pass each key through it.
+
 import { LockConfigInvalidError } from '../runtime/errors.js';
 import { parseKeyTemplate, renderKey, type KeyPart, type KeyTemplate } from './key-template.js';
 import { canonicalText, requireKey } from './key-text.js';
@@ -55,7 +58,7 @@ export function lockKey<const Text extends string>(text: Text): LockKey<Text> {
 }
 
 /**
- * True for what {@link lockKey} has made.
+ * True for a template that {@link lockKey} has returned.
  *
  * @example
  * isLockKey(lockKey('invoice:<id>')); // true
@@ -64,7 +67,7 @@ export function isLockKey(key: unknown): key is LockKey {
   return typeof key === 'function' && 'template' in key;
 }
 
-/** One step along the path of a placeholder. */
+/** Reads one property on the path of a placeholder. Undefined if `holder` is null or undefined. */
 export function property(holder: unknown, name: string): unknown {
   return holder === null || holder === undefined ? undefined : (holder as Record<string, unknown>)[name];
 }
@@ -82,8 +85,8 @@ export function labelledKey(input: KeyInput): LabelledKey {
 }
 
 /**
- * As {@link labelledKey}, but keeps every byte as it was given. It is for idempotent calls, whose keys come from clients: two payments must
- * not be taken for one because their keys look alike.
+ * As {@link labelledKey}, but without normalization. It is for idempotent calls, whose keys come from clients: two
+ * payments must not count as one because their keys look alike.
  */
 export function exactKey(input: KeyInput): LabelledKey {
   if (typeof input === 'string') return { key: requireKey(input), template: labelOf(input) };
@@ -102,7 +105,7 @@ function labelOf(key: string): string {
   return colon < 0 ? key : `${key.slice(0, colon)}:…`;
 }
 
-/** Callers without types pass anything. */
+/** Untyped callers may pass any value, so this does not assume an object. */
 function keyIn(input: LabelledKey): unknown {
   return typeof input === 'object' && input !== null ? input.key : input;
 }

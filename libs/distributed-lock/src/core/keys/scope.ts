@@ -1,7 +1,9 @@
+// Supports `scope`, the name of the option `tenant` in version 0.1, for `KeySpace` and both services. Both names
+// produce the same stored keys.
+
 import { warnDeprecated } from '../runtime/deprecation.js';
 import { LockConfigInvalidError } from '../runtime/errors.js';
 
-/* `scope` is the name that version 0.1 had for `tenant`. Both produce the same stored keys. */
 
 type TenantResolver = () => string | undefined;
 

@@ -1,4 +1,5 @@
-/* Exponential backoff. Every retry loop takes its delays from here, with a policy of its own. */
+// Exponential backoff. Every retry loop takes its delays from here, with a policy of its own.
+
 import { random } from './platform.js';
 
 export interface BackoffPolicy {

@@ -4,7 +4,7 @@ describe('the system clock', () => {
   beforeEach(() => jest.useFakeTimers());
   afterEach(() => jest.useRealTimers());
 
-  it('waits as long as it is told, also beyond the longest delay of Node', () => {
+  it('waits for the whole delay, also beyond the longest delay of Node', () => {
     const run = jest.fn();
     const delayMs = 2 ** 31 * 2 + 5;
     systemClock.schedule(delayMs, run);

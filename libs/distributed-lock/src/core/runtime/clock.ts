@@ -1,3 +1,6 @@
+// The `Clock` interface and the system clock, which all code uses for time and timers. Also the process-wide sequence
+// number.
+
 import { globalSlot } from './global-slots.js';
 
 /**
@@ -16,13 +19,13 @@ export interface Clock {
 
 /** A timer that {@link Clock.schedule} has set. */
 export interface Timer {
-  /** Does no harm when it is called twice, or after the timer has fired. */
+  /** Safe to call twice, or after the timer has fired. */
   cancel(): void;
   /** Lets the process end before the timer has fired. */
   unref?(): void;
 }
 
-/** One moment, read off both clocks. */
+/** One point in time, read from both clocks. */
 export interface Instant {
   readonly monotonicMs: number;
   readonly wallMs: number;
@@ -44,17 +47,17 @@ export const systemClock: Clock = {
   schedule: (delayMs, run) => new NodeTimer(delayMs, run),
 };
 
-const moments = (globalSlot<{ last: number }>('sequence').value ??= { last: 0 });
+const sequence = (globalSlot<{ last: number }>('sequence').value ??= { last: 0 });
 
-/** A number that is larger than all before it in this process. It tells which of two things came first. */
+/** Returns a number that is larger than all earlier ones in this process. It orders events without a clock. */
 export function nextSequenceNumber(): number {
-  return (moments.last += 1);
+  return (sequence.last += 1);
 }
 
-/** Node turns a longer delay into 1 ms, and a lease of a month would be renewed without a pause. */
-const LONGEST_NODE_DELAY_MS = 2 ** 31 - 1;
+/** Node turns a longer delay into 1 ms, so a lease of a month would be renewed without a pause. */
+const MAX_NODE_DELAY_MS = 2 ** 31 - 1;
 
-/** A timer of Node's that can also wait for a long time: it does so in several steps. */
+/** A Node timer that supports longer delays, by chaining several timeouts. */
 class NodeTimer implements Timer {
   #timeout: NodeJS.Timeout;
   #keepsAlive = true;
@@ -73,10 +76,10 @@ class NodeTimer implements Timer {
   }
 
   #arm(delayMs: number, run: () => void): NodeJS.Timeout {
-    if (delayMs <= LONGEST_NODE_DELAY_MS) return setTimeout(run, delayMs);
+    if (delayMs <= MAX_NODE_DELAY_MS) return setTimeout(run, delayMs);
     return setTimeout(() => {
-      this.#timeout = this.#arm(delayMs - LONGEST_NODE_DELAY_MS, run);
+      this.#timeout = this.#arm(delayMs - MAX_NODE_DELAY_MS, run);
       if (!this.#keepsAlive) this.#timeout.unref();
-    }, LONGEST_NODE_DELAY_MS);
+    }, MAX_NODE_DELAY_MS);
   }
 }

@@ -1,3 +1,6 @@
+// Limits concurrency inside this process: a FIFO semaphore, a limit on commands in flight, and a pacer for bursts. Lock
+// acquisition, fences and the claim queue use them.
+
 import type { Clock, Timer } from './clock.js';
 import { nextTurn } from './platform.js';
 import { NoAnswer, Wait, withinTime, type CommandOptions, type WaitEnd, type WaitLimit } from './wait.js';
@@ -47,8 +50,8 @@ export class TurnQueue {
 }
 
 /**
- * Sends a few commands at a time, for a server that has few connections. The other commands wait here, and the timeout of each begins
- * when it is sent. In the connection pool of a driver, it would run out while the command waits.
+ * Limits the commands in flight, for a server with few connections. The other commands wait here, and each timeout
+ * starts when its command is sent. In a driver's connection pool, the timeout would expire while the command waits.
  */
 export class ConcurrencyLimit {
   readonly #turns: TurnQueue | undefined;
@@ -113,9 +116,9 @@ export class ConcurrencyLimit {
   }
 }
 
-/** How long callers may keep one turn of the event loop busy. */
+/** How long callers may keep one event-loop iteration busy. */
 const TURN_MS = 5;
-/** How many callers go on together before the clock is looked at again. */
+/** How many callers resume together before the clock is read again. */
 const GROUP_SIZE = 20;
 
 /**
@@ -125,9 +128,9 @@ const GROUP_SIZE = 20;
  */
 export class EventLoopPacer {
   readonly #queues = new Map<unknown, (() => void)[]>();
-  /** Until then, callers may go on at once. */
+  /** The end of the current time slice. Until then, callers may continue immediately. */
   #overAtMs = -Infinity;
-  /** True once the turn of the event loop in which this time began is over. */
+  /** True once the event-loop iteration in which the time slice began has ended. */
   #hasTurned = true;
 
   constructor(private readonly clock: Clock) {}
@@ -137,7 +140,10 @@ export class EventLoopPacer {
     return this.#queues.size > 0;
   }
 
-  /** Undefined: the caller may go on at once. Otherwise it awaits the promise first. Any value can name a queue. */
+  /**
+   * Returns a promise that the caller must await, or undefined if it may continue immediately. Any value can be a queue
+   * key.
+   */
   step(queueKey: unknown): Promise<void> | undefined {
     const nowMs = this.clock.monotonicMs();
     const queue = this.#queues.get(queueKey);
@@ -165,7 +171,7 @@ export class EventLoopPacer {
       this.#queues.delete(name);
       if (queue.length > 0) this.#queues.set(name, queue); // now at the end of the map, so the other queues come first
       for (const resume of group) resume();
-      await Promise.resolve(); // the group goes on now, which takes time
+      await Promise.resolve(); // lets the group run, so that the check below includes its time
       if (this.clock.monotonicMs() >= overAtMs) return;
     }
   }

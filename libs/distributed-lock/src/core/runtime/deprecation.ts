@@ -1,3 +1,5 @@
+// Emits deprecation warnings. Every deprecated function and option calls it.
+
 import { warn } from './platform.js';
 import { WarnOnce } from './warn-once.js';
 

@@ -25,7 +25,7 @@ import {
 
 type Make = (details: LockErrorDetails) => LockError;
 
-/** Code, status and outcome are a contract: a row that changes breaks somebody's client. */
+/** Code, status and outcome are a contract: a row that changes breaks clients. */
 const CONTRACT: [LockErrorCode, number, Outcome, Make][] = [
   ['LOCK_TIMEOUT', 423, 'not-started', (d) => new LockTimeoutError('m', { ...d, retryAfterMs: 5 })],
   ['LEASE_LOST', 503, 'unknown', (d) => new LeaseLostError('m', { ...d, reason: 'expired' })],
@@ -81,7 +81,7 @@ describe('an error of this library', () => {
     expect(classes.filter((each) => each !== StaleTokenError)).toHaveLength(ROWS.length);
   });
 
-  it('is FENCED_OUT for a stale token that was handed over, and 409 only while the work is known not to have run', () => {
+  it('is FENCED_OUT for a stale received token, and 409 only while the work is known not to have run', () => {
     for (const outcome of OUTCOMES) {
       const error = new StaleTokenError('m', { outcome });
       expect(error).toBeInstanceOf(FencedOutError);

@@ -1,3 +1,6 @@
+// The library's error classes and codes, the checks for them, and the messages about leases. Every layer throws these.
+// The errors of idempotent calls are in idempotency/records/idempotency-errors.ts.
+
 import { nextSequenceNumber } from './clock.js';
 import { printable } from './printable.js';
 import { errorFieldsOf } from './remote-errors.js';
@@ -75,7 +78,7 @@ export interface LockHolder {
 export type LossReason =
   'expired' | 'taken-over' | 'released-by-hand' | 'session-ended' | 'clock-jump' | 'max-hold';
 
-/** What an error knows about its lock. You need it only to make an error yourself, as in a test. */
+/** The details of an error. You need this type only to create an error yourself, as in a test. */
 export interface LockErrorDetails {
   /** The user's key, without namespace and tenant. */
   readonly key?: string;
@@ -100,7 +103,7 @@ const ORIGINAL_ERROR = Symbol.for('nestjs-distributed-lock/original-error');
  * const report = ({ code, key, outcome }: LockError) => console.error(code, key, outcome);
  */
 export abstract class LockError extends Error {
-  /** The outcome of this class of errors, unless the one who throws it knows better. */
+  /** The default outcome of this error class. The code that throws may override it. */
   protected static readonly usualOutcome: Outcome = 'unknown';
   abstract readonly code: LockErrorCode;
   /** HTTP status. It is 4xx only if the work surely did not run, because payment clients read 4xx as "not executed". */
@@ -130,7 +133,7 @@ export abstract class LockError extends Error {
   }
 
   /**
-   * The same error with another outcome, for a caller who knows more than the place that threw it.
+   * Overwrites the outcome and returns this error, for a caller that knows more than the code that threw it.
    *
    * @internal
    */
@@ -138,12 +141,12 @@ export abstract class LockError extends Error {
     return Object.assign(this, { outcome });
   }
 
-  /** @internal See `nextSequenceNumber()`. */
-  predates(moment: number): boolean {
-    return this.#createdAt < moment;
+  /** @internal True if this error was created before this value of `nextSequenceNumber()`. */
+  predates(sequenceNumber: number): boolean {
+    return this.#createdAt < sequenceNumber;
   }
 
-  /** What GraphQL servers put beside the message. */
+  /** GraphQL servers send this object with the message. */
   get extensions(): { readonly code: LockErrorCode; readonly outcome: Outcome } {
     return { code: this.code, outcome: this.outcome };
   }
@@ -310,7 +313,7 @@ export class UnfencedWriteError extends LockError {
 }
 
 /**
- * A write should have been a part of the open transaction, but went past it. It was not sent.
+ * A write should have been part of the open transaction, but bypassed it. It was not sent.
  *
  * @example
  * await dataSource.transaction(async (manager) => {
@@ -323,8 +326,8 @@ export class OutsideTransactionError extends LockError {
 }
 
 /**
- * A write went into a transaction that began before the lock was taken, or before the idempotent call. What such a transaction has read may
- * be old, and its rollback would undo the write. The write was not sent.
+ * A write used a transaction that began before the lock was acquired, or before the idempotent call. Such a transaction
+ * may have read stale data, and its rollback would undo the write. The write was not sent.
  *
  * @example
  * // Take the lock first, then begin the transaction. The other way round throws it
@@ -406,7 +409,7 @@ export class ShuttingDownError extends LockError {
  * not retry with this token.
  *
  * @example
- * await locks.acceptToken({ key: 'invoice:42', token: 41 }); // throws it, if token 42 was here before
+ * await locks.acceptToken({ key: 'invoice:42', token: 41 }); // throws it, if token 42 was seen before
  */
 export class StaleTokenError extends FencedOutError {
   override get statusCode(): number {
@@ -415,7 +418,7 @@ export class StaleTokenError extends FencedOutError {
 }
 
 /**
- * A call has to come with a token, and came without. The work did not start. Send the token of your lease with the call.
+ * The call requires a fencing token, and had none. The work did not start. Send the token of your lease with the call.
  *
  * @example
  * // Without the header, the other service responds with 428
@@ -431,10 +434,10 @@ export class TokenRequiredError extends LockError {
 }
 
 /**
- * A call came with something that is not a token, or with a token that no store can have given out yet. The work did not start.
+ * The received token is malformed, or higher than any that a store can have issued. The work did not start.
  *
  * @example
- * await locks.acceptToken({ key: 'invoice:42', token: Number.MAX_SAFE_INTEGER }); // throws it: no store is that far yet
+ * await locks.acceptToken({ key: 'invoice:42', token: Number.MAX_SAFE_INTEGER }); // throws it: no store has issued such a token
  */
 export class TokenInvalidError extends LockError {
   protected static override readonly usualOutcome = 'not-started';
@@ -445,7 +448,7 @@ export class TokenInvalidError extends LockError {
   }
 }
 
-/** What the messages below say about a lease. */
+/** The fields of a lease that the errors below report. */
 interface LeaseFacts {
   readonly key: string;
   readonly store: string;

@@ -3,7 +3,7 @@ import { LockEventHub, type LockEvent } from './events.js';
 const EVENT: LockEvent = { type: 'skipped', key: 'k', template: 'k', store: 'default', retryAfterMs: null };
 
 describe('the event hub', () => {
-  it('tells every listener, whatever the others do', async () => {
+  it('notifies every listener, whatever the others do', async () => {
     const hub = new LockEventHub();
     const seen: LockEvent[] = [];
     const broken: (() => unknown)[] = [
@@ -38,15 +38,15 @@ describe('the event hub', () => {
     expect(seen).toEqual(['once']);
   });
 
-  it('tells a listener that subscribes from within only of the next event', () => {
+  it('notifies a listener that subscribes during an event only of later events', () => {
     const hub = new LockEventHub();
-    let told = 0;
+    let calls = 0;
     hub.subscribe(() => {
-      if (told < 1_000) hub.subscribe(() => void (told += 1));
+      if (calls < 1_000) hub.subscribe(() => void (calls += 1));
     });
     hub.emit(EVENT);
-    expect(told).toBe(0);
+    expect(calls).toBe(0);
     hub.emit(EVENT);
-    expect(told).toBe(1);
+    expect(calls).toBe(1);
   });
 });

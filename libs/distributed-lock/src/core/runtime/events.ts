@@ -1,3 +1,6 @@
+// The types of lock events, and the hub that delivers them. The core and the TypeORM guard emit them; `LockEvents` and
+// the metrics subscribe.
+
 import type { UncertaintyReason, LockErrorCode, LockHolder, LossReason } from './errors.js';
 
 /** Which lock an event is about. Label metrics with `template` and `store`, never with `key`. */
@@ -13,7 +16,7 @@ export interface LockSubject {
 /** Everything that happens to locks, leases and guarded writes. Times are durations in milliseconds. */
 export type LockEvent = LockSubject & LockEventDetails;
 
-/** What happened, without the lock that it happened to. */
+/** The fields of an event, without those that identify its lock. */
 export type LockEventDetails =
   | {
       readonly type: 'acquired';
@@ -24,7 +27,7 @@ export type LockEventDetails =
     }
   /** The key is busy, and the call begins to wait. */
   | { readonly type: 'waiting' }
-  /** Nobody waits for the key any more in this process. Somebody has all the time since `awaitedMs` ago. */
+  /** The last waiter for the key in this process has left. The key had waiters continuously for `awaitedMs`. */
   | { readonly type: 'awaited'; readonly awaitedMs: number }
   | {
       readonly type: 'refused';
@@ -47,7 +50,7 @@ export type LockEventDetails =
     }
   /** Nothing is lost yet: see {@link UncertaintyReason}. */
   | { readonly type: 'lease-uncertain'; readonly token: number; readonly doubt: UncertaintyReason }
-  /** Somebody has called `forceRelease()`. */
+  /** `forceRelease()` was called in this process. */
   | {
       readonly type: 'released-by-hand';
       readonly token: number;
@@ -58,7 +61,9 @@ export type LockEventDetails =
   | { readonly type: 'released'; readonly token: number; readonly heldMs: number }
   | { readonly type: 'release-unanswered'; readonly token: number; readonly cause: unknown }
   | { readonly type: 'order-inversion'; readonly heldTemplate: string }
-  /** A call waits for a key that it holds itself, further out. `advice` says what to write. Told once for each template. */
+  /**
+   * A nested call waits for a key that its own caller holds. `advice` names the fix. Emitted once for each template.
+   */
   | { readonly type: 'own-chain-wait'; readonly advice: string }
   | { readonly type: 'fence-raised'; readonly token: number }
   /** The database session `pid` was terminated, because it belonged to the stale owner with this token. */
@@ -95,16 +100,16 @@ export type LockEventDetails =
   /** The term is over, and the work of the leader still runs. This process does not campaign before that has ended. */
   | { readonly type: 'term-overdue'; readonly token: number }
   /**
-   * A write came too late, and was refused. This is told as soon as the database has said who had taken over. `stale-write-passed`: it was only
-   * counted (`staleWrites: 'count'`), and has undone what the successor had written.
+   * A stale write was rejected. Emitted as soon as the database has reported the new owner. `stale-write-passed`: the
+   * write was only counted (`staleWrites: 'count'`), and has overwritten the successor's data.
    */
   | {
       readonly type: 'stale-write-refused' | 'stale-write-passed';
       readonly token: number | null;
       readonly entity: string;
-      /** The name of the owner whose write it was. Null: only its token was known. */
+      /** The name of the stale owner. Null if only its token was known. */
       readonly late: string | null;
-      /** How long before the write this owner had got the lock. Null: it is not known here. */
+      /** The time from the stale owner's acquisition to the write. Null if this process does not know it. */
       readonly heldMs: number | null;
       /** The new owner. Null if there was none, or the database did not respond. */
       readonly successor: { readonly name: string; readonly token: number } | null;
@@ -124,7 +129,7 @@ export type LockEventDetails =
       /** How often this process has seen it at this site. */
       readonly count: number;
     }
-  /** `insertOnce()` has found the row there already. */
+  /** `insertOnce()` found that the row already exists. */
   | { readonly type: 'insert-prevented'; readonly entity: string }
   | {
       readonly type: 'unfenced-write';
@@ -133,11 +138,11 @@ export type LockEventDetails =
       readonly refused: boolean;
     };
 
-/** Gets each event of a {@link LockEventHub}. */
+/** Receives each event of a {@link LockEventHub}. */
 export type LockEventListener = (event: LockEvent) => void;
 
 /**
- * Passes events on to all listeners. One that throws or rejects harms neither the lock nor the other listeners.
+ * Delivers events to all listeners. A listener that throws or rejects affects neither the lock nor the other listeners.
  *
  * In Nest, inject `LockEvents` instead.
  *
@@ -146,36 +151,39 @@ export type LockEventListener = (event: LockEvent) => void;
  */
 export class LockEventHub {
   readonly #listeners = new Set<LockEventListener>();
-  /** Those that do not want to hear of each lock. */
-  readonly #ofTheRare = new Set<LockEventListener>();
+  /** The listeners that do not receive the frequent events of each lock. */
+  readonly #rareListeners = new Set<LockEventListener>();
 
   /** Returns the function that ends the subscription. */
   subscribe(listener: LockEventListener): () => void {
     return subscribeTo(this.#listeners, listener);
   }
 
-  /** @internal As {@link subscribe}, but without what {@link tellOften} tells. A lock is faster if nobody hears of each. */
+  /**
+   * @internal As {@link subscribe}, but without the events of {@link tellOften}. Locks are faster while those have no
+   * listener.
+   */
   subscribeToRare(listener: LockEventListener): () => void {
-    return subscribeTo(this.#ofTheRare, listener);
+    return subscribeTo(this.#rareListeners, listener);
   }
 
   /**
-   * For what happens to each lock: `waiting`, `acquired`, `renewed`, `released`. Saves the work of making the
-   * event if there is no subscriber.
+   * Emits the frequent events of each lock: `waiting`, `acquired`, `renewed`, `released`. The event is not built if
+   * there is no subscriber.
    */
-  tellOften(subject: LockSubject, happening: () => LockEventDetails): void {
+  tellOften(subject: LockSubject, details: () => LockEventDetails): void {
     if (this.#listeners.size === 0) return;
-    const event = eventOf(subject, happening());
+    const event = eventOf(subject, details());
     for (const listener of [...this.#listeners]) emitSafely(listener, event);
   }
 
-  /** As {@link emit}. */
-  tell(subject: LockSubject, happening: () => LockEventDetails): void {
-    if (this.#listeners.size + this.#ofTheRare.size > 0) this.emit(eventOf(subject, happening()));
+  /** As {@link emit}, but builds the event only if there is a listener. */
+  tell(subject: LockSubject, details: () => LockEventDetails): void {
+    if (this.#listeners.size + this.#rareListeners.size > 0) this.emit(eventOf(subject, details()));
   }
 
   emit(event: LockEvent): void {
-    for (const listener of [...this.#listeners, ...this.#ofTheRare]) emitSafely(listener, event);
+    for (const listener of [...this.#listeners, ...this.#rareListeners]) emitSafely(listener, event);
   }
 }
 
@@ -184,9 +192,11 @@ function subscribeTo(listeners: Set<LockEventListener>, listener: LockEventListe
   return () => void listeners.delete(listener);
 }
 
-/** What happened was made for this event only, so it becomes the event. A copy would take three times as long, for each lock. */
-function eventOf({ key, template, store, tenant }: LockSubject, happening: LockEventDetails): LockEvent {
-  const event: LockEventDetails & { -readonly [K in keyof LockSubject]?: LockSubject[K] } = happening;
+/**
+ * Mutates `details`, which was created for this event only. Copying it would take three times as long, for each lock.
+ */
+function eventOf({ key, template, store, tenant }: LockSubject, details: LockEventDetails): LockEvent {
+  const event: LockEventDetails & { -readonly [K in keyof LockSubject]?: LockSubject[K] } = details;
   event.key = key;
   event.template = template;
   event.store = store;
@@ -195,9 +205,9 @@ function eventOf({ key, template, store, tenant }: LockSubject, happening: LockE
 }
 
 /** Calls a listener, and drops whatever it throws or rejects with. */
-export function emitSafely<T>(listener: (news: T) => unknown, news: T): void {
+export function emitSafely<T>(listener: (payload: T) => unknown, payload: T): void {
   try {
-    const result = listener(news);
+    const result = listener(payload);
     if (typeof result === 'object') Promise.resolve(result).catch(() => undefined);
   } catch {
     // A broken listener must stop neither the lock nor the other listeners.

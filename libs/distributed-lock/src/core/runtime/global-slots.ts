@@ -1,7 +1,5 @@
-/*
- * All state that this library keeps on `globalThis`. Two copies of the package in one process share it, also across versions, so a
- * symbol's text and the shape of its value never change.
- */
+// All state that this library stores on `globalThis`, for any layer that needs it. Two copies of the package in one
+// process share it, also across versions, so a symbol's text and the shape of its value never change.
 
 const SYMBOLS = {
   /** The async context with the leases and received tokens of a call. */

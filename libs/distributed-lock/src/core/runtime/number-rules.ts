@@ -1,7 +1,6 @@
-/*
- * The type, default and range of a numeric option, in one place. `readOptions()` takes the type from such a rule, and the code that uses
- * the option calls `resolve()`.
- */
+// Defines the type, default and range of a numeric option in one place. `readOptions()` takes the type from such a
+// rule, and the code that uses the option calls `resolve()`.
+
 import { LockConfigInvalidError } from './errors.js';
 
 export interface DurationRange {

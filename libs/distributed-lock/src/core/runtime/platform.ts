@@ -1,3 +1,6 @@
+// The Node.js APIs and the randomness that the core needs. `core/`, `idempotency/` and `stores/memory/` use Node.js
+// only through this file, so the simulation can replace it: see docs/simulation.md. Time comes from a `Clock` instead.
+
 import crypto, { randomFillSync } from 'node:crypto';
 import Module from 'node:module';
 import { hostname } from 'node:os';
@@ -6,18 +9,12 @@ import { performance } from 'node:perf_hooks';
 
 import { printable } from './printable.js';
 
-/*
- * All that the core needs from Node, and from chance. The files of `core/`, `idempotency/` and `stores/memory/` import nothing else of
- * Node. So the core also runs in a simulated world, which has a file of its own in the place of this one: see docs/simulation.md.
- *
- * Time is not here: it comes from a `Clock`.
- */
 
 export { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 export { EventEmitter } from 'node:events';
 export { types } from 'node:util';
 
-/** From 0 to just below 1. For pauses: nothing that has to be unguessable may come from here. */
+/** A number in [0, 1), for jitter. It is not cryptographically secure. */
 export function random(): number {
   return Math.random();
 }
@@ -25,7 +22,7 @@ export function random(): number {
 const ID_BYTES = 16;
 /** The length of what {@link newOwnerId} returns. */
 export const ID_LENGTH = ID_BYTES * 2;
-/** To ask the system for random bytes costs more than all the rest of a lock. So it is asked for many at once. */
+/** Random bytes are fetched in bulk, because one system call costs more than the rest of an acquisition. */
 const pool = Buffer.alloc(ID_BYTES * 256);
 let used = pool.length;
 
@@ -36,7 +33,7 @@ export function newOwnerId(): string {
     used = 0;
   }
   const id = pool.toString('hex', used, used + ID_BYTES);
-  for (const end = used + ID_BYTES; used < end; used += 1) pool[used] = 0; // whoever reads the memory later does not find the id here
+  for (const end = used + ID_BYTES; used < end; used += 1) pool[used] = 0; // erased, so that a later memory dump does not show the id here
   return id;
 }
 
@@ -48,7 +45,7 @@ export function sha256(text: string): string {
   );
 }
 
-/** Host name and process id, which tell replicas apart. */
+/** Host name and process id, which distinguish replicas. */
 export function processName(): string {
   return `${hostname()}/${process.pid}`;
 }

@@ -1,3 +1,5 @@
+// Escapes user input for logs and terminals. Errors, warnings and lock listings pass their text through it.
+
 /** Control characters, line separators, and the marks that reverse the direction of text. */
 const UNPRINTABLE = /[\p{Cc}\u2028\u2029\u202a-\u202e\u2066-\u2069]/gu;
 
@@ -6,7 +8,10 @@ export function printable(text: string): string {
   return text.replace(UNPRINTABLE, escaped);
 }
 
-/** A key as an argument of the command line, which takes text in double quotes for part of a pasted log line, and a leading `-` for an option. */
+/**
+ * Formats a key as a CLI argument. The CLI would treat text in double quotes as part of a pasted log line, and a
+ * leading `-` as an option.
+ */
 export function keyArgument(key: string): string {
   return printable(key.replace(/"|\\(?=u)|^-/g, escaped));
 }

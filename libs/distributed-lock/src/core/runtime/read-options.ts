@@ -1,10 +1,9 @@
+// Converts and checks options, which often come from the environment or a factory, where the compiler checks neither
+// names nor types. Every public entry point calls `readOptions()` first. Defaults and ranges are in number-rules.ts.
+
 import { NumberRule } from './number-rules.js';
 import { WarnOnce, warnOnce } from './warn-once.js';
 
-/*
- * Options often come from the environment or from a factory, where the compiler checks neither names nor types. Every public entry point
- * passes them through `readOptions()` first. The code that uses a number then resolves its default and checks its range: see number-rules.ts.
- */
 
 /**
  * How one option is read:

@@ -1,3 +1,6 @@
+// Reads the code and outcome of an error that has crossed a transport such as gRPC or GraphQL. `didNotRun()` and the
+// Nest error mapping call it.
+
 /** The trailers in which an error reaches a gRPC client, whose `error.code` is the numeric status. */
 export const ERROR_TRAILERS = {
   code: 'lock-code',

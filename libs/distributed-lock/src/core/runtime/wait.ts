@@ -1,39 +1,42 @@
+// Timeouts and cancellable waits, which the core, the idempotency service and the stores use for every command and
+// pause. Also the retry delay for a busy key.
+
 import { systemClock, type Clock, type Timer } from './clock.js';
 import { nextTurn } from './platform.js';
 
 const NO_SIGNALS: readonly AbortSignal[] = [];
 
-/** What comes of a command. `read` and `recover` do what `then()` behind the command would do, but without another promise. */
-export interface CommandOptions<Answer, Result = Answer> {
-  /** End the wait for the answer. */
+/** Options for one command. `read` and `recover` act like the two arguments of `then()`, but save a promise. */
+export interface CommandOptions<Response, Result = Response> {
+  /** Each of them ends the wait for the response. */
   readonly signals?: readonly AbortSignal[];
-  /** Makes the result out of the answer. */
-  readonly read?: (answer: Answer) => Result;
-  /** Makes the result out of a failure, also of {@link read}; or throws the error to reject with. */
+  /** Converts the response into the result. */
+  readonly read?: (response: Response) => Result;
+  /** Converts a failure of the command or of {@link read} into a result, or throws the error to reject with. */
   readonly recover?: (cause: unknown) => Result;
 }
 
 /**
- * Waits for the answer to `command` for up to `timeoutMs`, whatever limits the driver has. It only stops waiting: the command itself goes
- * on, and a late answer is dropped. To stop the command as well, use {@link withDeadline}.
+ * Waits up to `timeoutMs` for the response to `command`, regardless of the driver's own timeouts. The command itself
+ * continues, and a late response is dropped. To cancel the command as well, use {@link withDeadline}.
  *
  * @throws {NoAnswer} after `timeoutMs`, and when one of `signals` aborts
  */
-export function withinTime<Answer, Result = Answer>(
+export function withinTime<Response, Result = Response>(
   clock: Clock,
   timeoutMs: number,
-  command: () => Promise<Answer>,
-  { signals = NO_SIGNALS, read = asItIs, recover = rethrow }: CommandOptions<Answer, Result> = {},
+  command: () => Promise<Response>,
+  { signals = NO_SIGNALS, read = identity, recover = rethrow }: CommandOptions<Response, Result> = {},
 ): Promise<Result> {
-  const answer = promiseOf(command);
-  const readOrRecover = (said: Answer): Result => {
+  const response = promiseOf(command);
+  const readOrRecover = (received: Response): Result => {
     try {
-      return read(said);
+      return read(received);
     } catch (cause) {
       return recover(cause);
     }
   };
-  if (timeoutMs === Infinity && signals.length === 0) return answer.then(readOrRecover, recover);
+  if (timeoutMs === Infinity && signals.length === 0) return response.then(readOrRecover, recover);
   return new Promise<Result>((resolve, reject) => {
     let isSettled = false;
     const settle = <Given>(make: (given: Given) => Result, given: Given): void => {
@@ -47,16 +50,16 @@ export function withinTime<Answer, Result = Answer>(
       }
     };
     const giveUp = (): void => settle(recover, new NoAnswer(timeoutMs));
-    // The command is on its way by now, so the timer delays nobody. For the next turn, see onResponseTimeout().
+    // The command has been sent, so creating the timer does not delay it. onResponseTimeout() explains the nextTurn().
     const limit = new Wait(clock, { timeoutMs, signals }, (end) => {
       if (end === 'timed-out') nextTurn(giveUp);
       else if (end === 'aborted') giveUp();
     });
-    limit.unref(); // the connection on which the answer comes keeps the process alive
-    answer.then(
-      (said) => {
+    limit.unref(); // the command's connection keeps the process alive
+    response.then(
+      (received) => {
         limit.wake();
-        settle(readOrRecover, said);
+        settle(readOrRecover, received);
       },
       (cause: unknown) => {
         limit.wake();
@@ -67,15 +70,17 @@ export function withinTime<Answer, Result = Answer>(
 }
 
 /**
- * Calls `giveUp` after `timeoutMs`, unless the function that this returns was called before: there is an answer. The answer need not be read
- * yet. If the process was stopped or busy, Node runs the timer first, and then reads what has come meanwhile.
+ * Calls `giveUp` after `timeoutMs`, unless the returned function is called first to report a response.
+ *
+ * It waits one more event-loop iteration: after the process was stopped or busy, Node runs timers before it reads the
+ * responses that have arrived in the meantime.
  */
 export function onResponseTimeout(timeoutMs: number, giveUp: () => void): () => void {
-  let isAnswered = false;
-  const timer = systemClock.schedule(timeoutMs, () => nextTurn(() => isAnswered || giveUp()));
-  timer.unref?.(); // the connection on which the answer comes keeps the process alive
+  let hasResponded = false;
+  const timer = systemClock.schedule(timeoutMs, () => nextTurn(() => hasResponded || giveUp()));
+  timer.unref?.(); // the command's connection keeps the process alive
   return () => {
-    isAnswered = true;
+    hasResponded = true;
     timer.cancel();
   };
 }
@@ -91,8 +96,8 @@ export function promiseOf<T>(work: () => Promise<T> | T): Promise<T> {
   }
 }
 
-function asItIs<Answer, Result>(answer: Answer): Result {
-  return answer as unknown as Result;
+function identity<Response, Result>(response: Response): Result {
+  return response as unknown as Result;
 }
 
 function rethrow(cause: unknown): never {
@@ -102,24 +107,24 @@ function rethrow(cause: unknown): never {
 /**
  * Stops `work` after `timeoutMs` through the signal that it gets. It is for stores whose driver takes such a signal.
  *
- * @throws {NoAnswer} its time is over
+ * @throws {NoAnswer} after `timeoutMs`
  */
 export async function withDeadline<T>(
   timeoutMs: number,
   work: (signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
   const deadline = new AbortController();
-  const answered = onResponseTimeout(timeoutMs, () => deadline.abort());
+  const onResponse = onResponseTimeout(timeoutMs, () => deadline.abort());
   try {
     return await work(deadline.signal);
   } catch (error) {
     throw deadline.signal.aborted ? new NoAnswer(timeoutMs) : error;
   } finally {
-    answered();
+    onResponse();
   }
 }
 
-/** The store did not answer in time. Nobody knows whether it did what was asked. */
+/** The store did not respond in time. It is unknown whether it executed the command. */
 export class NoAnswer extends Error {
   override readonly name = 'NoAnswer';
 
@@ -128,7 +133,7 @@ export class NoAnswer extends Error {
   }
 }
 
-/** How long one renewal or release may take before it counts as unanswered. A third of the ttl leaves time for two more tries. */
+/** The timeout of one renewal or release. A third of the TTL leaves time for two more attempts. */
 export function commandTimeoutMs(ttlMs: number): number {
   return Math.min(Math.max(ttlMs / 3, 20), 5_000);
 }
@@ -161,12 +166,12 @@ export class Wait {
     else if (timeoutMs < Infinity) this.#timer = clock.schedule(timeoutMs, () => this.end('timed-out'));
   }
 
-  /** Lets the process end before the time is over. */
+  /** Lets the process exit before the timeout. */
   unref(): void {
     this.#timer?.unref?.();
   }
 
-  /** False if the wait had ended before. Then this waiter does not take what you wake it for, and somebody else may. */
+  /** False if the wait had already ended. The caller should then wake another waiter instead. */
   wake(): boolean {
     return this.end('woken');
   }
@@ -187,8 +192,8 @@ export class Wait {
 const waiting = new WeakMap<AbortSignal, Set<Wait>>();
 
 /**
- * Thousands of waits may end with one signal, so the signal gets a single listener for all of them. It compares each new listener with all
- * that it has: 20 000 listeners would stop the event loop for seconds.
+ * Registers `wait` with `signal`. Thousands of waits may share one signal, so they share one listener. An `AbortSignal`
+ * compares each new listener with all existing ones: 20 000 listeners would block the event loop for seconds.
  */
 function endWith(signal: AbortSignal, wait: Wait): void {
   const known = waiting.get(signal);
@@ -197,7 +202,7 @@ function endWith(signal: AbortSignal, wait: Wait): void {
   signal.addEventListener('abort', endAll, { once: true });
 }
 
-/** The last wait takes the listener away, because the signal may live much longer. */
+/** The last wait removes the listener, because the signal may live much longer. */
 function leave(signal: AbortSignal, wait: Wait): void {
   const all = waiting.get(signal);
   if (!all?.delete(wait) || all.size > 0) return;
@@ -211,7 +216,7 @@ function endAll(this: AbortSignal): void {
   if (all) endNext(all.values());
 }
 
-/** Ends a thousand waits in each turn of the event loop, so that other work can go on between them. */
+/** Ends a thousand waits per event-loop iteration, so that other work can run in between. */
 function endNext(waits: Iterator<Wait, undefined>): void {
   for (let ended = 0; ended < 1_000; ended += 1) {
     const wait = waits.next().value;
@@ -222,22 +227,22 @@ function endNext(waits: Iterator<Wait, undefined>): void {
 }
 
 /** When less than this share of a lease is left, its holder has missed its renewals. They are due when two thirds are left. */
-const SILENT_SHARE = 1 / 2;
+const OVERDUE_SHARE = 1 / 2;
 
 /** True if the holder should have renewed its lock by now. It may be dead. */
 export function isSilent(remainingMs: number, ttlMs: number): boolean {
-  return remainingMs < ttlMs * SILENT_SHARE;
+  return remainingMs < ttlMs * OVERDUE_SHARE;
 }
 
 const SOON_MS = 1_000;
 
 /**
- * When a call that met a busy key should come again, in milliseconds.
+ * When a call that found the key busy should retry, in milliseconds.
  *
  * Work is usually much shorter than the ttl. So if the holder still renews its lease, the key is worth another try after a second. If it
  * does not, it may be dead, and the key is free when its lease ends.
  *
- * @param remainingMs what is left of the holder's lease; null when the store cannot tell
+ * @param remainingMs what is left of the holder's lease; null when the store does not report it
  * @param ttlMs the ttl of the call, which is usually that of the holder as well
  */
 export function retryBusyAfterMs(remainingMs: number | null, ttlMs: number): number {

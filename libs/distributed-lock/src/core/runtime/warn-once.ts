@@ -1,4 +1,5 @@
-/* Keeps a warning from repeating. Every layer that warns on a hot path uses it. */
+// Prevents a warning from repeating. Every layer that warns on a hot path uses it.
+
 import { warn } from './platform.js';
 
 /**

@@ -1,6 +1,8 @@
+// A map for the state that a store needs for each grant, such as its session. The Consul and ZooKeeper stores use it.
+
 import type { Claim } from './store.js';
 
-/** Whose grant it is: the key, and the owner id that has taken it. */
+/** Identifies a grant by its key and owner id. */
 export type LockClaimer = Pick<Claim, 'key' | 'ownerId'>;
 
 export function nameOfOwner({ key, ownerId }: LockClaimer): string {

@@ -1,3 +1,6 @@
+// Turns a driver's connection error into a message with advice and without secrets. The stores call it when they
+// connect.
+
 import { StoreUnavailableError } from '../runtime/errors.js';
 
 type Secrets = readonly (string | undefined)[];

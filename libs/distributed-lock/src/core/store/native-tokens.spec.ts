@@ -6,7 +6,7 @@ describe('tokens of a server that counts', () => {
     expect(new NativeTokens('count', 1_000).grant(7, 0)).toEqual({ kind: 'granted', token: 1_007 });
   });
 
-  it('never fall below those that were known when they were asked for, and may overtake each other otherwise', () => {
+  it('never fall below those that were known when they were requested, and may overtake each other otherwise', () => {
     const tokens = new NativeTokens('count', 1_000);
     tokens.grant(7, tokens.newest);
     const before = tokens.newest;
@@ -19,7 +19,7 @@ describe('tokens of a server that counts', () => {
   });
 
   it.each([Number.MAX_SAFE_INTEGER, 2 ** 53, 2 ** 63, 0, -1, NaN, 1.5])(
-    'are safe integers: %d with an offset of 1 is refused',
+    'are safe integers: %d with an offset of 1 is rejected',
     (counted) => {
       expect(() => new NativeTokens('count', 1).grant(counted, 0)).toThrow('Lower tokenOffset');
     },

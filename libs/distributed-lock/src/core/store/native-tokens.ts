@@ -1,3 +1,6 @@
+// Fencing tokens from a server's own counter, for the etcd, Consul and ZooKeeper stores. The Redis and SQL stores use
+// `heldSince()`.
+
 import { LockConfigInvalidError } from '../runtime/errors.js';
 import type { Grant } from './store.js';
 
@@ -23,7 +26,7 @@ export class NativeTokens {
     return counted + this.tokenOffset;
   }
 
-  /** @throws the number has fallen, or the token would be no safe integer */
+  /** @throws the counter has decreased, or the token would not be a safe integer */
   grant(counted: number, newestBefore: number): Grant {
     const token = this.tokenOf(counted);
     if (!Number.isSafeInteger(token) || !(counted > 0)) {
@@ -52,8 +55,8 @@ export function requireTokenOffset(tokenOffset: number): number {
 }
 
 /**
- * How long a key has been held, where tokens are times in microseconds. Null when the token is ahead of the time: then the clock of the
- * store was set back.
+ * How long a key has been held in milliseconds, for stores whose tokens are timestamps in microseconds. Null if the
+ * token is in the future, which means that the store's clock was set back.
  */
 export function heldSince(token: number, nowMicros: number): number | null {
   return nowMicros >= token ? (nowMicros - token) / 1_000 : null;

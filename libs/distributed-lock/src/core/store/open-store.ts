@@ -1,10 +1,14 @@
-/* Opens a store at boot, for `LockService` and `IdempotencyService`. */
+// Opens a store at boot, for `LockService` and `IdempotencyService`.
+
 import { systemClock } from '../runtime/clock.js';
 import { hasCode } from '../runtime/errors.js';
 import { eventLoopBusyMs } from '../runtime/platform.js';
 import { pause } from '../runtime/wait.js';
 
-/** The timeouts of a connection and its handshake are at least twice as long. */
+/**
+ * A shorter block of the event loop cannot explain a failure: connection and handshake timeouts are at least twice as
+ * long.
+ */
 const BLOCKED_MS = 1_000;
 /** A client that has dropped its connection rejects commands until it reconnects. */
 const RECONNECT_MS = 1_000;

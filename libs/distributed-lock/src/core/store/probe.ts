@@ -1,3 +1,5 @@
+// Checks that a store works. The stores call it in `open()`, and the lock inspector calls it on demand.
+
 import { newOwnerId } from '../runtime/platform.js';
 import type { Claim, LockStore } from './store.js';
 

@@ -1,7 +1,7 @@
-/*
- * The life of a store's connection for release notifications: it opens for the first waiter, reconnects after a failure, and closes some time
- * after the last waiter has left. The Redis, PostgreSQL and etcd stores each supply the protocol, as a `ReleaseSource`.
- */
+// Manages a store's connection for release notifications: it opens for the first waiter, reconnects after a failure,
+// and closes some time after the last waiter has left. The Redis, PostgreSQL and etcd stores each supply the protocol,
+// as a `ReleaseSource`.
+
 import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import { systemClock, type Clock, type Timer } from '../runtime/clock.js';
 import { Wait } from '../runtime/wait.js';

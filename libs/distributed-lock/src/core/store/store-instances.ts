@@ -1,10 +1,13 @@
-const makers = new WeakMap<object, () => object>();
+// Gives each application in a process its own store instance. Store factories call `remakable()`, and the Nest module
+// calls `ownStore()`.
+
+const factories = new WeakMap<object, () => object>();
 const inUse = new WeakSet<object>();
 
-/** Makes a store, and remembers how, so that {@link ownStore} can make another one like it. */
+/** Creates a store and remembers its factory, so that {@link ownStore} can create another instance. */
 export function remakable<Store extends object>(make: () => Store): Store {
   const store = make();
-  makers.set(store, make);
+  factories.set(store, make);
   return store;
 }
 
@@ -13,7 +16,7 @@ export function remakable<Store extends object>(make: () => Store): Store {
  * its own: an application closes its stores when it ends, and a test suite may start many applications from one module.
  */
 export function ownStore<Store extends object>(store: Store): Store {
-  const make = makers.get(store) as (() => Store) | undefined;
+  const make = factories.get(store) as (() => Store) | undefined;
   if (inUse.has(store) && make) return remakable(make);
   inUse.add(store);
   return store;

@@ -1,3 +1,6 @@
+// Validates a lock store's responses, so that a faulty store cannot grant a lock by accident. Acquisition and renewal
+// call it.
+
 import type { Busy, Grant, RenewalAnswer } from './store.js';
 
 /**

@@ -1,10 +1,19 @@
+// The interface between the core and every lock store. To write a new store:
+//
+// 1. Implement `LockStore`: `tryAcquire`, `renew`, `release` and `close`, and the properties `kind`, `minTtlMs` and
+// `keepsReleasedKeys`. All other members are optional.
+// 2. Obey the rules in its docstring, and check them with the conformance suite of `nestjs-distributed-lock/testing`.
+// 3. To add the store to this repository, continue with "Adding a store" in CONTRIBUTING.md.
+//
+// Stores for idempotent calls implement idempotency/records/idempotency-store.ts instead.
+
 /**
  * The interface of a lock store. The core does the rest: waiting, renewals, deadlines and events.
  *
  * Each of these rules is proved by a case of the conformance suite:
  *
  * 1. Every call is one atomic step, by the store's own clock. The caller's clock never decides who has a key,
- *    for how long, or what the next token is. (Redis uses it to choose where and how long a token is kept. A
+ *    for how long, or what the next token is. (Redis uses it to choose where and how long a token is stored. A
  *    wrong one costs memory for up to 30 days.)
  * 2. `tryAcquire` never waits for the holder of a key. If it gets one owner id twice, it returns the same
  *    token twice.
@@ -47,15 +56,23 @@ export interface LockStore {
   readonly answersAtOnce?: boolean;
   /** True if the store supports semaphores: see {@link Claim.permits}. Otherwise permits are rejected. */
   readonly offersPermits?: boolean;
-  /** How many calls of `tryAcquire` it takes at a time. The others wait, and their timeout begins when they are sent. Absent: no limit. */
+  /**
+   * The maximum of concurrent `tryAcquire` calls. The others wait, and their timeout starts when they are sent. Absent:
+   * no limit.
+   */
   readonly triesAtOnce?: number;
   /** @internal True if concurrent calls of `tryAcquire` share round trips. A call with many keys then sends several at once. */
   readonly batchesAcquires?: boolean;
   /** An optional server check at boot. Its error explains what to change. */
   open?(): Promise<void>;
+  /** Makes one attempt to acquire the key for `claim.ttlMs`. Rejects if the result is unknown. */
   tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy>;
-  /** Returns results in the order of `claims`. A rejection means that all of them are unknown. */
+  /**
+   * Extends each lease to its `ttlMs` from now. Returns results in the order of `claims`. A rejection means that all of
+   * them are unknown.
+   */
   renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]>;
+  /** Ends the lease, if `request.ownerId` still owns it. */
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer>;
   /** Reads the current holder, or null if the key is free. Optional. */
   look?(key: string, timeoutMs: number): Promise<Holder | null>;
@@ -73,7 +90,7 @@ export interface LockStore {
   watchWaitQueue?(key: string, listener: (state: WaitQueueState | undefined) => void): KeyWatch;
   /** The registry in which processes publish the locks that they hold and wait for. Optional. */
   readonly board?: ProcessRegistry;
-  /** Closes only what the store itself opened. Does no harm when it is called twice. */
+  /** Closes only what the store itself opened. Safe to call twice. */
   close(): Promise<void>;
 }
 
@@ -82,8 +99,8 @@ export interface Claim {
   /** The qualified key: namespace and tenant are part of it. */
   readonly key: string;
   /**
-   * 128 random bits in hex, new for every try, and the name of the owner behind them: 64 characters at most.
-   * It is required to renew or release this grant.
+   * 128 random bits in hex, new for every attempt, followed by the owner's name: 64 characters at most. It is required
+   * to renew or release this grant.
    */
   readonly ownerId: string;
   readonly ttlMs: number;
@@ -91,7 +108,7 @@ export interface Claim {
   readonly permits?: number | undefined;
 }
 
-/** The store's yes. */
+/** The store's response when the lock was acquired. */
 export interface Grant {
   readonly kind: 'granted';
   /** Fencing token: a safe integer, larger than that of every earlier owner of the key in this store. */
@@ -123,13 +140,13 @@ export interface Busy {
   /** When the key will be free if its holder does not renew, by the store's clock. Null if unknown. */
   readonly retryAfterMs: number | null;
   /**
-   * Only where the store {@link LockStore.offersPermits}, and the owners of the key have requested another
-   * number of permits than this claim: theirs. Null: the key is taken as a lock.
+   * Set only by a store that {@link LockStore.offersPermits}, if the current owners requested another number of permits
+   * than this claim: their number. Null if the key is held as a plain lock.
    */
   readonly permits?: number | null | undefined;
 }
 
-/** What a store knows of a key that is taken. */
+/** The store's information about a key that is held. */
 export interface Holder {
   /** Empty while the key stays taken after its release, because of `minHoldMs`. */
   readonly ownerId: string;
@@ -141,20 +158,20 @@ export interface Holder {
   readonly remainingMs: number | null;
   /** As in the {@link Claim} of the owner. */
   readonly permits?: number | undefined;
-  /** Who else has one of the permits. */
+  /** The other holders of permits. */
   readonly others?: readonly Holder[];
 }
 
 /** A registry with one report per process, which all processes can read. */
 export interface ProcessRegistry {
-  /** Replaces what the process has posted before. It is gone after `keepForMs`. */
+  /** Replaces the previous report of the process. The report expires after `keepForMs`. */
   post(report: ProcessReport, timeoutMs: number): Promise<void>;
   read(timeoutMs: number): Promise<readonly PostedReport[]>;
 }
 
 /** The text that a process posts on a {@link ProcessRegistry}. */
 export interface ProcessReport {
-  /** Of the process: 32 hexadecimal digits. */
+  /** The id of the process: 32 hexadecimal digits. */
   readonly id: string;
   readonly text: string;
   readonly keepForMs: number;
@@ -193,6 +210,6 @@ export interface KeyWatch {
    * intervals.
    */
   readonly hears: boolean;
-  /** Ends the watch. Does no harm when it is called twice. */
+  /** Ends the watch. Safe to call twice. */
   stop(): void;
 }

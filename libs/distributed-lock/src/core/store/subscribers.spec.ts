@@ -1,6 +1,6 @@
 import { Waiters } from './subscribers.js';
 
-describe('who waits for a key', () => {
+describe('a waiter for a key', () => {
   it('may, when woken, wait anew at once, and is not woken again for that', () => {
     const waiters = new Waiters({ hears: () => false });
     let wakes = 0;
@@ -18,7 +18,7 @@ describe('who waits for a key', () => {
     expect(wakes).toBe(2);
   });
 
-  it('looks once when the store hears already: what became free before was told to others', async () => {
+  it('is woken once if the store is already subscribed, since it may have missed an earlier release', async () => {
     const waiters = new Waiters({ hears: (name) => name === 'heard' });
     const woken: string[] = [];
     const watches = ['heard', 'unheard'].map((name) => waiters.watch(name, () => woken.push(name)));
@@ -30,17 +30,17 @@ describe('who waits for a key', () => {
   });
 
   it('has the store begin with the first and end with the last, and leaves nothing behind', () => {
-    const told: string[] = [];
+    const calls: string[] = [];
     const waiters = new Waiters({
       hears: () => true,
-      begin: (name) => told.push(`begin ${name}`),
-      end: (name) => told.push(`end ${name}`),
+      begin: (name) => calls.push(`begin ${name}`),
+      end: (name) => calls.push(`end ${name}`),
     });
     const wake = (): void => undefined;
     const watches = ['a', 'a', 'b'].map((name) => waiters.watch(name, wake));
     expect(waiters.names).toEqual(['a', 'b']);
     for (const watch of [...watches, ...watches]) watch.stop();
-    expect(told).toEqual(['begin a', 'begin b', 'end a', 'end b']);
+    expect(calls).toEqual(['begin a', 'begin b', 'end a', 'end b']);
     expect([waiters.size, watches.some(({ hears }) => hears)]).toEqual([0, false]);
   });
 });

@@ -1,8 +1,11 @@
+// Tracks the callers in this process that wait for each key, and wakes them. Stores use it to implement
+// `LockStore.watch()`.
+
 import type { KeyWatch } from './store.js';
 
 /** How a store listens for keys that become free. */
 export interface KeyListener {
-  /** Whether the store would notice now if the key `name` became free. */
+  /** Whether the store is currently subscribed to releases of the key `name`. */
   hears(name: string): boolean;
   /** Called when the first caller waits for `name`. */
   begin?(name: string): void;
@@ -13,7 +16,6 @@ export interface KeyListener {
 /** @param message what the store has published with the notification, if anything */
 type Wake = (message?: string) => void;
 
-/** Knows who waits for which key in this process, and wakes them. */
 export class Waiters {
   readonly #waiting = new Map<string, Set<Wake>>();
 
@@ -51,7 +53,7 @@ export class Waiters {
     };
   }
 
-  /** Wakes all who wait for `name`. Those who then wait again at once are not woken a second time. */
+  /** Wakes all waiters of `name`. A waiter that immediately waits again is not woken a second time. */
   wake(name: string, message?: string): void {
     for (const wake of [...(this.#waiting.get(name) ?? [])]) wake(message);
   }

@@ -1,4 +1,4 @@
-/* How a store reports that a command failed before it left the process. The core then has nothing to undo. */
+// Lets a store report that a command failed before it left the process. The core then has nothing to undo.
 
 const unsent = new WeakSet<object>();
 
