@@ -10,9 +10,9 @@ type Mode = (typeof MODES)[number];
 interface Outcome {
   /** Which call, and which of its requests met what. */
   readonly what: string;
-  readonly told: string;
-  readonly answer: string;
-  readonly effectsWhenTold: number;
+  readonly reported: string;
+  readonly retryResult: string;
+  readonly effectsWhenReported: number;
   readonly effects: number;
 }
 
@@ -69,11 +69,17 @@ class LinkedReplica {
     for (const place of places) {
       const what = `claimed ${mode}, broken at request ${place} ${how}, for ${outageMs} ms`;
       this.line.breakAt(place, how, outageMs);
-      const told = await this.send(mode, what).catch(wordOf);
-      const effectsWhenTold = await this.#effectsOf(what);
+      const reported = await this.send(mode, what).catch(wordOf);
+      const effectsWhenReported = await this.#effectsOf(what);
       await this.line.healed;
-      const answer = await untilPaid(() => this.send(mode, what));
-      outcomes.push({ what, told, effectsWhenTold, answer, effects: await this.#effectsOf(what) });
+      const retryResult = await untilPaid(() => this.send(mode, what));
+      outcomes.push({
+        what,
+        reported,
+        effectsWhenReported,
+        retryResult,
+        effects: await this.#effectsOf(what),
+      });
     }
     await this.replica.stop();
     await this.line.stop();
@@ -98,16 +104,18 @@ describeWithServers(['postgres', 'mariadb'], 'a transactional call whose connect
   afterAll(() => Promise.all(places.map((place) => place.stop())));
 
   describe.each(['PostgreSQL', 'MariaDB'])('to %s, at any request', (name) => {
-    it('tells its client the truth: it has happened, it has not, or nobody knows', () => {
+    it('reports its true outcome: committed, not started or unknown', () => {
       const wrong = outcomes[name]?.filter(
-        ({ told, effectsWhenTold }) =>
-          !told.startsWith('unknown') && (told === 'paid' ? 1 : 0) !== effectsWhenTold,
+        ({ reported, effectsWhenReported }) =>
+          !reported.startsWith('unknown') && (reported === 'paid' ? 1 : 0) !== effectsWhenReported,
       );
       expect(wrong).toEqual([]);
     });
 
-    it('happens once, and the next try is answered or runs once the connection is back', () => {
-      const wrong = outcomes[name]?.filter((outcome) => outcome.answer !== 'paid' || outcome.effects !== 1);
+    it('happens once, and the retry is replayed or runs once the connection is back', () => {
+      const wrong = outcomes[name]?.filter(
+        (outcome) => outcome.retryResult !== 'paid' || outcome.effects !== 1,
+      );
       expect(wrong).toEqual([]);
     });
   });

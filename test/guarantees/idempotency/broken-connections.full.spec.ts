@@ -28,9 +28,9 @@ interface Trouble {
 }
 
 interface Outcome extends Omit<Trouble, 'call'> {
-  readonly told: string;
-  readonly answer: string;
-  readonly effectsWhenTold: number;
+  readonly reported: string;
+  readonly retryResult: string;
+  readonly effectsWhenReported: number;
   readonly effects: number;
 }
 
@@ -104,14 +104,14 @@ class Replicas {
 
     const breakAt = 1 + (call.requests as readonly string[]).indexOf(trouble.request);
     line.breakAt(breakAt, trouble.how, trouble.outageMs);
-    const told = await replica.runOnce(key, options, pay).catch(wordOf);
-    const effectsWhenTold = effects;
+    const reported = await replica.runOnce(key, options, pay).catch(wordOf);
+    const effectsWhenReported = effects;
     expect(line.requests).toBeGreaterThanOrEqual(breakAt);
 
     const next = trouble.nextTryAt === 'the same replica' ? replica : this.#other;
     await line.healed;
-    const answer = await untilPaid(() => next.runOnce(key, options, pay));
-    return { ...trouble, told, effectsWhenTold, answer, effects };
+    const retryResult = await untilPaid(() => next.runOnce(key, options, pay));
+    return { ...trouble, reported, effectsWhenReported, retryResult, effects };
   }
 }
 
@@ -140,16 +140,16 @@ describeWithServers(['redis', 'postgres', 'mariadb'], 'an idempotent call whose 
   describe.each(['Redis', 'PostgreSQL', 'MariaDB'])(
     'to %s, at any request, for 200 ms and for 12 s',
     (name) => {
-      it('tells its client the truth: it was carried out, or it did not start', () => {
-        const wrong = outcomes[name]?.filter(({ told, effectsWhenTold }) =>
-          effectsWhenTold === 1 ? told !== 'paid by body 1' : !told.startsWith('not-started'),
+      it('reports its true outcome: it was carried out, or it did not start', () => {
+        const wrong = outcomes[name]?.filter(({ reported, effectsWhenReported }) =>
+          effectsWhenReported === 1 ? reported !== 'paid by body 1' : !reported.startsWith('not-started'),
         );
         expect(wrong).toEqual([]);
       });
 
-      it('is carried out once, and the next try is answered or runs once the connection is back', () => {
+      it('is carried out once, and the retry is replayed or runs once the connection is back', () => {
         const wrong = outcomes[name]?.filter(
-          (outcome) => outcome.answer !== 'paid by body 1' || outcome.effects !== 1,
+          (outcome) => outcome.retryResult !== 'paid by body 1' || outcome.effects !== 1,
         );
         expect(wrong).toEqual([]);
       });

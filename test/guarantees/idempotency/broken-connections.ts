@@ -22,7 +22,7 @@ export class BreakingLine {
 
   static async to(targetPort: number): Promise<BreakingLine> {
     const line = new BreakingLine();
-    line.#proxy = await startProxy(targetPort, () => line.#asked());
+    line.#proxy = await startProxy(targetPort, () => line.#onRequest());
     return line;
   }
 
@@ -42,7 +42,7 @@ export class BreakingLine {
     return this.#proxy.stop();
   }
 
-  #asked(): void {
+  #onRequest(): void {
     if (++this.requests !== this.#breakAt) return;
     this.healed = this.#break();
   }
@@ -69,13 +69,13 @@ const RETRY_FOR_MS = 10_000;
 export async function untilPaid(send: () => Promise<string>): Promise<string> {
   const endsAtMs = performance.now() + RETRY_FOR_MS;
   for (;;) {
-    const answer = await send().catch(wordOf);
-    if (answer.startsWith('paid') || performance.now() > endsAtMs) return answer;
+    const result = await send().catch(wordOf);
+    if (result.startsWith('paid') || performance.now() > endsAtMs) return result;
     await sleep(100);
   }
 }
 
-/** What a client is told, e.g. `not-started: STORE_UNAVAILABLE`; errors that are not ours say `failed`. */
+/** The outcome that a client sees, e.g. `not-started: STORE_UNAVAILABLE`; errors that are not ours say `failed`. */
 export function wordOf(error: { readonly outcome?: string; readonly code?: string }): string {
   return `${error.outcome ?? 'failed'}: ${error.code}`;
 }

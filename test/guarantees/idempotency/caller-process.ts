@@ -9,7 +9,7 @@ import {
 
 import { idempotencyStoreAt } from '../../support/store-places.js';
 
-/** Where a call stops, and waits to be killed or told to go on. */
+/** Where a call stops, and waits to be killed or resumed. */
 export const STEPS = [
   'before the claim',
   'before the answer to the claim',
@@ -20,7 +20,7 @@ export const STEPS = [
 ] as const;
 export type Step = (typeof STEPS)[number];
 
-/** What one calling process is told, as JSON in its first argument. */
+/** The instructions for one calling process, as JSON in its first argument. */
 export interface CallerOrder {
   /** `redis://…`, `postgres://…`, `mysql://…`, or a path to a SQLite file. */
   readonly place: string;
@@ -35,42 +35,42 @@ export interface CallOrder {
   readonly then?: 'return' | 'throw' | 'look';
 }
 
-/** What the process tells its parent. */
+/** The messages that the process sends to its parent. */
 export type CallerNews =
   | { readonly type: 'effect'; readonly key: string; readonly idempotencyKey: string }
   | { readonly type: 'stopped'; readonly key: string }
-  | { readonly type: 'ended'; readonly key: string; readonly answer: unknown; readonly code: string | null };
+  | { readonly type: 'ended'; readonly key: string; readonly result: unknown; readonly code: string | null };
 
 const goOn = new Promise((resolve) => process.once('message', resolve));
 
-/** Stands for a process that is killed before any of its limits on an answer has passed. */
-const patientClock: Clock = {
+/** Simulates a process that is killed before any of its command timeouts has expired. */
+const clockWithoutTimeouts: Clock = {
   ...systemClock,
   schedule: (delayMs, run) => systemClock.schedule(delayMs * 1_000, run),
 };
 
 function call(store: IdempotencyStore, leaseMs: number, order: CallOrder): Promise<void> {
   const { key, stopAt, then = 'return' } = order;
-  const tell = (news: CallerNews): Promise<void> =>
+  const report = (news: CallerNews): Promise<void> =>
     new Promise((resolve) => process.send?.(news, undefined, undefined, () => resolve()));
   const reach = async (step: Step): Promise<void> => {
     if (step !== stopAt) return;
-    await tell({ type: 'stopped', key });
+    await report({ type: 'stopped', key });
     await goOn;
   };
   const body = async (attempt: Attempt): Promise<string> => {
     await reach('before the effect');
-    await tell({ type: 'effect', key, idempotencyKey: then === 'look' ? attempt.idempotencyKey : key });
+    await report({ type: 'effect', key, idempotencyKey: then === 'look' ? attempt.idempotencyKey : key });
     await reach('after the effect');
     if (then === 'throw') throw new Error('first failed');
     return 'first';
   };
-  const clock = stopAt.endsWith('the effect') ? systemClock : patientClock;
+  const clock = stopAt.endsWith('the effect') ? systemClock : clockWithoutTimeouts;
   const service = new IdempotencyService({ store: stopping(store, reach), clock });
-  const ended = (answer: unknown, code: string | null): Promise<void> =>
-    tell({ type: 'ended', key, answer, code });
+  const ended = (result: unknown, code: string | null): Promise<void> =>
+    report({ type: 'ended', key, result, code });
   return service.runOnce(key, { leaseMs, waitMs: 0 }, body).then(
-    (answer) => ended(answer, null),
+    (result) => ended(result, null),
     (error: Error) => ended(error.message, isLockError(error) ? error.code : null),
   );
 }
@@ -82,15 +82,15 @@ function stopping(store: IdempotencyStore, reach: (step: Step) => Promise<void>)
     minLeaseMs: store.minLeaseMs,
     claim: async (claim) => {
       await reach('before the claim');
-      const answer = await store.claim(claim, 5_000);
+      const response = await store.claim(claim, 5_000);
       await reach('before the answer to the claim');
-      return answer;
+      return response;
     },
     settle: async (id, ownerId, ending) => {
       await reach('before the completion');
-      const answer = await store.settle(id, ownerId, ending, 5_000);
+      const response = await store.settle(id, ownerId, ending, 5_000);
       await reach('before the answer to the completion');
-      return answer;
+      return response;
     },
     renew: (renewal, timeoutMs) => store.renew(renewal, timeoutMs),
     resolve: (id, result, keepMs, timeoutMs) => store.resolve(id, result, keepMs, timeoutMs),

@@ -16,7 +16,7 @@ export class Caller {
     this.#child.on('message', (news) => this.news.push(news as CallerNews));
   }
 
-  /** Waits until so many calls have told this. */
+  /** Waits until `count` calls have reported `type`. */
   async until(type: CallerNews['type'], count: number): Promise<void> {
     while (this.news.filter((news) => news.type === type).length < count) {
       if (this.#child.exitCode !== null)

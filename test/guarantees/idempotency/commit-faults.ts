@@ -26,8 +26,8 @@ export class CommitFaults {
     };
   };
 
-  /** The next COMMIT is carried out, and its answer does not arrive. */
-  loseNextAnswer(): void {
+  /** The next COMMIT is carried out, and its response is lost. */
+  loseNextResponse(): void {
     this.next = async (commit) => {
       await commit();
       throw connectionLost();

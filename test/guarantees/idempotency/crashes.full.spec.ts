@@ -57,7 +57,7 @@ describeOnEachSharedStore('a process that is killed (SIGKILL)', (start) => {
     await place.stop();
   });
 
-  /** The hook asks the outside world whether the effect is there. */
+  /** The hook queries the external system for the effect. */
   function optionsOf(policy: Policy): RunOnceOptions<string> {
     const onCrash =
       policy === 'hook'
@@ -67,7 +67,7 @@ describeOnEachSharedStore('a process that is killed (SIGKILL)', (start) => {
     return { leaseMs: LEASE_MS, waitMs: WAIT_MS, onCrash };
   }
 
-  it.each(ROWS)('$step, onCrash $policy: the next call does as it is told', async (row) => {
+  it.each(ROWS)('$step, onCrash $policy: the next call follows the policy', async (row) => {
     const { key, policy, effects, next } = row;
     expect(caller.effectsOf(key)).toBe(effects);
     const service = new IdempotencyService({ store });

@@ -39,14 +39,14 @@ let app: TestingModule;
 let clock: ManualClock;
 let store: IdempotencyStore;
 let billing: Billing;
-let told: IdempotencyEvent[];
+let emitted: IdempotencyEvent[];
 let seen: ApplicationEvent[];
 
 beforeEach(async () => {
   clock = new ManualClock();
   store = memoryIdempotencyStore({ clock });
-  [told, seen] = [[], []];
-  const idempotency = { store, onEvent: (event: IdempotencyEvent) => void told.push(event) };
+  [emitted, seen] = [[], []];
+  const idempotency = { store, onEvent: (event: IdempotencyEvent) => void emitted.push(event) };
   const imports = [DistributedLockModule.forRoot({ store: memoryStore({ clock }), idempotency, clock })];
   app = await Test.createTestingModule({ imports, providers: [Billing] }).compile();
   await app.init();
@@ -62,7 +62,7 @@ const typesOfCalls = (): string[] => seen.filter(isOfCall).map(({ type }) => typ
 const codeOf = ({ code }: { readonly code: string }): string => code;
 
 describe('the stream of events', () => {
-  it('tells of idempotent calls between what it tells of their locks', async () => {
+  it('interleaves the events of idempotent calls with those of their locks', async () => {
     await billing.pay('1');
     await billing.pay('1');
     await billing.pay('1', 2).catch(codeOf);
@@ -120,7 +120,7 @@ describe('the stream of events', () => {
         jest.spyOn(store, 'renew').mockResolvedValue('lost');
         billing.body = async () => {
           await clock.advance(LEASE_MS / 3); // a renewal
-          expect(typesOfCalls()).toContain('idempotency-lease-lost'); // told while the body goes on
+          expect(typesOfCalls()).toContain('idempotency-lease-lost'); // emitted while the body still runs
           await app.get(IdempotencyService).forget('payout:1');
         };
         await billing.pay('1');
@@ -128,7 +128,7 @@ describe('the stream of events', () => {
       ['idempotency-claimed', 'idempotency-lease-lost', 'idempotency-completed'],
     ],
     [
-      'a store that does not answer',
+      'a store that does not respond',
       () => {
         jest.spyOn(store, 'claim').mockRejectedValue(new Error('gone'));
         return billing.pay('1');
@@ -136,7 +136,7 @@ describe('the stream of events', () => {
       ['idempotency-store-unanswered'],
     ],
     [
-      'a result that cannot be kept',
+      'a result that cannot be stored',
       () => {
         billing.body = () => () => 1;
         return billing.pay('1');
@@ -144,7 +144,7 @@ describe('the stream of events', () => {
       ['idempotency-claimed', 'idempotency-result-omitted', 'idempotency-completed'],
     ],
     [
-      'an instance of a class that nobody registered',
+      'an instance of an unregistered class',
       () => {
         billing.body = () => new Money();
         return billing.pay('1');
@@ -152,7 +152,7 @@ describe('the stream of events', () => {
       ['idempotency-claimed', 'idempotency-result-omitted', 'idempotency-completed'],
     ],
     [
-      'an outcome that nobody knows',
+      'an unknown outcome',
       async () => {
         jest.spyOn(store, 'settle').mockResolvedValueOnce('settled');
         billing.body = () => Promise.reject(new Error('crashed'));
@@ -162,15 +162,15 @@ describe('the stream of events', () => {
       },
       ['idempotency-claimed', 'idempotency-failed', 'idempotency-outcome-unknown'],
     ],
-  ])('tells of %s', async (_, happen, expected) => {
+  ])('reports  %s', async (_, happen, expected) => {
     await happen().catch(() => undefined);
     expect(typesOfCalls()).toEqual(expected);
-    expect(told.map(({ type }) => `idempotency-${type}`)).toEqual(expected);
-    expect(told.every(({ label }) => label === 'payout:<id>')).toBe(true);
+    expect(emitted.map(({ type }) => `idempotency-${type}`)).toEqual(expected);
+    expect(emitted.every(({ label }) => label === 'payout:<id>')).toBe(true);
     jest.restoreAllMocks();
   });
 
-  it('tells of a purge, under a label of its own', async () => {
+  it('reports  a purge, under a label of its own', async () => {
     await app.get(IdempotencyService).purge(app.get(LockService));
     expect(seen.filter(isOfCall)).toEqual([
       {
@@ -202,7 +202,7 @@ describe('the stream of events', () => {
     logged.mockRestore();
   });
 
-  it('ends with the application, and what comes later is told to nobody', async () => {
+  it('ends with the application, and later events reach no subscriber', async () => {
     const ended = jest.fn();
     app.get(LockEvents).subscribe({ complete: ended });
     await app.close();

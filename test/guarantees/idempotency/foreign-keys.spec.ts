@@ -10,7 +10,7 @@ import { describeWithServers, startRedis, type RedisServer } from '../../support
 
 const PAYOUTS = 20;
 
-/** As payment providers do: a key that was seen before is answered with the charge that it made. */
+/** As payment providers do: a key that was seen before gets the charge that it made. */
 class PaymentProvider {
   readonly charges = new Map<string | undefined, string>();
 
@@ -85,7 +85,7 @@ describeWithServers(['redis'], '20 payouts behind a queue with a limit', () => {
     const ids = Array.from({ length: PAYOUTS }, (_, i) => `${concurrency}-${i}`);
     const own = ids.map((id) => `charge of ${id}`);
 
-    it('are all charged, each under its own key, and none is answered with the charge of another', async () => {
+    it('are all charged, each under its own key, and none gets the charge of another', async () => {
       payouts.limiter = new Limiter(concurrency);
       expect(await Promise.all(ids.map((id) => payouts.pay(id)))).toEqual(own);
       const { charges } = payouts.limiter.provider;
@@ -94,9 +94,9 @@ describeWithServers(['redis'], '20 payouts behind a queue with a limit', () => {
 
     it('are mostly not charged where the job reads the key from its async context: that is another one’s', async () => {
       payouts.limiter = new Limiter(concurrency);
-      const answers = await Promise.all(ids.map((id) => payouts.payWithKeyOfChain(id)));
+      const results = await Promise.all(ids.map((id) => payouts.payWithKeyOfChain(id)));
       expect(payouts.limiter.provider.charges.size).toBe(concurrency);
-      expect(answers.filter((answer, i) => answer !== own[i])).toHaveLength(PAYOUTS - concurrency);
+      expect(results.filter((result, i) => result !== own[i])).toHaveLength(PAYOUTS - concurrency);
     });
   });
 });

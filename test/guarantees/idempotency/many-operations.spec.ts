@@ -79,10 +79,10 @@ describe('operations that share one store', () => {
     const claim = jest.spyOn(store, 'claim');
     const outer = { retentionMs: 1_000, unknownRetentionMs: 1_000 };
     const inner = { retentionMs: 5_000, unknownRetentionMs: 5_000 };
-    const answer = await service.runOnce('outer', outer, () =>
+    const result = await service.runOnce('outer', outer, () =>
       service.runOnce('inner', inner, () => 'inner'),
     );
-    expect(answer).toBe('inner');
+    expect(result).toBe('inner');
     const claimed = claim.mock.calls.map(([{ id, keepMs }]) => [id, keepMs]);
     const settled = settle.mock.calls.map(([id, , ending]) => [id, 'keepMs' in ending && ending.keepMs]);
     expect(claimed.map(([, keepMs]) => keepMs)).toEqual([1_000, 5_000]);
@@ -111,7 +111,7 @@ describe('operations that share one store', () => {
     await app.close();
   });
 
-  it('keep their answers through a renaming of class and method when they have a name', async () => {
+  it('keep their results through a renaming of class and method when they have a name', async () => {
     const before = await boot(Mailer);
     await before.get(Mailer).send({ id: '1', amount: 5 });
     const after = await boot(PostOffice);

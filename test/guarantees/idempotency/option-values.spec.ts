@@ -42,21 +42,21 @@ function appWith(defaults: IdempotencyDefaults, options: IdempotentOptions = {})
   const imports = [DistributedLockModule.forRoot({ store: memoryStore(), idempotency })];
   const building = Test.createTestingModule({ imports, providers: [Billing] }).compile();
   return building.then(async (app) => {
-    const answer = await app.get(Billing).pay('1');
+    const result = await app.get(Billing).pay('1');
     await app.close();
-    return answer;
+    return result;
   });
 }
 
 describe('options of idempotent calls', () => {
-  it.each(WRONG)('refuses %s = %p at boot, for all calls and for one method', async (name, value) => {
+  it.each(WRONG)('rejects %s = %p at boot, for all calls and for one method', async (name, value) => {
     const options = { [name]: value } as IdempotencyDefaults;
     const sentence = new RegExp(`${name} is .*\\. Write`);
     if (name !== 'onCrash') await expect(appWith(options)).rejects.toThrow(sentence);
     await expect(appWith({}, options)).rejects.toThrow(sentence);
   });
 
-  it.each(WRONG)('refuses %s = %p of a single call, which does not run', async (name, value) => {
+  it.each(WRONG)('rejects %s = %p of a single call, which does not run', async (name, value) => {
     const service = new IdempotencyService({ store: memoryIdempotencyStore() });
     const work = jest.fn();
     const options = { [name]: value } as IdempotencyDefaults;
@@ -75,8 +75,8 @@ describe('options of idempotent calls', () => {
       [{ leaseMs: 1 }, {}],
       [{}, { leaseMs: 1 }],
     ] as const) {
-      const answer = await appWith(defaults, options).catch(({ code }: { code: string }) => code);
-      expect(['1', 'IDEMPOTENCY_LEASE_LOST']).toContain(answer);
+      const result = await appWith(defaults, options).catch(({ code }: { code: string }) => code);
+      expect(['1', 'IDEMPOTENCY_LEASE_LOST']).toContain(result);
     }
   });
 

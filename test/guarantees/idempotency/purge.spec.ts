@@ -42,7 +42,7 @@ describeOnEachStore('a purge', (start) => {
     batches.mockRestore();
   });
 
-  it('ends after its batch when it is told to, and stops when its lock is lost', async () => {
+  it('ends after its batch when it is aborted, and stops when its lock is lost', async () => {
     const service = new IdempotencyService({
       store: { ...bareStore(store), purge: (limit) => Promise.resolve(limit) },
     });

@@ -43,8 +43,8 @@ interface Work {
 }
 
 interface Host {
-  /** What its caller is told. */
-  readonly answer: string;
+  /** What its caller gets. */
+  readonly result: string;
   /** Whether what it wrote is there in the end. */
   readonly stays: boolean;
   run(work: Work): Promise<unknown>;
@@ -74,7 +74,7 @@ function underLock<T>({ app, id }: Work, body: (lease: Lease) => Promise<T>): Pr
 
 const hosts: Record<string, Host> = {
   'a transactional call that commits': {
-    answer: 'resolved: "done"',
+    result: 'resolved: "done"',
     stays: true,
     run: (work) =>
       work.app.service.runOnce(`host:${work.id}`, { transactional: true }, (attempt) =>
@@ -82,7 +82,7 @@ const hosts: Record<string, Host> = {
       ),
   },
   'a transactional call that fails': {
-    answer: 'no',
+    result: 'no',
     stays: false,
     run: (work) =>
       work.app.service.runOnce(`host:${work.id}`, { transactional: true }, (attempt) =>
@@ -90,7 +90,7 @@ const hosts: Record<string, Host> = {
       ),
   },
   'a transactional call whose record is taken over': {
-    answer: 'resolved: "by its successor"',
+    result: 'resolved: "by its successor"',
     stays: false,
     run: (work) => {
       const { owner, service } = work.app;
@@ -107,17 +107,17 @@ const hosts: Record<string, Host> = {
     },
   },
   'a transaction that commits': {
-    answer: 'resolved: "done"',
+    result: 'resolved: "done"',
     stays: true,
     run: (work) => work.app.owner.dataSource.transaction((manager) => writeAround(manager, work)),
   },
   'a transaction that is rolled back': {
-    answer: 'no',
+    result: 'no',
     stays: false,
     run: (work) => work.app.owner.dataSource.transaction((manager) => writeAround(manager, work).then(no)),
   },
   'a transaction whose lock is lost': {
-    answer: 'LEASE_LOST',
+    result: 'LEASE_LOST',
     stays: false,
     run: (work) =>
       underLock(work, (lease) =>
@@ -128,12 +128,12 @@ const hosts: Record<string, Host> = {
       ),
   },
   'a lock that is released with its body': {
-    answer: 'resolved: "done"',
+    result: 'resolved: "done"',
     stays: true,
     run: (work) => underLock(work, () => writeAround(work.app.owner.dataSource.manager, work)),
   },
   'a lock that is released before its body ends': {
-    answer: 'resolved: "released"',
+    result: 'resolved: "released"',
     stays: true,
     run: (work) =>
       underLock(work, async (lease) => {
@@ -142,7 +142,7 @@ const hosts: Record<string, Host> = {
       }),
   },
   'a lock that is lost': {
-    answer: 'LEASE_LOST',
+    result: 'LEASE_LOST',
     stays: true,
     run: (work) =>
       underLock(work, async (lease) => {
@@ -302,7 +302,7 @@ describeOnEachDialect('A request that a queue began in the call chain of another
     it.each(Object.entries(guests))('%s, as if it were alone', async (_guest, guest) => {
       const outcome = await cross(app, id, host, guest);
 
-      expect(outcome).toEqual({ host: host.answer, guest: 'resolved: "done"', chain: 'host' });
+      expect(outcome).toEqual({ host: host.result, guest: 'resolved: "done"', chain: 'host' });
       expect(await labels()).toEqual([`${id} begun`, `${id} done`, ...ofHost()]);
       const invoices = await app.owner.repository(Invoice).findBy({ id });
       expect(invoices.map(({ paid, status }) => [paid, status])).toEqual(guest.locks ? [[1, 'PAID']] : []);
@@ -316,12 +316,12 @@ describeOnEachDialect('A request that a queue began in the call chain of another
     async (_host, host) => {
       const outcome = await cross(app, id, host, bareWrite);
 
-      expect(outcome).toEqual({ host: host.answer, guest: 'resolved: "done"', chain: 'host' });
+      expect(outcome).toEqual({ host: host.result, guest: 'resolved: "done"', chain: 'host' });
       expect(await labels()).toEqual(expect.arrayContaining([`${id} begun`, `${id} done`]));
     },
   );
 
-  it('is refused a write without a lock inside of a transactional call, which takes no harm', async () => {
+  it('has its write without a lock rejected inside a transactional call, which is not affected', async () => {
     const outcome = await cross(app, id, transactionalCall, bareWrite);
 
     expect(outcome).toEqual({ host: 'resolved: "done"', guest: 'OUTSIDE_TRANSACTION', chain: 'host' });
@@ -335,7 +335,7 @@ describeOnEachDialect('A request that a queue began in the call chain of another
     expect(await labels()).toEqual([`${id} begun`, `${id} done`, `${id} of the host`]);
   });
 
-  it('causes no alarm about late writes when the lock of the other one has ended', async () => {
+  it('causes no alarm about stale writes when the lock of the other one has ended', async () => {
     await cross(app, id, hosts['a lock that is lost'] as Host, guests['locks, and writes'] as Guest);
 
     expect(app.owner.events.map(({ type }) => type)).not.toContain('stale-write-refused');

@@ -25,22 +25,22 @@ export function raceForRecords(start: () => Promise<RecordPlace>): void {
     await place.stop();
   });
 
-  /** Callers of two processes that ask at the same moment. */
-  function ask(id: string): Promise<{ ownerId: string; answer: ClaimAnswer }[]> {
+  /** Callers of two processes that claim concurrently. */
+  function claimConcurrently(id: string): Promise<{ ownerId: string; response: ClaimAnswer }[]> {
     const claims = Array.from({ length: CALLERS }, () => claimOn(id, LONG));
-    const asked = claims.map(async (claim, i) => {
+    const sent = claims.map(async (claim, i) => {
       const store = stores[i % 2] as IdempotencyStore;
-      return { ownerId: claim.ownerId, answer: await store.claim(claim, TIMEOUT_MS) };
+      return { ownerId: claim.ownerId, response: await store.claim(claim, TIMEOUT_MS) };
     });
-    return Promise.all(asked);
+    return Promise.all(sent);
   }
 
   async function round(): Promise<{ first: number; second: number; rises: boolean }> {
     const id = newId();
-    const first = (await ask(id)).filter(({ answer }) => answer.kind === 'claimed');
+    const first = (await claimConcurrently(id)).filter(({ response }) => response.kind === 'claimed');
     await stores[0].settle(id, first[0]?.ownerId ?? '', lapsed(true), TIMEOUT_MS);
-    const second = (await ask(id)).filter(({ answer }) => answer.kind === 'claimed');
-    const [one, two] = [first[0]?.answer, second[0]?.answer];
+    const second = (await claimConcurrently(id)).filter(({ response }) => response.kind === 'claimed');
+    const [one, two] = [first[0]?.response, second[0]?.response];
     const rises =
       one?.kind === 'claimed' && two?.kind === 'claimed' && two.fence > one.fence && two.takenOver;
     return { first: first.length, second: second.length, rises };
@@ -60,7 +60,7 @@ export function raceForRecords(start: () => Promise<RecordPlace>): void {
   );
 
   it(
-    'of 50 calls in two processes ends with one execution and 49 equal answers, or refusals where they may not wait',
+    'of 50 calls in two processes ends with one execution and 49 equal results, or rejections where they may not wait',
     async () => {
       const services = stores.map((store) => new IdempotencyService({ store }));
       const reads = jest.spyOn(stores[0], 'read');
@@ -73,25 +73,25 @@ export function raceForRecords(start: () => Promise<RecordPlace>): void {
             return { total: 10n, paidAt: new Date(5) };
           })
           .catch((error: { code: string; outcome: string }) => `${error.code}, ${error.outcome}`);
-      const asked = gate();
-      const waiting = Array.from({ length: 50 }, (_, i) => call(i, 'waiting', 60_000, asked.passed));
+      const allSent = gate();
+      const waiting = Array.from({ length: 50 }, (_, i) => call(i, 'waiting', 60_000, allSent.passed));
       while (reads.mock.calls.length < 25) await new Promise((resolve) => setImmediate(resolve));
-      asked.open();
+      allSent.open();
       expect(await Promise.all(waiting)).toEqual(
         Array.from({ length: 50 }, () => ({ total: 10n, paidAt: new Date(5) })),
       );
       expect(runs).toBe(1);
-      const refused = gate();
-      let refusals = 0;
-      const impatient = Array.from({ length: 50 }, (_, i) =>
-        call(i, 'impatient', 0, refused.passed).then((answer) => {
-          if (answer !== 'IDEMPOTENCY_IN_PROGRESS, not-started') return;
-          refusals += 1;
-          if (refusals === 49) refused.open();
+      const rejected = gate();
+      let rejections = 0;
+      const nonWaiting = Array.from({ length: 50 }, (_, i) =>
+        call(i, 'impatient', 0, rejected.passed).then((response) => {
+          if (response !== 'IDEMPOTENCY_IN_PROGRESS, not-started') return;
+          rejections += 1;
+          if (rejections === 49) rejected.open();
         }),
       );
-      await Promise.all(impatient);
-      expect(refusals).toBe(49);
+      await Promise.all(nonWaiting);
+      expect(rejections).toBe(49);
       expect(runs).toBe(2);
     },
     LIMIT_MS,

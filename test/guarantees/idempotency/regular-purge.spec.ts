@@ -33,7 +33,7 @@ function appWith(
   return Test.createTestingModule({ imports }).compile();
 }
 
-/** As a database would be: it purges when it is told to. */
+/** Like a database, it purges only on request. */
 function tableLike(purge: IdempotencyStore['purge']): IdempotencyStore & { readonly close: jest.Mock } {
   return { ...bareStore(memoryIdempotencyStore()), purge, close: jest.fn(() => Promise.resolve()) };
 }
@@ -78,10 +78,10 @@ for (const { name, servers, start } of DATABASES) {
 
     it('deletes what has expired by itself, in one process at a time, and leaves what runs', async () => {
       const store = typeormIdempotencyStore({ dataSource: database.source() });
-      const [alive, kept] = [claimOn(newId()), claimOn(newId())];
-      for (const claim of [alive, kept, ...Array.from({ length: 20 }, () => claimOn(newId()))]) {
+      const [alive, retained] = [claimOn(newId()), claimOn(newId())];
+      for (const claim of [alive, retained, ...Array.from({ length: 20 }, () => claimOn(newId()))]) {
         await take(store, claim);
-        if (claim !== alive) await settle(store, claim, done('1', claim === kept ? 60_000 : 1));
+        if (claim !== alive) await settle(store, claim, done('1', claim === retained ? 60_000 : 1));
       }
       const lockStore = memoryStore();
       const seen: IdempotencyEvent[] = [];
@@ -99,7 +99,7 @@ for (const { name, servers, start } of DATABASES) {
       );
       while ((await rows()) > 2) await sleep(10);
       expect(await stateOf(store, alive.id)).toBe('running');
-      expect(await stateOf(store, kept.id)).toBe('done');
+      expect(await stateOf(store, retained.id)).toBe('done');
       await Promise.all(apps.map((app) => app.close()));
       const purged = seen.map((event) => (event.type === 'purged' ? event.records : 0));
       expect(purged.reduce((sum, records) => sum + records)).toBe(20);
@@ -121,14 +121,14 @@ describe('the regular purge', () => {
     await app.close();
   });
 
-  it.each([0, -1, NaN, 'hourly', null])('refuses %p at boot', async (purgeEveryMs) => {
+  it.each([0, -1, NaN, 'hourly', null])('rejects %p at boot', async (purgeEveryMs) => {
     const options = { store: memoryIdempotencyStore(), purgeEveryMs: purgeEveryMs as number };
     await expect(appWith(options)).rejects.toThrow(
       /idempotency\.purgeEveryMs is .*\. Write a number of milliseconds/,
     );
   });
 
-  it('comes about once an hour unless told otherwise', async () => {
+  it('runs about once an hour by default', async () => {
     const clock = new ManualClock();
     const purge = jest.fn(() => Promise.resolve(0));
     const app = await appWith({ store: tableLike(purge) }, { clock });
@@ -148,7 +148,7 @@ describe('the regular purge', () => {
     await app.close();
   });
 
-  it('tells of a purge that fails, and tries again', async () => {
+  it('reports a purge that fails, and tries again', async () => {
     const purge = jest.fn(() => Promise.resolve(0)).mockRejectedValueOnce(new Error('no such table'));
     const app = await appWith({ store: tableLike(purge), purgeEveryMs: 5 });
     const seen = eventsOf(app);
@@ -173,14 +173,14 @@ describe('a purge under way when the application closes', () => {
     const purging = service.purge(locks, { batchSize: 10, pauseMs: 60_000 });
     while (purge.mock.calls.length === 0) await sleep(1);
     const closing = app.close();
-    const refused = async (): Promise<boolean> =>
+    const isRejected = async (): Promise<boolean> =>
       service
         .runOnce('k', {}, () => 1)
         .then(
           () => false,
           (error: unknown) => hasCode(error, 'SHUTTING_DOWN'),
         );
-    while (!(await refused())) await sleep(1);
+    while (!(await isRejected())) await sleep(1);
     expect(store.close).not.toHaveBeenCalled();
     endBatch(10);
     await expect(purging).resolves.toBe(10);

@@ -20,7 +20,7 @@ describeOnEachSharedStore('processes that share a store', (start) => {
   });
 
   it.each([0, LONG_MS])(
-    'of 100 first calls at once with one new key one runs; the others are answered or told to come back (waitMs %d)',
+    'of 100 first calls at once with one new key one runs; the others get its result or a retry delay (waitMs %d)',
     async (waitMs) => {
       const services = stores.map((store) => new IdempotencyService({ store }));
       const key = `first:${newId()}`;
@@ -31,13 +31,13 @@ describeOnEachSharedStore('processes that share a store', (start) => {
           .catch(
             (error: { readonly code?: string; readonly message: string }) => error.code ?? error.message,
           );
-      const answers = await Promise.all(
+      const results = await Promise.all(
         Array.from({ length: CALLS }, (_, nr) => call(services[nr % 2] as IdempotencyService)),
       );
       expect(runs).toBe(1);
       const expected = waitMs === 0 ? ['run 1', 'IDEMPOTENCY_IN_PROGRESS'] : ['run 1'];
-      expect(answers.filter((answer) => !expected.includes(answer))).toEqual([]);
-      expect(answers).toContain('run 1');
+      expect(results.filter((result) => !expected.includes(result))).toEqual([]);
+      expect(results).toContain('run 1');
     },
   );
 
@@ -45,17 +45,17 @@ describeOnEachSharedStore('processes that share a store', (start) => {
     'a process whose clock is %d ms off neither takes over, nor forgets, nor keeps longer',
     async (skewMs) => {
       const [store, skewed] = stores as [IdempotencyStore, IdempotencyStore];
-      const [running, answered] = [claimOn(newId()), claimOn(newId())];
+      const [running, completed] = [claimOn(newId()), claimOn(newId())];
       const first = await take(store, running);
-      await take(store, answered);
-      await settle(store, answered, done('1'));
+      await take(store, completed);
+      await settle(store, completed, done('1'));
       const now = Date.now;
       const clock = jest.spyOn(Date, 'now').mockImplementation(() => now() + skewMs);
       try {
-        const answer = await ask(skewed, claimOn(running.id));
-        expect(answer).toMatchObject({ kind: 'running' });
-        expect(answer.kind === 'running' && answer.retryAfterMs).toBeLessThanOrEqual(LONG_MS);
-        expect(await ask(skewed, claimOn(answered.id))).toMatchObject({ kind: 'done' });
+        const response = await ask(skewed, claimOn(running.id));
+        expect(response).toMatchObject({ kind: 'running' });
+        expect(response.kind === 'running' && response.retryAfterMs).toBeLessThanOrEqual(LONG_MS);
+        expect(await ask(skewed, claimOn(completed.id))).toMatchObject({ kind: 'done' });
         await skewed.purge(1_000, LONG_MS);
         const mine = claimOn(newId());
         const { fence } = await take(skewed, mine);
@@ -66,7 +66,7 @@ describeOnEachSharedStore('processes that share a store', (start) => {
         clock.mockRestore();
       }
       expect(await stateOf(store, running.id)).toBe('running');
-      expect(await stateOf(store, answered.id)).toBe('done');
+      expect(await stateOf(store, completed.id)).toBe('done');
     },
   );
 });

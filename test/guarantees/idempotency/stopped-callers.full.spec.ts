@@ -68,20 +68,20 @@ describeOnEachSharedStore('a process that is stopped past its lease (SIGSTOP)', 
     expect(await service.inspect('throws beside')).toMatchObject({ state: 'running', attempt: 2 });
   });
 
-  it('gets the answer of a successor that is done, whether it returns or throws itself', () => {
+  it('gets the result of a successor that is done, whether it returns or throws itself', () => {
     for (const key of ['returns', 'throws'])
-      expect(caller.endOf(key)).toMatchObject({ answer: 'second', code: null });
+      expect(caller.endOf(key)).toMatchObject({ result: 'second', code: null });
   });
 
-  it('learns that its outcome is unknown when its successor is at work', async () => {
+  it('learns that its outcome is unknown when its successor is running', async () => {
     for (const key of keys.slice(3))
       expect(caller.endOf(key)).toMatchObject({ code: 'IDEMPOTENCY_LEASE_LOST' });
     running.open();
     expect(await Promise.all(running.ended)).toEqual(['second', 'second']);
   });
 
-  it('stops at its first look at the key that it would pass on, so that nothing outside is told twice', () => {
+  it('stops when it first reads the key to forward, so that no external service is called twice', () => {
     expect(caller.effectsOf('looks')).toBe(0);
-    expect(caller.endOf('looks')).toMatchObject({ answer: 'second' });
+    expect(caller.endOf('looks')).toMatchObject({ result: 'second' });
   });
 });

@@ -38,7 +38,7 @@ function describeTable(title: string, start: () => Promise<TestDatabase>): void 
       return store;
     }
 
-    it('is made only when asked for: boot says how, and twice is harmless, also from many processes at once', async () => {
+    it('is created only on request: boot says how, and twice is harmless, also from many processes at once', async () => {
       await expect(storeOn().open?.()).rejects.toThrow(/migration: await createLockTables\(runner\)/);
       await Promise.all(Array.from({ length: 4 }, () => createIdempotencyTable(raw)));
       await storeOn().open?.();
@@ -112,7 +112,7 @@ describeWithServers(['postgres'], 'PostgreSQL', () => {
       while ((await raw.query<unknown[]>(sql)).length === 0);
     }
 
-    it('tells the answer that was committed meanwhile, not what its snapshot shows', async () => {
+    it('returns the result that was committed meanwhile, not what its snapshot shows', async () => {
       const claim = claimOn(newId());
       await take(store, claim);
       await settle(store, claim, lapsed(true));
@@ -190,15 +190,15 @@ describeWithServers(['postgres'], 'PostgreSQL', () => {
       const [west, east] = zones as [IdempotencyStore, IdempotencyStore];
       const claim = claimOn(newId());
       await take(west, claim);
-      const answer = await ask(east, claimOn(claim.id));
-      expect(answer.kind === 'running' && (answer.retryAfterMs ?? 0) > 50_000).toBe(true);
+      const response = await ask(east, claimOn(claim.id));
+      expect(response.kind === 'running' && (response.retryAfterMs ?? 0) > 50_000).toBe(true);
       await settle(east, claim, done('1'));
       await assertDone(west, claim.id, '1');
       await Promise.all(zones.map((store) => store.close()));
     });
 
-    it('calls a database that does not answer unavailable, at boot as in a call', async () => {
-      const dataSource = new DataSource({ type: 'postgres', host: '127.0.0.1', port: 1 }); // where nobody ever listens
+    it('reports a database that does not respond as unavailable, at boot as in a call', async () => {
+      const dataSource = new DataSource({ type: 'postgres', host: '127.0.0.1', port: 1 }); // no server listens on this port
       const away = typeormIdempotencyStore({ dataSource });
       await expect(away.open?.()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
       const calls = new IdempotencyService({ store: away });

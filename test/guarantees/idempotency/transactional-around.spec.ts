@@ -19,9 +19,9 @@ const failsAfterwards: Around = async (body) => {
   throw new Error('the lock could not be released');
 };
 
-describeOnEachDialect('the answer of a transactional call', (start, dialect) => {
+describeOnEachDialect('the result of a transactional call', (start, dialect) => {
   /** SQLite commits in this very process. */
-  const answersGetLost = dialect !== 'sqlite';
+  const responsesGetLost = dialect !== 'sqlite';
   let place: TransactionalPlace;
   let replica: Replica;
   let other: Replica;
@@ -68,24 +68,24 @@ describeOnEachDialect('the answer of a transactional call', (start, dialect) => 
       expect(await replica.service.inspect(key)).toMatchObject({ state: 'absent', attempt: 1 });
     });
 
-    if (answersGetLost) {
-      it('is one effect when the body is repeated around, after a COMMIT without an answer', async () => {
-        faults.loseNextAnswer();
+    if (responsesGetLost) {
+      it('is one effect when the body is repeated around, after a COMMIT without a response', async () => {
+        faults.loseNextResponse();
         const around: Around = (body) => body().catch(() => body());
         expect(await call(replica, 'one', { around })).toBe('resolved: "one"');
         expect(await call(other, 'two')).toBe('resolved: "one"');
         expect(await place.effectsOf(key)).toEqual(['one']);
       });
 
-      it('is no error that would be kept, when the COMMIT was carried out without an answer', async () => {
-        faults.loseNextAnswer();
+      it('is no error that would be stored, when the COMMIT was carried out without a response', async () => {
+        faults.loseNextResponse();
         expect(await call(replica, 'one', { finalErrors })).toBe('resolved: "one"');
         expect(await call(other, 'two', { finalErrors })).toBe('resolved: "one"');
         expect(await place.effectsOf(key)).toEqual(['one']);
       });
     }
 
-    it('is an error that is kept, when the COMMIT was not carried out', async () => {
+    it('is an error that is stored, when the COMMIT was not carried out', async () => {
       faults.loseNextCommit();
       expect(await call(replica, 'one', { finalErrors })).toBe('ECONNRESET');
       expect(await call(other, 'two', { finalErrors })).toBe('again: connection lost');
@@ -99,7 +99,7 @@ describeOnEachDialect('the answer of a transactional call', (start, dialect) => 
         expect(await replica.service.inspect(key)).toMatchObject({ state: 'lapsed' });
       });
 
-      it('is found by the hook, which is asked again when it has failed', async () => {
+      it('is found by the hook, which is called again when it has failed', async () => {
         const onCrash = jest
           .fn<{ completed: string }, []>(() => ({ completed: 'found' }))
           .mockImplementationOnce(() => {

@@ -12,9 +12,9 @@ import { codeOf, effect, TransactionalPlace, type Replica } from './transactiona
 
 const MODES = ['first', 'inside'] as const;
 
-describeOnEachDatabase('a COMMIT without an answer', (start, dialect) => {
+describeOnEachDatabase('a COMMIT without a response', (start, dialect) => {
   /** SQLite commits in this very process. */
-  const answersGetLost = dialect !== 'sqlite';
+  const responsesGetLost = dialect !== 'sqlite';
   let place: TransactionalPlace;
   let replica: Replica;
   let other: Replica;
@@ -45,16 +45,16 @@ describeOnEachDatabase('a COMMIT without an answer', (start, dialect) => {
       expect(await place.effectsOf(key)).toEqual(['two']);
     });
 
-    if (answersGetLost)
+    if (responsesGetLost)
       it('that was carried out is a success, and its effect is there once', async () => {
-        faults.loseNextAnswer();
+        faults.loseNextResponse();
         expect(await call(replica, 'one')).toBe('one');
         expect(await call(other, 'two')).toBe('one');
         expect(await place.effectsOf(key)).toEqual(['one']);
       });
 
-    it.each(answersGetLost ? ['carried out', 'not carried out'] : ['not carried out'])(
-      'is said to be unknown when the record cannot be asked either (%s)',
+    it.each(responsesGetLost ? ['carried out', 'not carried out'] : ['not carried out'])(
+      'is reported as unknown when the record cannot be read either (%s)',
       async (fate) => {
         let away = false;
         faults.next = async (commit) => {
@@ -79,7 +79,7 @@ describeOnEachDatabase('a COMMIT without an answer', (start, dialect) => {
     );
   });
 
-  if (!answersGetLost) return;
+  if (!responsesGetLost) return;
 
   describe('because the link is cut', () => {
     let proxy: TcpProxy;
@@ -94,7 +94,7 @@ describeOnEachDatabase('a COMMIT without an answer', (start, dialect) => {
     });
     afterAll(() => proxy.stop());
 
-    it.each(MODES)('is a success as soon as the database can be asked (claimed %s)', async (claim) => {
+    it.each(MODES)('is a success as soon as the database can be queried (claimed %s)', async (claim) => {
       const key = `cut ${claim} ${randomUUID()}`;
       const cut = async (): Promise<void> => {
         while ((await place.effectsOf(key)).length === 0);
@@ -109,7 +109,7 @@ describeOnEachDatabase('a COMMIT without an answer', (start, dialect) => {
       const transactional = { claim };
       expect(await linked.service.runOnce(key, { transactional }, effect(key, 'one'))).toBe('one');
       expect(await place.effectsOf(key)).toEqual(['one']);
-      expect(linked.events.map(({ type: told }) => told)).not.toContain('completed');
+      expect(linked.events.map(({ type: eventType }) => eventType)).not.toContain('completed');
     });
   });
 });

@@ -136,8 +136,8 @@ describeOnEachDatabase('a process in the middle of a transactional call', (start
         const unknown =
           claim === 'first' && onCrash === 'reject' && stopAt !== 'before the claim' && !committed;
         const mark = committed ? 'first' : 'second';
-        const answer = unknown ? 'IDEMPOTENCY_OUTCOME_UNKNOWN' : `resolved: "${mark}"`;
-        expect([await call(), await call()]).toEqual([answer, answer]);
+        const result = unknown ? 'IDEMPOTENCY_OUTCOME_UNKNOWN' : `resolved: "${mark}"`;
+        expect([await call(), await call()]).toEqual([result, result]);
         expect(await place.effectsOf(key)).toEqual(unknown ? [] : [mark]);
       },
     );
@@ -157,10 +157,10 @@ describeOnEachDatabase('a process in the middle of a transactional call', (start
       await owner.resume();
     });
 
-    it('commits nothing, and gives the answer of its successor', async () => {
-      const mine = dialect === 'sqlite' ? 'first' : 'second'; // there it keeps the file, and nobody can take over
+    it('commits nothing, and returns the result of its successor', async () => {
+      const mine = dialect === 'sqlite' ? 'first' : 'second'; // on SQLite it holds the file lock, which prevents a takeover
       expect(successors).toBe(dialect === 'sqlite' ? 'IDEMPOTENCY_IN_PROGRESS' : 'resolved: "second"');
-      expect(owner.news.at(-1)).toEqual({ type: 'ended', key, answer: mine });
+      expect(owner.news.at(-1)).toEqual({ type: 'ended', key, result: mine });
       expect(await place.effectsOf(key)).toEqual([mine]);
     });
   });

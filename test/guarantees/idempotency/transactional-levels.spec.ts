@@ -23,7 +23,7 @@ const LEVELS: Readonly<Record<string, readonly IsolationLevel[]>> = {
 /** Takes the snapshot, and no lock that a claim would wait for. */
 const ANY_READ = 'SELECT count(*) AS n FROM lock_lease';
 
-/** As its owner sees it. In the database it ends after {@link SHORT_MS}, so that nobody has to wait for its end. */
+/** As its owner sees it. In the database it ends after {@link SHORT_MS}, so that the tests need not wait for it. */
 const LEASE_MS = 60_000;
 const SHORT_MS = 50;
 
@@ -41,7 +41,7 @@ class OutlastedLease {
     });
   }
 
-  /** Resolves with the number of renewals that have been sent and answered. */
+  /** Resolves with the number of renewals that have been sent and have a response. */
   async renewals(): Promise<number> {
     await this.clock.advance(LEASE_MS / 3);
     await Promise.all(this.#renewals);
@@ -54,9 +54,9 @@ class OutlastedLease {
       transactions: store.transactions,
       claim: (claim, timeoutMs) => store.claim({ ...claim, leaseMs: SHORT_MS }, timeoutMs),
       renew: (renewal, timeoutMs) => {
-        const answer = store.renew({ ...renewal, leaseMs: SHORT_MS }, timeoutMs);
-        this.#renewals.push(answer);
-        return answer;
+        const response = store.renew({ ...renewal, leaseMs: SHORT_MS }, timeoutMs);
+        this.#renewals.push(response);
+        return response;
       },
     };
   }
@@ -137,9 +137,9 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
       expect(await place.effectsOf(key)).toEqual(['effect']);
     });
 
-    if (dialect === 'sqlite') return; // nobody can take over from whoever has the file
+    if (dialect === 'sqlite') return; // the file lock prevents a takeover
 
-    it('rolls back an owner whose record was taken over, and gives it the answer of its successor', async () => {
+    it('rolls back an owner whose record was taken over, and gives it the result of its successor', async () => {
       const first = owner.service.runOnce(key, { transactional }, async (attempt) => {
         await managerOf(attempt).query(ANY_READ);
         await effect(key, 'first')(attempt);
@@ -151,7 +151,7 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
       expect(await place.effectsOf(key)).toEqual(['second']);
     });
 
-    it('tells an owner whose successor is at work that its outcome is unknown, and keeps nothing of it', async () => {
+    it('reports an unknown outcome to an owner whose successor is running, and commits none of its writes', async () => {
       let finish!: () => void;
       const finished = new Promise<void>((resolve) => (finish = resolve));
       let second!: Promise<string>;

@@ -13,7 +13,7 @@ import {
 import { guardDataSource, managerOf, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource, type DataSourceOptions } from 'typeorm';
 
-/** Where a call stops, and waits to be killed or told to go on. */
+/** Where a call stops, and waits to be killed or resumed. */
 export type TransactionalStep =
   | 'before the claim'
   | 'after the claim'
@@ -37,25 +37,25 @@ export interface StoppingCall {
 
 export type TransactionalNews =
   | { readonly type: 'stopped'; readonly key: string }
-  | { readonly type: 'ended'; readonly key: string; readonly answer: string };
+  | { readonly type: 'ended'; readonly key: string; readonly result: string };
 
 const goOn = new Promise((resolve) => process.once('message', resolve));
 const present = new AsyncLocalStorage<StoppingCall>();
 
-/** For a process that is killed before any of its limits on an answer has passed. */
-const patientClock: Clock = {
+/** For a process that is killed before any of its command timeouts has expired. */
+const clockWithoutTimeouts: Clock = {
   ...systemClock,
   schedule: (delayMs, run) => systemClock.schedule(delayMs * 1_000, run),
 };
 
-function tell(news: TransactionalNews): Promise<void> {
+function report(news: TransactionalNews): Promise<void> {
   return new Promise((resolve) => process.send?.(news, undefined, undefined, () => resolve()));
 }
 
 async function reach(step: TransactionalStep): Promise<void> {
   const call = present.getStore();
   if (call?.stopAt !== step) return;
-  await tell({ type: 'stopped', key: call.key });
+  await report({ type: 'stopped', key: call.key });
   await goOn;
 }
 
@@ -72,9 +72,9 @@ function watchStatements({ driver }: DataSource): void {
       const sql = String(args[0]);
       if (/UPDATE \W?idempotency_record\W? SET/.test(sql)) await reach('before the completion');
       if (sql === 'COMMIT') await reach('before COMMIT');
-      const answer = await query(...args);
+      const response = await query(...args);
       if (sql === 'COMMIT') await reach('after COMMIT');
-      return answer;
+      return response;
     }) as typeof runner.query;
     return runner;
   };
@@ -85,9 +85,9 @@ function watchClaims(store: IdempotencyStore): void {
   const claim = store.claim.bind(store);
   store.claim = async (...args) => {
     await reach('before the claim');
-    const answer = await claim(...args);
+    const response = await claim(...args);
     await reach('after the claim');
-    return answer;
+    return response;
   };
 }
 
@@ -106,7 +106,7 @@ async function run({ source, leaseMs, calls }: TransactionalOrder): Promise<void
   await store.read('', 20_000); // connecting takes longer than a command may
   watchClaims(store);
   const serviceFor = ({ stopAt }: StoppingCall): IdempotencyService => {
-    const clock = stopAt.endsWith('the claim') ? patientClock : systemClock;
+    const clock = stopAt.endsWith('the claim') ? clockWithoutTimeouts : systemClock;
     return new IdempotencyService({ store, fences: locks.fences, clock });
   };
   await Promise.all(calls.map((call) => present.run(call, () => carryOut(serviceFor(call), leaseMs, call))));
@@ -121,10 +121,10 @@ async function carryOut(service: IdempotencyService, leaseMs: number, call: Stop
     await reach('after the effect');
     return 'first';
   };
-  const answer = await service
+  const result = await service
     .runOnce(key, { transactional: { claim }, leaseMs, waitMs: 0 }, body)
     .catch((error: { code?: string; message: string }) => error.code ?? error.message);
-  await tell({ type: 'ended', key, answer });
+  await report({ type: 'ended', key, result });
 }
 
 if (process.argv[2]?.startsWith('{')) await run(JSON.parse(process.argv[2]) as TransactionalOrder);

@@ -22,12 +22,12 @@ const REPLICAS = 4;
 const KEYS = 10;
 const CALLS_IN_A_ROW = 5;
 const LAPSE_EVERY_MS = 25;
-/** Commands may take their time, and nobody gives up because the machine is slow. */
+/** Long enough that no command times out on a slow machine. */
 const [LEASE_MS, WAIT_MS] = [15_000, 60_000];
 
 type Random = (below: number) => number;
 
-/** The key of the call around, for a store, which is not told it. */
+/** The key of the enclosing call, which a store does not receive. */
 const called = new AsyncLocalStorage<string>();
 
 /** Where calls run, and what becomes of them by chance. */
@@ -40,15 +40,15 @@ interface Rules {
   readonly random: Random;
   readonly keys: readonly string[];
   readonly modes: readonly ('first' | 'inside')[];
-  /** A COMMIT may be carried out without an answer. */
-  readonly answersGetLost: boolean;
+  /** A COMMIT may be carried out without a response. */
+  readonly responsesGetLost: boolean;
   readonly leasesEnd: boolean;
   /** In each process. */
   readonly callsAtATime: number;
 }
 
-/** The answers that callers of each key got. */
-type Answers = Map<string, Set<string>>;
+/** The results that callers of each key got. */
+type Results = Map<string, Set<string>>;
 
 async function body(random: Random, attempt: Attempt): Promise<string> {
   const { key } = attempt;
@@ -79,21 +79,21 @@ function call(
   return elsewhere(() => called.run(key, () => service.runOnce(key, options, work)));
 }
 
-async function callsInARow(caller: Caller, rules: Rules, answers: Answers): Promise<void> {
-  const { random, keys, modes, answersGetLost } = rules;
+async function callsInARow(caller: Caller, rules: Rules, results: Results): Promise<void> {
+  const { random, keys, modes, responsesGetLost } = rules;
   for (let nr = 0; nr < CALLS_IN_A_ROW; nr += 1) {
     const key = keys[random(keys.length)] as string;
     const claim = modes[random(modes.length)] as 'first' | 'inside';
     const fault = random(8);
     if (fault === 0) caller.faults.loseNextCommit();
-    if (fault === 1 && answersGetLost) caller.faults.loseNextAnswer();
+    if (fault === 1 && responsesGetLost) caller.faults.loseNextResponse();
     const options: RunOnceOptions<string> = {
       transactional: { claim },
       maxAttempts: 1_000,
       leaseMs: LEASE_MS,
     };
     await call(caller, key, options, (attempt) => body(random, attempt)).then(
-      (answer) => answers.set(key, (answers.get(key) ?? new Set()).add(answer)),
+      (result) => results.set(key, (results.get(key) ?? new Set()).add(result)),
       () => undefined,
     );
   }
@@ -103,10 +103,10 @@ async function mixedRun(
   place: TransactionalPlace,
   callers: readonly Caller[],
   rules: Rules,
-): Promise<Answers> {
-  const answers: Answers = new Map();
+): Promise<Results> {
+  const results: Results = new Map();
   const rows = callers.flatMap((caller) =>
-    Array.from({ length: rules.callsAtATime }, () => callsInARow(caller, rules, answers)),
+    Array.from({ length: rules.callsAtATime }, () => callsInARow(caller, rules, results)),
   );
   let over = false;
   const lapsing = (async () => {
@@ -115,18 +115,18 @@ async function mixedRun(
   await Promise.all(rows);
   over = true;
   await lapsing;
-  return answers;
+  return results;
 }
 
-/** One more call of each key, which nothing happens to: its caller is told of the effect, whoever had it. */
-async function lastCalls(caller: Caller, rules: Rules, answers: Answers): Promise<void> {
+/** One more call for each key, without faults. It must return the effect, whichever attempt caused it. */
+async function lastCalls(caller: Caller, rules: Rules, results: Results): Promise<void> {
   const { keys, modes } = rules;
   caller.faults.next = undefined;
   for (const [nr, key] of keys.entries()) {
     const claim = modes[nr % modes.length] as 'first' | 'inside';
     const options = { transactional: { claim }, maxAttempts: 1_000, leaseMs: LEASE_MS, waitMs: WAIT_MS };
-    const answer = await call(caller, key, options, plainBody);
-    answers.set(key, (answers.get(key) ?? new Set()).add(answer));
+    const result = await call(caller, key, options, plainBody);
+    results.set(key, (results.get(key) ?? new Set()).add(result));
   }
 }
 
@@ -136,14 +136,14 @@ async function plainBody(attempt: Attempt): Promise<string> {
   return mark;
 }
 
-/** The keys for which there is not exactly the one effect that all their callers were told of. */
-async function anomalies(place: TransactionalPlace, { keys }: Rules, answers: Answers): Promise<string[]> {
+/** The keys for which there is not exactly the one effect that all their callers received. */
+async function anomalies(place: TransactionalPlace, { keys }: Rules, results: Results): Promise<string[]> {
   const found: string[] = [];
   for (const key of keys) {
     const effects = await place.effectsOf(key);
-    const told = [...(answers.get(key) ?? [])];
-    if (effects.length !== 1 || told.join() !== effects[0])
-      found.push(`${key}: told ${told.join()}, there are ${effects.join()}`);
+    const returned = [...(results.get(key) ?? [])];
+    if (effects.length !== 1 || returned.join() !== effects[0])
+      found.push(`${key}: told ${returned.join()}, there are ${effects.join()}`);
   }
   return found;
 }
@@ -194,16 +194,16 @@ describeOnEachDatabase(`random transactional calls (SEED=${SEED})`, (start, dial
     random,
     keys: Array.from({ length: KEYS }, () => randomUUID()),
     modes,
-    answersGetLost: dialect !== 'sqlite',
+    responsesGetLost: dialect !== 'sqlite',
     leasesEnd: dialect !== 'sqlite', // its plain driver would stop this process until the file is free
     callsAtATime: dialect === 'sqlite' ? 1 : 5, // its one writer keeps all others waiting
   });
 
-  it('have one effect for each key, and tell all its callers of that one, through failures and takeovers', async () => {
+  it('have one effect for each key, and return it to all its callers, through failures and takeovers', async () => {
     const rules = rulesFor(['first', 'inside']);
-    const answers = await mixedRun(place, replicas, rules);
-    await lastCalls(replicas[0] as Caller, rules, answers);
-    expect(await anomalies(place, rules, answers)).toEqual([]);
+    const results = await mixedRun(place, replicas, rules);
+    await lastCalls(replicas[0] as Caller, rules, results);
+    expect(await anomalies(place, rules, results)).toEqual([]);
   });
 
   if (dialect !== 'sqlite')
@@ -217,9 +217,9 @@ describeOnEachDatabase(`random transactional calls (SEED=${SEED})`, (start, dial
           fences: replica.locks.fences,
         }),
       }));
-      const answers = await mixedRun(place, callers, rules);
-      await lastCalls(callers[0] as Caller, rules, answers);
-      expect(await anomalies(place, rules, answers)).toHaveLength(KEYS);
+      const results = await mixedRun(place, callers, rules);
+      await lastCalls(callers[0] as Caller, rules, results);
+      expect(await anomalies(place, rules, results)).toHaveLength(KEYS);
     });
 
   /** Ends the lease of a record just before it is first completed, and has a successor do the work as well. */

@@ -37,7 +37,7 @@ describeOnEachDatabase('what a transactional call writes', (start, dialect) => {
     const call = (work: (attempt: Attempt) => Promise<unknown>): Promise<string> =>
       codeOf(replica.service.runOnce(key, { transactional }, work));
 
-    /** Sends a statement that is answered only when the call has failed. */
+    /** Sends a statement whose response arrives only when the call has failed. */
     const outlast = async (manager: { query(sql: string): Promise<unknown> }): Promise<void> => {
       await manager.query(SLOW[dialect]);
       if (dialect === 'sqlite') await sleep(SLOW_MS); // it has no slow statement
@@ -151,7 +151,7 @@ describeOnEachDatabase('what a transactional call writes', (start, dialect) => {
         expect(await replica.service.inspect(key)).toMatchObject({ state: 'absent' });
       });
 
-    it('can be written by the same connection of the pool, after a call that was refused an end of its own', async () => {
+    it('can be written by the same connection of the pool, after a call whose attempt to end the transaction was rejected', async () => {
       await call((attempt) => managerOf(attempt).query('ROLLBACK'));
       await write(replica.dataSource, key, 'by itself');
       expect(await call(effect(key))).toBe('resolved: "effect"');

@@ -11,7 +11,7 @@ import { codeOf, effect, TransactionalPlace, write, type Replica } from './trans
 const MODES: readonly Required<TransactionalOptions>['claim'][] = ['first', 'inside'];
 
 const ROUNDS = 5;
-/** Nobody is to give up because the machine is slow. */
+/** Long enough that no call times out on a slow machine. */
 const LONG_WAIT_MS = 60_000;
 /** A command may take a third of it. */
 const SHORT_LEASE_MS = 300;
@@ -33,14 +33,14 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
     let key: string;
     beforeEach(() => (key = `${claim} ${randomUUID()}`));
 
-    it('commits effect and record together, and gives repetitions the answer of the first', async () => {
+    it('commits effect and record together, and gives retries the result of the first', async () => {
       expect(await replica.service.runOnce(key, { transactional }, effect(key, 'one'))).toBe('one');
       expect(await other.service.runOnce(key, { transactional }, effect(key, 'two'))).toBe('one');
       expect(await place.effectsOf(key)).toEqual(['one']);
       expect(await replica.service.inspect(key)).toMatchObject({ state: 'done', outcome: 'value' });
     });
 
-    it('takes the effect back when the body fails, and runs again as the next attempt', async () => {
+    it('rolls the effect back when the body fails, and runs again as the next attempt', async () => {
       const attempts: number[] = [];
       const failing = replica.service.runOnce(key, { transactional }, async (attempt) => {
         attempts.push(attempt.attempt);
@@ -57,7 +57,7 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
       expect(attempts).toEqual([1, 2]);
     });
 
-    it('keeps a failure that is an answer, without the effect', async () => {
+    it('stores a final error, without the effect', async () => {
       const finalErrors = {
         describe: (error: unknown) => (error as Error).message,
         revive: (message: unknown) => new Error(`again: ${String(message)}`),
@@ -83,7 +83,7 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
       expect(statements.slice(commit + 1).filter((statement) => !statement.startsWith('SET '))).toEqual([]);
     });
 
-    it('refuses what would be written beside its transaction, and lets pass what is said to be meant so', async () => {
+    it('rejects a write outside its transaction, unless that is declared as intended', async () => {
       const beside = replica.service.runOnce(key, { transactional }, async (attempt) => {
         await write(managerOf(attempt), key, 'inside');
         await write(replica.dataSource, key, 'beside');
@@ -123,10 +123,10 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
       /** Its claim, in a statement of its own, would wait for the file. */
       const waitsForFile = dialect === 'sqlite' && !(kind === 'transactional' && claim === 'inside');
       const leaseMs = waitsForFile ? SHORT_LEASE_MS : undefined;
-      const refusal = waitsForFile ? 'STORE_UNAVAILABLE' : 'LOCK_INSIDE_TRANSACTION';
+      const rejection = waitsForFile ? 'STORE_UNAVAILABLE' : 'LOCK_INSIDE_TRANSACTION';
 
       if (kind === 'transactional' || waitsForFile)
-        it('refuses what that would write into it, and leaves that call to be done', async () => {
+        it('rejects the writes of that call in it, and leaves the call free for a retry', async () => {
           const inner = `${key} inner`;
           const writeInto = async (manager: EntityManager): Promise<string[]> => {
             const direct = (): Promise<void> => write(manager, key, 'inner');
@@ -137,11 +137,11 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
               await codeOf(replica.service.runOnce(inner, { ...options, leaseMs, waitMs: 0 }, inSavepoint)),
             ];
           };
-          expect(await replica.dataSource.transaction(writeInto)).toEqual([refusal, refusal]);
+          expect(await replica.dataSource.transaction(writeInto)).toEqual([rejection, rejection]);
           const call = replica.service.runOnce(key, { transactional }, (attempt) =>
             writeInto(managerOf(attempt)),
           );
-          expect(await call).toEqual([refusal, refusal]);
+          expect(await call).toEqual([rejection, rejection]);
           expect(await place.effectsOf(key)).toEqual([]);
           expect(await replica.service.runOnce(inner, options, () => 'done')).toBe('done');
         });
@@ -161,7 +161,7 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
         });
     });
 
-    it('tells a repetition at once that it is at work, and gives it the answer when that waits', async () => {
+    it('rejects a duplicate immediately as in progress, and gives the result to one that waits', async () => {
       let repeated!: Promise<string>;
       let waiting!: Promise<unknown>;
       await replica.service.runOnce(key, { transactional, waitMs: 0 }, async (attempt) => {
@@ -190,9 +190,9 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
             effect(raced, `${nr}`),
           ),
         );
-        const answers = new Set(await Promise.all(calls));
-        expect(answers.size).toBe(1);
-        expect(await place.effectsOf(raced)).toEqual([...answers]);
+        const results = new Set(await Promise.all(calls));
+        expect(results.size).toBe(1);
+        expect(await place.effectsOf(raced)).toEqual([...results]);
       }
     });
   });

@@ -28,7 +28,7 @@ export interface StripeEvent {
   readonly data: { readonly object: { readonly customer: string; readonly amount: number } };
 }
 
-/** What the application tells its parent. */
+/** The messages that the application sends to its parent. */
 export type WebhookNews = { readonly type: 'listening'; readonly port: number } | { readonly type: 'begun' };
 
 /** As Stripe signs: `t=<seconds>,v1=<HMAC of time and body>`. */
@@ -54,7 +54,7 @@ class Webhooks {
   ): Promise<object> {
     const seconds = /^t=(\d+),/.exec(signature)?.[1] ?? '';
     if (signature !== signatureOf(seconds, String(request.rawBody))) throw new UnauthorizedException();
-    tell({ type: 'begun' });
+    report({ type: 'begun' });
     if (role === 'hangs') await new Promise(() => undefined);
     this.#credited.push(event.data.object.customer);
     return { received: event.id };
@@ -67,7 +67,7 @@ class Webhooks {
   }
 }
 
-function tell(news: WebhookNews): void {
+function report(news: WebhookNews): void {
   process.send?.(news);
 }
 
@@ -81,5 +81,5 @@ if (place) {
   const app = await NestFactory.create(App, { logger: ['error'], rawBody: true });
   await app.listen(0, '127.0.0.1');
   process.once('disconnect', () => void app.close().finally(() => process.exit(0)));
-  tell({ type: 'listening', port: ((app.getHttpServer() as Server).address() as AddressInfo).port });
+  report({ type: 'listening', port: ((app.getHttpServer() as Server).address() as AddressInfo).port });
 }

@@ -14,8 +14,8 @@ interface Scene {
 interface Fault {
   readonly parksAt: Level;
   strike(scene: Scene): Promise<unknown>;
-  /** What the caller is told. Absent if the call never returns. */
-  readonly told?: (cell: Cell, entry: Entry) => string;
+  /** The outcome that the caller gets. Absent if the call never returns. */
+  readonly reported?: (cell: Cell, entry: Entry) => string;
   /** Whether the other replica must repeat a scheduled run. */
   readonly repeatsTick?: true;
   readonly needsLock?: true;
@@ -25,7 +25,7 @@ interface Fault {
 const forcedRelease = (position: 0 | -1): Fault => ({
   parksAt: 'inner',
   needsLock: true,
-  told: () => 'unknown',
+  reported: () => 'unknown',
   async strike({ cluster, victim, other }) {
     victim.parksAt = undefined;
     for (const cell of cluster.cells) {
@@ -38,13 +38,13 @@ const forcedRelease = (position: 0 | -1): Fault => ({
 });
 
 /** In a scheduled run, an idempotent call waits one lease longer, which outlasts the fault. */
-const unlessOutwaited: Fault['told'] = ({ inner }, entry) =>
+const unlessOutwaited: Fault['reported'] = ({ inner }, entry) =>
   entry === 'cron' && isRecord(inner) ? 'paid' : 'unknown';
 
 const FAULTS: Record<string, Fault> = {
   'a busy inner call': {
     parksAt: 'outer',
-    told: unlessOutwaited,
+    reported: unlessOutwaited,
     async strike({ cluster, victim, other }) {
       other.parksAt = 'inner';
       const rivals = cluster.cells.map((cell) => other.call(cell, 'inner'));
@@ -57,12 +57,12 @@ const FAULTS: Record<string, Fault> = {
   },
   'an error': {
     parksAt: 'inner',
-    told: () => 'failed',
+    reported: () => 'failed',
     strike: async ({ victim }) => victim.proceed(new Error('failed')),
   },
   'a shutdown': {
     parksAt: 'outer',
-    told: () => 'paid',
+    reported: () => 'paid',
     async strike({ cluster, victim }) {
       const closed = victim.app.close();
       await cluster.clock.advance(GRACE_MS - 1);
@@ -73,7 +73,7 @@ const FAULTS: Record<string, Fault> = {
   'a shutdown that outlasts the grace period': {
     parksAt: 'outer',
     repeatsTick: true,
-    told: () => 'unknown',
+    reported: () => 'unknown',
     async strike({ cluster, victim }) {
       const { graceOver } = victim.locks.lifecycle;
       const closed = victim.app.close();
@@ -94,7 +94,7 @@ const FAULTS: Record<string, Fault> = {
   'a lost lease': {
     parksAt: 'inner',
     // A record can still be completed after its lease has expired, until another attempt takes it over.
-    told: (cell) => (lockKeysOf(cell).length > 0 ? 'unknown' : 'paid'),
+    reported: (cell) => (lockKeysOf(cell).length > 0 ? 'unknown' : 'paid'),
     async strike({ cluster, victim }) {
       await cluster.clock.advance(0); // A standby is now waiting, and does not race for the expired records.
       cluster.clock.block(TTL_MS);
@@ -107,7 +107,7 @@ const FAULTS: Record<string, Fault> = {
     parksAt: 'inner',
     needsLock: true,
     maxHoldMs: TTL_MS,
-    told: () => 'unknown',
+    reported: () => 'unknown',
     async strike({ cluster, victim }) {
       victim.parksAt = undefined;
       await cluster.clock.advance(TTL_MS);
@@ -115,7 +115,7 @@ const FAULTS: Record<string, Fault> = {
   },
   'a store outage': {
     parksAt: 'outer',
-    told: unlessOutwaited,
+    reported: unlessOutwaited,
     async strike({ cluster, victim }) {
       victim.isConnected = false;
       victim.proceed();
@@ -146,11 +146,11 @@ export function testNestings(entry: Entry) {
     await fault.strike({ cluster, victim, other });
     await cluster.clock.advance(TTL_MS / 2);
 
-    // What the caller is told is true, and no acknowledged work is missing.
-    if (entry === 'route' && fault.told)
+    // The reported outcome is true, and no acknowledged work is missing.
+    if (entry === 'route' && fault.reported)
       await until('all responses arrived', () => victim.results.size === cells.length, 10_000);
-    const told = cells.map((cell) => [cell.id, victim.results.get(cell)]);
-    expect(told).toEqual(cells.map((cell) => [cell.id, fault.told?.(cell, entry)]));
+    const reported = cells.map((cell) => [cell.id, victim.results.get(cell)]);
+    expect(reported).toEqual(cells.map((cell) => [cell.id, fault.reported?.(cell, entry)]));
     const isComplete = (cell: Cell) =>
       cluster.count(cell, 'outer', 'committed') > 0 && cluster.count(cell, 'inner', 'committed') > 0;
     expect(failing((cell) => victim.results.get(cell) !== 'paid' || isComplete(cell))).toEqual([]);

@@ -32,7 +32,7 @@ describeWithServers(['redis', 'postgres'], 'nested calls in real processes', () 
       ['SIGTERM', 'outer', 'paid'],
       ['SIGKILL', 'inner', undefined],
       ['forceRelease', 'inner', 'unknown'],
-    ] as const)('survive %s', async (fault, parksAt, told) => {
+    ] as const)('survive %s', async (fault, parksAt, reported) => {
       const store = kind === 'redis' ? redis.url : database.place;
       const setup: Setup = { store, database: database.place, namespace: `${kind}-${fault}` };
       const cells = sampleOf(setup);
@@ -59,11 +59,11 @@ describeWithServers(['redis', 'postgres'], 'nested calls in real processes', () 
           victim.kill(fault);
           await exited;
         }
-        await eventually(() => expect(messages).toEqual(told ? cells.map(() => told) : []));
+        await eventually(() => expect(messages).toEqual(reported ? cells.map(() => reported) : []));
 
         for (const cell of cells) {
           const { id, outer, inner } = cell;
-          if (told !== 'paid' || outer === 'idempotent')
+          if (reported !== 'paid' || outer === 'idempotent')
             expect(await other.get<Methods>(id).outer()).toBe('paid');
           for (const key of lockKeysOf(cell)) expect((await locks.show(key)).holder).toBeNull();
           const rows: { level: string }[] = await dataSource.query(
@@ -72,7 +72,7 @@ describeWithServers(['redis', 'postgres'], 'nested calls in real processes', () 
           );
           const counts = ['outer', 'inner'].map((level) => rows.filter((row) => row.level === level).length);
           // The retry repeats only what no transaction has rolled back.
-          const outerRuns = told === 'paid' || outer === 'transactional' ? 1 : 2;
+          const outerRuns = reported === 'paid' || outer === 'transactional' ? 1 : 2;
           expect([id, ...counts]).toEqual([id, outerRuns, inner === 'transactional' ? 1 : outerRuns]);
         }
         expect(

@@ -403,7 +403,7 @@ describe('an idempotent call', () => {
     ['expired', 60_000, memoryStore],
     ['taken-over', 60_000, memoryStore],
     ['taken-over', 15_000, withoutList],
-  ] as const)('keeps its record when its lock is %s, for %d ms', async (reason, keptMs, store) => {
+  ] as const)('keeps its record when its lock is %s, for %d ms', async (reason, retainedMs, store) => {
     const { clock, locks, calls } = services(store);
     const call = failureOf(
       calls.runOnce<string>(
@@ -414,7 +414,7 @@ describe('an idempotent call', () => {
     );
     await clock.advance(0);
     locks.leases[0]!.lose(reason);
-    await clock.advance(keptMs - 1);
+    await clock.advance(retainedMs - 1);
     expect(await calls.inspect('k')).toMatchObject({ state: 'running' });
     await clock.advance(1);
     expect(await call).toMatchObject({ code: 'LEASE_LOST' });

@@ -44,14 +44,14 @@ async function crashed({ clock, other }: Bench, key = 'k'): Promise<void> {
 }
 
 describe('runOnce', () => {
-  it('runs the body once and gives everybody its answer, with its types', async () => {
+  it('runs the body once and gives every caller its result, with its types', async () => {
     const { calls, other, typesOfEvents } = bench();
     let runs = 0;
     const work = (): Promise<object> =>
       Promise.resolve({ run: ++runs, at: new Date(5), total: 10n, none: undefined });
     const first = await calls.runOnce('k', {}, work);
     expect(await other().runOnce('k', {}, work)).toStrictEqual(first);
-    expect(await calls.runOnce('k', {}, work)).not.toBe(first); // nobody shares an object with the store
+    expect(await calls.runOnce('k', {}, work)).not.toBe(first); // no caller shares an object with the store
     expect(runs).toBe(1);
     expect(typesOfEvents()).toEqual(['claimed', 'completed', 'replayed', 'replayed']);
   });
@@ -71,7 +71,7 @@ describe('runOnce', () => {
     expect(runs).toBe(1);
   });
 
-  it('lets a second caller wait for the first, and gives it the same answer', async () => {
+  it('lets a second caller wait for the first, and gives it the same result', async () => {
     const { clock, calls, other } = bench();
     const [begun, finish] = [gate(), gate<string>()];
     const first = calls.runOnce('k', {}, () => (begun.open(), finish.passed));
@@ -85,7 +85,7 @@ describe('runOnce', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('tells a second caller when to come back, when it may not or will not wait longer', async () => {
+  it('gives a second caller a retry delay, when it may not or will not wait longer', async () => {
     const { clock, calls, store } = bench();
     const [begun, finish] = [gate(), gate()];
     const first = calls.runOnce('k', {}, () => (begun.open(), finish.passed));
@@ -111,7 +111,7 @@ describe('runOnce', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('bounds its waiters: beyond a thousand, a caller is told at once', async () => {
+  it('bounds its waiters: beyond a thousand, a caller is rejected immediately', async () => {
     const { clock, calls } = bench();
     const [begun, finish] = [gate(), gate()];
     const first = calls.runOnce('k', {}, () => (begun.open(), finish.passed));
@@ -127,22 +127,22 @@ describe('runOnce', () => {
     await Promise.all(waiting);
   });
 
-  it('refuses a key that comes with another request, also while the first is at work', async () => {
+  it('rejects a key that comes with another request, also while the first is running', async () => {
     const { calls } = bench();
     const [begun, finish] = [gate(), gate<string>()];
     const fingerprints = [fingerprintOf({ amount: 1 }), fingerprintOf({ amount: 2 })] as const;
     const first = calls.runOnce('k', { fingerprint: fingerprints[0] }, () => (begun.open(), finish.passed));
     await begun.passed;
-    const refused = (): Promise<unknown> =>
+    const rejected = (): Promise<unknown> =>
       outcomeOf(calls.runOnce('k', { fingerprint: fingerprints[1] }, () => 'b'));
-    expect(await refused()).toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED', statusCode: 422 });
+    expect(await rejected()).toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED', statusCode: 422 });
     finish.open('a');
     await first;
-    expect(await refused()).toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
+    expect(await rejected()).toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
     expect(await calls.runOnce('k', { fingerprint: fingerprints[0] }, () => 'b')).toBe('a');
   });
 
-  it("never gives one caller another caller's answer", async () => {
+  it("never gives one caller another caller's result", async () => {
     const { calls } = bench();
     const as = (caller: string): Promise<string> =>
       calls.runOnce({ key: 'k', operation: 'pay', caller }, {}, () => caller);
@@ -158,12 +158,12 @@ describe('runOnce', () => {
     expect(keys).toEqual(['a', 'b']);
   });
 
-  it('waits for its own body like everybody else, and then tells it to use another key', async () => {
+  it('waits for its own body like any other caller, and then advises another key', async () => {
     const { clock, calls } = bench();
     const work = jest.fn();
     const outer = calls.runOnce('k', {}, async () => {
-      const refused = await outcomeOf(calls.runOnce('k', { waitMs: 300 }, work));
-      expect(refused).toMatchObject({
+      const rejected = await outcomeOf(calls.runOnce('k', { waitMs: 300 }, work));
+      expect(rejected).toMatchObject({
         code: 'IDEMPOTENCY_IN_PROGRESS',
         waitedMs: 300,
         message: expect.stringContaining(
@@ -177,7 +177,7 @@ describe('runOnce', () => {
     expect(work).not.toHaveBeenCalled();
   });
 
-  it('keeps an answer for retentionMs from completion on, and then begins anew with a higher fence', async () => {
+  it('retains a result for retentionMs from completion on, and then begins anew with a higher fence', async () => {
     const { clock, calls, events } = bench();
     const finish = gate();
     const first = calls.runOnce('k', { retentionMs: 1_000 }, () => finish.passed);
@@ -204,10 +204,10 @@ describe('runOnce', () => {
     [{ maxAttempts: 0 }, /maxAttempts is 0/],
     [{ maxResultBytes: 1.5 }, /maxResultBytes is 1.5/],
     [{ onCrash: 'retry' }, /onCrash is retry/],
-  ])('refuses %j by name, before anything runs', async (options, message) => {
+  ])('rejects %j by name, before anything runs', async (options, message) => {
     const { calls, events } = bench();
-    const refusal = await outcomeOf(calls.runOnce('k', options, () => 1));
-    expect(refusal).toMatchObject({ code: 'LOCK_CONFIG_INVALID', message: expect.stringMatching(message) });
+    const rejection = await outcomeOf(calls.runOnce('k', options, () => 1));
+    expect(rejection).toMatchObject({ code: 'LOCK_CONFIG_INVALID', message: expect.stringMatching(message) });
     if (!('onCrash' in options)) expect(() => bench({ defaults: options })).toThrow(message);
     expect(events).toEqual([]);
   });
@@ -267,7 +267,7 @@ describe('a body that fails', () => {
     },
   );
 
-  it('is an answer when the application says that it is final, and comes back as that error', async () => {
+  it('is stored when the application declares the error final, and is replayed as that error', async () => {
     const { calls } = bench();
     class Declined extends Error {
       constructor(readonly reason: string) {
@@ -323,7 +323,7 @@ describe('after a crash', () => {
     expect(await calls.resolve('k', 'otherwise')).toBe('refused');
   });
 
-  it('the outcome stays unknown for longer than answers are kept', async () => {
+  it('the outcome stays unknown for longer than results are retained', async () => {
     const test = bench();
     const { clock, calls } = test;
     await crashed(test);
@@ -333,7 +333,7 @@ describe('after a crash', () => {
     });
   });
 
-  it('a hook finds out what happened: completed, to be run, or nobody knows', async () => {
+  it('a hook finds out what happened: completed, to be run, or unknown', async () => {
     for (const verdict of [{ completed: 'found' }, 'rerun', 'reject'] as const) {
       const test = bench();
       await crashed(test);
@@ -342,16 +342,16 @@ describe('after a crash', () => {
         seen.push(attempt.idempotencyKey, attempt.attempt);
         return verdict;
       };
-      const answer = await outcomeOf(test.calls.runOnce<string>('k', { onCrash }, () => 'run'));
+      const result = await outcomeOf(test.calls.runOnce<string>('k', { onCrash }, () => 'run'));
       expect(seen).toEqual(['k', 2]);
-      if (verdict === 'reject') expect(answer).toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
-      else expect(answer).toBe(verdict === 'rerun' ? 'run' : 'found');
+      if (verdict === 'reject') expect(result).toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+      else expect(result).toBe(verdict === 'rerun' ? 'run' : 'found');
       const state = verdict === 'reject' ? 'abandoned' : 'done';
       expect(await test.calls.inspect('k')).toMatchObject({ state });
     }
   });
 
-  it('a hook that fails has found out nothing: the next caller asks again, and no attempt is counted', async () => {
+  it('a hook that fails has found out nothing: the next caller runs it again, and no attempt is counted', async () => {
     const test = bench();
     await crashed(test);
     const onCrash = jest
@@ -369,9 +369,9 @@ describe('after a crash', () => {
     const test = bench();
     await crashed(test);
     const busy = new LockTimeoutError('busy', { retryAfterMs: 1 });
-    const refused = (): Promise<string> => Promise.reject(busy);
+    const rejected = (): Promise<string> => Promise.reject(busy);
     const skipped = (): Promise<string> => Promise.resolve('skipped');
-    expect(await outcomeOf(test.calls.runOnce('k', { around: refused }, () => 'run'))).toBe(busy);
+    expect(await outcomeOf(test.calls.runOnce('k', { around: rejected }, () => 'run'))).toBe(busy);
     expect(await test.calls.runOnce('k', { around: skipped }, () => 'run')).toBe('skipped');
     const next = test.calls.runOnce('k', {}, ({ attempt, takenOver }) => ({ attempt, takenOver }));
     expect(await next).toEqual({ attempt: 2, takenOver: true });
@@ -400,7 +400,7 @@ describe('after a crash', () => {
 });
 
 describe('the lease of a record', () => {
-  it('is renewed while the body runs, however long that takes, by one heartbeat at a time', async () => {
+  it('is renewed while the body runs, however long that takes, by one renewal at a time', async () => {
     const { clock, calls, other, store } = bench();
     const finish = gate<string>();
     const renew = jest.spyOn(store, 'renew');
@@ -416,14 +416,14 @@ describe('the lease of a record', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('costs no heartbeat when the body is quick', async () => {
+  it('costs no renewal when the body is quick', async () => {
     const { calls, store } = bench();
     const renew = jest.spyOn(store, 'renew');
     await calls.runOnce('k', {}, () => 1);
     expect(renew).not.toHaveBeenCalled();
   });
 
-  it('is lost at the deadline when no heartbeat is answered; the body is told, and may still complete if nobody took over', async () => {
+  it('is lost at the deadline when no renewal gets a response; the body is notified, and may still complete before a takeover', async () => {
     const { clock, calls, store, typesOfEvents } = bench();
     const finish = gate<string>();
     jest.spyOn(store, 'renew').mockRejectedValue(new Error('no network'));
@@ -442,16 +442,16 @@ describe('the lease of a record', () => {
     expect(await calls.runOnce('k', {}, () => 'again')).toBe('done');
   });
 
-  it('tells a stale body at its first look, before any timer has fired', async () => {
+  it('is reported to a stale body at its first check, before any timer has fired', async () => {
     const { clock, calls } = bench();
-    const told = await calls.runOnce('k', {}, (attempt) => {
+    const error = await calls.runOnce('k', {}, (attempt) => {
       clock.block(LEASE_MS);
       return outcomeOf(Promise.resolve().then(() => attempt.idempotencyKey));
     });
-    expect(told).toMatchObject({ code: 'IDEMPOTENCY_LEASE_LOST', reason: 'expired' });
+    expect(error).toMatchObject({ code: 'IDEMPOTENCY_LEASE_LOST', reason: 'expired' });
   });
 
-  it('is not believed after the machine was suspended, until the store has confirmed it', async () => {
+  it('is not trusted after the machine was suspended, until the store has confirmed it', async () => {
     const { clock, calls } = bench();
     await calls.runOnce('k', {}, async (attempt) => {
       clock.stepWall(LEASE_MS); // the monotonic clock stood still
@@ -462,7 +462,7 @@ describe('the lease of a record', () => {
     });
   });
 
-  it('once taken over, belongs to the successor: the late first caller gets the answer of the second', async () => {
+  it('once taken over, belongs to the successor: the stale first caller gets the result of the second', async () => {
     const { clock, calls, other } = bench();
     const [begun, finish] = [gate(), gate<string>()];
     const first = calls.runOnce('k', {}, () => (begun.open(), finish.passed));
@@ -488,7 +488,7 @@ describe('the lease of a record', () => {
     expect(work).not.toHaveBeenCalled();
   });
 
-  it('once taken over by one that still runs, the late first caller learns that its outcome is unknown, with its value', async () => {
+  it('once taken over by one that still runs, the stale first caller learns that its outcome is unknown, with its value', async () => {
     const { clock, calls, other } = bench();
     const [begun, finish, hold] = [gate(), gate<string>(), gate<string>()];
     const first = outcomeOf(calls.runOnce('k', {}, () => (begun.open(), finish.passed)));
@@ -526,7 +526,7 @@ describe('the lease of a record', () => {
   });
 });
 
-describe('a store that does not answer', () => {
+describe('a store that does not respond', () => {
   const away = new Error('ECONNRESET');
 
   it('at the claim: nothing runs, and the claim is freed in case it was carried out', async () => {
@@ -538,8 +538,8 @@ describe('a store that does not answer', () => {
     });
     let runs = 0;
     const work = (): number => ++runs;
-    const refusal = await outcomeOf(calls.runOnce('k', { waitMs: 0 }, work));
-    expect(refusal).toMatchObject({
+    const rejection = await outcomeOf(calls.runOnce('k', { waitMs: 0 }, work));
+    expect(rejection).toMatchObject({
       code: 'STORE_UNAVAILABLE',
       statusCode: 503,
       outcome: 'not-started',
@@ -552,15 +552,15 @@ describe('a store that does not answer', () => {
   it('at the claim, for ever: the call ends in time whatever the driver does', async () => {
     const { clock, calls, store } = bench();
     jest.spyOn(store, 'claim').mockReturnValue(new Promise(() => undefined));
-    const refusal = outcomeOf(calls.runOnce('k', { waitMs: 0 }, () => 1));
+    const rejection = outcomeOf(calls.runOnce('k', { waitMs: 0 }, () => 1));
     await clock.advance(5_000);
-    expect(await refusal).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+    expect(await rejection).toMatchObject({ code: 'STORE_UNAVAILABLE' });
     await calls.close();
     expect(clock.armed).toBe(0);
   });
 
-  it('with anything but an exact word is not believed', async () => {
-    for (const answer of [
+  it('validly is treated as unavailable', async () => {
+    for (const response of [
       null,
       undefined,
       true,
@@ -570,7 +570,7 @@ describe('a store that does not answer', () => {
       { kind: 'ok' },
     ]) {
       const { calls, store } = bench();
-      jest.spyOn(store, 'claim').mockResolvedValue(answer as never);
+      jest.spyOn(store, 'claim').mockResolvedValue(response as never);
       let runs = 0;
       expect(await outcomeOf(calls.runOnce('k', { waitMs: 0 }, () => ++runs))).toMatchObject({
         code: 'STORE_UNAVAILABLE',
@@ -579,7 +579,7 @@ describe('a store that does not answer', () => {
     }
   });
 
-  it('at the completion: it is sent again, and an answer that was lost counts', async () => {
+  it('at the completion: it is sent again, and counts although its response was lost', async () => {
     const { clock, calls, store } = bench();
     const settle = store.settle.bind(store);
     jest
@@ -607,7 +607,7 @@ describe('a store that does not answer', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('at the completion, for longer than the lease: the next caller waits until it is written down, and does not run', async () => {
+  it('at the completion, for longer than the lease: the next caller waits until it is stored, and does not run', async () => {
     const { clock, calls, store } = bench();
     const settle = jest.spyOn(store, 'settle').mockRejectedValue(away);
     const first = calls.runOnce('k', {}, () => 'done');
@@ -623,7 +623,7 @@ describe('a store that does not answer', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('when the claim is freed: that is asked for until it answers, so that nobody waits for a call that never began', async () => {
+  it('when the claim is freed: that is retried until the store responds, so that no retry waits for a call that never began', async () => {
     const { clock, calls, other, store } = bench();
     const claim = store.claim.bind(store);
     jest.spyOn(store, 'claim').mockImplementationOnce(async (...args) => {
@@ -675,7 +675,7 @@ describe('a store that does not answer', () => {
   });
 });
 
-describe('a result that cannot be kept', () => {
+describe('a result that cannot be stored', () => {
   it.each<[string, object, () => unknown]>([
     ['too large', { maxResultBytes: 10 }, () => 'x'.repeat(10)],
     ['a function', {}, () => () => 1],
@@ -696,10 +696,10 @@ describe('a result that cannot be kept', () => {
     await calls.runOnce('k', {}, () => 'v');
     const claim = store.claim.bind(store);
     jest.spyOn(store, 'claim').mockImplementation(async (...args) => {
-      const answer = await claim(...args);
-      return answer.kind === 'done'
-        ? { ...answer, result: { ...answer.result, codec: 'typed-json/2' } }
-        : answer;
+      const response = await claim(...args);
+      return response.kind === 'done'
+        ? { ...response, result: { ...response.result, codec: 'typed-json/2' } }
+        : response;
     });
     expect(await outcomeOf(calls.runOnce('k', {}, () => 'w'))).toMatchObject({
       code: 'IDEMPOTENCY_RESULT_OMITTED',
@@ -729,7 +729,7 @@ describe('a result that cannot be kept', () => {
 });
 
 describe('an operator', () => {
-  it('sees a record without what is in it, and cannot forget one that is at work', async () => {
+  it('sees a record without what is in it, and cannot forget one that is running', async () => {
     const { clock, calls } = bench();
     expect(await calls.inspect('k')).toBeNull();
     const [begun, finish] = [gate(), gate<string>()];
@@ -753,7 +753,7 @@ describe('an operator', () => {
     expect(await calls.runOnce('k', {}, () => 'new')).toBe('new');
   });
 
-  it('is told when the store does not answer', async () => {
+  it('gets an error when the store does not respond', async () => {
     const { calls, store } = bench();
     jest.spyOn(store, 'forget').mockRejectedValue(new Error('away'));
     expect(await outcomeOf(calls.forget('k'))).toMatchObject({

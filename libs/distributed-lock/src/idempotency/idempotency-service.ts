@@ -1,3 +1,14 @@
+// The public `IdempotencyService`, which applications and `@Idempotent` call. attempts/claim-loop.ts lists the steps of
+// a call, and what a retry gets after a crash.
+//
+// Terms in this folder:
+//
+// - work: the function that is passed to `runOnce()`. For `@Idempotent` it is the decorated method.
+// - record: the stored state of one key. It shows whether the work is running or done, and contains its result.
+// - claim: a request to the store to become the owner of the record. Only the owner runs the work.
+// - attempt: one run of the work. There is another one only after a failure or a crash.
+// - ending: the outcome that the owner sends to the store to settle the record.
+
 import {
   commandTimeoutMs,
   currentExecution,
@@ -18,7 +29,7 @@ import {
 } from '../core/index.js';
 import { ClaimedWork } from './attempts/claimed-work.js';
 import { Claiming, retryClaim } from './attempts/claiming.js';
-import { keepResult, replay } from './attempts/results.js';
+import { encodeResult, replay } from './attempts/results.js';
 import { TransactionWithClaim } from './attempts/transaction-with-claim.js';
 import { LocalCall, LocalCalls } from './claims/local-calls.js';
 import { RecordLeases, type OwnedRecord, type RunOnceCall } from './claims/owned-record.js';
@@ -41,16 +52,6 @@ import {
 } from './records/idempotency-options.js';
 import type { IdempotencyStore, StoredRecord, StoredResult } from './records/idempotency-store.js';
 import { identify, type IdempotentCall } from './records/record-identity.js';
-
-/*
- * Words of this folder:
- *
- * - work: the function that `runOnce()` gets. For `@Idempotent` it is the decorated method.
- * - record: what the store keeps of one key. It says whether the work is running or done, and has its result.
- * - claim: a call asks the store to be the owner of the record. Only the owner does the work.
- * - attempt: one run of the work. There is another one only after a failure or a crash.
- * - ending: what the owner tells the store when the work has ended.
- */
 
 /** Options for creating an {@link IdempotencyService} outside Nest. */
 export interface IdempotencyServiceOptions extends KeySpaceOptions {
@@ -100,11 +101,11 @@ export class IdempotencyService {
   readonly #running = new LocalCalls();
   readonly #lifecycle: Lifecycle;
   readonly #leases: RecordLeases;
-  readonly #crowd = { waiting: 0 };
+  readonly #duplicates = { waiting: 0 };
   readonly #listeners = new IdempotencyListeners();
   readonly #purges: Purges;
 
-  /** @throws {LockConfigInvalidError} a default makes no sense */
+  /** @throws {LockConfigInvalidError} a default is invalid */
   constructor(private readonly options: IdempotencyServiceOptions) {
     this.#store = options.store;
     this.#defaults = resolveDefaults(options.defaults);
@@ -117,7 +118,7 @@ export class IdempotencyService {
     if (options.onEvent) this.#listeners.subscribe(options.onEvent);
     this.checkOptions({});
     this.#store.onRecordsLost?.((intactAgoMs) =>
-      this.#listeners.tell(STORE_SUBJECT, { type: 'records-lost', intactAgoMs }),
+      this.#listeners.emit(STORE_SUBJECT, { type: 'records-lost', intactAgoMs }),
     );
   }
 
@@ -136,7 +137,7 @@ export class IdempotencyService {
     return this.#running.keys;
   }
 
-  /** Calls `listener` with everything that happens from now on. Returns the function that ends this. What `listener` throws is dropped. */
+  /** Calls `listener` with each later event, and ignores its errors. Returns the function that unsubscribes. */
   subscribe(listener: IdempotencyListener): () => void {
     return this.#listeners.subscribe(listener);
   }
@@ -161,7 +162,7 @@ export class IdempotencyService {
    * @throws {IdempotencyInProgressError} the same call ran elsewhere for all of `waitMs`; `work` did not run
    * @throws {IdempotencyKeyReusedError} the key came with another fingerprint; `work` did not run
    * @throws {IdempotencyOutcomeUnknownError} an earlier attempt crashed and may not be repeated; `work` did not run
-   * @throws {IdempotencyResultOmittedError} it was done earlier, and its result could not be kept; `work` did not run
+   * @throws {IdempotencyResultOmittedError} it was done earlier, and its result could not be stored; `work` did not run
    * @throws {IdempotencyLeaseLostError} another attempt took over while `work` ran, and has no result yet
    * @throws {StoreUnavailableError} the store did not respond; `work` did not run
    */
@@ -173,9 +174,9 @@ export class IdempotencyService {
     const call = this.#callOf(key, readCallOptions(options));
     const onError = currentExecution()?.beginNestedCall();
     const startedAtMs = this.#clock.monotonicMs();
-    const answer = (): Promise<T> => this.#answer(call, work);
+    const claimAndRun = (): Promise<T> => this.#claimAndRun(call, work);
     const run = (): Promise<T> =>
-      this.options.fences?.barOpenTransactions?.(call.identity.key, answer) ?? answer();
+      this.options.fences?.barOpenTransactions?.(call.identity.key, claimAndRun) ?? claimAndRun();
     const untrack = this.#lifecycle.track();
     const onSettled = this.#lifecycle.notePending('idempotent');
     this.#running.add(call.local);
@@ -210,9 +211,9 @@ export class IdempotencyService {
     resolveOptions(options, this.#defaults, this.#store);
   }
 
-  /** Shows how far the call for this key is, without its result. Null if the store knows nothing of it. */
+  /** Returns the state of the record for this key, without its result. Null if there is no record. */
   async inspect(key: string | IdempotentCall): Promise<RecordView | null> {
-    const record = await this.#ask(await withExistingRecord(this.#callOf(key)), (id, timeoutMs) =>
+    const record = await this.#send(await withExistingRecord(this.#callOf(key)), (id, timeoutMs) =>
       this.#store.read(id, timeoutMs),
     );
     return record && viewOf(record);
@@ -224,9 +225,9 @@ export class IdempotencyService {
    */
   async forget(key: string | IdempotentCall): Promise<'forgotten' | 'running' | 'absent'> {
     const call = await withExistingRecord(this.#callOf(key));
-    const answer = await this.#ask(call, (id, timeoutMs) => this.#store.forget(id, timeoutMs));
-    if (answer === 'forgotten') call.tell({ type: 'repaired', by: 'forget' });
-    return answer;
+    const response = await this.#send(call, (id, timeoutMs) => this.#store.forget(id, timeoutMs));
+    if (response === 'forgotten') call.emit({ type: 'repaired', by: 'forget' });
+    return response;
   }
 
   /**
@@ -240,16 +241,16 @@ export class IdempotencyService {
     options: RunOnceOptions<T> = {},
   ): Promise<'resolved' | 'refused'> {
     const call = await withExistingRecord(this.#callOf(key, options));
-    const { result } = await keepResult(call.identity.id, 'value', value, call);
-    const answer = await this.#ask(call, (id, timeoutMs) =>
+    const { result } = await encodeResult(call.identity.id, 'value', value, call);
+    const response = await this.#send(call, (id, timeoutMs) =>
       this.#store.resolve(id, result, call.options.retentionMs, timeoutMs),
     );
-    if (answer === 'resolved') call.tell({ type: 'repaired', by: 'resolve' });
-    return answer;
+    if (response === 'resolved') call.emit({ type: 'repaired', by: 'resolve' });
+    return response;
   }
 
   /**
-   * Deletes expired records, in batches. It only makes room: an expired record is absent, deleted or not.
+   * Deletes expired records, in batches. It only frees space: an expired record counts as absent either way.
    *
    * @returns how many records were deleted; 0 when another process is purging
    */
@@ -263,7 +264,8 @@ export class IdempotencyService {
   }
 
   /**
-   * Purges again and again until this service closes. It does nothing if `everyMs` is Infinity, or if the store purges itself.
+   * Purges periodically until this service closes. It does nothing if `everyMs` is Infinity, or if the store purges
+   * itself.
    *
    * The pause is half to all of `everyMs`, so that not all processes purge at once. If a purge fails, there is an event, and the next one
    * tries again. The timer does not keep the process alive.
@@ -277,7 +279,8 @@ export class IdempotencyService {
   /**
    * Rejects new calls, waits up to `graceMs` for what is running, and closes the store.
    *
-   * A call that still runs then keeps its record until the lease ends. Otherwise others would begin beside it.
+   * A call that is still running then keeps its record until the lease expires. Otherwise a retry could run
+   * concurrently with it.
    */
   async close({ graceMs = 10_000 }: { readonly graceMs?: number } = {}): Promise<void> {
     this.#purges.stopPlan();
@@ -286,8 +289,8 @@ export class IdempotencyService {
     await withinTime(this.#clock, STORE_CLOSE_MS, () => this.#store.close());
   }
 
-  async #answer<T>(call: RunOnceCall<T>, work: IdempotentWork<T>): Promise<T> {
-    if (call.identity.former) return this.#answer(await withExistingRecord(call), work);
+  async #claimAndRun<T>(call: RunOnceCall<T>, work: IdempotentWork<T>): Promise<T> {
+    if (call.identity.former) return this.#claimAndRun(await withExistingRecord(call), work);
     const earlierEndings = this.#leases.earlierEndings(call.identity.id);
     if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
     const { transactions } = call.store;
@@ -299,7 +302,7 @@ export class IdempotencyService {
     if (outcome.kind === 'owned')
       return execute(call, () => new ClaimedWork(call, outcome.record).run(work), outcome.record);
     this.#leases.noteDone(call);
-    call.tell({ type: 'replayed', waitedMs: claiming.waitedMs });
+    call.emit({ type: 'replayed', waitedMs: claiming.waitedMs });
     return replay(call, outcome.result);
   }
 
@@ -315,22 +318,22 @@ export class IdempotencyService {
       encryption: this.options.encryption,
       clock: this.#clock,
       leases: this.#leases,
-      crowd: this.#crowd,
+      duplicates: this.#duplicates,
       local: new LocalCall(identity),
       lifecycle: this.#lifecycle,
       graceOver: this.#lifecycle.graceOver,
       fences: this.options.fences,
-      tell: (happening) => this.#listeners.tell(identity, happening),
+      emit: (details) => this.#listeners.emit(identity, details),
     };
   }
 
-  async #ask<A>(
+  async #send<A>(
     { identity: { id, key }, options, store }: RunOnceCall,
-    step: (id: string, timeoutMs: number) => Promise<A>,
+    command: (id: string, timeoutMs: number) => Promise<A>,
   ): Promise<A> {
     const timeoutMs = commandTimeoutMs(options.leaseMs);
     try {
-      return await withinTime(this.#clock, timeoutMs, () => step(id, timeoutMs));
+      return await withinTime(this.#clock, timeoutMs, () => command(id, timeoutMs));
     } catch (cause) {
       if (hasCode(cause, 'STORE_UNAVAILABLE')) throw cause;
       const message = `The idempotency store did not respond for "${key}", so its record may have changed or not. Try again.`;
@@ -343,7 +346,10 @@ function viewOf({ result, fingerprint: _, ...record }: StoredRecord): RecordView
   return { ...record, outcome: result?.outcome ?? null, resultBytes: Buffer.byteLength(result?.body ?? '') };
 }
 
-/** Makes `onCrash`, the lock of `around` and the body parts of one admitted call. */
+/**
+ * Runs `onCrash`, the lock of `around` and the body in one `Execution`, so that a shutdown treats them as one admitted
+ * call.
+ */
 async function execute<T>(call: RunOnceCall<T>, run: () => Promise<T>, record?: OwnedRecord): Promise<T> {
   const lease = { clock: call.clock, ttlMs: call.options.leaseMs };
   const execution = new Execution(call.graceOver, ({ reason }) => record?.lose(reason), lease);

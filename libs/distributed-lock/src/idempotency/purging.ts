@@ -1,3 +1,5 @@
+// Deletes expired records in batches, once or periodically. `IdempotencyService.purge()` and `purgeEvery()` call it.
+
 import {
   hasCode,
   jittered,
@@ -27,7 +29,6 @@ const PURGE_KEY = 'idempotency-purge';
 const PURGE_SUBJECT = { key: PURGE_KEY, label: PURGE_KEY };
 const BATCH_TIMEOUT_MS = 10_000;
 
-/** Deletes expired records, once or again and again, until the service closes. */
 export class Purges {
   #timer: Timer | undefined;
 
@@ -49,7 +50,7 @@ export class Purges {
     try {
       return await locks.withLock(PURGE_KEY, { waitMs: 0, tenant: null }, async (lease) => {
         const records = await this.#deleteAll(lease, batchSize, pauseMs, signals);
-        this.listeners.tell(PURGE_SUBJECT, { type: 'purged', records });
+        this.listeners.emit(PURGE_SUBJECT, { type: 'purged', records });
         return records;
       });
     } catch (error) {
@@ -58,12 +59,12 @@ export class Purges {
     }
   }
 
-  /** Plans the next purge when this one has ended, so that no two overlap. */
+  /** Schedules the next purge only after this one has ended, so that they never overlap. */
   planEvery(everyMs: number, purge: () => Promise<unknown>): void {
     if (this.closing.aborted) return;
     const run = async (): Promise<void> => {
       await purge().catch((cause: unknown) =>
-        this.listeners.tell(PURGE_SUBJECT, { type: 'purge-failed', cause }),
+        this.listeners.emit(PURGE_SUBJECT, { type: 'purge-failed', cause }),
       );
       this.planEvery(everyMs, purge);
     };

@@ -6,7 +6,6 @@ import { didNotRun, hasCode, isLockError, type LeaseLostError } from '../runtime
 import { contextChain } from './async-context.js';
 import { Execution } from './execution.js';
 
-
 /**
  * The error to throw for a body that has started. A nested call, local or remote, may have reported `not-started`,
  * which is false for the enclosing call.

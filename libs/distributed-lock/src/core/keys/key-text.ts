@@ -2,7 +2,6 @@
 
 import { LockKeyInvalidError } from '../runtime/errors.js';
 
-
 const MAX_KEY_LENGTH = 1_024;
 
 /** @throws {LockKeyInvalidError} the key is empty, too long or not well-formed text */

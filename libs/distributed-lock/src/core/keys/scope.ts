@@ -4,7 +4,6 @@
 import { warnDeprecated } from '../runtime/deprecation.js';
 import { LockConfigInvalidError } from '../runtime/errors.js';
 
-
 type TenantResolver = () => string | undefined;
 
 /** The application's tenant function, under either name. */

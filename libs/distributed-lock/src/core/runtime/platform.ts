@@ -9,7 +9,6 @@ import { performance } from 'node:perf_hooks';
 
 import { printable } from './printable.js';
 
-
 export { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 export { EventEmitter } from 'node:events';
 export { types } from 'node:util';

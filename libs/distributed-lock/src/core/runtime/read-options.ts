@@ -4,7 +4,6 @@
 import { NumberRule } from './number-rules.js';
 import { WarnOnce, warnOnce } from './warn-once.js';
 
-
 /**
  * How one option is read:
  *

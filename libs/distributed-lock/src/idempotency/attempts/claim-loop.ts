@@ -1,26 +1,39 @@
+// Decides whether an idempotent call runs its work, gets a stored result, or fails. `Claiming` and
+// `TransactionWithClaim` call it.
+//
+// The claim algorithm:
+//
+// 1. Send a claim with a new owner id. The store decides atomically (`nextRecordState()` is the model).
+// 2. Correct the response if the request has several fingerprints (record-matching.ts).
+// 3. Act on the response:
+//    - `claimed`: this call owns the record, and runs the work (claimed-work.ts).
+//    - `done`: replay the stored result.
+//    - `mismatch`: the key was used for another request. Throw `IDEMPOTENCY_KEY_REUSED`.
+//    - `abandoned`: an attempt crashed, and may not be repeated. Throw `IDEMPOTENCY_OUTCOME_UNKNOWN`.
+//    - `running`: another attempt owns the record. Wait, and go back to step 1. After `waitMs`, throw
+//      `IDEMPOTENCY_IN_PROGRESS`.
+// 4. Without a response, the store may have granted the claim, so release it in the background (claiming.ts).
+//    `runOnce()` starts again at step 1 until `waitMs` has passed (`retryClaim()`).
+//
+// What a retry gets after a crash:
+//
+// - If the record was completed before the crash, the retry gets the stored result.
+// - Otherwise the record stays `running` until its lease expires, at most `leaseMs` later. The retry waits as in step 3.
+// - After that the record is `lapsed`, and the option `onCrash` decides:
+//   - `'rerun'` (default): the retry takes the record over and runs the work again, with the same `idempotencyKey`, a
+//     higher `fence`, and `takenOver: true`.
+//   - `'reject'`: the record becomes `abandoned`. Every retry gets `IDEMPOTENCY_OUTCOME_UNKNOWN`, until an operator
+//     calls `resolve()` or `forget()`, or the record expires.
+//   - A function: the retry takes the record over and calls it. It returns `'rerun'`, `'reject'`, or the result of the
+//     crashed attempt, which is then stored and returned.
+// - A lapsed record that has had `maxAttempts` attempts becomes `abandoned`, whatever `onCrash` is.
+//
+// With `transactional: { claim: 'inside' }`, one transaction contains step 1, the work and the completion. A rollback
+// replaces the release of step 4. A crash before the commit rolls back the claim too, so the retry runs as a first call.
+
 import type { RunOnceCall } from '../claims/owned-record.js';
 import { inProgress, keyReused, outcomeUnknown } from '../records/idempotency-errors.js';
 import type { ClaimAnswer } from '../records/idempotency-store.js';
-
-/*
- * Decides whether a call runs its work, gets a stored result, or fails. `Claiming` and `TransactionWithClaim` call it.
- *
- * The claim algorithm:
- *
- * 1. Send a claim with a new owner id. The store decides atomically (`nextRecordState()` is the model).
- * 2. Correct the response if the request has several fingerprints (record-matching.ts).
- * 3. Act on the response:
- *    - `claimed`: this call owns the record, and runs the work (claimed-work.ts). If it took the record over from a crashed attempt,
- *      an `onCrash` function decides first.
- *    - `done`: replay the stored result.
- *    - `mismatch`: the key was used for another request. Reject the call.
- *    - `abandoned`: an attempt crashed, and `onCrash` or `maxAttempts` forbids another. Reject the call: the outcome is unknown.
- *    - `running`: another attempt owns the record. Wait, and go back to step 1. After `waitMs`, reject the call.
- * 4. Without a response, the store may have granted the claim, so release it in the background (claiming.ts). `runOnce()` starts again
- *    at step 1 until `waitMs` has passed (`retryClaim()`).
- *
- * With `claim: 'inside'`, one transaction contains step 1, the work and the completion. A rollback then replaces the release of step 4.
- */
 
 type Decision = Extract<ClaimAnswer, { readonly kind: 'claimed' | 'done' }>;
 

@@ -1,3 +1,6 @@
+// Runs the work of a call that has claimed its record, and stores the outcome in the record. `IdempotencyService` calls
+// it after a granted claim; transaction-with-claim.ts shares the functions at the end.
+
 import {
   didNotRun,
   errorOfStartedWork,
@@ -21,19 +24,18 @@ import type { PendingCompletion } from '../records/paired-lock.js';
 import type { RecordCompletion } from '../records/paired-stores.js';
 import { readRecord } from './claiming.js';
 import { matchesRequest } from './record-matching.js';
-import { keepResult, replay } from './results.js';
+import { encodeResult, replay } from './results.js';
 
-/** Runs the work of a call that has claimed its record, and writes into the record how that ended. */
 export class ClaimedWork<T> {
   #hasBegun = false;
-  /** An outer transaction ends the record. */
+  /** True if the record is settled later, when an enclosing transaction ends. */
   #isDeferred = false;
-  /** The transaction has everything that it needs. From here on, it may have been committed. */
+  /** Set when the body has returned inside its transaction. From then on, the transaction may have been committed. */
   #mayBeCommitted = false;
   #committed: { readonly value: T } | undefined;
-  /** The transaction that was begun last, with its end. */
+  /** The latest transaction. The promise settles when it has ended. */
   #transaction: Promise<T> | undefined;
-  /** Set if the completion was prepared to travel with the release of the lock. */
+  /** Set if the completion was prepared to be sent together with the release of the lock. */
   #completion: PendingCompletion | undefined;
   readonly #startedAtMs: number;
 
@@ -55,7 +57,7 @@ export class ClaimedWork<T> {
     }
   }
 
-  /** If the hook fails, nothing was found out. The next caller asks it again. */
+  /** If the `onCrash` hook fails, the outcome stays unknown, and the next retry calls the hook again. */
   async #verdict(): Promise<CrashVerdict<T>> {
     try {
       return await crashVerdict(this.call, this.record);
@@ -83,7 +85,7 @@ export class ClaimedWork<T> {
     } finally {
       pairedLock?.cancel();
     }
-    if (this.#committed) return this.#tellCompleted(this.#committed.value);
+    if (this.#committed) return this.#emitCompleted(this.#committed.value);
     if (this.#hasBegun) return this.#complete(value!);
     await this.record.end(notDone(this.call, this.record, NOT_BEGUN));
     return value!;
@@ -91,7 +93,7 @@ export class ClaimedWork<T> {
 
   async #runWork(work: IdempotentWork<T>): Promise<T> {
     const { transactional } = this.call.options;
-    if (!this.#hasBegun) this.record.assertOwned(); // `around` may have waited for a lock, and too long.
+    if (!this.#hasBegun) this.record.assertOwned(); // `around` may have waited for a lock until the record was lost.
     if (this.#committed) return this.#committed.value;
     const hadBegun = this.#hasBegun;
     this.#hasBegun = true;
@@ -110,20 +112,23 @@ export class ClaimedWork<T> {
     if (!transactions) throw new TypeError('the store has no transactions'); // checked with the options
     if (!transactions.renewable(isolation)) this.record.stopRenewing();
     let value!: T;
-    const answer = await transactions.settleWithin(this.record, isolation, async (manager) => {
+    const settlement = await transactions.settleWithin(this.record, isolation, async (manager) => {
       this.record.manager = manager;
       value = await runBody(this.call, this.record, work);
       const ending = await doneWith(this.call, value);
       this.#mayBeCommitted = true;
       return ending;
     });
-    if (answer === 'refused') throw this.record.lossError({ value });
+    if (settlement === 'refused') throw this.record.lossError({ value });
     this.#committed = { value };
     this.record.stop();
     return value;
   }
 
-  /** Not with encryption, which may call another service and would prolong the lock. */
+  /**
+   * Prepares a completion that is sent with the release. Skipped with encryption, which may call another service and
+   * would prolong the lock.
+   */
   #prepareCompletion(value: T): Promise<PendingCompletion> | undefined {
     const { call, record } = this;
     if (call.encryption || call.fences?.outerTransaction?.()) return undefined;
@@ -137,10 +142,10 @@ export class ClaimedWork<T> {
     const { ending, response } = this.#completion ?? {};
     const outer = response ? undefined : this.call.fences?.outerTransaction?.();
     if (outer) return this.#completeWith(outer, value);
-    const answer = response ?? (await this.record.end(ending ?? (await doneWith(this.call, value))));
-    if (answer === 'refused') return this.#recordedAnswer(() => this.record.lossError({ value }));
-    // The work is done even if the store did not answer. An error would say that it is not.
-    return answer === 'settled' ? this.#tellCompleted(value) : value;
+    const settlement = response ?? (await this.record.end(ending ?? (await doneWith(this.call, value))));
+    if (settlement === 'refused') return this.#replayRecorded(() => this.record.lossError({ value }));
+    // The work is done even if the store did not respond. An error would suggest that it is not.
+    return settlement === 'settled' ? this.#emitCompleted(value) : value;
   }
 
   /** The work wrote in a transaction that is still open. The record stays claimed until that ends. */
@@ -156,7 +161,7 @@ export class ClaimedWork<T> {
           if (outcome !== 'committed') {
             const ending = outcome === 'unknown' ? CRASHED : notDone(call, record, { countsAttempt: true });
             await this.#endFailed(ending, new Error(`The outer transaction ended as ${outcome}.`));
-          } else if ((await record.end(await done)) === 'settled') this.#tellCompleted(value);
+          } else if ((await record.end(await done)) === 'settled') this.#emitCompleted(value);
         } finally {
           untrack();
         }
@@ -166,50 +171,59 @@ export class ClaimedWork<T> {
     return value;
   }
 
-  #tellCompleted(value: T): T {
+  #emitCompleted(value: T): T {
     const ranForMs = this.call.clock.monotonicMs() - this.#startedAtMs;
     this.call.leases.noteDone(this.call);
-    this.call.tell({ type: 'completed', attempt: this.record.attempt, ranForMs });
+    this.call.emit({ type: 'completed', attempt: this.record.attempt, ranForMs });
     return value;
   }
 
-  /** Returns an answer after all if the record has one. Otherwise it throws `error`, or says that nobody knows. */
+  /**
+   * Settles the record after a failure. Returns the stored result if the record turns out to have one. Otherwise throws
+   * `error`, or an error with an unknown outcome.
+   */
   async #fail(error: unknown): Promise<T> {
     const { call, record } = this;
     const ending = this.#hasBegun ? await failedWith(call, error, record) : notDone(call, record, NOT_BEGUN);
-    const answer = await this.#endFailed(ending, error);
-    // Either another attempt has taken over, or our own COMMIT was carried out and its answer was lost. The record tells.
-    if (answer === 'refused' && (this.#hasBegun || hasCode(error, 'IDEMPOTENCY_LEASE_LOST')))
-      return this.#recordedAnswer(() => record.lossError({ cause: error }));
-    if (answer === 'unanswered' && this.#mayBeCommitted)
-      return this.#recordedAnswer(() => commitUnconfirmed(call, error));
-    if (ending.kind === 'done' && this.#mayBeCommitted) return this.#answerUnlessFailed(error);
+    const settlement = await this.#endFailed(ending, error);
+    // Either another attempt has taken over, or our COMMIT succeeded and its response was lost. The record shows which.
+    if (settlement === 'refused' && (this.#hasBegun || hasCode(error, 'IDEMPOTENCY_LEASE_LOST')))
+      return this.#replayRecorded(() => record.lossError({ cause: error }));
+    if (settlement === 'unanswered' && this.#mayBeCommitted)
+      return this.#replayRecorded(() => commitUnconfirmed(call, error));
+    if (ending.kind === 'done' && this.#mayBeCommitted) return this.#replayUnlessFailed(error);
     throw error;
   }
 
   async #endFailed(ending: RecordEnding, cause: unknown): Promise<SettleOutcome> {
-    const answer = await this.record.end(ending);
+    const settlement = await this.record.end(ending);
     emitFailed(this.call, this.record, ending, cause);
-    return answer;
+    return settlement;
   }
 
-  /** The record is done, and it was us. Either it has this error, or a COMMIT without an answer was carried out, and it has the result. */
-  async #answerUnlessFailed(error: unknown): Promise<T> {
+  /**
+   * This attempt has completed the record: either with this final error, or with the result, by a COMMIT whose response
+   * was lost.
+   */
+  async #replayUnlessFailed(error: unknown): Promise<T> {
     const result = await this.#recordedResult();
     if (!result) throw commitUnconfirmed(this.call, error);
     if (result.outcome === 'error') throw error;
     return replay(this.call, result);
   }
 
-  /** If the record is done, its result is the answer, even if another attempt did the work: every caller of a key gets the same one. */
-  async #recordedAnswer(otherwise: () => Error): Promise<T> {
+  /**
+   * Replays the result of a done record, even if another attempt did the work: every caller of a key gets the same
+   * result.
+   */
+  async #replayRecorded(otherwise: () => Error): Promise<T> {
     const result = await this.#recordedResult();
     if (!result) throw otherwise();
     return replay(this.call, result);
   }
 
   async #recordedResult(): Promise<StoredResult | null> {
-    const record = await readRecord(this.call).catch(() => null); // Without an answer, the result is not known here.
+    const record = await readRecord(this.call).catch(() => null); // If the read fails, the result is unknown.
     return record && matchesRequest(this.call, record.fingerprint) ? record.result : null;
   }
 }
@@ -238,7 +252,7 @@ export async function runBody<T>(
   return value;
 }
 
-/** What to do after an attempt that crashed, if the caller has a function for `onCrash`. In all other cases the work runs. */
+/** Calls the `onCrash` function if there is one and this attempt follows a crash. In all other cases the work runs. */
 export async function crashVerdict<T>(
   { options: { onCrash } }: RunOnceCall<T>,
   attempt: Attempt,
@@ -246,19 +260,19 @@ export async function crashVerdict<T>(
   return attempt.takenOver && typeof onCrash === 'function' ? onCrash(attempt) : 'rerun';
 }
 
-/** What the record says when the work has returned `value`. */
+/** The record's ending for work that has returned `value`. */
 export async function doneWith<T>(call: RunOnceCall<T>, value: T): Promise<RecordCompletion['ending']> {
-  const { result, omittedBecause } = await keepResult(call.identity.id, 'value', value, call);
-  if (result.outcome === 'omitted') call.tell({ type: 'result-omitted', cause: omittedBecause });
+  const { result, omittedBecause } = await encodeResult(call.identity.id, 'value', value, call);
+  if (result.outcome === 'omitted') call.emit({ type: 'result-omitted', cause: omittedBecause });
   return { kind: 'done', result, keepMs: call.options.retentionMs };
 }
 
 type TakenOver = Pick<Attempt, 'takenOver'>;
 
-/** After these errors a newer owner may be at work on the same thing, so nobody knows what the work did. */
+/** After these errors a newer owner may be running the same work, so the outcome of this attempt is unknown. */
 const UNKNOWN_OUTCOME = ['LEASE_LOST', 'LEASE_UNCERTAIN', 'FENCED_OUT', 'IDEMPOTENCY_LEASE_LOST'] as const;
 
-/** What the record says when the work has begun, and thrown `error`. */
+/** The record's ending for work that has started and thrown `error`. */
 export async function failedWith<T>(
   call: RunOnceCall<T>,
   error: unknown,
@@ -266,11 +280,11 @@ export async function failedWith<T>(
 ): Promise<RecordEnding> {
   if (hasCode(error, ...UNKNOWN_OUTCOME) || withUnknownEffect.has(attempt)) return CRASHED;
   const description = call.options.finalErrors?.describe(error);
-  // The caller is told that the outcome is unknown, so `onCrash` decides on the retry. Contention must not use up `maxAttempts`.
+  // The caller gets an unknown outcome, so `onCrash` decides on the retry. Contention must not use up `maxAttempts`.
   if (description === undefined && (error as Partial<LockError> | undefined)?.outcome === 'unknown')
     return { kind: 'lapsed', countsAttempt: false };
   if (description === undefined) return notDone(call, attempt, { countsAttempt: true });
-  const { result } = await keepResult(call.identity.id, 'error', description, call);
+  const { result } = await encodeResult(call.identity.id, 'error', description, call);
   if (result.outcome === 'omitted') return notDone(call, attempt, { countsAttempt: true });
   return { kind: 'done', result, keepMs: call.options.retentionMs };
 }
@@ -279,10 +293,10 @@ const NOT_BEGUN = { countsAttempt: false };
 const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };
 
 /**
- * The next call may do the work.
+ * The ending that lets the next call run the work.
  *
- * If an earlier attempt crashed, the record still says so, because nobody knows what that one did. Then only crashes count as attempts.
- * Otherwise a payment provider that is away for a while would use up `maxAttempts`.
+ * If an earlier attempt crashed, the record stays lapsed, because the outcome of that attempt is still unknown. Only
+ * crashes then count as attempts. Otherwise an outage of a payment provider would use up `maxAttempts`.
  */
 function notDone<T>(
   { options }: RunOnceCall<T>,
@@ -294,16 +308,16 @@ function notDone<T>(
     : { kind: 'freed', countsAttempt, keepMs: options.retentionMs };
 }
 
-/** What the record says when nobody may do the work before an operator has decided. */
+/** The ending that blocks all further attempts until an operator has resolved the record. */
 export function abandoned<T>({ options }: RunOnceCall<T>): RecordEnding {
   return { kind: 'abandoned', keepMs: options.unknownRetentionMs };
 }
 
 export function emitFailed<T>(
-  { tell }: RunOnceCall<T>,
+  { emit }: RunOnceCall<T>,
   { attempt }: Pick<Attempt, 'attempt'>,
   { kind }: RecordEnding,
   cause: unknown,
 ): void {
-  if (kind !== 'abandoned') tell({ type: 'failed', attempt, ending: kind, cause });
+  if (kind !== 'abandoned') emit({ type: 'failed', attempt, ending: kind, cause });
 }

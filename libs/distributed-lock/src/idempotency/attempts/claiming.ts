@@ -1,3 +1,6 @@
+// Claims the record of a call with a lease, before the work starts, and waits for a concurrent attempt.
+// `IdempotencyService` calls it. claim-loop.ts lists the steps.
+
 import {
   Backoff,
   commandTimeoutMs,
@@ -24,19 +27,18 @@ import type {
 import { claimUntilDecided } from './claim-loop.js';
 import { sendClaim } from './record-matching.js';
 
-/** `owned`: this call has to do the work. `done`: another one has done it. */
+/** `owned`: this call must run the work. `done`: another call has completed it. */
 export type ClaimOutcome =
   | { readonly kind: 'owned'; readonly record: OwnedRecord }
   | { readonly kind: 'done'; readonly result: StoredResult };
 
-/** Claims the record of a call with a lease, before the work begins. claim-loop.ts lists the steps. */
 export class Claiming {
   readonly #startedAtMs: number;
-  /** Of the claim that was sent last. */
+  /** When the latest claim was sent. */
   #sentAt!: Instant;
   #ownerId = '';
   #wasSent = false;
-  #answer: Promise<ClaimAnswer> | undefined;
+  #response: Promise<ClaimAnswer> | undefined;
 
   constructor(private readonly call: RunOnceCall) {
     this.#startedAtMs = call.clock.monotonicMs();
@@ -47,21 +49,21 @@ export class Claiming {
   }
 
   /**
-   * Queues one claim. Its answer has not been checked.
+   * Queues one claim. The response is not validated yet.
    *
-   * Not async: with AsyncLocalStorage in use every promise costs time, and a repetition needs no more than this one.
+   * Not async: with AsyncLocalStorage in use, every promise costs time, and a replay needs only this one.
    *
    * @throws {StoreUnavailableError}
    */
   sendOnce(): Promise<ClaimAnswer | undefined> {
     const { clock, options, leases, graceOver } = this.call;
     this.#ownerId = newOwnerId();
-    this.#answer = undefined;
+    this.#response = undefined;
     this.#wasSent = false;
     const claim = claimBy(this.#ownerId, this.call);
     const timeoutMs = commandTimeoutMs(options.leaseMs);
     const recover = (cause: unknown): never => {
-      throw this.#unanswered(cause);
+      throw this.#claimFailure(cause);
     };
     const { pairedLock } = options;
     const send =
@@ -70,15 +72,15 @@ export class Claiming {
     const command = (): Promise<ClaimAnswer> => {
       this.#wasSent = true;
       this.#sentAt = readInstant(clock);
-      return (this.#answer = sendClaim(this.call, claim, timeoutMs, send));
+      return (this.#response = sendClaim(this.call, claim, timeoutMs, send));
     };
     return leases.claimQueue.run(claim.id, timeoutMs, command, { signals: [graceOver], recover });
   }
 
   /**
-   * Claims again while somebody else is at work, for up to `waitMs`.
+   * Repeats the claim while another attempt is running, for up to `waitMs`.
    *
-   * @param first the answer to the first claim
+   * @param first the response to the first claim
    * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError | StoreUnavailableError}
    */
   sendUntilDecided(first: ClaimAnswer | undefined): Promise<ClaimOutcome> {
@@ -95,25 +97,28 @@ export class Claiming {
     });
   }
 
-  #checked(answer: ClaimAnswer | undefined): ClaimAnswer {
+  #checked(response: ClaimAnswer | undefined): ClaimAnswer {
     try {
-      return checkedAnswer(answer);
+      return requireClaimResponse(response);
     } catch (cause) {
-      throw this.#unanswered(cause);
+      throw this.#claimFailure(cause);
     }
   }
 
-  /** Makes the error for the caller. If the claim was sent, the store may have granted it, so it is undone. */
-  #unanswered(cause: unknown): Error {
+  /**
+   * Returns the error for a claim without a valid response. If the claim was sent, the store may have granted it, so it
+   * is undone.
+   */
+  #claimFailure(cause: unknown): Error {
     const { call } = this;
     call.options.pairedLock?.cancel();
     if (isLockError(cause)) return cause;
     if (!this.#wasSent && call.graceOver.aborted) return notAdmitted(call);
-    call.tell({ type: 'store-unanswered', step: 'claim', cause });
+    call.emit({ type: 'store-unanswered', step: 'claim', cause });
     if (!this.#wasSent || wasUnsent(cause)) return claimUnconfirmed(call, cause);
     const ending = { kind: 'freed', countsAttempt: false, keepMs: call.options.keepMs } as const;
-    const underWay = cause instanceof NoAnswer ? this.#answer : undefined;
-    void call.leases.giveBack(call, this.#ownerId, ending, underWay);
+    const underWay = cause instanceof NoAnswer ? this.#response : undefined;
+    void call.leases.undoClaim(call, this.#ownerId, ending, underWay);
     return claimUnconfirmed(call, cause);
   }
 }
@@ -142,7 +147,10 @@ export async function retryClaim<T>(
   }
 }
 
-/** Without a driver's error as its cause, it is a definite response, such as that of a full store. */
+/**
+ * An error without a driver's error as its cause is a definite response, such as that of a full store, and is not
+ * retried.
+ */
 function isRetryable(error: unknown): boolean {
   if (!hasCode(error, 'STORE_UNAVAILABLE')) return false;
   const { cause } = error as { readonly cause?: { readonly retryable?: boolean } };
@@ -156,19 +164,19 @@ export function claimBy(ownerId: string, { identity, options }: RunOnceCall): Re
   return { id, ownerId, fingerprint, leaseMs, keepMs, takeOver, maxAttempts, label };
 }
 
-export function emitClaimed({ tell, local }: RunOnceCall, claimed: Claimed): void {
+export function emitClaimed({ emit, local }: RunOnceCall, claimed: Claimed): void {
   local.hasClaimed = true;
   const { attempt, fence, takenOver, changedRequest } = claimed;
-  tell({ type: 'claimed', attempt, fence, takenOver, ...(changedRequest && { changedRequest }) });
+  emit({ type: 'claimed', attempt, fence, takenOver, ...(changedRequest && { changedRequest }) });
 }
 
-/** @throws {TypeError} the store returned something that the port does not allow, which counts as no answer */
-export function checkedAnswer(answer: ClaimAnswer | undefined): ClaimAnswer {
+/** @throws {TypeError} the response violates the `IdempotencyStore` interface, which counts as no response */
+export function requireClaimResponse(response: ClaimAnswer | undefined): ClaimAnswer {
   const kinds = ['claimed', 'running', 'done', 'abandoned', 'mismatch'];
-  if (!answer || !kinds.includes(answer.kind))
+  if (!response || !kinds.includes(response.kind))
     throw new TypeError('The store returned an invalid response to the claim.');
-  if (answer.kind !== 'claimed') return answer;
-  if (Number.isSafeInteger(answer.fence) && Number.isSafeInteger(answer.attempt)) return answer;
+  if (response.kind !== 'claimed') return response;
+  if (Number.isSafeInteger(response.fence) && Number.isSafeInteger(response.attempt)) return response;
   throw new TypeError('The store granted the claim with a fence or an attempt that is no safe integer.');
 }
 
@@ -177,25 +185,25 @@ export function readRecord({ store, clock, identity, options }: RunOnceCall): Pr
   return withinTime(clock, timeoutMs, () => store.read(identity.id, timeoutMs));
 }
 
-/** With more calls waiting than this, the next one is told at once, so that the memory does not fill up. */
-const MOST_WAITERS = 1_000;
+/** Beyond this many waiting calls, further duplicates are rejected immediately. This bounds memory. */
+const MAX_WAITERS = 1_000;
 
 /**
- * Whether the work that somebody else is doing ends within `waitMs`.
+ * Waits up to `waitMs` for the running attempt to end, and returns whether it did.
  *
- * It reads the record now and then, and does not claim it: on some stores, a claim that is refused still writes.
+ * It polls with reads instead of claims, because on some stores even a rejected claim writes.
  */
 async function endsWithin(call: RunOnceCall, waitMs: number): Promise<boolean> {
-  const { crowd } = call;
-  if (waitMs <= 0 || crowd.waiting >= MOST_WAITERS) return false;
+  const { duplicates } = call;
+  if (waitMs <= 0 || duplicates.waiting >= MAX_WAITERS) return false;
   const untilMs = call.clock.monotonicMs() + waitMs;
-  crowd.waiting += 1;
+  duplicates.waiting += 1;
   try {
     const backoff = new Backoff(CLAIM_BACKOFF);
     while (await pausedBefore(untilMs, backoff.nextMs(), call)) if (!(await isRunning(call))) return true;
     return false;
   } finally {
-    crowd.waiting -= 1;
+    duplicates.waiting -= 1;
   }
 }
 
@@ -203,13 +211,15 @@ async function isRunning(call: RunOnceCall): Promise<boolean> {
   try {
     return (await readRecord(call))?.state === 'running';
   } catch {
-    return true; // Nobody knows. The next look, or the end of the wait, will tell.
+    return true; // The state is unknown, so keep polling until the wait ends.
   }
 }
 
 export const CLAIM_BACKOFF: BackoffPolicy = { firstMs: 25, maxMs: 500, factor: 1.5 };
 
-/** Waits for about `pauseMs`. False when the call may not wait any longer: it is `untilMs`, or the caller has given up. */
+/**
+ * Waits for about `pauseMs`. False if the call may not wait any longer: `untilMs` has passed, or a signal has aborted.
+ */
 export async function pausedBefore(
   untilMs: number,
   pauseMs: number,

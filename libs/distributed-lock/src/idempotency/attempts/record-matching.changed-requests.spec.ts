@@ -17,15 +17,15 @@ function transactionsOf(store: IdempotencyStore): RecordTransactions {
     renewable: () => true,
     settleWithin: () => Promise.reject(new Error('not used here')),
     async claimWithin(claim, _isolation, work) {
-      const answer = await store.claim(claim, LEASE_MS);
-      if (answer.kind === 'claimed')
-        await store.settle(claim.id, claim.ownerId, await work(answer, undefined), LEASE_MS);
-      return answer;
+      const response = await store.claim(claim, LEASE_MS);
+      if (response.kind === 'claimed')
+        await store.settle(claim.id, claim.ownerId, await work(response, undefined), LEASE_MS);
+      return response;
     },
   };
 }
 
-/** A call of `evt_1` whose process was killed in the middle, and a service that hears of it again. */
+/** A call of `evt_1` whose process was killed in the middle, and a service that receives it again. */
 async function afterCrash(): Promise<{ again: IdempotencyService; events: IdempotencyEvent[] }> {
   const clock = new ManualClock();
   const store: IdempotencyStore = memoryIdempotencyStore({ clock });
@@ -48,7 +48,7 @@ describe('a lost attempt that is repeated with other data', () => {
   it.each<[string, RunOnceOptions<boolean>]>([
     ['by itself', {}],
     ['in a transaction', { transactional: { claim: 'inside' } }],
-  ])('is the same call: claimed %s it is done, and an event tells of the change', async (_how, options) => {
+  ])('is the same call: claimed %s it is done, and an event reports the change', async (_how, options) => {
     const { again, events } = await afterCrash();
     expect(
       await again.runOnce('evt_1', { ...options, fingerprint: changed }, ({ takenOver }) => takenOver),
@@ -73,19 +73,19 @@ describe('a lost attempt that is repeated with other data', () => {
     expect(onCrash).toHaveBeenCalledTimes(1);
   });
 
-  it('has an unknown outcome where it may not run again, and is never told that its key was reused', async () => {
+  it('has an unknown outcome where it may not run again, and is never rejected as a reused key', async () => {
     const { again } = await afterCrash();
     const inside = { transactional: { claim: 'inside' } } as const;
     for (const options of [{ onCrash: 'reject' }, {}, inside] satisfies RunOnceOptions<number>[]) {
-      const refused = outcomeOf(again.runOnce('evt_1', { ...options, fingerprint: changed }, () => 1));
-      expect(await refused).toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+      const rejected = outcomeOf(again.runOnce('evt_1', { ...options, fingerprint: changed }, () => 1));
+      expect(await rejected).toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
     }
   });
 
-  it('is done once: whoever comes later with other data is refused', async () => {
+  it('is done once: a later call with other data is rejected', async () => {
     const { again } = await afterCrash();
     await again.runOnce('evt_1', { fingerprint: changed }, () => 1);
-    const refused = outcomeOf(again.runOnce('evt_1', { fingerprint: fingerprintOf('other') }, () => 2));
-    expect(await refused).toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
+    const rejected = outcomeOf(again.runOnce('evt_1', { fingerprint: fingerprintOf('other') }, () => 2));
+    expect(await rejected).toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
   });
 });

@@ -1,13 +1,13 @@
+// Decides whether a stored record belongs to the same request as a call. Each claim is sent through `sendClaim()` here.
+//
+// A store compares fingerprints as text, but one request can have several: an id can be spelled in several ways, and
+// version 0.1 used other algorithms. Released versions read what we store, so the stored fingerprint cannot be
+// normalized. Instead, the store's response to a duplicate is checked here. A first call needs no extra command.
+
 import type { RunOnceCall } from '../claims/owned-record.js';
 import { hadOtherVersionIn01, mayBeFrom01 } from '../compatibility/legacy-records.js';
 import { sameRequest, type ClaimAnswer, type RecordClaim } from '../records/idempotency-store.js';
 import { NO_FINGERPRINT } from '../records/record-identity.js';
-
-/*
- * A store compares fingerprints as text. But one request can have several: an id can be spelled in several ways, and version 0.1 used
- * other algorithms. Released versions read what we store, so the stored fingerprint cannot be normalized. Instead, the store's verdict on
- * a duplicate is checked here. A first call pays nothing for this.
- */
 
 /** Whether the fingerprint of a record belongs to the request of this call. */
 export function matchesRequest({ options }: RunOnceCall, stored: string): boolean {
@@ -20,7 +20,7 @@ export function matchesRequest({ options }: RunOnceCall, stored: string): boolea
   return false;
 }
 
-/** Sends a claim, and corrects the reply where the store's comparison differs from {@link matchesRequest}. */
+/** Sends a claim, and corrects the response where the store's comparison differs from {@link matchesRequest}. */
 export function sendClaim(
   call: RunOnceCall,
   claim: RecordClaim,
@@ -29,16 +29,18 @@ export function sendClaim(
 ): Promise<ClaimAnswer> {
   const checksReplays = call.options.comparesAllVersions || hadOtherVersionIn01(call.options);
   if (!checksReplays && !call.options.equivalentFingerprints) return send(claim);
-  const check = async (reply: ClaimAnswer): Promise<ClaimAnswer> => {
+  const check = async (response: ClaimAnswer): Promise<ClaimAnswer> => {
     const record = await call.store.read(claim.id, timeoutMs);
     if (record?.state !== 'running' && record?.state !== 'done') return send(claim); // it has changed since
     if (!matchesRequest(call, record.fingerprint)) return { kind: 'mismatch' };
-    if (reply.kind !== 'done') return send({ ...claim, fingerprint: record.fingerprint });
+    if (response.kind !== 'done') return send({ ...claim, fingerprint: record.fingerprint });
     const isWithheld = call.identity.needsFingerprint && record.fingerprint === NO_FINGERPRINT;
-    return isWithheld ? { ...reply, result: { ...reply.result, outcome: 'omitted' } } : reply;
+    return isWithheld ? { ...response, result: { ...response.result, outcome: 'omitted' } } : response;
   };
-  // A custom store may reply with nothing. The caller reports that.
-  return send(claim).then((reply) =>
-    reply?.kind === 'mismatch' || (checksReplays && reply?.kind === 'done') ? check(reply) : reply,
+  // A custom store may return undefined. The caller reports that.
+  return send(claim).then((response) =>
+    response?.kind === 'mismatch' || (checksReplays && response?.kind === 'done')
+      ? check(response)
+      : response,
   );
 }

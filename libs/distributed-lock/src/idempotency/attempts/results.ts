@@ -1,3 +1,6 @@
+// Encodes a result for its record, and decodes it for a replay. `IdempotencyService` and the attempts call it, and the
+// Nest layer uses `FinalResults` to store HTTP responses.
+
 import { systemClock, withinTime, type Clock } from '../../core/index.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
 import { resultOmitted } from '../records/idempotency-errors.js';
@@ -11,7 +14,7 @@ import type { IdempotencyStore, RecordOwner, StoredResult } from '../records/ide
 import { knownClassesOf } from '../result-classes/known-classes.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
 
-/** Returned in the place of a result that must not be kept. Later callers learn that the work was done, and not what it returned. */
+/** Stands in for a result that must not be stored. A retry learns that the work was done, but not what it returned. */
 export class UnkeptResult {
   constructor(readonly why: string) {}
 }
@@ -20,7 +23,7 @@ export class UnkeptResult {
 interface ResultRules {
   readonly options: { readonly classes?: ResultClasses | undefined; readonly maxResultBytes: number };
   readonly encryption?: ResultEncryption | undefined;
-  readonly tell?: RunOnceCall['tell'];
+  readonly emit?: RunOnceCall['emit'];
   /** They identify the application. Without them, only registered classes are stored. */
   readonly lifecycle?: RunOnceCall['lifecycle'];
   readonly fences?: RunOnceCall['fences'];
@@ -30,19 +33,19 @@ const PLAIN = 'typed-json/1';
 const ENCRYPTED = 'typed-json/1+encrypted';
 
 /**
- * Makes what the record keeps of a result, or says why that is impossible.
+ * Serializes and encrypts a result for its record. If that is impossible, returns an `omitted` result and the reason.
  *
- * Never rejects: the work is done, and its call must not fail because the result cannot be kept.
+ * Never rejects: the work is done, and its call must not fail because the result cannot be stored.
  */
-export async function keepResult(
+export async function encodeResult(
   recordId: string,
   outcome: 'value' | 'error',
   value: unknown,
-  { options: { classes = {}, maxResultBytes }, encryption, tell, lifecycle, fences }: ResultRules,
+  { options: { classes = {}, maxResultBytes }, encryption, emit, lifecycle, fences }: ResultRules,
 ): Promise<{ readonly result: StoredResult; readonly omittedBecause?: unknown }> {
   try {
     if (value instanceof UnkeptResult) throw new TypeError(value.why);
-    const onPlain = (className: string): void => tell?.({ type: 'class-not-registered', className });
+    const onPlain = (className: string): void => emit?.({ type: 'class-not-registered', className });
     const toReturn = outcome === 'value';
     const known = toReturn && lifecycle ? knownClassesOf({ lifecycle, fences }) : undefined;
     const text = toTypedJson(value, { classes, known, onPlain, toReturn });
@@ -62,30 +65,30 @@ function requireStorable(body: string, maxBytes: number): void {
 }
 
 /**
- * Answers a repetition: returns the stored value, or throws the stored error.
+ * Responds to a retry: returns the stored value, or throws the stored error.
  *
- * It returns a promise only if the result is encrypted. A repetition is so short that each promise counts.
+ * It returns a promise only if the result is encrypted. A replay is so short that each promise is a measurable cost.
  *
- * @throws {IdempotencyResultOmittedError} it was not kept, or cannot be read here: another version, another encryption key, an unknown
- * class
+ * @throws {IdempotencyResultOmittedError} the result was not stored, or cannot be read here: another version, another
+ * encryption key, an unknown class
  */
 export function replay<T>(call: RunOnceCall<T>, stored: StoredResult): T | Promise<T> {
   const omit = (cause: unknown): never => {
     throw resultOmitted(call, cause);
   };
-  const give = (answer: unknown): T => {
-    if (stored.outcome !== 'error') return answer as T;
-    const error = call.options.finalErrors?.revive(answer);
+  const deliver = (value: unknown): T => {
+    if (stored.outcome !== 'error') return value as T;
+    const error = call.options.finalErrors?.revive(value);
     if (error !== undefined) throw error as Error;
     return omit(new TypeError('it is a failure, and finalErrors does not say what to throw'));
   };
-  let answer: unknown;
+  let value: unknown;
   try {
-    answer = read(call, stored);
+    value = read(call, stored);
   } catch (cause) {
     return omit(cause);
   }
-  return answer instanceof Promise ? answer.then(give, omit) : give(answer);
+  return value instanceof Promise ? value.then(deliver, omit) : deliver(value);
 }
 
 function read(
@@ -108,14 +111,14 @@ async function decrypted(encryption: ResultEncryption, body: string, recordId: s
   return encryption.decrypt(body, recordId);
 }
 
-/** The client waits meanwhile. If the store takes longer, the record stays as it is. */
+/** The client waits for this write. If the store takes longer, the record stays as it is. */
 const TIMEOUT_MS = 2_000;
 
 /**
- * Replaces the result in a record that is done with the answer that the client got.
+ * Replaces the result in a done record with the response that the client got.
  *
- * Over HTTP that is known only when interceptors and serializers have run. The record was completed before, so that a crash in between does
- * not run the work again.
+ * Over HTTP, the response is known only after interceptors and serializers have run. The record was completed earlier,
+ * so that a crash in between does not run the work again.
  */
 export class FinalResults {
   readonly #defaults: Required<IdempotencyDefaults>;
@@ -137,23 +140,23 @@ export class FinalResults {
   }
 
   /**
-   * Puts `answer` into the record. Its size is not checked. If it cannot be kept, the record says so.
+   * Stores `value` in the record, without checking its size. If it cannot be serialized, the result becomes `omitted`.
    *
-   * Rejects when the store does not take it.
+   * Rejects if the store does not accept it.
    */
   async put(
     attempt: Attempt | Pick<RecordOwner, 'id' | 'ownerId'>,
     outcome: 'value' | 'error',
-    answer: unknown,
+    value: unknown,
     classes?: ResultClasses,
   ): Promise<void> {
     const { store, encryption, clock = systemClock } = this.options;
     const { id, ownerId } = attempt as RecordOwner; // Every attempt has both. The public type does not show them.
     const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
-    const { result } = await keepResult(id, outcome, answer, rules);
-    const told = await withinTime(clock, TIMEOUT_MS, () =>
+    const { result } = await encodeResult(id, outcome, value, rules);
+    const settlement = await withinTime(clock, TIMEOUT_MS, () =>
       store.settle(id, ownerId, { kind: 'answered', result }, TIMEOUT_MS),
     );
-    if (told !== 'settled') throw new Error('the record of this call is not complete yet, or is gone');
+    if (settlement !== 'settled') throw new Error('the record of this call is not complete yet, or is gone');
   }
 }

@@ -1,3 +1,6 @@
+// Runs a call with `transactional: { claim: 'inside' }`: one transaction claims the record, runs the work, and
+// completes the record. `IdempotencyService` calls it. claim-loop.ts lists the steps.
+
 import {
   Backoff,
   commandTimeoutMs,
@@ -28,21 +31,26 @@ import {
 } from '../records/idempotency-store.js';
 import { claimUntilDecided } from './claim-loop.js';
 import { abandoned, crashVerdict, doneWith, failedWith, runBody, emitFailed } from './claimed-work.js';
-import { checkedAnswer, CLAIM_BACKOFF, claimBy, pausedBefore, readRecord, emitClaimed } from './claiming.js';
+import {
+  requireClaimResponse,
+  CLAIM_BACKOFF,
+  claimBy,
+  pausedBefore,
+  readRecord,
+  emitClaimed,
+} from './claiming.js';
 import { matchesRequest, sendClaim } from './record-matching.js';
 import { replay } from './results.js';
 
 /**
- * A call with `transactional: { claim: 'inside' }`: one transaction claims the record, does the work, and completes the record.
- *
- * A crash rolls all of it back, so the record needs no lease. Until the end nobody else can see it.
+ * A crash rolls back the claim too, so the record needs no lease. Other connections cannot see it before the commit.
  */
 export class TransactionWithClaim<T> {
-  /** Of the transaction that was begun last; undefined until its claim is granted. */
+  /** The attempt of the latest transaction. Undefined until its claim is granted. */
   #attempt: UnleasedAttempt<T> | undefined;
-  #answering: Promise<T> | undefined;
-  /** Set once the transaction is committed. What fails in `around` after that does not matter any more. */
-  #answer: { readonly value: T } | undefined;
+  #running: Promise<T> | undefined;
+  /** Set once the transaction is committed. A later failure in `around` is ignored. */
+  #committed: { readonly value: T } | undefined;
   readonly #startedAtMs: number;
 
   constructor(
@@ -52,17 +60,17 @@ export class TransactionWithClaim<T> {
     this.#startedAtMs = call.clock.monotonicMs();
   }
 
-  /** Reads the record first, since a repetition needs neither `around` nor a transaction. */
+  /** Reads the record first, since a replay needs neither `around` nor a transaction. */
   async run(work: IdempotentWork<T>): Promise<T> {
     const earlier = await this.#readRecord();
     if (earlier && isOtherRequest(earlier, this.call)) throw keyReused(this.call);
     if (earlier?.result) return this.#replay(earlier.result);
     try {
-      const value = await this.call.options.runAround(() => (this.#answering = this.#answerWith(work)));
-      return this.#answering ? await this.#answering : value; // `around` may have dropped the error of the work.
+      const value = await this.call.options.runAround(() => (this.#running = this.#runAndCommit(work)));
+      return this.#running ? await this.#running : value; // `around` may have dropped the error of the work.
     } catch (error) {
-      if (!this.#answer) throw error;
-      return this.#answer.value;
+      if (!this.#committed) throw error;
+      return this.#committed.value;
     }
   }
 
@@ -70,18 +78,18 @@ export class TransactionWithClaim<T> {
     try {
       return await readRecord(this.call);
     } catch (cause) {
-      this.call.tell({ type: 'store-unanswered', step: 'claim', cause });
+      this.call.emit({ type: 'store-unanswered', step: 'claim', cause });
       throw claimUnconfirmed(this.call, cause);
     }
   }
 
-  async #answerWith(work: IdempotentWork<T>): Promise<T> {
+  async #runAndCommit(work: IdempotentWork<T>): Promise<T> {
     const value = await this.#transactUntilDecided(work);
-    this.#answer = { value };
+    this.#committed = { value };
     return value;
   }
 
-  /** While another transaction is at work, nobody can read its record. So this one claims it again and again. */
+  /** The record of a concurrent transaction cannot be read before its commit. So this polls by repeating the claim. */
   async #transactUntilDecided(work: IdempotentWork<T>): Promise<T> {
     const { call } = this;
     const { waitMs } = call.options;
@@ -89,7 +97,7 @@ export class TransactionWithClaim<T> {
     return claimUntilDecided<T>(call, await this.#transact(work), {
       claim: () => this.#transact(work),
       waitForOwner: () => pausedBefore(this.#startedAtMs + waitMs, backoff.nextMs(), call),
-      waitedMs: () => Math.min(waitMs, this.#passedMs),
+      waitedMs: () => Math.min(waitMs, this.#elapsedMs),
       outcomeOf: (decision) =>
         decision.kind === 'done' ? this.#replay(decision.result) : this.#committedValue(),
     });
@@ -100,14 +108,14 @@ export class TransactionWithClaim<T> {
     const claim = claimBy(newOwnerId(), call);
     this.#attempt = undefined;
     try {
-      const answer = await sendClaim(call, claim, commandTimeoutMs(call.options.leaseMs), (one) =>
+      const response = await sendClaim(call, claim, commandTimeoutMs(call.options.leaseMs), (one) =>
         this.transactions.claimWithin(one, call.options.transactional?.isolation, (claimed, manager) => {
           this.#attempt = new UnleasedAttempt(call, claim.ownerId, claimed, manager);
           emitClaimed(call, claimed);
           return this.#attempt.run(work);
         }),
       );
-      return checkedAnswer(answer);
+      return requireClaimResponse(response);
     } catch (error) {
       if (this.#attempt) return this.#recordFailure(this.#attempt, error);
       throw isLockError(error) ? error : claimUnconfirmed(call, error);
@@ -117,14 +125,14 @@ export class TransactionWithClaim<T> {
   #committedValue(): T {
     const { value, rejected, attempt } = this.#attempt as UnleasedAttempt<T>;
     if (rejected) throw outcomeUnknown(this.call);
-    this.call.tell({ type: 'completed', attempt, ranForMs: this.#passedMs });
+    this.call.emit({ type: 'completed', attempt, ranForMs: this.#elapsedMs });
     return value as T;
   }
 
   /**
-   * Writes down how the attempt ended. The transaction was rolled back, and its claim with it, so the record is claimed again.
+   * Stores the outcome of a failed attempt. The rollback has undone its claim, so the record is claimed again.
    *
-   * The COMMIT may have been carried out although its answer was lost. Then the record is done, and this returns its result.
+   * The COMMIT may have succeeded although its response was lost. Then the record is done, and this returns its result.
    */
   async #recordFailure(attempt: UnleasedAttempt<T>, failure: unknown): Promise<ClaimAnswer> {
     const error = attempt.mayBeCommitted ? errorOfStartedWork(failure) : failure;
@@ -136,12 +144,12 @@ export class TransactionWithClaim<T> {
     let claiming: Promise<ClaimAnswer> | undefined;
     try {
       const claim = claimBy(ownerId, call);
-      const answer = await withinTime(clock, timeoutMs, () => (claiming = store.claim(claim, timeoutMs)));
-      if (answer.kind === 'done') return answer;
-      if (answer.kind === 'claimed') await leases.endRecord(call, ownerId, ending);
+      const response = await withinTime(clock, timeoutMs, () => (claiming = store.claim(claim, timeoutMs)));
+      if (response.kind === 'done') return response;
+      if (response.kind === 'claimed') await leases.endRecord(call, ownerId, ending);
     } catch (cause) {
-      call.tell({ type: 'store-unanswered', step: 'settle', cause });
-      void leases.giveBack(call, ownerId, ending, cause instanceof NoAnswer ? claiming : undefined);
+      call.emit({ type: 'store-unanswered', step: 'settle', cause });
+      void leases.undoClaim(call, ownerId, ending, cause instanceof NoAnswer ? claiming : undefined);
       if (attempt.mayBeCommitted) throw commitUnconfirmed(call, error);
     }
     emitFailed(call, attempt, ending, error);
@@ -149,24 +157,27 @@ export class TransactionWithClaim<T> {
   }
 
   #replay(result: StoredResult): T | Promise<T> {
-    this.call.tell({ type: 'replayed', waitedMs: this.#passedMs });
+    this.call.emit({ type: 'replayed', waitedMs: this.#elapsedMs });
     return replay(this.call, result);
   }
 
-  get #passedMs(): number {
+  get #elapsedMs(): number {
     return this.call.clock.monotonicMs() - this.#startedAtMs;
   }
 }
 
-/** An attempt that claimed its record inside its transaction. Nobody can take it over before that ends, so there is no lease. */
+/**
+ * An attempt that claimed its record inside its transaction. No other attempt can take over before that ends, so there
+ * is no lease.
+ */
 class UnleasedAttempt<T> extends ClaimedAttempt {
   readonly idempotencyKey: string;
   readonly #terminated = new AbortController();
   readonly signal = this.#terminated.signal;
   value: T | undefined;
-  /** `onCrash` has said that an operator has to look. */
+  /** True if `onCrash` returned `'reject'`, so an operator must resolve the record. */
   rejected = false;
-  /** The transaction has everything that it needs. From here on, it may have been committed. */
+  /** Set when the body has returned. From then on, the transaction may have been committed. */
   mayBeCommitted = false;
   #hasBegun = false;
 
@@ -201,13 +212,13 @@ class UnleasedAttempt<T> extends ClaimedAttempt {
     return ending;
   }
 
-  /** If the work has not begun, the hook `onCrash` has failed. The next caller asks it again. */
+  /** If the work has not started, the `onCrash` hook has failed. The next retry calls it again. */
   async endingAfter(error: unknown): Promise<RecordEnding> {
     return this.#hasBegun ? failedWith(this.call, error, this) : { kind: 'lapsed', countsAttempt: false };
   }
 }
 
-/** A lost or failed attempt may be followed by another request. */
+/** Only a running or done record can mismatch. After a lost or failed attempt, the key accepts another request. */
 function isOtherRequest({ state, fingerprint }: StoredRecord, call: RunOnceCall): boolean {
   return (state === 'running' || state === 'done') && !matchesRequest(call, fingerprint);
 }

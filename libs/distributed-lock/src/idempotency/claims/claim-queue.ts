@@ -1,4 +1,5 @@
-/* Limits how many claims are in flight, as `StoreLocks` does for locks. `Claiming` sends each claim through it. */
+// Limits how many claims are in flight, as `StoreLocks` does for locks. `Claiming` sends each claim through it.
+
 import { ConcurrencyLimit, NoAnswer, withinTime, type Clock, type CommandOptions } from '../../core/index.js';
 
 /**
@@ -28,7 +29,8 @@ export class ClaimQueue {
     const limit = this.#limit;
     if (!limit) return withinTime(this.clock, timeoutMs, command, { recover });
     const send = (): Promise<Response> => limit.run(timeoutMs, command, { signals });
-    // Otherwise each duplicate would wait for a stalled store for a whole timeout, one after the other.
+    // Duplicates share a timeout of the command ahead. Otherwise each would wait a whole timeout for a stalled store,
+    // one after the other.
     const unlessStalled = (cause: unknown): Promise<Response> =>
       cause instanceof NoAnswer ? Promise.reject(cause) : send();
     const sent = this.#lastByRecord.get(id)?.then(send, unlessStalled) ?? send();

@@ -1,9 +1,11 @@
+// The base of the `Attempt` that the work receives after a granted claim. `OwnedRecord` adds a lease, and
+// `UnleasedAttempt` a transaction.
+
 import { warnDeprecated } from '../../core/index.js';
 import type { Attempt } from '../records/idempotency-options.js';
 import type { Claimed, RecordOwner } from '../records/idempotency-store.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
-/** What the work knows of its granted claim. `OwnedRecord` adds a lease, and `UnleasedAttempt` a transaction. */
 export abstract class ClaimedAttempt implements Attempt, RecordOwner {
   readonly id: string;
   readonly key: string;

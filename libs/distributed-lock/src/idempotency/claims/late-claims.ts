@@ -1,11 +1,13 @@
-/* Undoes claims that reach the store after their first undo. `RecordLeases` hands over each claim whose undo found nothing. */
+// Undoes claims that reach the store after their first undo. `RecordLeases` registers each claim whose undo found
+// nothing.
+
 import { commandTimeoutMs, Wait, wasUnsent, withinTime, type Clock } from '../../core/index.js';
 
 /** The longest interval between two TCP retransmissions on Linux. */
 const LATEST_ARRIVAL_MS = 120_000;
-const SHORTEST_INTERVAL_MS = 250;
-/** An outage must not fill the memory. */
-const MOST_CLAIMS = 10_000;
+const MIN_INTERVAL_MS = 250;
+/** Bounds memory during an outage. */
+const MAX_CLAIMS = 10_000;
 
 /** Frees the record if the claim owns it. */
 type Undo = (timeoutMs: number) => Promise<'settled' | 'refused'>;
@@ -34,7 +36,7 @@ export class LateClaims {
    * @param inFlight the claim, if the driver still waits for its response
    */
   async track(id: string, leaseMs: number, undo: Undo, inFlight?: Promise<unknown>): Promise<void> {
-    if (this.#size >= MOST_CLAIMS) return;
+    if (this.#size >= MAX_CLAIMS) return;
     const claim: LateClaim = { undo, resolved: new AbortController(), isPolled: true };
     const claims = (this.#byRecord.get(id) ?? new Set<LateClaim>()).add(claim);
     this.#byRecord.set(id, claims);
@@ -73,7 +75,7 @@ export class LateClaims {
     const startedAtMs = this.clock.monotonicMs();
     const elapsedMs = (): number => this.clock.monotonicMs() - startedAtMs;
     for (;;) {
-      const intervalMs = Math.min(Math.max(SHORTEST_INTERVAL_MS, elapsedMs() / 4), leaseMs / 3);
+      const intervalMs = Math.min(Math.max(MIN_INTERVAL_MS, elapsedMs() / 4), leaseMs / 3);
       if (elapsedMs() + intervalMs >= leaseMs || !(await this.#sleep(claim, intervalMs))) return;
       await this.#undo(claim, commandTimeoutMs(leaseMs)).catch(() => undefined); // repeated after the next interval
     }

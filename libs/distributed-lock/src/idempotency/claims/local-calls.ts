@@ -1,7 +1,9 @@
+// Tracks the unfinished idempotent calls of this process by record, for `IdempotencyService`. A waiting duplicate is
+// woken when the owner finishes, so it does not depend on a timer.
+
 import { Wait, type Clock, type WaitEnd, type WaitLimit } from '../../core/index.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
-/** The unfinished calls of this process, by record. A duplicate is woken when the owner finishes, so it needs no timer to fire. */
 export class LocalCalls {
   readonly #byRecord = new Map<string, Set<LocalCall>>();
 

@@ -1,3 +1,6 @@
+// The lease on a claimed record: renews it while the work runs, and reports the outcome to the store. `Claiming`
+// creates an `OwnedRecord` for each granted claim, and `IdempotencyService` has one `RecordLeases`.
+
 import {
   commandTimeoutMs,
   LeaseMonitor,
@@ -32,26 +35,27 @@ export interface RunOnceCall<T = unknown> {
   readonly encryption: ResultEncryption | undefined;
   readonly clock: Clock;
   readonly leases: RecordLeases;
-  /** How many calls of this service wait for work that others do. */
-  readonly crowd: { waiting: number };
+  /** How many calls of this service are waiting for a concurrent attempt. */
+  readonly duplicates: { waiting: number };
   readonly local: LocalCall;
   readonly lifecycle: Lifecycle;
   /** Aborts when a shutdown stops waiting for this call. */
   readonly graceOver: AbortSignal;
   readonly fences: Partial<Pick<Fences, 'outerTransaction'>> | undefined;
-  readonly tell: (happening: IdempotencyHappening) => void;
+  readonly emit: (details: IdempotencyHappening) => void;
 }
 
 /**
  * A record that this call has claimed. The work gets it as its `Attempt`.
  *
- * The record has a lease, as a lock has. The code of locks renews it, and knows when it ends. From then on another attempt may run.
+ * The record has a lease, like a lock. A `LeaseMonitor` renews it and detects its loss, after which another attempt may
+ * run.
  */
 export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwner {
   /** Set when the transaction of the work has begun. */
   manager: unknown;
   readonly #lease: LeaseMonitor;
-  /** Made when somebody asks for the signal, which is rare. */
+  /** Created when `signal` is first read, which is rare. */
   #lost: AbortController | undefined;
 
   /** @param sentAt when the claim was sent: the lease counts from then on */
@@ -86,7 +90,7 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
     if (this.#lossReason) throw this.lossError();
   }
 
-  /** @param result what the work returned or threw all the same */
+  /** @param result what the work returned or threw despite the loss */
   lossError(result: { readonly value?: unknown; readonly cause?: unknown } = {}): IdempotencyLeaseLostError {
     return leaseLost(this.call, this.attempt, { ...result, reason: this.#lossReason ?? 'taken-over' });
   }
@@ -95,18 +99,18 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
     this.#lease.lose(reason);
   }
 
-  /** Gives the record up, and tells the store how the work ended. */
+  /** Stops the renewals, and sends the outcome of the work to the store. */
   end(ending: RecordEnding): Promise<SettleOutcome> {
     this.stop();
     return this.call.leases.endRecord(this.call, this.ownerId, ending);
   }
 
-  /** Ends renewals and timers, and tells the store nothing. Twice is harmless. */
+  /** Stops renewals and timers, and sends nothing to the store. Safe to call twice. */
   stop(): void {
     this.#lease.release();
   }
 
-  /** The lease ends when it would have ended without another renewal. */
+  /** Stops only the renewals. The lease stays valid until its current deadline. */
   stopRenewing(): void {
     this.#lease.stopRenewing();
   }
@@ -117,19 +121,20 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
 
   stateChanged(state: LeaseState): void {
     if (state.kind !== 'lease-lost') return;
-    this.call.tell({ type: 'lease-lost', attempt: this.attempt, reason: state.reason });
+    this.call.emit({ type: 'lease-lost', attempt: this.attempt, reason: state.reason });
     this.#lost?.abort(this.lossError());
   }
 
   renewalUnanswered(cause: unknown): void {
-    this.call.tell({ type: 'store-unanswered', step: 'renew', cause });
+    this.call.emit({ type: 'store-unanswered', step: 'renew', cause });
   }
 
   /**
-   * Undefined while the record is certainly ours.
+   * Undefined while this attempt certainly owns the record.
    *
-   * It reads the clocks: while the event loop is blocked or the process is stopped, no timer fires. When a machine wakes up, only the wall
-   * clock may say that the lease is over. Then the record counts as lost until the store has confirmed it.
+   * It reads the clocks, because no timer fires while the event loop is blocked or the process is stopped. After the
+   * machine was suspended, only the wall clock may show that the lease has expired. The record then counts as lost
+   * until the store has confirmed it.
    */
   get #lossReason(): LossReason | undefined {
     const state = this.#lease.check();
@@ -138,28 +143,31 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
   }
 }
 
-/** `'unanswered'`: nobody knows whether the store has written the ending down. It is asked again in the background. */
+/** `'unanswered'`: it is unknown whether the store has saved the ending. The command is retried in the background. */
 export type SettleOutcome = 'settled' | 'refused' | 'unanswered';
 
-/** No caller waits longer for the store to write down how its call ended. */
+/** The longest that a caller waits for the store to save the ending of its call. */
 const TIMEOUT_MS = 2_000;
-/** A server that restarts, or fails over, is back by then. */
+/** A restart or failover of a server is assumed to take less than this. */
 const LONGEST_OUTAGE_MS = 10 * 60_000;
-/** An outage must not fill the memory. From this many records on, a lost claim is only remembered until its lease ends. */
-const MOST_IN_MEMORY = 1_000;
+/**
+ * Bounds memory during an outage. Beyond this many pending endings, freeing a record is retried for one lease only.
+ */
+const MAX_PENDING_ENDINGS = 1_000;
 const CLOSE_MS = 1_000;
 
 /**
- * The leases of all records that this process owns. It renews them, and tells the store how the work ended, until the store has answered.
+ * The leases of all records that this process owns. It renews them, and retries each ending until the store responds.
  *
- * The code of locks does both. It calls a record by the words for a lock: `key` is the id of the record, and a release is its ending.
+ * It reuses `Renewals` and `Releases`, which use the terms of locks: `key` is the id of the record, and a release is
+ * its ending.
  */
 export class RecordLeases {
   renewals: Renewals;
   readonly claimQueue: ClaimQueue;
   readonly #lateClaims: LateClaims;
-  /** Endings that the store has not answered yet. */
-  readonly #untold: Releases<RecordRelease, 'settled' | 'refused'>;
+  /** Endings that the store has not confirmed yet. */
+  readonly #pendingEndings: Releases<RecordRelease, 'settled' | 'refused'>;
   readonly #store;
 
   constructor(
@@ -178,15 +186,15 @@ export class RecordLeases {
     this.renewals = new Renewals(this.#store, clock);
     this.claimQueue = new ClaimQueue(clock, store.claimsAtOnce);
     this.#lateClaims = new LateClaims(clock);
-    this.#untold = new Releases(clock);
+    this.#pendingEndings = new Releases(clock);
   }
 
   /**
-   * Tells the store how the work ended. If there is no answer within two seconds, the caller goes on, and the store is asked again in the
-   * background. Without the ending, others would think that the work has crashed.
+   * Sends the ending to the store. Without a response within two seconds, the caller continues, and the command is
+   * retried in the background. Without the ending, other calls would treat the attempt as crashed.
    */
   async endRecord(
-    { identity, options: { leaseMs }, tell }: RunOnceCall,
+    { identity, options: { leaseMs }, emit }: RunOnceCall,
     ownerId: string,
     ending: RecordEnding,
   ): Promise<SettleOutcome> {
@@ -194,31 +202,33 @@ export class RecordLeases {
     const untilMs = this.clock.monotonicMs() + TIMEOUT_MS;
     const timeoutMs = Math.min(commandTimeoutMs(leaseMs), TIMEOUT_MS);
     try {
-      const answer = await withinTime(this.clock, timeoutMs, () => this.#store.release(release, timeoutMs));
-      return answer === 'settled' ? 'settled' : 'refused';
+      const response = await withinTime(this.clock, timeoutMs, () => this.#store.release(release, timeoutMs));
+      return response === 'settled' ? 'settled' : 'refused';
     } catch (cause) {
-      tell({ type: 'store-unanswered', step: 'settle', cause });
+      emit({ type: 'store-unanswered', step: 'settle', cause });
     }
-    const answered = this.#tellUntilAnswered(release, leaseMs);
+    const retried = this.#sendUntilConfirmed(release, leaseMs);
     const leftMs = Math.max(0, untilMs - this.clock.monotonicMs());
-    const answer = await withinTime(this.clock, leftMs, () => answered).catch(() => 'unanswered' as const);
-    // The first message may have arrived. Then the second one is refused, unless the record is done: only that remembers its owner.
-    return answer === 'refused' && ending.kind !== 'done' ? 'unanswered' : answer;
+    const response = await withinTime(this.clock, leftMs, () => retried).catch(() => 'unanswered' as const);
+    // The first command may have succeeded. The retry is then rejected, unless the ending is `done`: only a done record
+    // remembers its owner.
+    return response === 'refused' && ending.kind !== 'done' ? 'unanswered' : response;
   }
 
   /**
-   * Gives up a record whose claim got no answer. The store may have granted it, and then everybody would wait for work that never began.
+   * Releases a record whose claim got no response. The store may have granted it, and retries would then wait for work
+   * that never started.
    *
    * @param underWay the claim, if it may still arrive
    */
-  async giveBack(
+  async undoClaim(
     { identity, options: { leaseMs } }: RunOnceCall,
     ownerId: string,
     ending: RecordEnding,
     underWay?: Promise<unknown>,
   ): Promise<void> {
     const release = { key: identity.id, ownerId, ending };
-    if ((await this.#tellUntilAnswered(release, leaseMs, underWay)) === 'settled') return;
+    if ((await this.#sendUntilConfirmed(release, leaseMs, underWay)) === 'settled') return;
     const undo = (timeoutMs: number): Promise<'settled' | 'refused'> =>
       this.#store.release(release, timeoutMs);
     await runOutside(() => this.#lateClaims.track(release.key, leaseMs, undo, underWay));
@@ -230,13 +240,15 @@ export class RecordLeases {
   }
 
   /**
-   * Resolves when the store knows how earlier calls of this process ended. A claim before that could run the work again.
+   * Resolves when the store has confirmed the pending endings of this process for the record. A claim before that could
+   * run the work again.
    *
-   * Undefined when the store knows everything. Rejects when it does not answer within two seconds.
+   * Undefined if none is pending. Rejects if the store does not respond within two seconds.
    */
   earlierEndings(id: string): Promise<unknown> | undefined {
-    const told = this.#untold.served(this.#store, id) ?? this.#lateClaims.undoNow(id, TIMEOUT_MS);
-    return told && withinTime(this.clock, TIMEOUT_MS, () => told);
+    const confirmed =
+      this.#pendingEndings.served(this.#store, id) ?? this.#lateClaims.undoNow(id, TIMEOUT_MS);
+    return confirmed && withinTime(this.clock, TIMEOUT_MS, () => confirmed);
   }
 
   /** Work that outlasts the grace period keeps its record until the lease expires, so that no retry starts while the process exits. */
@@ -248,22 +260,23 @@ export class RecordLeases {
   /** Gives up endings that the store has not confirmed within a second. */
   close(): Promise<void> {
     this.#lateClaims.close();
-    return this.#untold.close(CLOSE_MS);
+    return this.#pendingEndings.close(CLOSE_MS);
   }
 
-  #tellUntilAnswered(
+  #sendUntilConfirmed(
     release: RecordRelease,
     leaseMs: number,
     underWay?: Promise<unknown>,
   ): Promise<'settled' | 'refused'> {
-    // When an outage is long, the first claims were on their way as it began. Later ones hardly reached the store.
-    const matters = release.ending.kind !== 'freed' || this.#untold.size < MOST_IN_MEMORY;
+    // In a long outage, the first claims were in flight when it began. Later ones are unlikely to have reached the
+    // store.
+    const matters = release.ending.kind !== 'freed' || this.#pendingEndings.size < MAX_PENDING_ENDINGS;
     const forMs = matters ? Math.max(leaseMs, LONGEST_OUTAGE_MS) : leaseMs;
-    // Outside the context of the request, which would otherwise stay in memory for as long.
+    // Runs outside the request's async context, which would otherwise stay in memory during the retries.
     return runOutside(
       () =>
         new Promise((onAnswer) =>
-          this.#untold.giveBack(this.#store, release, leaseMs, { forMs, onAnswer, underWay }),
+          this.#pendingEndings.giveBack(this.#store, release, leaseMs, { forMs, onAnswer, underWay }),
         ),
     );
   }

@@ -1,4 +1,6 @@
-// Names of 0.1 that programs may still use. Those that need TypeORM are in typeorm/deprecated.ts.
+// Deprecated names of version 0.1, which the main entry point and `LockContext` still offer. Those that need TypeORM
+// are in typeorm/compatibility/.
+
 import {
   Body,
   contextChain,

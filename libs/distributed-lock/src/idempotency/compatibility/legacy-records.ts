@@ -1,3 +1,7 @@
+// Finds and compares the records that versions 0.1 and 0.2 stored, for `IdempotencyService` and record-matching.ts. The
+// Nest layer has a file of the same name, which computes the keys and fingerprints that those versions gave a decorated
+// call.
+
 import { commandTimeoutMs } from '../../core/index.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
 import { claimUnconfirmed } from '../records/idempotency-errors.js';
@@ -10,13 +14,8 @@ import {
   type RecordIdentity,
 } from '../records/record-identity.js';
 
-/*
- * Finds and compares the records that versions 0.1 and 0.2 stored, for `IdempotencyService` and record-matching.ts. The Nest layer has a
- * file of the same name, which computes the keys and fingerprints that those versions gave a decorated call.
- */
-
 /**
- * Directs the call to the record of a released version, if that had another id for it and the current id has no record.
+ * Redirects the call to the record id that a released version used for it, unless the current id has a record.
  *
  * @throws {StoreUnavailableError}
  */
@@ -31,7 +30,8 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
     throw claimUnconfirmed(call, cause);
   };
   const records = await call.leases.claimQueue.run(current.id, timeoutMs, readAll, { signals: [], recover });
-  // A failed attempt keeps its record, so that the retry sends the same key to other services. But not where providers shared the record.
+  // The record of a failed attempt is reused, so that the retry forwards the same key to other services. The exception
+  // is a record with another label, which several providers may have shared.
   for (const [i, identity] of identities.entries()) {
     const record = records[i];
     if (!record || (identity.label !== current.label && record.state === 'absent')) continue;
@@ -50,7 +50,8 @@ function withSharedRecord<T>(
   identity: RecordIdentity,
   record: StoredRecord,
 ): RunOnceCall<T> | undefined {
-  // After a failed attempt, the first call to come takes the record for itself, and so keeps the key for other services.
+  // After a failed attempt, the first call marks the record as its own, and so keeps the key that is forwarded to other
+  // services.
   const mark = fingerprintOfRequest(call.identity.id);
   const isOwn = record.fingerprint === mark;
   if (!isOwn && record.fingerprint !== NO_FINGERPRINT) return undefined;

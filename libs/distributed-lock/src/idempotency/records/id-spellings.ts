@@ -1,3 +1,7 @@
+// Lists the spellings of a request that have the same key, such as `42` and `'42'` for an id.
+// nest/requests/equivalent-calls.ts computes their fingerprints, so that such a retry is not rejected as another
+// request.
+
 import { exactKey, keyPartText, spellingsOf, type KeyInput } from '../../core/index.js';
 
 type Path = readonly string[];

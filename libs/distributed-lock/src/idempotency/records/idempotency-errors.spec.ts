@@ -14,7 +14,7 @@ import {
   IdempotencyResultOmittedError,
 } from './idempotency-errors.js';
 
-/** Code, status and outcome are a contract: a row that changes breaks somebody's client. */
+/** Code, status and outcome are a contract: a row that changes breaks clients. */
 const CONTRACT: [LockErrorCode, number, Outcome, (details: LockErrorDetails) => unknown][] = [
   [
     'IDEMPOTENCY_IN_PROGRESS',

@@ -1,3 +1,6 @@
+// The error classes of idempotent calls, and the functions that create them. `IdempotencyService` and the attempts
+// throw them.
+
 import {
   LockError,
   retryBusyAfterMs,
@@ -46,7 +49,7 @@ abstract class IdempotencyError<Code extends IdempotencyErrorCode> extends LockE
  * result.
  *
  * @example
- * if (error instanceof IdempotencyInProgressError) console.log(`Ask again in ${error.retryAfterMs} ms.`);
+ * if (error instanceof IdempotencyInProgressError) console.log(`Retry in ${error.retryAfterMs} ms.`);
  */
 export class IdempotencyInProgressError extends IdempotencyError<'IDEMPOTENCY_IN_PROGRESS'> {
   /** When to send the call again, in milliseconds. */
@@ -129,7 +132,8 @@ export class IdempotencyLeaseLostError extends IdempotencyError<'IDEMPOTENCY_LEA
 }
 
 /**
- * An earlier call did the work, and its result could not be kept. This one did nothing. Read the result where the earlier one left it.
+ * An earlier call did the work, but its result could not be stored. This call did nothing. Read the result from where
+ * the work saved it.
  *
  * @example
  * if (hasCode(error, 'IDEMPOTENCY_RESULT_OMITTED')) console.log(await invoices.findOneBy({ id: '42' }));
@@ -140,22 +144,22 @@ export class IdempotencyResultOmittedError extends IdempotencyError<'IDEMPOTENCY
   }
 }
 
-/** What the functions below have to know of a call. */
+/** The part of a call that the functions below need. */
 interface FailedCall {
   readonly identity: { readonly key: string };
   readonly options: { readonly leaseMs: number };
   readonly store: { readonly kind: string };
-  readonly tell: (happening: IdempotencyHappening) => void;
+  readonly emit: (details: IdempotencyHappening) => void;
 }
 
-/** @param remainingMs when the lease of the other call ends; null when the store cannot tell */
+/** @param remainingMs the time left on the lease of the other call; null if the store does not report it */
 export function inProgress(
   call: FailedCall,
   waitedMs: number,
   remainingMs: number | null,
 ): IdempotencyInProgressError {
   const retryAfterMs = retryBusyAfterMs(remainingMs, call.options.leaseMs);
-  call.tell({ type: 'in-progress', waitedMs, retryAfterMs });
+  call.emit({ type: 'in-progress', waitedMs, retryAfterMs });
   return new IdempotencyInProgressError(
     `The same call for "${call.identity.key}" is in progress, and did not end within the ${Math.round(waitedMs)} ms that this one waited. ` +
       'This one did nothing. Retry to get the result. If the method has called itself, give the inner call a key of its own.',
@@ -164,7 +168,7 @@ export function inProgress(
 }
 
 export function keyReused(call: FailedCall): IdempotencyKeyReusedError {
-  call.tell({ type: 'key-reused' });
+  call.emit({ type: 'key-reused' });
   return new IdempotencyKeyReusedError(
     `"${call.identity.key}" was used before for another request. This one did nothing. Give it a key of its own.`,
     subjectOf(call),
@@ -172,7 +176,7 @@ export function keyReused(call: FailedCall): IdempotencyKeyReusedError {
 }
 
 export function outcomeUnknown(call: FailedCall): IdempotencyOutcomeUnknownError {
-  call.tell({ type: 'outcome-unknown' });
+  call.emit({ type: 'outcome-unknown' });
   return new IdempotencyOutcomeUnknownError(
     `An earlier attempt at "${call.identity.key}" did not end, and may not be repeated until its outcome is known. This call did nothing. ` +
       'Find out what that attempt did. Then call resolve() with its result, or forget() to run it again.',
@@ -200,7 +204,7 @@ export function resultOmitted(call: FailedCall, cause: unknown): IdempotencyResu
   );
 }
 
-/** The store did not answer the claim, so the work did not begin. */
+/** The store did not respond to the claim, so the work did not start. */
 export function claimUnconfirmed(call: FailedCall, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
     `The idempotency store did not respond, so it is unknown whether "${call.identity.key}" was done before. ` +
@@ -209,7 +213,7 @@ export function claimUnconfirmed(call: FailedCall, cause: unknown): StoreUnavail
   );
 }
 
-/** The COMMIT got no answer, and the record cannot be read either. */
+/** The COMMIT got no response, and the record cannot be read either. */
 export function commitUnconfirmed(call: FailedCall, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
     `The database did not confirm whether the transaction of "${call.identity.key}" was committed. Either everything is written or nothing. ` +

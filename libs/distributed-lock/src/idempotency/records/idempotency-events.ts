@@ -1,9 +1,11 @@
+// The event types of idempotent calls, and the listeners that `IdempotencyService` emits them to.
+
 import { emitSafely, type LockSubject, type LossReason } from '../../core/index.js';
 
-/** Something that has happened to an idempotent call. Label metrics with `label`, never with `key`. */
+/** An event of an idempotent call. Label metrics with `label`, never with `key`. */
 export type IdempotencyEvent = { readonly key: string; readonly label: string } & IdempotencyHappening;
 
-/** What has happened, without the key. All times are durations in milliseconds. */
+/** The fields of an event, without its key and label. All times are durations in milliseconds. */
 export type IdempotencyHappening =
   | {
       readonly type: 'claimed';
@@ -13,7 +15,7 @@ export type IdempotencyHappening =
       /** The lost attempt had other data, e.g. because the sender of a webhook has changed it since. */
       readonly changedRequest?: true;
     }
-  /** A repetition got the stored answer. */
+  /** A retry got the stored result. */
   | { readonly type: 'replayed'; readonly waitedMs: number }
   | { readonly type: 'in-progress'; readonly waitedMs: number; readonly retryAfterMs: number | null }
   | { readonly type: 'key-reused' }
@@ -26,9 +28,11 @@ export type IdempotencyHappening =
       readonly cause: unknown;
     }
   | { readonly type: 'lease-lost'; readonly attempt: number; readonly reason: LossReason }
-  /** The work was done, and its result cannot be kept. Repetitions get `IDEMPOTENCY_RESULT_OMITTED`. */
+  /** The work was done, but its result cannot be stored. Retries get `IDEMPOTENCY_RESULT_OMITTED`. */
   | { readonly type: 'result-omitted'; readonly cause: unknown }
-  /** An error that `finalErrors` keeps contains an instance of this class, which will come back as a plain object. */
+  /**
+   * An error that `finalErrors` stores contains an instance of this class, which will be replayed as a plain object.
+   */
   | { readonly type: 'class-not-registered'; readonly className: string }
   | {
       readonly type: 'store-unanswered';
@@ -40,13 +44,13 @@ export type IdempotencyHappening =
    * `key` and `label` are `idempotency-store`.
    */
   | { readonly type: 'records-lost'; readonly intactAgoMs: number }
-  /** Somebody has called `resolve()` or `forget()`, and the record was changed. */
+  /** A call of `resolve()` or `forget()` has changed the record. */
   | { readonly type: 'repaired'; readonly by: 'resolve' | 'forget' }
   /** Expired records were deleted. `key` and `label` are `idempotency-purge`. */
   | { readonly type: 'purged'; readonly records: number }
   | { readonly type: 'purge-failed'; readonly cause: unknown };
 
-/** Gets each event of the idempotent calls. Errors that it throws are ignored. */
+/** Receives each event of the idempotent calls. Errors that it throws are ignored. */
 export type IdempotencyListener = (event: IdempotencyEvent) => void;
 
 type Prefixed<H> = H extends { readonly type: infer Type extends string }
@@ -80,9 +84,9 @@ export class IdempotencyListeners {
     return () => void this.#listeners.delete(listener);
   }
 
-  tell({ key, label }: Pick<IdempotencyEvent, 'key' | 'label'>, happening: IdempotencyHappening): void {
+  emit({ key, label }: Pick<IdempotencyEvent, 'key' | 'label'>, details: IdempotencyHappening): void {
     if (this.#listeners.size === 0) return;
-    const event = { key, label, ...happening };
+    const event = { key, label, ...details };
     for (const listener of [...this.#listeners]) emitSafely(listener, event);
   }
 }

@@ -1,3 +1,6 @@
+// The options of idempotent calls, with their defaults and validation. `IdempotencyService` resolves them for each
+// call.
+
 import { convertOptions, type OptionRules, LockConfigInvalidError, numberRules } from '../../core/index.js';
 import type { ResultClasses } from '../serialization/typed-json.js';
 import type { IdempotencyStore, IsolationLevel } from './idempotency-store.js';
@@ -56,7 +59,8 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    * - `'rerun'` (default): run again. This is safe if you forward the idempotency key to every service that
    *   the work calls.
    * - `'reject'`: throw `IDEMPOTENCY_OUTCOME_UNKNOWN` until you call `resolve()` or `forget()`.
-   * - A function that determines the outcome.
+   * - A function that finds out what that attempt did, and returns `'rerun'`, `'reject'` or
+   *   `{ completed: result }`.
    */
   readonly onCrash?: 'rerun' | 'reject' | CrashHook<T>;
   /**
@@ -100,7 +104,7 @@ export interface IdempotencyDefaults {
   readonly leaseMs?: number;
   /** How long the result is replayed after the work ends. Default 24 hours. */
   readonly retentionMs?: number;
-  /** How long a record with an unknown outcome is kept. Default 30 days. */
+  /** How long a record with an unknown outcome is retained. Default 30 days. */
   readonly unknownRetentionMs?: number;
   /**
    * How long to wait for a concurrent call with the same key, or for an unavailable store. Default 10 000. A
@@ -133,11 +137,11 @@ export interface TransactionalOptions {
  * Finds out what an attempt did before it crashed. The `idempotencyKey` is that of the crashed attempt.
  *
  * @example
- * const askBank: CrashHook<string> = async ({ idempotencyKey }) => {
+ * const findPayment: CrashHook<string> = async ({ idempotencyKey }) => {
  *   const receipt = await bank.find(idempotencyKey);
  *   return receipt ? { completed: receipt } : 'rerun';
  * };
- * await idempotency.runOnce('payout:42', { onCrash: askBank }, ({ idempotencyKey }) => bank.pay({ id: '42', idempotencyKey }));
+ * await idempotency.runOnce('payout:42', { onCrash: findPayment }, ({ idempotencyKey }) => bank.pay({ id: '42', idempotencyKey }));
  */
 export type CrashHook<T> = (attempt: Attempt) => CrashVerdict<T> | Promise<CrashVerdict<T>>;
 
@@ -158,7 +162,7 @@ export type CrashVerdict<T> = 'rerun' | 'reject' | { readonly completed: T };
 export interface FinalErrors {
   /** What to store of an error. Undefined if it is not final: a retry then runs the work again. */
   describe(error: unknown): unknown;
-  /** Makes the error to throw of what `describe` has returned. */
+  /** Creates the error to throw from the value that `describe` returned. */
   revive(description: unknown): unknown;
 }
 
@@ -181,7 +185,7 @@ export interface ResultEncryption {
 /** All options of one call, checked and with defaults. */
 export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
   readonly fingerprint: string;
-  /** Before it was hashed. */
+  /** The option `fingerprint` before it was hashed. */
   readonly givenFingerprint: string;
   readonly comparesAllVersions?: boolean | undefined;
   readonly equivalentFingerprints: (() => Iterable<string | undefined>) | undefined;
@@ -192,7 +196,7 @@ export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
   readonly transactional: TransactionalOptions | undefined;
   readonly signal: AbortSignal | undefined;
   readonly pairedLock: PairedLock | undefined;
-  /** How long the store keeps a record without a result after its lease has ended. */
+  /** How long the store retains a record without a result after its lease has expired. */
   readonly keepMs: number;
   /** The option `around`, or a function that only calls the work. */
   runAround(work: () => Promise<T>): Promise<T>;
@@ -232,7 +236,7 @@ export function readCallOptions<T>(options: RunOnceOptions<T>): RunOnceOptions<T
 }
 
 /**
- * Fills in defaults, and refuses what makes no sense.
+ * Applies the defaults, and rejects invalid values.
  *
  * @throws {LockConfigInvalidError} names the option and what it takes
  */
@@ -255,7 +259,7 @@ export function resolveOptions<T>(
   const { fingerprint = NO_FINGERPRINT, onCrash = 'rerun' } = options;
   requireCrashRule(onCrash);
   const keepMs = Math.max(retentionMs, unknownRetentionMs);
-  // Written out: objects that are spread together are slow to make and to read, and this runs for every call.
+  // No spread: objects that are built by spreading are slow to create and to read, and this runs for every call.
   return {
     leaseMs,
     retentionMs,

@@ -64,7 +64,9 @@ const uncounted: RecordState = { kind: 'absent', attempts: 1, fence: 1_000 };
 const firstOf = (fingerprint: string): object => ({ ...begun, fingerprint, fence: 5_000, attempt: 1 });
 const thirdOf = (fingerprint: string): object => ({ ...begun, fingerprint, fence: 5_000, attempt: 3 });
 
-/** What each step makes of each state. What is not named here is refused: the state stays as it is. */
+/**
+ * The state after each step, for each state. Steps that are not listed are rejected, and leave the state unchanged.
+ */
 const TABLE: Record<keyof typeof states, Partial<Record<keyof typeof steps, object>>> = {
   absent: {
     claim: firstOf('1:a'),
@@ -125,7 +127,7 @@ const TABLE: Record<keyof typeof states, Partial<Record<keyof typeof steps, obje
   abandoned: { expired: ABSENT, forget: ABSENT, resolve: doneBy(null) },
 };
 
-describe('the life of a record', () => {
+describe('the state machine of a record', () => {
   const rows = Object.entries(states).flatMap(([from, state]) =>
     Object.entries(steps).map(([name, step]) => ({ from, state, name, step })),
   );

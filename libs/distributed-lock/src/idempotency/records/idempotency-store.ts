@@ -1,3 +1,6 @@
+// The interface between `IdempotencyService` and every idempotency store, and a reference model of a record's states.
+// To write a store, implement `IdempotencyStore`, and see "Adding a store" in CONTRIBUTING.md.
+
 /**
  * The interface of an idempotency store. The core handles waiting, renewals, serialization and events.
  *
@@ -24,7 +27,9 @@ export interface IdempotencyStore {
   readonly minLeaseMs: number;
   /** True if the store expires records itself and needs no `purge`. */
   readonly purgesItself?: true;
-  /** How many claims it takes at a time. The others wait, and their timeout starts when they are sent. Absent: no limit. */
+  /**
+   * The maximum of concurrent claims. The others wait, and their timeout starts when they are sent. Absent: no limit.
+   */
   readonly claimsAtOnce?: number | undefined;
   /** Absent where records are not in the database that the work writes to. */
   readonly transactions?: RecordTransactions;
@@ -62,7 +67,7 @@ export interface IdempotencyStore {
    * them itself.
    */
   purge(limit: number, timeoutMs: number): Promise<number>;
-  /** Closes only what the store itself opened. Twice is harmless. */
+  /** Closes only what the store itself opened. Safe to call twice. */
   close(): Promise<void>;
 }
 
@@ -70,12 +75,12 @@ export interface IdempotencyStore {
 export interface RecordClaim {
   /** 43 characters of base64url: a digest of namespace, tenant, operation, caller and key. */
   readonly id: string;
-  /** 128 random bits in hex, new for every claim. Only who knows it may renew and settle the record. */
+  /** 128 random bits in hex, new for every claim. It is required to renew or settle the record. */
   readonly ownerId: string;
   /** Digest of what the caller sent. See {@link sameRequest}. */
   readonly fingerprint: string;
   readonly leaseMs: number;
-  /** How long a record with an unknown outcome is kept after its lease expires. */
+  /** How long a record with an unknown outcome is retained after its lease expires. */
   readonly keepMs: number;
   /** False: a lapsed record is not taken over. It becomes abandoned. */
   readonly takeOver: boolean;
@@ -88,14 +93,14 @@ export interface RecordClaim {
 /** A store's response to a claim. Only with `claimed` may the caller do the work. */
 export type ClaimAnswer =
   | Claimed
-  /** Somebody else is at work. `retryAfterMs` is when that lease ends if it is not renewed; null when the store cannot tell. */
+  /** Another attempt is running. `retryAfterMs` is when its lease expires without a renewal; null if unknown. */
   | { readonly kind: 'running'; readonly retryAfterMs: number | null }
   | { readonly kind: 'done'; readonly result: StoredResult }
   | { readonly kind: 'abandoned' }
   /** The record is running or done, with another fingerprint. */
   | { readonly kind: 'mismatch' };
 
-/** The store's yes: the caller owns the record. */
+/** The store's response when the caller has become the owner of the record. */
 export interface Claimed {
   readonly kind: 'claimed';
   /** A safe integer, larger than that of every earlier owner of the record. */
@@ -123,25 +128,27 @@ export interface RecordRenewal {
 export type RecordEnding =
   | { readonly kind: 'done'; readonly result: StoredResult; readonly keepMs: number }
   /**
-   * It failed, or did not begin. The next call begins anew, whatever it sends. Only the number of attempts is remembered.
+   * The work failed, or did not start. The next call starts afresh, with any payload. Only the number of attempts is
+   * retained.
    *
-   * If the attempt before this one has crashed, the record is lapsed again, because still nobody knows what that one did.
+   * If the previous attempt crashed, the record becomes lapsed again, because the outcome of that attempt is still
+   * unknown.
    */
   | { readonly kind: 'freed'; readonly countsAttempt: boolean; readonly keepMs: number }
-  /** Nobody knows. The next call decides as after a crash, and need not wait for the lease. */
+  /** The outcome is unknown. The next call acts as after a crash, but need not wait for the lease. */
   | { readonly kind: 'lapsed'; readonly countsAttempt: boolean }
-  /** Nobody knows, and an operator has to decide. */
+  /** The outcome is unknown, and an operator must resolve it. */
   | { readonly kind: 'abandoned'; readonly keepMs: number };
 
-/** Replaces the result of a record that its owner has completed. The record is kept for as long as before. */
+/** Replaces the result of a record that its owner has completed. The record's expiry does not change. */
 export interface FinalAnswer {
   readonly kind: 'answered';
   readonly result: StoredResult;
 }
 
-/** The result of the work, as it is kept for later callers. */
+/** The result of the work, as it is stored for retries. */
 export interface StoredResult {
-  /** `omitted`: the work was done, but what it returned could not be kept. */
+  /** `omitted`: the work was done, but its result could not be stored. */
   readonly outcome: 'value' | 'error' | 'omitted';
   /** The format of `body`, with its version. */
   readonly codec: string;
@@ -149,7 +156,7 @@ export interface StoredResult {
   readonly body: string;
 }
 
-/** A record as it is at this moment. */
+/** The current state of a record. */
 export interface StoredRecord {
   /**
    * - `absent`: the next call does the work. Earlier attempts may have failed, and are counted.
@@ -186,7 +193,7 @@ export interface RecordTransactions {
    * Runs `work` in a transaction. Its last statement settles the record with the ending that `work` resolves
    * to.
    *
-   * `work` gets what writes into the transaction. `'refused'`: another owner has taken over, and the
+   * `work` receives the transaction's manager. `'refused'`: another owner has taken over, and the
    * transaction was rolled back.
    */
   settleWithin(
@@ -205,13 +212,13 @@ export interface RecordTransactions {
 /** The isolation level of a transaction, as SQL names it. */
 export type IsolationLevel = 'READ UNCOMMITTED' | 'READ COMMITTED' | 'REPEATABLE READ' | 'SERIALIZABLE';
 
-/** Who has both may settle the record. */
+/** The two values that are required to settle a record. */
 export interface RecordOwner {
   readonly id: string;
   readonly ownerId: string;
 }
 
-/** A record as its owner hands it over to the transaction that completes it. */
+/** A claimed record, as its owner passes it to the transaction that completes it. */
 export interface OwnedClaim extends RecordOwner {
   /** For this long no other owner can take the record, even if it is not renewed. */
   readonly remainingMs: number;
@@ -220,13 +227,13 @@ export interface OwnedClaim extends RecordOwner {
 }
 
 /*
- * The life of a record, as a model. Stores do the same in their own language, and the conformance suite compares each of their steps with
- * `nextRecordState()`.
+ * The state machine of a record, as a reference model. Each store implements the same transitions, and the conformance
+ * suite compares each of its steps with `nextRecordState()`.
  */
 
-/** A record that somebody has claimed. */
+/** A record that has been claimed. */
 interface ClaimedRecord {
-  /** Null when its owner has given it up. */
+  /** Null after its owner has released it. */
   readonly ownerId: string | null;
   readonly fence: number;
   readonly attempt: number;
@@ -263,7 +270,7 @@ type Step<Type extends RecordStep['type']> = Extract<RecordStep, { readonly type
 
 export const ABSENT: RecordState = { kind: 'absent', attempts: 0, fence: 0 };
 
-/** What a step makes of a record. A step that is refused returns the same object that it was given. */
+/** Returns the state after `step`. For a rejected step, it returns the same object that it was given. */
 export function nextRecordState(state: RecordState, step: RecordStep): RecordState {
   switch (step.type) {
     case 'claim':
@@ -297,7 +304,7 @@ export function sameRequest(one: string, other: string): boolean {
   return one === other || one.slice(0, 2) !== other.slice(0, 2);
 }
 
-/** What a claim found, as stores write it down. Only the owner itself reads it. Earlier versions know only 0 and 1. */
+/** What a claim found, as stores encode it. Only the owner itself reads it. Earlier versions know only 0 and 1. */
 const FRESH = 0;
 const TAKEN_OVER = 1;
 const TAKEN_OVER_CHANGED = 2;
@@ -320,7 +327,8 @@ function afterClaim(state: RecordState, step: Step<'claim'>): RecordState {
   if (state.kind !== 'lapsed') return state;
   if (!step.takeOver || state.attempt >= step.maxAttempts)
     return { ...state, kind: 'abandoned', ownerId: null };
-  // Another fingerprint is no reason to refuse. A webhook that is sent again may have changed, and its work would never be done.
+  // Another fingerprint does not prevent a takeover. A redelivered webhook may have changed, and its work would never
+  // be done.
   const origin = sameRequest(state.fingerprint, step.fingerprint) ? TAKEN_OVER : TAKEN_OVER_CHANGED;
   return runningAfter(state.attempt, state.fence, origin, step);
 }
@@ -342,7 +350,7 @@ function afterStepOfOwner(
       return { ...state, kind: 'done', result: step.result };
     case 'free':
     case 'lapse':
-      // If the attempt before has crashed, still nobody knows what that one did.
+      // If the previous attempt crashed, its outcome is still unknown, so the record stays lapsed.
       if (step.type === 'free' && !state.takenOver)
         return { kind: 'absent', attempts: attemptsAfter(state, step), fence: state.fence };
       return { ...state, kind: 'lapsed', ownerId: null, attempt: attemptsAfter(state, step) };

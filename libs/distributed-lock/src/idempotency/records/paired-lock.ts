@@ -1,3 +1,6 @@
+// Saves round trips for a call that is both idempotent and locked. nest/idempotent/adjacent-lock.ts creates a
+// `PairedLock` for it, and `Claiming` and `ClaimedWork` send their commands through that.
+
 import {
   nextTurn,
   types,
@@ -17,7 +20,8 @@ export interface PendingCompletion extends RecordCompletion {
 }
 
 /**
- * The lock of an idempotent call, when both use one server. The acquisition travels with the claim, and the completion with the release.
+ * The lock of an idempotent call, when both use one server. The acquisition is sent with the claim, and the completion
+ * with the release.
  * No user code may run between the record and the lock. See docs/adr/0035-paired-operations.md.
  */
 export class PairedLock {

@@ -1,3 +1,5 @@
+// The optional interface for stores that can combine a lock command and a record command. paired-lock.ts calls it.
+
 import type { Busy, Claim, Grant, LockStore, ReleaseAnswer, ReleaseRequest } from '../../core/index.js';
 import type { ClaimAnswer, IdempotencyStore, RecordClaim, RecordEnding } from './idempotency-store.js';
 

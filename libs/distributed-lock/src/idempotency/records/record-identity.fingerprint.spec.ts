@@ -155,14 +155,14 @@ describe('a fingerprint', () => {
       { Money: { type: Money } },
       /"1" is a Money with private fields, registered without `store`/,
     ],
-  ])('is refused for an instance when %s', (_, instance, classes, message) => {
+  ])('is rejected for an instance when %s', (_, instance, classes, message) => {
     expect(() => fingerprintOf(['customer', instance], { classes })).toThrow(message);
     expect(() => fingerprintOf(['customer', instance], { classes })).toThrow(
       /fingerprint: \(job\) => job\.data/,
     );
   });
 
-  it('of a request is compared with those of requests only, so that an upgrade refuses nobody', () => {
+  it('of a request is compared with those of requests only, so that an upgrade rejects no retry', () => {
     const [one, other] = [{ amount: 1 }, { amount: 2 }];
     expect(sameRequest(fingerprintOfRequest(one), fingerprintOfRequest(one))).toBe(true);
     expect(sameRequest(fingerprintOfRequest(one), fingerprintOfRequest(other))).toBe(false);
@@ -196,7 +196,7 @@ describe('a fingerprint', () => {
       ],
     ],
     ['something too deep', [Array.from({ length: 50_001 }).reduce<unknown>((inner) => [inner], null)]],
-  ])('is refused for %s, with advice', (_, data) => {
+  ])('is rejected for %s, with advice', (_, data) => {
     let error: unknown;
     try {
       fingerprintOf(data);

@@ -30,7 +30,7 @@ describe('the identity of a call', () => {
     expect(idOf({ key: 'payout:42' })).toBe('x-SG5P6LhJaigtCWZSrji2cpcMzJCjSxvDDQHJrMvPY');
   });
 
-  it('keeps namespaces and tenants apart, and refuses to guess a tenant', () => {
+  it('keeps namespaces and tenants apart, and does not guess a tenant', () => {
     let tenant: string | undefined = 'a';
     const ofTenants = new KeySpace({ namespace: 'billing', tenant: () => tenant });
     const ofA = idOf({ key: 'k' }, ofTenants);
@@ -62,7 +62,7 @@ describe('the identity of a call', () => {
     );
   });
 
-  it('refuses a key that is none', () => {
+  it('rejects an invalid key', () => {
     for (const key of ['', undefined, 'x'.repeat(1_025), '\ud800']) {
       let error: unknown;
       try {

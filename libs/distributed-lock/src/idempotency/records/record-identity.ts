@@ -1,3 +1,5 @@
+// Computes the record id of a call, and the fingerprint of its payload. `IdempotencyService` and `@Idempotent` call it.
+
 import {
   warnOnce,
   exactKey,
@@ -11,8 +13,6 @@ import { writeJson } from '../serialization/fold-tree.js';
 import { isUndefined, markedJson, UnstorableError, type ResultClasses } from '../serialization/typed-json.js';
 import { IdempotencyKeyInvalidError } from './idempotency-errors.js';
 
-/* Which record a call belongs to, and whether it asks for the same as the call that made the record. */
-
 /** The identity of an idempotent call. A second call with the same identity gets the result of the first. */
 export interface IdempotentCall {
   /** E.g. `'payout:42'`, `PayoutKey({ id: 42 })`, or what a client sent in a header. */
@@ -24,7 +24,7 @@ export interface IdempotentCall {
   readonly operation?: string;
   /** The only caller that may see the result, such as a user id. */
   readonly caller?: string;
-  /** The tenant that the key belongs to. Default: that of the present call. Null: none. */
+  /** The tenant that the key belongs to. Default: the current tenant. Null: none. */
   readonly tenant?: string | null;
   /** @deprecated Use `tenant: null`. */
   readonly scope?: 'global';
@@ -38,7 +38,10 @@ export interface IdempotentCall {
   readonly needsFingerprint?: boolean;
 }
 
-/** Released versions gave this call one record with others that are now separate: those of other users, or with other client keys. */
+/**
+ * In released versions, this call shared a record with calls that are now separate: those of other users, or with other
+ * client keys.
+ */
 interface FormerlyShared {
   /** The caller under which they stored it. */
   readonly caller: string | undefined;
@@ -50,9 +53,9 @@ export interface RecordIdentity {
   /** The name of the record in the store: a digest of everything in {@link IdempotentCall}. */
   readonly id: string;
   readonly key: string;
-  /** For events and metrics, and for people who look at the store. It contains no values, so it is never personal. */
+  /** For events, metrics and operators who inspect the store. It contains no values, and so no personal data. */
   readonly label: string;
-  /** What the work tells others: see `Attempt.idempotencyKey`. */
+  /** The key that the work forwards to other services: see `Attempt.idempotencyKey`. */
   readonly idempotencyKey: string;
   /** Other records in which released versions stored this call. Undefined for almost all calls. */
   readonly former?: readonly RecordIdentity[];
@@ -61,8 +64,8 @@ export interface RecordIdentity {
   readonly shared?: FormerlyShared | undefined;
 }
 
-/** Payment providers take 255 characters. The rest is for a word behind the key, such as `:mail`. */
-const LONGEST_READABLE = 200;
+/** Payment providers accept 255 characters. The rest is left for a suffix, such as `:mail`. */
+const MAX_READABLE_LENGTH = 200;
 
 const MAX_ARGUMENTS_LENGTH = 10_000_000;
 const TOO_LARGE =
@@ -70,7 +73,7 @@ const TOO_LARGE =
   'renewals. Select what identifies the call with the option fingerprint.';
 
 /**
- * @throws {LockKeyInvalidError} the key is empty or too long, or a tenant is configured and gave nothing
+ * @throws {LockKeyInvalidError} the key is empty or too long, or a tenant is configured and unknown
  */
 export function identify(call: string | IdempotentCall, keys: KeySpace): RecordIdentity {
   const given: IdempotentCall = typeof call === 'string' ? { key: call } : call;
@@ -101,12 +104,12 @@ function identityOf(
   // Quotes keep the parts apart, so 'a' and 'bc' never look like 'ab' and 'c'.
   const parts = `[${[qualified, operation ?? null, caller ?? null].map(quoted).join()}]`;
   const id = sha256(parts);
-  // The key of a client may be personal, and two clients may send the same one. Others are told the digest instead.
-  const readable = operation === undefined && caller === undefined && qualified.length <= LONGEST_READABLE;
+  // A client's key may be personal data, and two clients may send the same one. Other services get the digest instead.
+  const readable = operation === undefined && caller === undefined && qualified.length <= MAX_READABLE_LENGTH;
   return { id, key, label: operation ?? template, idempotencyKey: readable ? qualified : id };
 }
 
-/** One part at a time: JSON.stringify() is several times as fast for a text as for a list of it. */
+/** Called for each part: JSON.stringify() is several times as fast for a string as for an array of strings. */
 function quoted(part: string | null): string {
   return JSON.stringify(part);
 }
@@ -133,7 +136,7 @@ const OURS = /^[12]:[\w-]{43}$/;
  * const fingerprint = fingerprintOf({ amount: 100, currency: 'EUR' });
  * await idempotency.runOnce('payout:42', { fingerprint }, () => bank.pay({ id: '42' }));
  *
- * @throws {IdempotencyKeyInvalidError} says which part is no data
+ * @throws {IdempotencyKeyInvalidError} names the part that cannot be compared
  */
 export function fingerprintOf(
   data: unknown,
@@ -157,7 +160,7 @@ export function fingerprintOf(
 /**
  * As {@link fingerprintOf}, for the data of a whole HTTP request.
  *
- * @throws {IdempotencyKeyInvalidError} as there
+ * @throws {IdempotencyKeyInvalidError} as {@link fingerprintOf}
  */
 export function fingerprintOfRequest(data: unknown): string {
   return OF_REQUEST + fingerprintOf(data).slice(OF_DATA.length);

@@ -1,7 +1,8 @@
+// Generates the `classes` option for a result class that is neither known nor registered. typed-json.ts puts it into
+// the warning, and it must work when pasted.
+
 import { isDecimal } from './decimals.js';
 import { hasPrivateFields } from './hidden-state.js';
-
-/* What to write for a class that is neither known nor registered. typed-json.ts puts it into the warning, and it must work when pasted. */
 
 interface Constructor {
   new (json: unknown): object;

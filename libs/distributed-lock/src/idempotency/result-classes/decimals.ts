@@ -1,10 +1,8 @@
+// Supports the `Decimal` classes of decimal.js and Prisma, for known-classes.ts. A replica may have to revive one that
+// it has never seen, so the class is loaded from the application's packages on first use.
+
 import { requireFromApplication } from '../../core/index.js';
 import type { KnownClass } from './known-class.js';
-
-/*
- * The `Decimal` classes of decimal.js and Prisma, for known-classes.ts. A replica must revive one that it has never seen, so the class is
- * loaded from the application's packages, on first use.
- */
 
 type DecimalClass = new (text: string) => object;
 

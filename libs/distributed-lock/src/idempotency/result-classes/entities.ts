@@ -1,7 +1,8 @@
+// Names the entity classes of an application's DataSources, for known-classes.ts. It reads TypeORM's metadata without
+// importing TypeORM.
+
 import { hasPrivateFields } from './hidden-state.js';
 import type { KnownClass } from './known-class.js';
-
-/* Names the entity classes of an application's DataSources, for known-classes.ts. It reads TypeORM's metadata without importing TypeORM. */
 
 interface EntityMetadata {
   readonly target: unknown;

@@ -1,4 +1,5 @@
-/* Whether the enumerable properties of an instance are all of its data. Only the source of its class shows private state. */
+// Detects instances with state outside their enumerable properties, by reading the source of their class.
+// typed-json.ts, entities.ts and advice.ts call it.
 
 /** Finds `this.#cents`, and what compilers make of it for older engines. */
 const PRIVATE_FIELD = /\.#[\w$]|class_?private_?field|__privateGet/i;
@@ -19,7 +20,7 @@ export function mayHideState(instance: object): boolean {
   return hasPrivateFields(instance.constructor) || methods.some((one) => OTHER_STATE.test(sourceOf(one)));
 }
 
-/** With getters, and without the methods of `Object`. */
+/** The methods and getters in the prototype chain, without those of `Object`. */
 function methodsOf(instance: object): unknown[] {
   const prototype = Reflect.getPrototypeOf(instance);
   if (!prototype || !Reflect.getPrototypeOf(prototype)) return [];

@@ -1,9 +1,10 @@
+// The classes that a result may contain without registration. The Nest module and the TypeORM guard add DataSources,
+// and results.ts passes the classes to the serializer.
+
 import { globalSlot } from '../../core/index.js';
 import { decimalClassNamed, decimalClassOf } from './decimals.js';
 import { EntityClasses, type NamedSource } from './entities.js';
 import type { KnownClass } from './known-class.js';
-
-/* The classes that a result may contain without registration. The Nest module and the TypeORM guard add DataSources; results.ts reads. */
 
 export interface EntityProvider {
   /** Called again whenever a class is not found, because a DataSource may be initialised late. */

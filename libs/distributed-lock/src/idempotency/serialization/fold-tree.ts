@@ -1,4 +1,5 @@
-/* Depth-first traversal without recursion, for typed JSON and fingerprints. How deep a value may be then does not depend on the call stack. */
+// Depth-first traversal without recursion, for typed JSON and fingerprints. The call stack then does not limit the
+// depth of a value.
 
 /** A node that has children. `join` gets their results, in order. */
 export class Branch<Node, Result> {

@@ -131,7 +131,7 @@ describe('a stored result', () => {
     expect(fromTypedJson(toTypedJson(new URL('https://a.example/b')))).toBe('https://a.example/b');
   });
 
-  it('refuses an instance where it is to be returned again, and says what to write', () => {
+  it('rejects an instance that would be replayed, and names the fix', () => {
     const returned = (value: unknown): unknown =>
       fromTypedJson(toTypedJson(value, { classes, toReturn: true }), classes);
     class Payment {

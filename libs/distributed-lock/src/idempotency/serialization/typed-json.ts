@@ -1,3 +1,6 @@
+// Serializes values as JSON that preserves their types, such as Date, bigint, Map and registered classes. results.ts
+// uses it for stored results, and record-identity.ts for fingerprints.
+
 import { warnOnce, types } from '../../core/index.js';
 import { adviceFor, classNameOf, consistsOfProperties } from '../result-classes/advice.js';
 import { hasPrivateFields, mayHideState } from '../result-classes/hidden-state.js';
@@ -5,7 +8,7 @@ import type { KnownClasses } from '../result-classes/known-classes.js';
 import { Branch, foldTree, writeJson } from './fold-tree.js';
 
 /**
- * The classes whose instances can be kept, by a name that the records keep.
+ * The classes whose instances can be stored. Each entry's name is written into the records.
  *
  * You may rename a class. If you rename its entry here, older records cannot be read any more.
  *
@@ -18,20 +21,26 @@ import { Branch, foldTree, writeJson } from './fold-tree.js';
  */
 export type ResultClasses = Readonly<Record<string, ResultClass>>;
 
-/** How instances of one class are kept and made again. */
+/** How instances of one class are stored and revived. */
 export interface ResultClass<T = unknown> {
   readonly type: abstract new (...args: never[]) => T;
-  /** What to keep of an instance. It may contain everything that a result may contain. Default: its own enumerable properties. */
+  /**
+   * What to store of an instance. It may contain everything that a result may contain. Default: its own enumerable
+   * properties.
+   */
   readonly store?: (instance: T) => unknown;
-  /** Makes an instance of what was kept. Default: an object of the class with these properties, made without its constructor. */
+  /**
+   * Creates an instance from the stored value. Default: an object of the class with these properties, created without
+   * its constructor.
+   */
   readonly revive?: (stored: never) => T;
 }
 
 export type Json = null | boolean | number | string | readonly Json[] | { readonly [key: string]: Json };
 
 /**
- * JSON has no dates. So this writes a date as `{ "$": "date", "v": 1700000000123 }`, and everything else that JSON does not know in the
- * same way. The code below calls it marked. A plain object that has the key `$` itself is marked, too.
+ * The property that tags a type which JSON lacks: a date is written as `{ "$": "date", "v": 1700000000123 }`. The code
+ * below calls such a value "marked". A plain object that has the key `$` itself is marked, too.
  */
 const MARK = '$';
 /** A text without it contains nothing that is marked. */
@@ -44,15 +53,15 @@ export interface MarkingOptions {
   /** Called with the names of classes that are not registered. Their instances will come back as plain objects. */
   readonly onPlain?: (className: string) => void;
   /**
-   * The value will be returned again. So an instance is refused unless its class is registered: a plain object in its place would have no
-   * methods, and a serializer would not know what to hide.
+   * The value will be replayed. So an instance is rejected unless its class is registered: a plain object in its place
+   * would have no methods, and a serializer would not know what to hide.
    */
   readonly toReturn?: boolean;
   /** Throws at the first unregistered instance, without advice. */
   readonly failFast?: boolean;
   /**
-   * The value will only be compared. So an instance of any class is taken, but not if it may hide a part of its data: then two different
-   * ones would look the same.
+   * The value will only be compared. So an instance of any class is accepted, unless it may have hidden state: two
+   * different instances would then look the same.
    */
   readonly toCompare?: boolean;
 }
@@ -61,7 +70,7 @@ export interface MarkingOptions {
  * Like `JSON.stringify()`, for more types: undefined, NaN, -0, bigint, Date, Buffer and typed arrays, Map, Set, and instances of registered
  * classes, at any depth. Other instances become plain objects, through their `toJSON()` if they have one.
  *
- * @throws {UnstorableError} the value contains a function, a symbol, a promise or a stream, or itself without `known`
+ * @throws {UnstorableError} the value contains a function, a symbol, a promise or a stream, or a cycle without `known`
  */
 export function toTypedJson(value: unknown, options: MarkingOptions = {}): string {
   let marking = new Marking(options, options.known && new Set());
@@ -81,9 +90,9 @@ export function fromTypedJson(text: string, classes: ResultClasses = {}, known?:
 }
 
 /**
- * As {@link toTypedJson}, but not yet a text.
+ * As {@link toTypedJson}, but returns the JSON value instead of its text.
  *
- * @throws {UnstorableError} as there
+ * @throws {UnstorableError} as {@link toTypedJson}
  */
 export function markedJson(value: unknown, options: MarkingOptions = {}): Json {
   return new Marking(options).mark(value);
@@ -94,7 +103,7 @@ export function isUndefined(json: unknown): boolean {
   return typeof json === 'object' && json !== null && (json as Record<string, unknown>)[MARK] === 'undefined';
 }
 
-/** The value cannot be kept, or not be made again. The message says which part, and why. */
+/** The value cannot be stored or revived. The message names the part and the reason. */
 export class UnstorableError extends TypeError {
   override readonly name = 'UnstorableError';
 }
@@ -102,7 +111,7 @@ export class UnstorableError extends TypeError {
 /** `JSON.stringify()` is faster than {@link writeJson}, but recursive. It is safe up to this depth. */
 const NATIVE_DEPTH = 100;
 const WARNING_DEPTH = 1_000;
-/** Ends a value without end, such as a `toJSON()` that returns a new instance of its own class. */
+/** Stops an infinite value, such as a `toJSON()` that returns a new instance of its own class. */
 const MAX_DEPTH = 50_000;
 const TOO_DEEP =
   `Idempotent arguments or results are nested deeper than ${WARNING_DEPTH} levels. Beyond ${MAX_DEPTH} levels, arguments are ` +
@@ -250,7 +259,7 @@ class Marking {
     }
     const { toJSON } = value as { toJSON?: unknown };
     const name = classNameOf(value);
-    if (isMachinery(value)) throw this.#unstorable(`a ${name}`);
+    if (isDeferredValue(value)) throw this.#unstorable(`a ${name}`);
     if (this.options.toReturn) return this.#noteMissing(value, name);
     if (typeof toJSON === 'function')
       return this.#branch(value, [toJSON.call(value)], ([json]) => json as Json);
@@ -261,7 +270,7 @@ class Marking {
     return this.#plain(value);
   }
 
-  /** Goes on into the instance, so that one warning names all the classes to register. */
+  /** Continues into the instance, so that one warning names all the classes to register. */
   #noteMissing(value: object, name: string): Marked {
     if (this.options.failFast) throw this.#unstorable(`a ${name}`);
     this.#firstMissing ??= this.#unstorable(`a ${name}, which would come back as a plain object`).message;
@@ -269,7 +278,7 @@ class Marking {
     return consistsOfProperties(value) ? this.#plain(value) : null;
   }
 
-  /** Refuses an instance whose properties may not be all of its data. */
+  /** Rejects an instance whose properties may not be all of its data. */
   #requireWhole(value: object, name: string): void {
     const registered = this.#classOf(value);
     if (!registered && mayHideState(value))
@@ -289,7 +298,7 @@ class Marking {
   }
 }
 
-/** Whether an equal value can be made again from its typed JSON, with these classes only. */
+/** Whether an equal value can be revived from its typed JSON, with these classes only. */
 export function isReturnable(value: unknown, classes: ResultClasses): boolean {
   try {
     new Marking({ classes, toReturn: true, failFast: true }).mark(value);
@@ -304,8 +313,11 @@ export function isLong(value: object): boolean {
   return '__isLong__' in value;
 }
 
-/** Promises, streams, iterators and observables. Their properties show how they work, and not what they will give. */
-function isMachinery(value: object): boolean {
+/**
+ * Promises, streams, iterators and observables. Their properties are internal state, not the values that they will
+ * produce.
+ */
+function isDeferredValue(value: object): boolean {
   const methods = ['then', 'pipe', 'subscribe', 'next'];
   return (
     methods.some((name) => typeof (value as Readonly<Record<string, unknown>>)[name] === 'function') ||
