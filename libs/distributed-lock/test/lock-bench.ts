@@ -1,3 +1,6 @@
+// Fixtures for the unit tests of the core: a `LockService` on a scripted store and a manual clock, and helpers for
+// promises.
+
 import { LockService, type LockEvent, type LockServiceOptions } from '../src/core/index.js';
 import { ManualClock } from '../src/testing/manual-clock.js';
 import { ScriptedStore } from './scripted-store.js';
@@ -11,7 +14,7 @@ export interface LockBench {
   readonly events: LockEvent[];
 }
 
-/** A lock service on a scripted store; both live by one clock that the test moves. */
+/** A lock service on a scripted store. Both use one clock, which the test advances. */
 export function lockBench(options: Partial<LockServiceOptions> = {}): LockBench {
   const clock = new ManualClock();
   const store = new ScriptedStore(clock);
@@ -21,7 +24,7 @@ export function lockBench(options: Partial<LockServiceOptions> = {}): LockBench 
   return { clock, store, locks, events };
 }
 
-/** A promise that a test settles by hand. */
+/** A promise that a test resolves explicitly. */
 export interface Gate<T = void> {
   readonly passed: Promise<T>;
   open(value: T): void;
@@ -33,7 +36,7 @@ export function gate<T = void>(): Gate<T> {
   return { passed, open };
 }
 
-/** What a promise came to, so that a rejection can be awaited later without being unhandled meanwhile. */
+/** Resolves with the value or the error, so that a rejection can be awaited later without being unhandled meanwhile. */
 export function outcomeOf<T>(promise: Promise<T>): Promise<T | Error> {
   return promise.catch((error: Error) => error);
 }

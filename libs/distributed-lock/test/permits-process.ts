@@ -1,3 +1,6 @@
+// One of the twenty processes that test/guarantees/races/permits.full.spec.ts starts. It loads only the core, because
+// loading Nest would take most of that test's time.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Redis } from 'ioredis';
@@ -5,13 +8,9 @@ import { Redis } from 'ioredis';
 import { hasCode, LockService } from '../src/core/index.js';
 import { redisStore } from '../src/stores/redis/index.js';
 
-/*
- * One of the twenty processes of test/guarantees/races/permits.full.spec.ts. It loads the core alone, because Nest would take most of the time of
- * that test.
- */
 
-/** What it is told, as JSON in its first argument. */
-interface PermitsOrder {
+/** The configuration, passed as JSON in the first argument. */
+interface PermitsConfig {
   readonly url: string;
   readonly name: string;
   readonly ttlMs: number;
@@ -19,11 +18,11 @@ interface PermitsOrder {
   readonly keys: Readonly<Record<string, number>>;
 }
 
-const { url, name, ttlMs, keys } = JSON.parse(process.argv[2] ?? '') as PermitsOrder;
+const { url, name, ttlMs, keys } = JSON.parse(process.argv[2] ?? '') as PermitsConfig;
 const locks = new LockService({ name, stores: { default: redisStore({ url }) } });
 const history = new Redis(url);
 
-/** Goes in and out until it is killed, and writes that down where no lock looks. */
+/** Acquires and releases a permit until the process is killed, and logs each step to a Redis list that no lock uses. */
 async function visit(key: string, permits: number): Promise<never> {
   for (;;) {
     const note = (what: string): Promise<number> => history.rpush(`history of ${key}`, `${what} ${name}`);
@@ -41,5 +40,5 @@ async function visit(key: string, permits: number): Promise<never> {
 }
 
 await history.rpush('ready', name);
-await history.blpop('begin', 0); // those who have begun would slow down the start of the others
+await history.blpop('begin', 0); // a process that starts early would slow down the boot of the others
 await Promise.all(Object.entries(keys).map(([key, permits]) => visit(key, permits)));

@@ -1,3 +1,5 @@
+// A `LockStore` whose commands a unit test can delay, fail or replace. lock-bench.ts builds on it.
+
 import type {
   Busy,
   Claim,
@@ -11,9 +13,9 @@ import type {
 import { memoryStore } from '../src/stores/memory/index.js';
 
 /** Stands in for one command of the store: `forward` does what a healthy store would do. */
-type Script<Asked, Answer> = (asked: Asked, forward: () => Promise<Answer>) => unknown;
+type Script<Request, Response> = (request: Request, forward: () => Promise<Response>) => unknown;
 
-/** A store that does as a test says, otherwise as a healthy one, and remembers what it was asked. */
+/** Behaves like a healthy store unless a test scripts a command, and records each command. */
 export class ScriptedStore implements LockStore {
   readonly kind = 'scripted';
   readonly minTtlMs = 1;
@@ -60,13 +62,13 @@ export class ScriptedStore implements LockStore {
     await this.#healthy.release({ key, ownerId: this.#owners.get(key) ?? '', keepForMs: 0 }, 1_000);
   }
 
-  /** Gives the key to somebody else, whoever holds it. */
+  /** Gives the key to another owner, whoever holds it. */
   async giveToAnother(key: string, ttlMs = 3_600_000): Promise<void> {
     await this.drop(key);
     await this.#acquire({ key, ownerId: 'another', ttlMs }, 1_000);
   }
 
-  /** Whether a newcomer would be refused now. */
+  /** Whether a new caller would find the key busy now. */
   async taken(key: string): Promise<boolean> {
     const claim: Claim = { key, ownerId: 'a passer-by', ttlMs: 1_000 };
     if ((await this.#healthy.tryAcquire(claim, 1_000)).kind === 'busy') return true;
@@ -75,14 +77,14 @@ export class ScriptedStore implements LockStore {
   }
 
   async #acquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
-    const answer = await this.#healthy.tryAcquire(claim, timeoutMs);
-    if (answer.kind === 'granted') this.#owners.set(claim.key, claim.ownerId);
-    return answer;
+    const response = await this.#healthy.tryAcquire(claim, timeoutMs);
+    if (response.kind === 'granted') this.#owners.set(claim.key, claim.ownerId);
+    return response;
   }
 }
 
-/** An answer that never comes. */
-export function silence(): Promise<never> {
+/** A response that never arrives. */
+export function noResponse(): Promise<never> {
   return new Promise(() => undefined);
 }
 

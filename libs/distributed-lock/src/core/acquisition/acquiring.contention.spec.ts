@@ -1,14 +1,14 @@
 import { setImmediate as turn } from 'node:timers/promises';
 
 import { lockBench, ManualClock, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, ScriptedStore, silence } from '../../../test/scripted-store.js';
+import { after, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { LockService } from '../locks/lock-service.js';
 
 const KEY = 'invoice:1';
 const CROWD = 1_200;
 
-/** Work takes time: each reading moves it on. */
+/** Simulates CPU time: each reading advances the clock. */
 class BusyClock extends ManualClock {
   #workedMs = 0;
 
@@ -30,7 +30,7 @@ function meteredService() {
   return { clock, locks, steps };
 }
 
-describe('a crowd of callers that come at once for one key', () => {
+describe('a burst of callers for one key', () => {
   it('yields to the event loop while they arrive, wait and enter', async () => {
     const { locks, steps } = meteredService();
     const lease = await locks.acquire(KEY);
@@ -82,7 +82,7 @@ describe('a crowd of callers that come at once for one key', () => {
 describe('callers that give up', () => {
   const ROUND_TRIP_MS = 60;
 
-  /** A lock service whose store is far away. */
+  /** A lock service whose store has a high latency. */
   function farBench() {
     const bench = lockBench();
     bench.store.onAcquire = (_claim, forward) => after(bench.clock, ROUND_TRIP_MS, forward);
@@ -90,20 +90,20 @@ describe('callers that give up', () => {
     return bench;
   }
 
-  it('do not make a busy key look like a store that is away, however slow it is', async () => {
-    for (const answerMs of [100, 400]) {
+  it('do not make a busy key look like an unavailable store, however slow the store is', async () => {
+    for (const responseMs of [100, 400]) {
       const { clock, store, locks } = lockBench();
       await store.giveToAnother(KEY);
-      store.onAcquire = (_claim, forward) => after(clock, answerMs, forward);
+      store.onAcquire = (_claim, forward) => after(clock, responseMs, forward);
       const aborter = new AbortController();
       const first = outcomeOf(locks.withLock(KEY, { signal: aborter.signal }, () => 'entered'));
-      await clock.advance(answerMs * 0.9);
+      await clock.advance(responseMs * 0.9);
       const meanwhile = locks.tryAcquire(KEY);
       await clock.advance(1);
       aborter.abort('gone');
       expect(await first).toBe('gone');
       const afterwards = locks.tryAcquire(KEY);
-      await clock.advance(answerMs * 2);
+      await clock.advance(responseMs * 2);
       expect(await Promise.all([meanwhile, afterwards])).toEqual([null, null]);
       expect(locks.busy).toBe(false);
     }
@@ -134,7 +134,7 @@ describe('callers that give up', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('leave their try to the next caller, who believes in its grant from the moment at which it was asked for', async () => {
+  it('leave their attempt to the next caller, whose lease counts from when it was sent', async () => {
     const { clock, store, locks } = farBench();
     const aborter = new AbortController();
     const first = outcomeOf(locks.acquire(KEY, { ttlMs: 3_000, signal: aborter.signal }));
@@ -153,7 +153,7 @@ describe('callers that give up', () => {
     expect((await third).token).toBeGreaterThan(lease.token);
   });
 
-  it('leave no grant that was asked for with another ttl', async () => {
+  it('leave no grant that was requested with another ttl', async () => {
     const { clock, store, locks } = farBench();
     const aborter = new AbortController();
     const first = outcomeOf(locks.acquire(KEY, { ttlMs: 60_000, signal: aborter.signal }));
@@ -167,7 +167,7 @@ describe('callers that give up', () => {
     expect(store.releases).toContainEqual(expect.objectContaining({ ownerId: store.acquires[0]?.ownerId }));
   });
 
-  it('cost a store that takes few tries at once nothing, if their turn had not come', async () => {
+  it('send nothing to a store with a concurrency limit if their attempt was still queued', async () => {
     const clock = new ManualClock();
     const store = Object.assign(new ScriptedStore(clock), { triesAtOnce: 1 });
     store.onAcquire = (_claim, forward) => after(clock, ROUND_TRIP_MS, forward);
@@ -187,11 +187,11 @@ describe('callers that give up', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('leave nothing to a process that ends', async () => {
+  it('leave no lock behind at shutdown', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = async (_claim, forward) => {
       await forward();
-      return silence();
+      return noResponse();
     };
     const aborter = new AbortController();
     const call = outcomeOf(locks.acquire(KEY, { signal: aborter.signal }));

@@ -11,23 +11,23 @@ interface WatchBench extends LockBench {
   stopped: number;
 }
 
-/** A bench whose store tells when a key may be free. */
+/** A bench whose store sends release notifications. */
 function watchBench(): WatchBench {
-  const ears = new Set<() => void>();
+  const listeners = new Set<() => void>();
   const watched: string[] = [];
   const bench = Object.assign(lockBench(), { watched, hears: true, stopped: 0, wake: ring });
   function ring(): void {
-    for (const ear of ears) ear();
+    for (const listener of listeners) listener();
   }
   const watch: LockStore['watch'] = (key, wake) => {
     watched.push(key);
-    ears.add(wake);
+    listeners.add(wake);
     return {
       get hears() {
         return bench.hears;
       },
       stop: () => {
-        ears.delete(wake);
+        listeners.delete(wake);
         bench.stopped += 1;
       },
     };
@@ -36,8 +36,8 @@ function watchBench(): WatchBench {
   return bench;
 }
 
-describe('a store that says when a key may be free', () => {
-  it('wakes who waits for it at once, and is asked no more meanwhile', async () => {
+describe('a store with release notifications', () => {
+  it('wakes a waiter at once, and is not polled meanwhile', async () => {
     const bench = watchBench();
     const { clock, store, locks } = bench;
     store.onAcquire = () => Promise.resolve(BUSY);
@@ -52,7 +52,7 @@ describe('a store that says when a key may be free', () => {
     expect(bench.stopped).toBe(1);
   });
 
-  it('is not watched by those who get the key at once, or ask only once', async () => {
+  it('is not watched by callers that get the key at once, or try only once', async () => {
     const bench = watchBench();
     const { store, locks } = bench;
     await (await locks.acquire(KEY)).release();
@@ -61,11 +61,11 @@ describe('a store that says when a key may be free', () => {
     expect(bench.watched).toEqual([]);
   });
 
-  it('is asked once more when it woke somebody whose try was under way', async () => {
+  it('gets another attempt if a notification arrives while one is in flight', async () => {
     const bench = watchBench();
     const { clock, store, locks } = bench;
     store.onAcquire = () => {
-      if (store.acquires.length === 2) bench.wake(); // freed after it looked, and before its answer arrived
+      if (store.acquires.length === 2) bench.wake(); // freed after the store has checked, and before its response arrives
       return Promise.resolve(BUSY);
     };
     const call = outcomeOf(locks.acquire(KEY, { waitMs: 500 }));
@@ -78,7 +78,7 @@ describe('a store that says when a key may be free', () => {
     expect(bench.stopped).toBe(1);
   });
 
-  it('may lose a wake-up: the key is asked for within two seconds all the same', async () => {
+  it('may lose a notification: the key is still polled within two seconds', async () => {
     const { clock, store, locks } = watchBench();
     store.onAcquire = () => Promise.resolve(store.acquires.length < 3 ? BUSY : { kind: 'granted', token: 1 });
     const acquiring = locks.acquire(KEY, { waitMs: 60_000 });
@@ -87,7 +87,7 @@ describe('a store that says when a key may be free', () => {
     await (await acquiring).release();
   });
 
-  it('is asked in short intervals while it hears nothing, and while it does not answer', async () => {
+  it('is polled at short intervals while it is not subscribed, and while it does not respond', async () => {
     const bench = watchBench();
     const { clock, store, locks } = bench;
     store.onAcquire = () => Promise.resolve(BUSY);
@@ -105,7 +105,7 @@ describe('a store that says when a key may be free', () => {
     expect(store.acquires.length).toBeGreaterThanOrEqual(8);
   });
 
-  it('harms nobody when it cannot be watched', async () => {
+  it('falls back to polling if it cannot be watched', async () => {
     const { clock, store, locks } = lockBench();
     const watch = (): never => {
       throw new Error('no more connections');

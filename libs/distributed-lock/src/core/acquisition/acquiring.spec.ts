@@ -1,10 +1,10 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, silence } from '../../../test/scripted-store.js';
+import { after, noResponse } from '../../../test/scripted-store.js';
 
 const KEY = 'invoice:1';
 
 describe('callers of one key in one process', () => {
-  it('enter in the order in which they came, one of them asking the store', async () => {
+  it('enter in arrival order, and only one of them contacts the store', async () => {
     const { store, locks } = lockBench();
     const order: number[] = [];
     const call = (i: number): Promise<void> =>
@@ -18,7 +18,7 @@ describe('callers of one key in one process', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('pass over those that gave up, and lose no turn to them', async () => {
+  it('skip callers that gave up, and lose no turn to them', async () => {
     const { clock, locks } = lockBench();
     const pause = gate();
     const aborter = new AbortController();
@@ -47,7 +47,7 @@ describe('callers of one key in one process', () => {
     await held;
   });
 
-  it('leave empty maps behind after 10 000 different keys, and held ones are never thrown out', async () => {
+  it('leave empty maps behind after 10 000 different keys, and held keys are never evicted', async () => {
     const { clock, locks } = lockBench();
     const held = await locks.acquire('held');
     for (let i = 0; i < 10_000; i++) await (await locks.acquire(`invoice:${i}`)).release();
@@ -60,7 +60,7 @@ describe('callers of one key in one process', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('leave nothing behind when they are refused before they began', async () => {
+  it('leave nothing behind when they are rejected before they start', async () => {
     const { locks, store } = lockBench();
     const call = locks.acquire(KEY, { signal: AbortSignal.abort('gone') });
     expect(await outcomeOf(call)).toBe('gone');
@@ -69,11 +69,11 @@ describe('callers of one key in one process', () => {
   });
 });
 
-describe('a wait that its signal ends', () => {
+describe('a wait that its signal aborts', () => {
   it.each([
     ['in the queue of this process', 'local'],
     ['between two tries', 'pause'],
-    ['while the store is asked', 'try'],
+    ['during an attempt', 'try'],
   ])('%s leaves nothing', async (_, where) => {
     const { clock, store, locks } = lockBench();
     const lease = where === 'local' ? await locks.acquire(KEY) : undefined;
@@ -92,7 +92,7 @@ describe('a wait that its signal ends', () => {
     if (where !== 'pause') expect(await store.taken(KEY)).toBe(false);
   });
 
-  it('in the very turn in which it is let in asks the store nothing', async () => {
+  it('just as it gets its turn sends nothing to the store', async () => {
     const { store, locks } = lockBench();
     const aborter = new AbortController();
     const lease = await locks.acquire(KEY);
@@ -108,9 +108,9 @@ describe('a wait that its signal ends', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('is not mistaken for a store that is away', async () => {
+  it('is not mistaken for an unavailable store', async () => {
     const { clock, store, locks, events } = lockBench();
-    store.onAcquire = silence;
+    store.onAcquire = noResponse;
     const aborter = new AbortController();
     const call = outcomeOf(locks.acquire(KEY, { signal: aborter.signal }));
     await settled();
@@ -121,7 +121,7 @@ describe('a wait that its signal ends', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('makes no noise about its listeners, however many wait with one signal', async () => {
+  it('causes no listener warning, however many calls share one signal', async () => {
     const { locks } = lockBench();
     const warned = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     const { signal } = new AbortController();

@@ -1,13 +1,13 @@
 import { lockBench, outcomeOf } from '../../../test/lock-bench.js';
-import { refusal, silence } from '../../../test/scripted-store.js';
+import { refusal, noResponse } from '../../../test/scripted-store.js';
 import type { Busy } from '../store/store.js';
 
 const KEY = 'invoice:1';
 const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
 
-describe('a store that is away', () => {
+describe('a store that is unavailable', () => {
   it.each([
-    ['hangs', silence],
+    ['hangs', noResponse],
     ['rejects', refusal],
     [
       'throws',
@@ -25,8 +25,8 @@ describe('a store that is away', () => {
     expect(events.at(-1)).toMatchObject({ type: 'refused', code: 'STORE_UNAVAILABLE' });
   });
 
-  it('that answered with an error is quoted, and one that said nothing is said to have said nothing', async () => {
-    const said = async (trouble: typeof refusal): Promise<string> => {
+  it('has its error quoted in the message, or is reported as not responding', async () => {
+    const messageOf = async (trouble: typeof refusal): Promise<string> => {
       const { clock, store, locks } = lockBench();
       store.onAcquire = trouble;
       const call = outcomeOf(locks.acquire(KEY, { waitMs: 500 }));
@@ -36,12 +36,12 @@ describe('a store that is away', () => {
     const wrongType = (): never => {
       throw new Error('WRONGTYPE the key holds another kind of value');
     };
-    expect(await said(wrongType)).toContain('failed: WRONGTYPE the key holds another kind of value');
-    expect(await said(silence)).toContain('did not respond');
+    expect(await messageOf(wrongType)).toContain('failed: WRONGTYPE the key holds another kind of value');
+    expect(await messageOf(noResponse)).toContain('did not respond');
   });
 
-  it('is no busy key for those who queue behind the one that asks', async () => {
-    for (const trouble of [silence, refusal]) {
+  it('is not reported as a busy key to callers that are queued behind the attempt', async () => {
+    for (const trouble of [noResponse, refusal]) {
       const { clock, store, locks } = lockBench();
       store.onAcquire = trouble;
       const calls = Array.from({ length: 20 }, () => outcomeOf(locks.acquire(KEY, { waitMs: 500 })));
@@ -51,15 +51,15 @@ describe('a store that is away', () => {
     }
   });
 
-  it('tryAcquire rejects rather than saying that the key is busy', async () => {
+  it('makes tryAcquire reject instead of reporting a busy key', async () => {
     const { clock, store, locks } = lockBench();
-    store.onAcquire = silence;
+    store.onAcquire = noResponse;
     const call = outcomeOf(locks.tryAcquire(KEY));
     await clock.advance(1_000);
     expect(await call).toMatchObject({ code: 'STORE_UNAVAILABLE' });
   });
 
-  it('and comes back within the wait costs nothing but time', async () => {
+  it('and recovers within waitMs only delays the call', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = refusal;
     const acquiring = locks.acquire(KEY, { waitMs: 5_000 });
@@ -71,7 +71,7 @@ describe('a store that is away', () => {
     expect(await (await acquiring).release()).toBe('released');
   });
 
-  it('what was said last counts: busy before, away at the end, and the other way round', async () => {
+  it('is judged by the last attempt: busy and then unavailable, or the reverse', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = () => (clock.monotonicMs() < 500 ? Promise.resolve(BUSY) : refusal());
     const away = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
@@ -94,9 +94,9 @@ describe('a store that is away', () => {
     ['a grant with a bigint for a token', { kind: 'granted', token: 7n }],
     ['a grant with a token beyond 2^53', { kind: 'granted', token: 2 ** 53 }],
     ['a grant of another spelling', { kind: 'GRANTED', token: 7 }],
-  ])('and says %s has granted nothing', async (_, answer) => {
+  ])('and responds with %s has granted nothing', async (_, response) => {
     const { clock, store, locks } = lockBench();
-    store.onAcquire = () => Promise.resolve(answer);
+    store.onAcquire = () => Promise.resolve(response);
     const work = jest.fn();
     const call = outcomeOf(locks.withLock(KEY, { waitMs: 0 }, work));
     await clock.advance(1_000);

@@ -4,29 +4,29 @@ import { after } from '../../../test/scripted-store.js';
 const KEY = 'invoice:1';
 
 describe('waiting for a busy key', () => {
-  it('with waitMs 0 is one try', async () => {
+  it('with waitMs 0 makes one attempt', async () => {
     const { store, locks } = lockBench();
     await store.giveToAnother(KEY, 3_000);
-    const refused = await outcomeOf(locks.acquire(KEY, { waitMs: 0 }));
-    expect(refused).toMatchObject({ code: 'LOCK_TIMEOUT', outcome: 'not-started', retryAfterMs: 3_000 });
+    const rejected = await outcomeOf(locks.acquire(KEY, { waitMs: 0 }));
+    expect(rejected).toMatchObject({ code: 'LOCK_TIMEOUT', outcome: 'not-started', retryAfterMs: 3_000 });
     expect(store.acquires).toHaveLength(1);
     expect(await locks.tryAcquire(KEY)).toBeNull();
     expect(store.acquires).toHaveLength(2);
   });
 
-  it('with waitMs 0 does not wait for a caller of this process either, and says how long that one may take', async () => {
+  it('with waitMs 0 does not wait for a local holder either, and reports how long that one may take', async () => {
     const { clock, store, locks } = lockBench();
     const lease = await locks.acquire(KEY, { ttlMs: 3_000 });
-    const refused = outcomeOf(locks.acquire(KEY, { waitMs: 0 }));
+    const rejected = outcomeOf(locks.acquire(KEY, { waitMs: 0 }));
     const none = locks.tryAcquire(KEY);
     await clock.advance(0);
-    expect(await refused).toMatchObject({ code: 'LOCK_TIMEOUT', retryAfterMs: 2_968 });
+    expect(await rejected).toMatchObject({ code: 'LOCK_TIMEOUT', retryAfterMs: 2_968 });
     expect(await none).toBeNull();
     await lease.release();
     expect(store.acquires).toHaveLength(1);
   });
 
-  it('with waitMs Infinity goes on until the key is free', async () => {
+  it('with waitMs Infinity continues until the key is free', async () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY, 60_000);
     const acquiring = locks.acquire(KEY, { waitMs: Infinity });
@@ -36,22 +36,22 @@ describe('waiting for a busy key', () => {
     await lease.release();
   });
 
-  it('ends exactly after waitMs, with a last try at that moment', async () => {
+  it('ends exactly after waitMs, with a final attempt at that time', async () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY);
-    const refused = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
+    const rejected = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
     const tries: number[] = [];
     store.onAcquire = (_, forward) => {
       tries.push(clock.monotonicMs());
       return forward();
     };
     await clock.advance(1_000);
-    expect(await refused).toMatchObject({ code: 'LOCK_TIMEOUT', waitedMs: 1_000 });
+    expect(await rejected).toMatchObject({ code: 'LOCK_TIMEOUT', waitedMs: 1_000 });
     expect(tries.at(-1)).toBe(1_000);
     expect(clock.armed).toBe(0);
   });
 
-  it('gets the key at the last moment', async () => {
+  it('gets the key on the final attempt', async () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY, 1_000);
     const acquiring = locks.acquire(KEY, { waitMs: 1_000 });
@@ -61,7 +61,7 @@ describe('waiting for a busy key', () => {
     await (await acquiring).release();
   });
 
-  it('tries again when the present grant ends, not later', async () => {
+  it('retries when the current lease expires, not later', async () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY, 40);
     const acquiring = locks.acquire(KEY);
@@ -72,18 +72,18 @@ describe('waiting for a busy key', () => {
     await (await acquiring).release();
   });
 
-  it('uses a new owner id for every try', async () => {
+  it('uses a new owner id for every attempt', async () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY);
-    const refused = outcomeOf(locks.acquire(KEY));
+    const rejected = outcomeOf(locks.acquire(KEY));
     await clock.advance(5_000);
-    await refused;
-    const ids = store.acquires.map(({ ownerId }) => ownerId.slice(0, 32)); // behind them is the name
+    await rejected;
+    const ids = store.acquires.map(({ ownerId }) => ownerId.slice(0, 32)); // the process name follows the id
     expect(ids.every((id) => /^[0-9a-f]{32}$/.test(id))).toBe(true);
     expect(new Set(ids).size).toBe(ids.length);
   });
 
-  it('backs off with jitter, which is kept at the longest pause too', async () => {
+  it('backs off with jitter, also at the longest pause', async () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY);
     const tries: number[] = [];
@@ -91,9 +91,9 @@ describe('waiting for a busy key', () => {
       tries.push(clock.monotonicMs());
       return forward();
     };
-    const refused = outcomeOf(locks.acquire(KEY, { waitMs: 20_000 }));
+    const rejected = outcomeOf(locks.acquire(KEY, { waitMs: 20_000 }));
     await clock.advance(20_000);
-    await refused;
+    await rejected;
     const gaps = tries.slice(1, -1).map((atMs, i) => atMs - (tries[i] as number));
     const late = gaps.slice(6);
     expect(Math.max(...late)).toBeLessThanOrEqual(250);
@@ -102,7 +102,7 @@ describe('waiting for a busy key', () => {
     expect(tries.length).toBeLessThan(20_000 / 125 + 10);
   });
 
-  it('costs 50 waiters in one process no more tries than one of them', async () => {
+  it('needs no more attempts for 50 waiters in one process than for one', async () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother(KEY, 10_000);
     const waiters = Array.from({ length: 50 }, () =>
@@ -117,13 +117,13 @@ describe('waiting for a busy key', () => {
   });
 
   it.each([0, -1, -5_000, NaN, '100', undefined])(
-    'keeps its pace when a store says that the key is busy for %p ms',
+    'keeps its poll interval when a store reports the key as busy for %p ms',
     async (retryAfterMs) => {
       const { clock, store, locks } = lockBench();
       store.onAcquire = () => Promise.resolve({ kind: 'busy', retryAfterMs });
-      const refused = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
+      const rejected = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
       await clock.advance(1_000);
-      expect(await refused).toMatchObject({ code: 'LOCK_TIMEOUT' });
+      expect(await rejected).toMatchObject({ code: 'LOCK_TIMEOUT' });
       expect(store.acquires.length).toBeLessThan(260);
       expect(clock.armed).toBe(0);
     },

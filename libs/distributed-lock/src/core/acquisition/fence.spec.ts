@@ -1,5 +1,5 @@
 import { lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
-import { after, silence } from '../../../test/scripted-store.js';
+import { after, noResponse } from '../../../test/scripted-store.js';
 import { type Lease } from '../holds/lease.js';
 import { FencedOutError } from '../runtime/errors.js';
 import { type Fence } from './fence.js';
@@ -11,23 +11,23 @@ function fenceThat(raise: Fence['raise']): Fence {
   return { raise };
 }
 
-/** Calls with a body that must not run, and tells what the call came to. */
-async function refusedBy(bench: LockBench, fence: Fence, elapsedMs = 0): Promise<unknown> {
+/** Makes a call whose body must not run, and returns its outcome. */
+async function rejectedBy(bench: LockBench, fence: Fence, elapsedMs = 0): Promise<unknown> {
   const remove = bench.locks.fences.add(fence);
   const work = jest.fn();
   const call = outcomeOf(bench.locks.withLock(KEY, TTL, work));
   await bench.clock.advance(elapsedMs);
-  const refused = await call;
+  const rejected = await call;
   expect(work).not.toHaveBeenCalled();
   await bench.clock.advance(10);
   expect(await bench.store.taken(KEY)).toBe(false);
   expect(bench.locks.busy).toBe(false);
   remove();
-  return refused;
+  return rejected;
 }
 
 describe('a fence', () => {
-  it('is not asked when it says that it keeps nothing for the lock', async () => {
+  it('is not raised for a lock that does not concern it', async () => {
     const { locks } = lockBench();
     const raise = jest.fn(() => Promise.resolve());
     locks.fences.add({ concerns: ({ key }) => key === KEY, raise });
@@ -56,7 +56,7 @@ describe('a fence', () => {
     expect(raise).toHaveBeenCalledTimes(1);
   });
 
-  it('that was taken out is asked no more', async () => {
+  it('that was removed is no longer raised', async () => {
     const { locks } = lockBench();
     const raise = jest.fn(() => Promise.resolve());
     locks.fences.add(fenceThat(raise))();
@@ -64,11 +64,11 @@ describe('a fence', () => {
     expect(raise).not.toHaveBeenCalled();
   });
 
-  it('that knows a newer owner refuses the call, and the lock is given back', async () => {
+  it('that has a newer token rejects the call, and the lock is released', async () => {
     const bench = lockBench();
     const fencedOut = new FencedOutError('newer owner', { key: KEY });
     expect(
-      await refusedBy(
+      await rejectedBy(
         bench,
         fenceThat(() => Promise.reject(fencedOut)),
       ),
@@ -86,36 +86,36 @@ describe('a fence', () => {
       },
       0,
     ],
-    ['hangs', silence, 1_000],
-  ])('that %s keeps the body out: a late write could not be refused', async (_, raise, elapsedMs) => {
-    const refused = await refusedBy(lockBench(), fenceThat(raise), elapsedMs);
-    expect(refused).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started', key: KEY });
-    expect((refused as Error).cause).toBeInstanceOf(Error);
+    ['hangs', noResponse, 1_000],
+  ])('that %s prevents the body from starting, because it could not reject a stale write', async (_, raise, elapsedMs) => {
+    const rejected = await rejectedBy(lockBench(), fenceThat(raise), elapsedMs);
+    expect(rejected).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started', key: KEY });
+    expect((rejected as Error).cause).toBeInstanceOf(Error);
   });
 
-  it('that is raised while the lease ends keeps the body out, and nothing was started', async () => {
+  it('that is raised while the lease ends prevents the body from starting, and reports not-started', async () => {
     const bench = lockBench();
-    const refused = await refusedBy(
+    const rejected = await rejectedBy(
       bench,
       fenceThat(async () => bench.clock.block(9_000)),
     );
-    expect(refused).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
-    expect((refused as Error).cause).toMatchObject({ code: 'LEASE_LOST', reason: 'expired' });
+    expect(rejected).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
+    expect((rejected as Error).cause).toMatchObject({ code: 'LEASE_LOST', reason: 'expired' });
   });
 
-  it('that itself finds the lease over says so without claiming that work was done', async () => {
+  it('that finds the lease lost reports it without claiming that work was done', async () => {
     const bench = lockBench();
     const fence = fenceThat(async (lease) => {
       bench.clock.block(9_000);
       lease.assertHeld();
     });
-    expect(await refusedBy(bench, fence)).toMatchObject({
+    expect(await rejectedBy(bench, fence)).toMatchObject({
       code: 'STORE_UNAVAILABLE',
       outcome: 'not-started',
     });
   });
 
-  it('that is raised while the caller gives up keeps the body out', async () => {
+  it('that is raised while the caller aborts prevents the body from starting', async () => {
     const bench = lockBench();
     const aborter = new AbortController();
     bench.locks.fences.add(fenceThat(() => after(bench.clock, 100, settled)));
@@ -139,31 +139,31 @@ describe('a fence', () => {
     await (await acquiring).release();
   });
 
-  it('that has a long queue is not taken for one that is away, as long as it answers', async () => {
+  it('that has a long queue does not count as unavailable while it responds', async () => {
     const { clock, locks } = lockBench();
     let atOnce = 0;
     let most = 0;
-    let away = false;
+    let isUnavailable = false;
     const raise = (): Promise<void> => {
       most = Math.max(most, (atOnce += 1));
-      return (away ? silence() : after(clock, 900, settled)).finally(() => (atOnce -= 1));
+      return (isUnavailable ? noResponse() : after(clock, 900, settled)).finally(() => (atOnce -= 1));
     };
     locks.fences.add({ raisesAtOnce: 2, raise });
     const crowd = (): Promise<unknown[]> =>
       Promise.all(
         Array.from({ length: 10 }, (_, i) => outcomeOf(locks.withLock(`invoice:${i}`, TTL, () => 'entered'))),
       );
-    const answered = crowd();
+    const admitted = crowd();
     await clock.advance(5_000);
-    expect(new Set(await answered)).toEqual(new Set(['entered']));
+    expect(new Set(await admitted)).toEqual(new Set(['entered']));
     expect(most).toBe(2);
-    away = true;
-    const refused = crowd();
+    isUnavailable = true;
+    const rejected = crowd();
     await clock.advance(1_000);
-    for (const error of await refused) expect(error).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+    for (const error of await rejected) expect(error).toMatchObject({ code: 'STORE_UNAVAILABLE' });
   });
 
-  it('that has a long queue lets a caller go who gives up, and keeps the order of the others', async () => {
+  it('that has a long queue lets a caller abort, and keeps the order of the others', async () => {
     const { clock, locks } = lockBench();
     const raised: string[] = [];
     const raise = ({ key }: Lease): Promise<void> =>
@@ -184,11 +184,11 @@ describe('a fence', () => {
     expect(raised).toEqual([0, 1, 3, 4, 5].map((i) => `invoice:${i}`));
   });
 
-  it('that one cannot raise is enough, whatever the others say', async () => {
+  it('that cannot be raised fails the call, even if all others succeed', async () => {
     const bench = lockBench();
     bench.locks.fences.add(fenceThat(() => Promise.resolve()));
     expect(
-      await refusedBy(
+      await rejectedBy(
         bench,
         fenceThat(() => Promise.reject(new Error('away'))),
       ),
@@ -199,7 +199,7 @@ describe('a fence', () => {
 });
 
 describe('an idempotent call', () => {
-  it('is kept out of the transactions that are open, by each fence that has some', async () => {
+  it('is isolated from open transactions by each fence that has any', async () => {
     const { locks } = lockBench();
     const steps: string[] = [];
     const barring = (name: string): Fence => ({

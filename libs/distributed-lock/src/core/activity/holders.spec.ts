@@ -2,12 +2,12 @@ import { ManualClock } from '../../../test/lock-bench.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { LockConfigInvalidError, LockService, type ProcessRegistry } from '../index.js';
 
-/** Two processes with one store that needs its time, and a board that may be away. */
+/** Two processes with one slow store, whose process registry may be unavailable. */
 function processes() {
   const clock = new ManualClock();
   const store = memoryStore({ clock });
-  const slow = { answerMs: 0, board: undefined as Error | undefined, posts: 0 };
-  const pause = () => new Promise<void>((resolve) => void clock.schedule(slow.answerMs, resolve));
+  const slow = { responseMs: 0, board: undefined as Error | undefined, posts: 0 };
+  const pause = () => new Promise<void>((resolve) => void clock.schedule(slow.responseMs, resolve));
   const { board, tryAcquire } = { board: store.board!, tryAcquire: store.tryAcquire.bind(store) };
   store.tryAcquire = (claim, timeoutMs) => pause().then(() => tryAcquire(claim, timeoutMs));
   const post: ProcessRegistry['post'] = async (report, timeoutMs) => {
@@ -23,45 +23,45 @@ function processes() {
       clock,
     });
   const [one, other] = [start('billing-1'), start('billing-2')];
-  const told = async () => (await other.inspector.snapshot())?.held.map(({ key }) => key);
-  return { clock, slow, one, other, told, store };
+  const reported = async () => (await other.inspector.snapshot())?.held.map(({ key }) => key);
+  return { clock, slow, one, other, reported, store };
 }
 
-describe('A process tells the others of a lock', () => {
+describe('A process reports a lock', () => {
   it('that its store took more than a second to grant', async () => {
-    const { clock, slow, one, told } = processes();
-    slow.answerMs = 1_500;
+    const { clock, slow, one, reported } = processes();
+    slow.responseMs = 1_500;
     const taken = one.acquire('invoice:42');
     await clock.advance(1_500);
     await taken;
     await clock.advance(4_000);
-    expect(await told()).toEqual(['invoice:42']);
+    expect(await reported()).toEqual(['invoice:42']);
   });
 
-  it('that it took while it was telling them of another', async () => {
-    const { clock, slow, one, told } = processes();
+  it('that it acquired while it was publishing another report', async () => {
+    const { clock, slow, one, reported } = processes();
     const first = await Promise.all([one.acquire('invoice:42'), clock.advance(0)]);
     await clock.advance(1_900);
     await first[0].release();
-    slow.answerMs = 500;
-    await clock.advance(200); // it says that it holds nothing any more
-    slow.answerMs = 0;
+    slow.responseMs = 500;
+    await clock.advance(200); // it reports that it no longer holds anything
+    slow.responseMs = 0;
     await Promise.all([one.acquire('invoice:43'), clock.advance(0)]);
     await clock.advance(3_000);
-    expect(await told()).toEqual(['invoice:43']);
+    expect(await reported()).toEqual(['invoice:43']);
   });
 
-  it('as soon as the store is back, however long it was away', async () => {
-    const { clock, slow, one, told } = processes();
+  it('as soon as the store recovers, however long it was unavailable', async () => {
+    const { clock, slow, one, reported } = processes();
     await Promise.all([one.acquire('invoice:42', { ttlMs: 3_600_000 }), clock.advance(0)]);
     slow.board = new Error('connection refused');
     await clock.advance(600_000);
     slow.board = undefined;
     await clock.advance(1_000);
-    expect(await told()).toEqual(['invoice:42']);
+    expect(await reported()).toEqual(['invoice:42']);
   });
 
-  it('seldom, as long as the table for it is missing', async () => {
+  it('rarely while the table for reports is missing', async () => {
     const { clock, slow, one } = processes();
     slow.board = new LockConfigInvalidError('There is no table "lock_process".');
     await Promise.all([one.acquire('invoice:42', { ttlMs: 3_600_000 }), clock.advance(0)]);
@@ -69,7 +69,7 @@ describe('A process tells the others of a lock', () => {
     expect(slow.posts).toBeLessThan(12);
   });
 
-  it('that was taken away from it by hand, even if the first report of that is lost', async () => {
+  it('that was force-released, even if the first report of that is lost', async () => {
     const { clock, slow, one, other } = processes();
     const [{ token }] = await Promise.all([one.acquire('invoice:42'), clock.advance(0)]);
     slow.board = new Error('connection reset');

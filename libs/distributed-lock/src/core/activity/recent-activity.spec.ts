@@ -5,7 +5,7 @@ import { LockService, type LockStore, type ProcessReport, type RecentActivity } 
 const MINUTE_MS = 60_000;
 const DAY_MS = 86_400_000;
 
-/** Several processes with one store, and what they post on its board. */
+/** Several processes with one store, and the reports that they publish in its process registry. */
 function processes() {
   const clock = new ManualClock();
   const store: LockStore = memoryStore({ clock });
@@ -19,8 +19,8 @@ function processes() {
   return { clock, posted, start, pastFor };
 }
 
-describe('What processes tell each other of the last day', () => {
-  it('is nothing as long as nothing happens, however many locks are taken', async () => {
+describe('The reported activity of the last day', () => {
+  it('is empty while nothing happens, however many locks are acquired', async () => {
     const { clock, posted, start } = processes();
     const one = start('billing-1');
     for (let i = 0; i < 20; i += 1) {
@@ -31,14 +31,14 @@ describe('What processes tell each other of the last day', () => {
     expect(posted).toEqual([]);
   });
 
-  it('names whoever has lost a lock by force, and why, for a day, and only to its own application', async () => {
+  it('names the holder and reason of a forced release for a day, and only within its namespace', async () => {
     const { clock, start, pastFor } = processes();
     const [one, other, stranger] = [start('billing-1'), start('billing-2'), start('orders-1', 'orders')];
     const { token } = await one.acquire('invoice:42', { ttlMs: 2 * DAY_MS, maxHoldMs: 2 * DAY_MS });
     await clock.advance(5_000);
     expect((await other.inspector.snapshot())?.held).toHaveLength(1);
     await other.forceRelease('invoice:42', { token, reason: 'it hangs' });
-    expect((await other.inspector.snapshot())?.held).toEqual([]); // its holder still tells of it
+    expect((await other.inspector.snapshot())?.held).toEqual([]); // although its holder still reports it
     await clock.advance(2_000);
     const taken = { key: 'invoice:42', token, holder: 'billing-1', reason: 'it hangs' };
     expect(await pastFor(one)).toMatchObject({ taken: [{ ...taken, agoMs: 2_000 }] });
@@ -50,7 +50,7 @@ describe('What processes tell each other of the last day', () => {
     expect(await pastFor(one)).toMatchObject({ taken: [] });
   });
 
-  it('adds up how long callers have waited for a key in the last quarter of an hour', async () => {
+  it('sums how long callers have waited for a key in the last 15 minutes', async () => {
     const { clock, start, pastFor } = processes();
     const [one, other] = [start('billing-1'), start('billing-2')];
     const lease = await one.acquire('invoice:42');
@@ -66,7 +66,7 @@ describe('What processes tell each other of the last day', () => {
     expect((await pastFor(one))?.waits).toEqual({ sums: [], total: 0, sinceMs: 0 });
   });
 
-  it('remembers who has waited in vain, without a gap, while a client tries again every four minutes', async () => {
+  it('lists timeouts without a gap while a client retries every four minutes', async () => {
     const { clock, start, pastFor } = processes();
     const [one, other] = [start('billing-1'), start('billing-2')];
     const { token } = await one.acquire('invoice:42', { maxHoldMs: DAY_MS });
@@ -84,7 +84,7 @@ describe('What processes tell each other of the last day', () => {
     expect((await pastFor(one))?.timeouts.total).toBe(0);
   });
 
-  it('counts repeated calls of all processes, and never those of more than a day ago', async () => {
+  it('counts the replays of all processes, and none older than a day', async () => {
     const { clock, start, pastFor } = processes();
     const [one, other] = [start('billing-1'), start('billing-2')];
     one.noteRepeat('Payouts.send');
@@ -100,7 +100,7 @@ describe('What processes tell each other of the last day', () => {
     expect((await pastFor(one))?.repeats.total).toBe(0);
   });
 
-  it('stays short, whatever happens', async () => {
+  it('stays bounded, whatever happens', async () => {
     const { clock, posted, start, pastFor } = processes();
     const one = start('billing-1');
     const subject = { template: 'invoice:<id>', store: 'default' };
@@ -120,7 +120,7 @@ describe('What processes tell each other of the last day', () => {
     expect(past?.lateWrites.map(({ token }) => token)).toEqual([9_999, 9_998, 9_997, 9_996, 9_995]);
   });
 
-  it('goes with each lock: how long its work usually takes', async () => {
+  it('includes the usual hold time of each lock', async () => {
     const { clock, start } = processes();
     const one = start('billing-1');
     for (const ms of [100, 5_000, 300]) await one.withLock(`invoice:${ms}`, () => clock.advance(ms));

@@ -3,7 +3,7 @@ import { contextLeases, currentLease, requireLease } from './context.js';
 
 const KEY = 'invoice:1';
 
-describe('a lease that was handed over', () => {
+describe('a lease from acquire()', () => {
   it('is in no context until it is run', async () => {
     const { locks } = lockBench();
     const lease = await locks.acquire(KEY);
@@ -13,7 +13,7 @@ describe('a lease that was handed over', () => {
     await lease.release();
   });
 
-  it('lets a nested lock in when it is passed, and never because it is run', async () => {
+  it('admits a nested call when it is passed, and never only because it is run', async () => {
     const { clock, store, locks } = lockBench();
     const lease = await locks.acquire(KEY);
     const running = lease.run(async () => {
@@ -34,7 +34,7 @@ describe('a lease that was handed over', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('lets the next caller in when it is released, also while what it runs goes on', async () => {
+  it('admits the next caller when it is released, even while its work continues', async () => {
     const { store, locks } = lockBench();
     const pause = gate();
     const lease = await locks.acquire(KEY);
@@ -74,18 +74,18 @@ describe('the body', () => {
     await lease.release();
   });
 
-  it('of an outer lock makes the refusal of an inner one "unknown", never a 4xx', async () => {
+  it('of an outer lock gives the failure of an inner one the outcome "unknown", never a 4xx', async () => {
     const { store, locks } = lockBench();
     await store.giveToAnother('stock:7');
     let inner: unknown;
     const call = locks.withLock(KEY, async () => {
-      const refused = locks.withLock('stock:7', { waitMs: 0 }, () => undefined);
-      await refused.catch((error: unknown) => (inner = { ...(error as object) }));
-      await refused;
+      const rejected = locks.withLock('stock:7', { waitMs: 0 }, () => undefined);
+      await rejected.catch((error: unknown) => (inner = { ...(error as object) }));
+      await rejected;
     });
-    const told = await outcomeOf(call);
+    const outcome = await outcomeOf(call);
     expect(inner).toMatchObject({ outcome: 'not-started' });
-    expect(told).toMatchObject({ code: 'LOCK_TIMEOUT', key: 'stock:7', outcome: 'unknown', statusCode: 503 });
+    expect(outcome).toMatchObject({ code: 'LOCK_TIMEOUT', key: 'stock:7', outcome: 'unknown', statusCode: 503 });
   });
 });
 
@@ -100,7 +100,7 @@ describe('the context', () => {
     expect(contextLeases()).toEqual([]);
   });
 
-  it('gives the innermost lock, as its body got it, or the one that is named', async () => {
+  it('returns the lease of the innermost lock, or of the named one', async () => {
     const { locks } = lockBench();
     await locks.withLock('a', (a) =>
       locks.withLock('b', async (b) => {
@@ -114,7 +114,7 @@ describe('the context', () => {
     );
   });
 
-  it('never makes one up', async () => {
+  it('never invents a lease', async () => {
     const { locks } = lockBench();
     expect(currentLease()).toBeUndefined();
     expect(() => requireLease()).toThrow(expect.objectContaining({ code: 'LOCK_NOT_HELD' }));
@@ -124,7 +124,7 @@ describe('the context', () => {
     });
   });
 
-  it("never gives the lock around an innermost one that was released: it may be somebody else's", async () => {
+  it('never falls back from a released innermost lock to the enclosing one, which may belong to another caller', async () => {
     const { locks } = lockBench();
     await locks.withLock('a', (a) =>
       locks.withLock('b', async (b) => {

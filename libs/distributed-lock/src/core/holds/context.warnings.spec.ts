@@ -33,7 +33,7 @@ describe('a nested key that sorts before a held one', () => {
     expect(inversions(bench)).toHaveLength(1);
   });
 
-  it('is no news in order, when it is passed the lease, or after the outer hold has ended', async () => {
+  it('is not reported in key order, when it is passed the lease, or after the outer hold has ended', async () => {
     const bench = lockBench();
     await nested(bench, A({ id: 1 }), B({ id: 1 }));
     await bench.locks.withLock('b', (lease) =>
@@ -47,7 +47,7 @@ describe('a nested key that sorts before a held one', () => {
     expect(inversions(bench)).toEqual([]);
   });
 
-  it('is waited for no longer than waitMs by two callers that cross', async () => {
+  it('is waited for no longer than waitMs by two callers that deadlock', async () => {
     const { clock, locks } = lockBench();
     const cross = (outer: string, inner: string): Promise<string> =>
       locks.withLock(outer, async () => {
@@ -62,7 +62,7 @@ describe('a nested key that sorts before a held one', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('is not remembered without end', async () => {
+  it('is remembered only up to a limit', async () => {
     const bench = lockBench();
     for (let i = 0; i < 150; i++) await nested(bench, `z${i}`, `a${i}`);
     expect(inversions(bench)).toHaveLength(100);
@@ -74,7 +74,7 @@ describe('a call that waits for its own chain', () => {
     return events.filter(({ type }) => type === 'own-chain-wait');
   }
 
-  it('waits like everybody else when no lease was passed, is warned of at once, and ends with the advice', async () => {
+  it('waits like any other call when no lease was passed, causes a warning at once, and times out with the advice', async () => {
     const bench = lockBench();
     const work = jest.fn();
     const call = bench.locks.withLock(KEY, () => outcomeOf(bench.locks.withLock(KEY, { waitMs: 800 }, work)));
@@ -91,15 +91,15 @@ describe('a call that waits for its own chain', () => {
     ])
       expect(advice).toContain(way);
     await bench.clock.advance(800);
-    const refused = await call;
-    expect(refused).toMatchObject({ code: 'LOCK_TIMEOUT', outcome: 'not-started', waitedMs: 800 });
-    expect((refused as unknown as Error).message).toContain(advice);
+    const rejected = await call;
+    expect(rejected).toMatchObject({ code: 'LOCK_TIMEOUT', outcome: 'not-started', waitedMs: 800 });
+    expect((rejected as unknown as Error).message).toContain(advice);
     expect(work).not.toHaveBeenCalled();
     expect(bench.store.acquires).toHaveLength(1);
     expect(bench.locks.busy).toBe(false);
   });
 
-  it('is let in like everybody else when the hold around it ends first', async () => {
+  it('gets the lock like any other call when the enclosing hold ends first', async () => {
     const { store, locks } = lockBench();
     let inner!: Promise<string>;
     await locks.withLock(KEY, () => void (inner = locks.withLock(KEY, () => 'entered')));
@@ -132,9 +132,9 @@ describe('a call that waits for its own chain', () => {
       await bench.clock.advance(endsAfterMs - 1);
       expect(bench.locks.busy).toBe(true);
       await bench.clock.advance(1);
-      const refused = await ended;
-      expect(refused).toMatchObject({ code: 'LOCK_TIMEOUT', waitedMs: endsAfterMs });
-      expect((refused as Error).message).toContain(advice);
+      const rejected = await ended;
+      expect(rejected).toMatchObject({ code: 'LOCK_TIMEOUT', waitedMs: endsAfterMs });
+      expect((rejected as Error).message).toContain(advice);
       expect(work).not.toHaveBeenCalled();
       expect(warnings(bench)).toHaveLength(1);
       expect(bench.locks.busy).toBe(false);
@@ -142,7 +142,7 @@ describe('a call that waits for its own chain', () => {
     },
   );
 
-  it('is warned of, too, when it was passed the lease of a body that ended beside its own', async () => {
+  it('also causes a warning when it was passed the lease of a sibling body that has ended', async () => {
     const bench = lockBench();
     const call = bench.locks.withLock(KEY, async (outer) => {
       const ended = await bench.locks.withLock(KEY, { lease: outer }, (own) => own);
@@ -150,9 +150,9 @@ describe('a call that waits for its own chain', () => {
         bench.locks.withLock(KEY, { lease: ended }, () => undefined),
       );
     });
-    const refused = outcomeOf(call);
+    const rejected = outcomeOf(call);
     await bench.clock.advance(5_000);
-    expect(await refused).toMatchObject({
+    expect(await rejected).toMatchObject({
       code: 'LOCK_TIMEOUT',
       message: expect.stringContaining('Pass on the lease that the caller itself was given.'),
     });

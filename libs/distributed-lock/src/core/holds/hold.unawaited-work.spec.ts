@@ -10,7 +10,7 @@ import { type Lease } from './lease.js';
 
 const KEY = 'invoice:1';
 
-describe('work that nobody awaits', () => {
+describe('unawaited work', () => {
   it.each([
     ['a locked call that was passed the lease', 'joined'],
     ['plain code that was run with the lease', 'run'],
@@ -67,7 +67,7 @@ describe('work that nobody awaits', () => {
     expect(store.acquires).toHaveLength(1);
   });
 
-  it('finds, after the end, that it holds nothing', async () => {
+  it('holds nothing after the hold has ended', async () => {
     const { locks } = lockBench();
     const pause = gate();
     let slowWrite!: Promise<unknown>;
@@ -80,12 +80,12 @@ describe('work that nobody awaits', () => {
     await expect(call).rejects.toThrow('failed fast');
     expect(signal.aborted).toBe(true);
     pause.open();
-    const told = (await slowWrite) as Error;
-    expect(told).toMatchObject({ code: 'LOCK_NOT_HELD' });
-    expect(told.message).toContain('still runs');
+    const outcome = (await slowWrite) as Error;
+    expect(outcome).toMatchObject({ code: 'LOCK_NOT_HELD' });
+    expect(outcome.message).toContain('still runs');
   });
 
-  it('is a rejection of its own, never an unhandled one of ours', async () => {
+  it('rejects only its own promise, and causes no unhandled rejection in the library', async () => {
     const { clock, locks } = lockBench();
     const pause = gate();
     let straggler!: Promise<unknown>;

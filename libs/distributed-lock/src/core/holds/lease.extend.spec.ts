@@ -1,5 +1,5 @@
 import { lockBench, outcomeOf } from '../../../test/lock-bench.js';
-import { after, refusal, silence } from '../../../test/scripted-store.js';
+import { after, refusal, noResponse } from '../../../test/scripted-store.js';
 
 const TTL = { ttlMs: 3_000 };
 
@@ -24,7 +24,7 @@ describe('extend', () => {
     await lease.release();
   });
 
-  it('rejects when the store does not answer, while the lease is as good as it was', async () => {
+  it('rejects when the store does not respond, and leaves the lease unchanged', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     const lease = await locks.acquire('invoice:1', TTL);
@@ -33,12 +33,12 @@ describe('extend', () => {
     lease.assertHeld();
     store.onRenew = (_, forward) => forward();
     await clock.advance(1_500);
-    expect(lease.state.kind).toBe('acquired'); // it went on asking, at the pace of the old ttl
+    expect(lease.state.kind).toBe('acquired'); // it kept retrying, at the interval of the old ttl
     expect(lease.remainingMs).toBeGreaterThan(3_000_000);
     await lease.release();
   });
 
-  it('to a shorter ttl counts from the moment it is sent, because the store may have carried it out', async () => {
+  it('to a shorter ttl counts from when it is sent, because the store may have applied it', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = async (_, forward) => {
       await forward();
@@ -47,7 +47,7 @@ describe('extend', () => {
     const lease = await locks.acquire('invoice:1', { ttlMs: 60_000 });
     await expect(lease.extend(1_000)).rejects.toMatchObject({ code: 'LEASE_UNCERTAIN' });
     expect(lease.remainingMs).toBe(988);
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     clock.block(1_000);
     expect(await store.taken('invoice:1')).toBe(false);
     expect(() => lease.assertHeld()).toThrow(expect.objectContaining({ code: 'LEASE_LOST' }));
@@ -65,7 +65,7 @@ describe('extend', () => {
     await lease.release();
   });
 
-  it('to a shorter ttl is tried again in time', async () => {
+  it('to a shorter ttl is retried in time', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     const lease = await locks.acquire('invoice:1', { ttlMs: 60_000 });
@@ -88,7 +88,7 @@ describe('extend', () => {
     await lease.release();
   });
 
-  it('rejects with the loss when the store says that the lease is over', async () => {
+  it('rejects with the loss when the store reports the lease as lost', async () => {
     const { store, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     await store.giveToAnother('invoice:1');
@@ -108,17 +108,17 @@ describe('extend', () => {
     await expect(lease.extend(5_000)).rejects.toMatchObject({ code: 'LOCK_NOT_HELD' });
   });
 
-  it.each([0, -1, NaN, Infinity, '30s', null, undefined])('refuses %p by name', async (ttlMs) => {
+  it.each([0, -1, NaN, Infinity, '30s', null, undefined])('rejects %p by name', async (ttlMs) => {
     const { store, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
-    const refused = await outcomeOf(lease.extend(ttlMs as number));
-    expect(refused).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
-    expect((refused as Error).message).toContain('ttlMs');
+    const rejected = await outcomeOf(lease.extend(ttlMs as number));
+    expect(rejected).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+    expect((rejected as Error).message).toContain('ttlMs');
     expect(store.renewals).toEqual([]);
     await lease.release();
   });
 
-  it('refuses a ttl below minHoldMs, which a crash would then cut short', async () => {
+  it('rejects a ttl below minHoldMs, which a crash would then cut short', async () => {
     const { locks } = lockBench();
     const lease = await locks.acquire('invoice:1', { ...TTL, minHoldMs: 2_000 });
     await expect(lease.extend(1_999)).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
@@ -126,17 +126,17 @@ describe('extend', () => {
     await lease.release();
   });
 
-  it('leaves the longer of both ttls to a release that nobody answers', async () => {
+  it('retries a failed release for the longer of both ttls', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     store.onRelease = refusal;
     const lease = await locks.acquire('invoice:1', { ttlMs: 600 });
-    await outcomeOf(lease.extend(20_000)); // may have been carried out
+    await outcomeOf(lease.extend(20_000)); // may have been applied
     await expect(lease.release()).rejects.toThrow('within 20000 ms');
     await clock.advance(19_000);
-    const asked = store.releases.length;
+    const sent = store.releases.length;
     await clock.advance(1_500);
-    expect(store.releases.length).toBeGreaterThanOrEqual(asked);
+    expect(store.releases.length).toBeGreaterThanOrEqual(sent);
     await clock.advance(30_000);
     expect(clock.armed).toBe(0);
   });

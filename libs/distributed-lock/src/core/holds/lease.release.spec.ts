@@ -1,5 +1,5 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, ScriptedStore, silence } from '../../../test/scripted-store.js';
+import { after, refusal, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { LockService } from '../locks/lock-service.js';
 import { systemClock, type Clock, type Timer } from '../runtime/clock.js';
@@ -7,7 +7,7 @@ import { systemClock, type Clock, type Timer } from '../runtime/clock.js';
 const TTL = { ttlMs: 3_000 };
 
 describe('the release of a lease', () => {
-  it('frees the key, ends every timer, aborts the signal and is told once', async () => {
+  it('frees the key, cancels every timer, aborts the signal and emits one event', async () => {
     const { clock, store, locks, events } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     const { signal } = lease;
@@ -20,16 +20,16 @@ describe('the release of a lease', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('is one attempt however often it is asked for, with one answer', async () => {
+  it('sends one command however often it is called, with one result', async () => {
     const { store, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
-    const answers = await Promise.all([lease.release(), lease.release(), lease.release()]);
-    expect(answers).toEqual(['released', 'released', 'released']);
+    const results = await Promise.all([lease.release(), lease.release(), lease.release()]);
+    expect(results).toEqual(['released', 'released', 'released']);
     expect(await lease.release()).toBe('released');
     expect(store.releases).toHaveLength(1);
   });
 
-  it('is one attempt also when somebody who is told of it asks for it, too', async () => {
+  it('sends one command even if a state listener calls it too', async () => {
     const { store, locks, events } = lockBench();
     const done = locks.withLock('invoice:1', TTL, (lease) => {
       lease.signal.addEventListener('abort', () => void lease.release());
@@ -38,15 +38,15 @@ describe('the release of a lease', () => {
     expect(await done).toBe('settled');
     expect(store.releases).toHaveLength(1);
     const handle = await locks.acquire('invoice:1', TTL);
-    const asked: unknown[] = [];
-    handle.onStateChange(() => asked.push(handle.release()));
+    const releases: unknown[] = [];
+    handle.onStateChange(() => releases.push(handle.release()));
     expect(await handle.release()).toBe('released');
-    expect(await Promise.all(asked)).toEqual(['released']);
+    expect(await Promise.all(releases)).toEqual(['released']);
     expect(store.releases).toHaveLength(2);
     expect(events.some(({ type }) => type === 'lease-lost')).toBe(false);
   });
 
-  it('of a lease that ran out a moment ago is "already-gone", neither an error nor a retry', async () => {
+  it('of a lease that has just expired is "already-gone", neither an error nor a retry', async () => {
     const { clock, store, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     clock.block(3_001);
@@ -57,8 +57,8 @@ describe('the release of a lease', () => {
 
   it.each([
     ['is rejected', refusal],
-    ['is never answered', silence],
-  ])('that %s does not replace the result of the work, and is repeated behind', async (_, trouble) => {
+    ['gets no response', noResponse],
+  ])('that %s does not replace the result of the work, and is retried in the background', async (_, trouble) => {
     const { clock, store, locks, events } = lockBench();
     store.onRelease = trouble;
     const work = jest.fn(() => 'settled');
@@ -82,14 +82,14 @@ describe('the release of a lease', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('rejects for the owner of a handle when the store is away, and says when the key is free', async () => {
+  it('rejects after acquire() if the store is unavailable, and says when the key will be free', async () => {
     const { clock, store, locks } = lockBench();
     store.onRelease = refusal;
     const lease = await locks.acquire('invoice:1', TTL);
-    const refused = await outcomeOf(lease.release());
-    expect(refused).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'committed' });
-    expect((refused as Error).message).toContain('within 3000 ms');
-    expect((refused as Error).cause).toMatchObject({ message: 'connection refused' });
+    const rejected = await outcomeOf(lease.release());
+    expect(rejected).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'committed' });
+    expect((rejected as Error).message).toContain('within 3000 ms');
+    expect((rejected as Error).cause).toMatchObject({ message: 'connection refused' });
     expect(locks.busy).toBe(false);
     await clock.advance(10_000);
     expect(clock.armed).toBe(0);
@@ -104,14 +104,14 @@ describe('the release of a lease', () => {
     await clock.advance(10_000);
   });
 
-  it.each(["'0'", '0n', 'null', 'a Buffer'])('is no success when the store answers %s', async (said) => {
+  it.each(["'0'", '0n', 'null', 'a Buffer'])('does not count as released when the store responds with %s', async (label) => {
     const { store, locks } = lockBench();
-    const answer = { "'0'": '0', '0n': 0n, null: null, 'a Buffer': Buffer.from('released') }[said];
-    store.onRelease = () => Promise.resolve(answer);
+    const response = { "'0'": '0', '0n': 0n, null: null, 'a Buffer': Buffer.from('released') }[label];
+    store.onRelease = () => Promise.resolve(response);
     expect(await (await locks.acquire('invoice:1', TTL)).release()).toBe('already-gone');
   });
 
-  it('stops the renewals at once, also one that was due at the same moment', async () => {
+  it('stops the renewals at once, including one that was due at the same time', async () => {
     const { clock, store, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     store.onRelease = (_, forward) => after(clock, 900, forward);
@@ -122,7 +122,7 @@ describe('the release of a lease', () => {
     expect(store.renewals).toEqual([]);
   });
 
-  it('is not undone by a renewal that is answered late, in 1 000 rounds with different delays', async () => {
+  it('is not undone by a late renewal response, in 1 000 rounds with different delays', async () => {
     const { clock, store, locks, events } = lockBench();
     store.onRenew = (_, forward) => after(clock, 1 + Math.random() * 99, forward);
     store.onRelease = (_, forward) => after(clock, Math.random() * 100, forward);
@@ -161,7 +161,7 @@ describe('the release of a lease', () => {
       await Promise.all(Array.from({ length: 250 }, (_, i) => round(group * 250 + i)));
     }
     expect(locks.busy).toBe(false);
-    await locks.close(); // waits for what was given up in the middle of an answer
+    await locks.close(); // waits for commands that were abandoned in flight
     expect(clock.armed).toBe(0);
     const renewed = store.renewals.length;
     await after(systemClock, 100, settled);
@@ -195,7 +195,7 @@ describe('the release of a lease', () => {
     expect(await store.taken('tick')).toBe(false);
   });
 
-  it('by its body lets the next caller in while the body goes on, and the body may take the key again', async () => {
+  it('by its body admits the next caller while the body continues, and the body may acquire the key again', async () => {
     const { store, locks, events } = lockBench();
     const steps: string[] = [];
     const pause = gate();
@@ -240,7 +240,7 @@ function fifty<T>(make: (i: number) => T): T[] {
   return Array.from({ length: 50 }, (_, i) => make(i));
 }
 
-/** The real clock, with an account of its timers. */
+/** The real clock, with a count of its timers. */
 class CountingClock implements Clock {
   armed = 0;
   readonly monotonicMs = systemClock.monotonicMs;

@@ -43,7 +43,7 @@ interface Body {
   readonly heldMeanwhile: ReadonlySet<string>;
 }
 
-/** Runs trees of calls and watches who is inside with whom, and what each call comes to. */
+/** Runs trees of calls, and records which bodies overlap and how each call ends. */
 class Watch {
   readonly #inside = new Set<Body>();
   readonly #underWay: Promise<unknown>[] = [];
@@ -79,11 +79,11 @@ class Watch {
         return this.#body(call, lease, host, caller, isAwaited);
       }),
     );
-    const told = whatItSays(outcome);
+    const actual = describeOutcome(outcome);
     const expected = hasRun ? (call.fails ? 'planned' : 'done') : hasEnded ? 'LOCK_NOT_HELD' : 'LOCK_TIMEOUT';
-    if (told !== expected) this.faults.push(`a call on ${call.key} ended with ${told}, not with ${expected}`);
+    if (actual !== expected) this.faults.push(`a call on ${call.key} ended with ${actual}, not with ${expected}`);
     if (hasRun && (hasEnded || waitsForItself)) this.faults.push(`a call on ${call.key} should have waited`);
-    if (told === 'LOCK_TIMEOUT') this.timedOut += 1;
+    if (actual === 'LOCK_TIMEOUT') this.timedOut += 1;
   }
 
   async #body(
@@ -149,7 +149,7 @@ async function expectNothingLeft({ locks, clock, store }: LockBench): Promise<vo
 }
 
 describe('random trees of calls, nested, parallel or not awaited', () => {
-  it('never let two in at once that were passed one lease, or none, and leave nothing', async () => {
+  it('never run two calls at once that were passed the same lease, or none, and leave nothing behind', async () => {
     let joined = 0;
     let timedOut = 0;
     const mostArePassed = fc.integer({ min: 0, max: 3 }).map((n) => n > 0);
@@ -173,7 +173,7 @@ describe('random trees of calls, nested, parallel or not awaited', () => {
     expect(timedOut).toBeGreaterThan(20);
   });
 
-  it('never make anybody wait for itself where every call is passed the innermost lease', async () => {
+  it('never make a call wait for itself if every call is passed the innermost lease', async () => {
     let joined = 0;
     const call = callOfDepth(4, { keys: ['a'], isPassedLease: fc.constant(true) });
     const property = fc.asyncProperty(fc.array(call, { minLength: 1, maxLength: 3 }), async (roots) => {
@@ -192,7 +192,7 @@ describe('random trees of calls, nested, parallel or not awaited', () => {
   });
 });
 
-function whatItSays(outcome: unknown): string {
+function describeOutcome(outcome: unknown): string {
   if (isLockError(outcome)) return outcome.code;
   return outcome instanceof Error ? outcome.message : 'done';
 }

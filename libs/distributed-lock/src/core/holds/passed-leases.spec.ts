@@ -74,7 +74,7 @@ describe('a call that is passed a lease', () => {
       if (path.length === 4) return;
       const call = (name: string): Promise<void> =>
         locks.withLock(KEY, { lease }, async (own) => {
-          // Whoever is at work by now has to be around this call.
+          // Every body that is running now must enclose this call.
           for (const other of atWork) if (!name.startsWith(other)) overlaps.push(`${other} and ${name}`);
           atWork.add(name);
           order.push(name);
@@ -94,7 +94,7 @@ describe('a call that is passed a lease', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('does not keep the body out that passed the lease: a turn is taken among those that were passed it', async () => {
+  it('does not block the body that passed the lease: only the calls that received it take turns', async () => {
     const { locks } = lockBench();
     const pause = gate();
     const steps: string[] = [];
@@ -111,7 +111,7 @@ describe('a call that is passed a lease', () => {
     expect(steps).toEqual(['child', 'outer goes on']);
   });
 
-  it('gets its turn only after all that the one before it has begun, awaited or not', async () => {
+  it('gets its turn only after all work that the previous call started, awaited or not', async () => {
     const { locks } = lockBench();
     const pause = gate();
     const steps: string[] = [];
@@ -132,7 +132,7 @@ describe('a call that is passed a lease', () => {
     expect(steps).toEqual(['grandchild', 'second']);
   });
 
-  it('runs in its own chain, also when another one lets it in', async () => {
+  it('runs in its own async context, even if another one passes it the turn', async () => {
     const { locks } = lockBench();
     const requests = new AsyncLocalStorage<string>();
     const seen: (string | undefined)[] = [];
@@ -164,7 +164,7 @@ describe('a call that is passed a lease', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('may be passed the lease of one that has ended: it takes its turn one further out', async () => {
+  it('may be passed the lease of a call that has ended, and then takes its turn one level further out', async () => {
     const { store, locks } = lockBench();
     const steps: string[] = [];
     await locks.withLock(KEY, async (lease) => {
@@ -182,7 +182,7 @@ describe('a call that is passed a lease', () => {
 });
 
 describe('a call that waits for its turn', () => {
-  it('waits for a minute by itself, since those before are at work for the same caller', async () => {
+  it('waits for a minute by default, because the calls ahead work for the same caller', async () => {
     const { clock, locks } = lockBench();
     const entered: number[] = [];
     const batch = locks.withLock(KEY, { ttlMs: 300_000 }, (lease) =>
@@ -200,7 +200,7 @@ describe('a call that waits for its turn', () => {
     expect(entered).toEqual([0, 1, 2, 3, 4, 5, 6, 7]);
   });
 
-  it('waits no longer than waitMs says', async () => {
+  it('waits no longer than waitMs', async () => {
     const { clock, locks } = lockBench();
     const pause = gate();
     const outer = locks.withLock(KEY, async (lease) => {
@@ -215,7 +215,7 @@ describe('a call that waits for its turn', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('stops when its signal aborts, and does not start when that was before', async () => {
+  it('stops when its signal aborts, and does not start if it is already aborted', async () => {
     const { clock, locks } = lockBench();
     const pause = gate();
     const aborter = new AbortController();
@@ -227,7 +227,7 @@ describe('a call that waits for its turn', () => {
       aborter.abort('gone');
       const first = await waiting;
       pause.open();
-      await settled(); // nobody has the turn now
+      await settled(); // no call has the turn now
       return [first, await outcomeOf(locks.withLock(KEY, { lease, signal: aborter.signal }, work))];
     });
     expect(await outer).toEqual(['gone', 'gone']);
@@ -235,7 +235,7 @@ describe('a call that waits for its turn', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('does not start when the lease ran out while the process stood still', async () => {
+  it('does not start when the lease expired while the process was paused', async () => {
     const { clock, locks } = lockBench();
     const work = jest.fn();
     const outer = locks.withLock(KEY, { ttlMs: 3_000 }, async (lease) => {
@@ -255,12 +255,12 @@ describe('a call that waits for its turn', () => {
       void outcomeOf(locks.withLock(KEY, { lease }, () => pause.passed));
       return outcomeOf(locks.withLock(KEY, { lease, waitMs: Infinity }, work));
     });
-    const told = outcomeOf(outer);
+    const outcome = outcomeOf(outer);
     await settled();
     await store.giveToAnother(KEY);
     await clock.advance(1_000);
     await settled();
-    expect(await told).toMatchObject({ code: 'LEASE_LOST', value: { code: 'LEASE_LOST' } });
+    expect(await outcome).toMatchObject({ code: 'LEASE_LOST', value: { code: 'LEASE_LOST' } });
     expect(work).not.toHaveBeenCalled();
     pause.open();
     await settled();
@@ -268,19 +268,19 @@ describe('a call that waits for its turn', () => {
   });
 });
 
-describe('a lease that does not open the lock', () => {
-  /** Passes `lease` to a call on {@link KEY} that must not run, and tells what it came to. */
-  async function refusedWith(locks: LockService, lease: unknown): Promise<unknown> {
+describe('a passed lease that is invalid for the lock', () => {
+  /** Passes `lease` to a call on {@link KEY} that must not run, and returns its outcome. */
+  async function rejectedWith(locks: LockService, lease: unknown): Promise<unknown> {
     const work = jest.fn();
-    const refused = await outcomeOf(locks.withLock(KEY, { lease: lease as Lease }, work));
+    const rejected = await outcomeOf(locks.withLock(KEY, { lease: lease as Lease }, work));
     expect(work).not.toHaveBeenCalled();
-    return refused;
+    return rejected;
   }
 
-  it('is refused with a sentence when it is one of another key', async () => {
+  it('is rejected with an explanation when it belongs to another key', async () => {
     const { store, locks } = lockBench();
-    const refused = await locks.withLock('invoice:2', (lease) => refusedWith(locks, lease));
-    expect(refused).toMatchObject({
+    const rejected = await locks.withLock('invoice:2', (lease) => rejectedWith(locks, lease));
+    expect(rejected).toMatchObject({
       code: 'LOCK_CONFIG_INVALID',
       outcome: 'not-started',
       message:
@@ -290,40 +290,40 @@ describe('a lease that does not open the lock', () => {
     expect(store.acquires).toHaveLength(1);
   });
 
-  it('is refused when it is one of this key in another store', async () => {
+  it('is rejected when it belongs to this key in another store', async () => {
     const { clock, store } = lockBench();
     const archive = new ScriptedStore(clock);
     const locks = new LockService({ stores: { default: store, archive }, clock });
-    const refused = await locks.withLock(KEY, { store: 'archive' }, (lease) => refusedWith(locks, lease));
-    expect(refused).toMatchObject({
+    const rejected = await locks.withLock(KEY, { store: 'archive' }, (lease) => rejectedWith(locks, lease));
+    expect(rejected).toMatchObject({
       code: 'LOCK_CONFIG_INVALID',
       message: expect.stringContaining('belongs to "invoice:1" in the store "archive"'),
     });
     expect(store.acquires).toEqual([]);
   });
 
-  it('is refused when it is one of another application in the same process', async () => {
+  it('is rejected when it belongs to another application in the same process', async () => {
     const [one, two] = [lockBench(), lockBench()];
-    const refused = await one.locks.withLock(KEY, (lease) => refusedWith(two.locks, lease));
-    expect(refused).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+    const rejected = await one.locks.withLock(KEY, (lease) => rejectedWith(two.locks, lease));
+    expect(rejected).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
     expect(two.store.acquires).toEqual([]);
   });
 
-  it('is refused when it is one of another tenant', async () => {
+  it('is rejected when it belongs to another tenant', async () => {
     let tenant = 'a';
     const { store, locks } = lockBench({ tenant: () => tenant });
-    const refused = await locks.withLock(KEY, (lease) => {
+    const rejected = await locks.withLock(KEY, (lease) => {
       tenant = 'b';
-      return refusedWith(locks, lease);
+      return rejectedWith(locks, lease);
     });
-    expect(refused).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+    expect(rejected).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
     expect(store.acquires.map(({ key }) => key)).toEqual(['~a:invoice:1']);
   });
 
-  it('is refused when it has been released', async () => {
+  it('is rejected when it has been released', async () => {
     const { store, locks } = lockBench();
-    const refused = await refusedWith(locks, await locks.withLock(KEY, (lease) => lease));
-    expect(refused).toMatchObject({
+    const rejected = await rejectedWith(locks, await locks.withLock(KEY, (lease) => lease));
+    expect(rejected).toMatchObject({
       code: 'LOCK_NOT_HELD',
       outcome: 'not-started',
       message: expect.stringMatching(/"invoice:1" has been released.*or take the lock again\.$/),
@@ -331,24 +331,24 @@ describe('a lease that does not open the lock', () => {
     expect(store.acquires).toHaveLength(1);
   });
 
-  it('is refused when it is lost', async () => {
+  it('is rejected when it is lost', async () => {
     const { clock, locks } = lockBench();
-    let refused: unknown;
+    let rejected: unknown;
     const call = locks.withLock(KEY, { ttlMs: 3_000 }, async (lease) => {
       clock.block(9_000);
-      refused = await refusedWith(locks, lease);
+      rejected = await rejectedWith(locks, lease);
     });
     await expect(call).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'expired', outcome: 'unknown' });
-    expect(refused).toMatchObject({ code: 'LEASE_LOST', reason: 'expired', outcome: 'not-started' });
+    expect(rejected).toMatchObject({ code: 'LEASE_LOST', reason: 'expired', outcome: 'not-started' });
   });
 
   it.each([
     ['a copy that went through JSON', { key: KEY, store: 'default', token: 1 }, 'object'],
     ['its token', 1, 'number'],
     ['null', null, 'null'],
-  ])('is refused when it is none, but %s', async (_, value, type) => {
+  ])('is rejected when it is not a lease, but %s', async (_, value, type) => {
     const { store, locks } = lockBench();
-    expect(await refusedWith(locks, value)).toMatchObject({
+    expect(await rejectedWith(locks, value)).toMatchObject({
       code: 'LOCK_CONFIG_INVALID',
       outcome: 'not-started',
       message:

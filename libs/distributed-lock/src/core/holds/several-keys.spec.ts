@@ -20,7 +20,7 @@ describe('several keys', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('are taken in the same order by everybody, so two transfers never wait for each other', async () => {
+  it('are acquired in the same order by all callers, so two transfers never deadlock', async () => {
     const { locks } = lockBench();
     const done: string[] = [];
     const transfer = (from: string, to: string): Promise<unknown> =>
@@ -32,14 +32,14 @@ describe('several keys', () => {
     expect(done).toHaveLength(3);
   });
 
-  it('are taken once when they are equal', async () => {
+  it('are acquired once when they are equal', async () => {
     const { store, locks } = lockBench();
     const token = await locks.withLock([FROM, FROM], (lease) => lease.token);
     expect(store.acquires).toHaveLength(1);
     expect(token).toBeGreaterThan(0);
   });
 
-  it('are none: that is refused', async () => {
+  it('are rejected when the list is empty', async () => {
     const { locks } = lockBench();
     await expect(locks.withLock([], () => 'ran')).rejects.toMatchObject({ code: 'LOCK_KEY_INVALID' });
   });
@@ -58,7 +58,7 @@ describe('several keys', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('have a token each; a plain token is refused, and the error says what to write', async () => {
+  it('have a token each; reading a plain token throws, and the error names the fix', async () => {
     const { locks } = lockBench();
     await locks.withLock([FROM, TO], (lease) => {
       expect(lease.tokenOf(FROM)).toBe(currentLease(FROM)?.token);
@@ -106,7 +106,7 @@ describe('several keys', () => {
     expect(inner).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
   });
 
-  it('are acquired and released by hand, and work started later runs under them', async () => {
+  it('are acquired and released explicitly, and work started later runs under them', async () => {
     const { locks } = lockBench();
     const lease = await locks.acquire([FROM, TO]);
     expect(contextLeases()).toEqual([]);

@@ -15,55 +15,55 @@ function keepBusy(): void {
   for (const endMs = performance.now() + LIMIT_MS * 3; performance.now() < endMs;);
 }
 
-describe('an answer that comes while the process is busy', () => {
+describe('a response that arrives while the event loop is blocked', () => {
   let server: Server;
-  let asked: Socket;
-  let asking: Socket;
+  let serverSocket: Socket;
+  let clientSocket: Socket;
 
   beforeEach(async () => {
-    server = createServer((socket) => (asked = socket)).listen(0, '127.0.0.1');
+    server = createServer((socket) => (serverSocket = socket)).listen(0, '127.0.0.1');
     await once(server, 'listening');
     const { port } = server.address() as { port: number };
-    asking = connect(port, '127.0.0.1');
-    await Promise.all([once(server, 'connection'), once(asking, 'connect')]);
+    clientSocket = connect(port, '127.0.0.1');
+    await Promise.all([once(server, 'connection'), once(clientSocket, 'connect')]);
   });
 
   afterEach(() => {
-    asking.destroy();
-    asked.destroy();
+    clientSocket.destroy();
+    serverSocket.destroy();
     server.close();
   });
 
-  /** The answer is there at once, but nobody has read it. */
-  const ask = async (): Promise<string> => {
-    asked.write('paid');
-    return String(((await once(asking, 'data')) as [Buffer])[0]);
+  /** The response arrives at once, but the event loop has not read it yet. */
+  const send = async (): Promise<string> => {
+    serverSocket.write('paid');
+    return String(((await once(clientSocket, 'data')) as [Buffer])[0]);
   };
 
   it('counts, although the timer of the command runs first', async () => {
-    const { answer } = await inLastPhase(() => {
-      const answer = withinTime(systemClock, LIMIT_MS, ask);
+    const { response } = await inLastPhase(() => {
+      const response = withinTime(systemClock, LIMIT_MS, send);
       keepBusy();
-      return { answer };
+      return { response };
     });
-    await expect(answer).resolves.toBe('paid');
+    await expect(response).resolves.toBe('paid');
   });
 
-  it('keeps the connection that it comes on', async () => {
+  it('keeps its connection open', async () => {
     const giveUp = jest.fn();
-    const { answer } = await inLastPhase(() => {
-      const answered = onResponseTimeout(LIMIT_MS, giveUp);
-      const answer = ask().finally(answered);
+    const { response } = await inLastPhase(() => {
+      const onResponse = onResponseTimeout(LIMIT_MS, giveUp);
+      const response = send().finally(onResponse);
       keepBusy();
-      return { answer };
+      return { response };
     });
-    await answer;
+    await response;
     await new Promise((resolve) => setTimeout(resolve, LIMIT_MS));
     expect(giveUp).not.toHaveBeenCalled();
   });
 
-  it('is missed when there is none', async () => {
-    await expect(withinTime(systemClock, LIMIT_MS, () => once(asking, 'data'))).rejects.toThrow(
+  it('times out if it never arrives', async () => {
+    await expect(withinTime(systemClock, LIMIT_MS, () => once(clientSocket, 'data'))).rejects.toThrow(
       'no response',
     );
     await new Promise<void>((resolve) => onResponseTimeout(LIMIT_MS, resolve));

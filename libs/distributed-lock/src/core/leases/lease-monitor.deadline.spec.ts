@@ -1,10 +1,10 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, silence } from '../../../test/scripted-store.js';
+import { after, refusal, noResponse } from '../../../test/scripted-store.js';
 import { currentLease } from '../holds/context.js';
 import { type Lease } from '../holds/lease.js';
 
 const TTL = { ttlMs: 3_000 };
-/** 1 % and 2 ms are kept back for clocks of different speed. */
+/** 1% and 2 ms are the margin for clock drift. */
 const RELIABLE_MS = 2_968;
 
 describe('the deadline of a lease', () => {
@@ -27,9 +27,9 @@ describe('the deadline of a lease', () => {
     await lease.release();
   });
 
-  it('is the moment of the loss when nothing was confirmed, not a moment later or earlier', async () => {
+  it('is exactly when the lease is lost if no renewal was confirmed', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(RELIABLE_MS - 0.01);
     expect(lease.state.kind).toBe('uncertain');
@@ -38,9 +38,9 @@ describe('the deadline of a lease', () => {
     expect(lease.remainingMs).toBe(0);
   });
 
-  it('holds out against timers that fire a fraction of a millisecond early', async () => {
+  it('is not affected by timers that fire a fraction of a millisecond early', async () => {
     const { clock, store, locks, events } = lockBench();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     const schedule = clock.schedule.bind(clock);
     clock.schedule = (delayMs, run) => schedule(delayMs - 0.4, run);
     const lease = await locks.acquire('invoice:1', TTL);
@@ -48,7 +48,7 @@ describe('the deadline of a lease', () => {
     await clock.advance(RELIABLE_MS - 0.2);
     expect(lease.state.kind).toBe('uncertain');
     await clock.advance(0.2);
-    expect(events.at(-1)).toMatchObject({ type: 'lease-lost', reason: 'expired' }); // without anybody's reading it
+    expect(events.at(-1)).toMatchObject({ type: 'lease-lost', reason: 'expired' }); // although nothing has read the state
   });
 
   it('is the first thing observed after the loop was blocked, before any timer could fire', async () => {
@@ -99,12 +99,12 @@ describe('the deadline of a lease', () => {
 
   it('ends quietly for a body that had settled before the process was stopped', async () => {
     const { clock, store, locks } = lockBench();
-    const answer = gate();
-    store.onRelease = async (_, forward) => answer.passed.then(forward);
+    const response = gate();
+    store.onRelease = async (_, forward) => response.passed.then(forward);
     const done = locks.withLock('invoice:1', TTL, () => 'in time');
     await settled();
     clock.block(900);
-    answer.open();
+    response.open();
     expect(await done).toBe('in time');
     expect(store.renewals).toEqual([]);
   });
@@ -147,7 +147,7 @@ describe('the deadline of a lease', () => {
     await expect(late).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'expired' });
   });
 
-  it('says once that a lock is held for very long', async () => {
+  it('emits one event when a lock is held for very long', async () => {
     const { clock, locks, events } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(90_000);
@@ -156,7 +156,7 @@ describe('the deadline of a lease', () => {
     await lease.release();
   });
 
-  it('needs one timer per store, and one per lease only while a renewal is unanswered', async () => {
+  it('needs one timer per store, and one per lease only while a renewal is unconfirmed', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     const leases: Lease[] = [];
@@ -170,7 +170,7 @@ describe('the deadline of a lease', () => {
   });
 });
 
-/** What a synchronous step came to: its result, or the code of its error. */
+/** The outcome of a synchronous step: its result, or the code of its error. */
 function outcomeOfSync(step: () => unknown): unknown {
   try {
     return step();

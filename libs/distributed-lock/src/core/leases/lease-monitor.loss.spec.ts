@@ -10,7 +10,7 @@ const TTL = { ttlMs: 3_000 };
 const TAKEN_OVER = { code: 'LEASE_LOST', reason: 'taken-over', key: 'invoice:1', store: 'default' };
 
 describe('the loss of a lease', () => {
-  it('is told to the awaited call, with the value of the body attached', async () => {
+  it('rejects the awaited call, with the value of the body attached', async () => {
     const { clock, store, locks, events } = lockBench();
     const pause = gate();
     const call = outcomeOf(locks.withLock('invoice:1', TTL, () => pause.passed.then(() => 'settled')));
@@ -23,7 +23,7 @@ describe('the loss of a lease', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('is told to the awaited call, with the error of the body attached', async () => {
+  it('rejects the awaited call, with the error of the body attached', async () => {
     const { clock, store, locks } = lockBench();
     const pause = gate();
     const broken = new Error('broken');
@@ -37,7 +37,7 @@ describe('the loss of a lease', () => {
     expect(await call).toMatchObject({ ...TAKEN_OVER, cause: broken });
   });
 
-  it('is told once: a body that passes the loss on is not wrapped in another', async () => {
+  it('is reported once: a loss that the body rethrows is not wrapped in another', async () => {
     const { clock, store, locks } = lockBench();
     const pause = gate();
     const call = outcomeOf(
@@ -50,12 +50,12 @@ describe('the loss of a lease', () => {
     await store.giveToAnother('invoice:1');
     await clock.advance(1_000);
     pause.open();
-    const told = (await call) as Error;
-    expect(told).toMatchObject(TAKEN_OVER);
-    expect(told.cause).toBeUndefined();
+    const error = (await call) as Error;
+    expect(error).toMatchObject(TAKEN_OVER);
+    expect(error.cause).toBeUndefined();
   });
 
-  it('to whoever has freed the key by hand lets the next caller in, beside a body that hangs', async () => {
+  it('by a forced release admits the next caller, even while the body hangs', async () => {
     const { clock, store, locks } = lockBench();
     const pause = gate();
     const hanging = outcomeOf(locks.withLock('invoice:1', TTL, () => pause.passed));
@@ -68,7 +68,7 @@ describe('the loss of a lease', () => {
     expect(await hanging).toMatchObject(TAKEN_OVER);
   });
 
-  it('does not hide that a write was refused', async () => {
+  it('does not hide that a write was rejected', async () => {
     const { clock, locks } = lockBench();
     const fencedOut = new FencedOutError('newer owner', {});
     const call = locks.withLock('invoice:1', TTL, () => {
@@ -99,7 +99,7 @@ describe('the loss of a lease', () => {
     expect(await outcomeOf(call)).toMatchObject({ ...TAKEN_OVER, cause: broken });
   });
 
-  it('that falls between the end of the body and the release is told with its own reason', async () => {
+  it('between the end of the body and the release is reported with its own reason', async () => {
     for (let ticks = 0; ticks < 20; ticks++) {
       const { clock, locks } = lockBench();
       const call = locks.withLock('invoice:1', TTL, () => {
@@ -125,14 +125,14 @@ describe('the loss of a lease', () => {
     expect(lease.signal).toBe(signal);
   });
 
-  it('shows in a signal that is asked for only afterwards', async () => {
+  it('shows in a signal that is first read afterwards', async () => {
     const { clock, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     clock.block(9_000);
     expect(lease.signal.reason).toMatchObject({ code: 'LEASE_LOST', reason: 'expired' });
   });
 
-  it('reaches the listeners of the signal outside of every lock, whoever armed the timer', async () => {
+  it('notifies the listeners of the signal outside every lock, whichever call armed the timer', async () => {
     const { clock, store, locks } = lockBench();
     const schedule = clock.schedule.bind(clock);
     clock.schedule = (delayMs, run) => schedule(delayMs, AsyncResource.bind(run)); // as timers of Node do
@@ -158,7 +158,7 @@ describe('the loss of a lease', () => {
     await other;
   });
 
-  it('of a handle that nobody releases lets the next local caller in', async () => {
+  it('that its caller never releases admits the next local caller', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     const first = await locks.acquire('invoice:1', TTL);
@@ -173,7 +173,7 @@ describe('the loss of a lease', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('keeps other local callers out as long as the body goes on', async () => {
+  it('blocks other local callers while the body continues', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     const pause = gate();

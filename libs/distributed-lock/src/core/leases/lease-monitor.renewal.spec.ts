@@ -1,5 +1,5 @@
 import { lockBench, settled } from '../../../test/lock-bench.js';
-import { after, refusal, silence } from '../../../test/scripted-store.js';
+import { after, refusal, noResponse } from '../../../test/scripted-store.js';
 import type { RenewalAnswer } from '../store/store.js';
 
 const TTL = { ttlMs: 3_000 };
@@ -28,7 +28,7 @@ describe('the renewal of a lease', () => {
     await lease.release();
   });
 
-  it('tells how late it was sent', async () => {
+  it('reports how late it was sent', async () => {
     const { clock, locks, events } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     clock.block(1_700);
@@ -37,7 +37,7 @@ describe('the renewal of a lease', () => {
     await lease.release();
   });
 
-  it('is never under way twice, whoever asks for it', async () => {
+  it('is never in flight twice, whatever triggers it', async () => {
     const { clock, store, locks } = lockBench();
     let underWay = 0;
     let most = 0;
@@ -67,8 +67,8 @@ describe('the renewal of a lease', () => {
     await lease.release();
   });
 
-  it('leaves a lease uncertain when it is rejected or unanswered, and its deadline where it was', async () => {
-    for (const trouble of [refusal, silence]) {
+  it('leaves the lease uncertain and its deadline unchanged when it fails or times out', async () => {
+    for (const trouble of [refusal, noResponse]) {
       const { clock, store, locks, events } = lockBench();
       store.onRenew = trouble;
       const lease = await locks.acquire('invoice:1', TTL);
@@ -85,9 +85,9 @@ describe('the renewal of a lease', () => {
     }
   });
 
-  it('that hangs is given up in time for two more', async () => {
+  it('that hangs times out early enough for two retries', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(2_100);
     store.onRenew = (_, forward) => forward();
@@ -97,7 +97,7 @@ describe('the renewal of a lease', () => {
     await lease.release();
   });
 
-  it('is repeated a bounded number of times while the store refuses every one', async () => {
+  it('is retried a bounded number of times while the store rejects every one', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     const lease = await locks.acquire('invoice:1', TTL);
@@ -133,9 +133,9 @@ describe('the renewal of a lease', () => {
     ['a Buffer', [Buffer.from('renewed')]],
     ['null', [null]],
     ['undefined', [undefined]],
-  ])('is a loss when the store answers %s', async (_, answers) => {
+  ])('is a loss when the store responds with %s', async (_, responses) => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = () => Promise.resolve(answers);
+    store.onRenew = () => Promise.resolve(responses);
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(1_000);
     expect(lease.state).toEqual({ kind: 'lease-lost', reason: 'taken-over' });
@@ -143,13 +143,13 @@ describe('the renewal of a lease', () => {
 
   it.each([
     ['null', null],
-    ['no answers', []],
-    ['more answers than questions', ['renewed', 'renewed']],
+    ['no results', []],
+    ['more results than claims', ['renewed', 'renewed']],
     ['a word instead of a list', 'renewed'],
     ['undefined', undefined],
-  ])('is unanswered when the store says %s for the whole batch', async (_, answers) => {
+  ])('counts as failed when the store returns %s for the whole batch', async (_, responses) => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = () => Promise.resolve(answers as unknown as RenewalAnswer[]);
+    store.onRenew = () => Promise.resolve(responses as unknown as RenewalAnswer[]);
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(1_000);
     expect(lease.state).toMatchObject({ kind: 'uncertain', doubt: 'unanswered' });
@@ -170,7 +170,7 @@ describe('the renewal of a lease', () => {
     await lease.release();
   });
 
-  it('that is answered after it was given up changes nothing', async () => {
+  it('that gets a response after its timeout changes nothing', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = (_, forward) => after(clock, 1_500, forward);
     const lease = await locks.acquire('invoice:1', TTL);
@@ -183,7 +183,7 @@ describe('the renewal of a lease', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('goes on although a listener of its events and one of its states throw or reject', async () => {
+  it('continues although an event listener and a state listener throw or reject', async () => {
     const { clock, store, locks } = lockBench();
     const broken: (() => unknown)[] = [
       () => {
@@ -203,7 +203,7 @@ describe('the renewal of a lease', () => {
     await lease.release();
   });
 
-  it('tells every listener each state once, also when one of them releases the lease', async () => {
+  it('notifies every listener of each state once, even if one of them releases the lease', async () => {
     const { clock, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     const seen: string[] = [];
@@ -214,17 +214,17 @@ describe('the renewal of a lease', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('lets a listener subscribe another one, which then hears of the next state', async () => {
+  it('lets a listener subscribe another one, which then receives the next state', async () => {
     const { clock, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
-    let heard = 0;
+    let received = 0;
     const subscribe = (): void => {
-      heard += 1;
-      if (heard < 100) lease.onStateChange(() => subscribe());
+      received += 1;
+      if (received < 100) lease.onStateChange(() => subscribe());
     };
     lease.onStateChange(() => subscribe());
     await clock.advance(1_000);
-    expect(heard).toBe(3); // one at 'renewing', two at 'acquired'
+    expect(received).toBe(3); // one at 'renewing', two at 'acquired'
     await lease.release();
   });
 });

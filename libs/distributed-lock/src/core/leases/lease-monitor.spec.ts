@@ -99,13 +99,13 @@ const ROWS = Object.entries(TABLE).flatMap(([from, row]) =>
   Object.entries(row).map(([event, to]) => ({ from, event, to })),
 ) as { from: keyof typeof STATES; event: keyof typeof EVENTS; to: LeaseState }[];
 
-describe('the life of a lease', () => {
-  it.each(ROWS)('goes on from $from at $event to $to.kind', ({ from, event, to }) => {
+describe('the state machine of a lease', () => {
+  it.each(ROWS)('goes from $from on $event to $to.kind', ({ from, event, to }) => {
     expect(nextLeaseState(STATES[from], EVENTS[event])).toEqual(to);
   });
 
   it.each(ROWS.filter(({ from, to }) => STATES[from] === to))(
-    'hands back the very same state where $event changes nothing in $from',
+    'returns the same state object if $event changes nothing in $from',
     ({ from, event }) => {
       expect(nextLeaseState(STATES[from], EVENTS[event])).toBe(STATES[from]);
     },

@@ -1,13 +1,13 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, silence } from '../../../test/scripted-store.js';
+import { after, refusal, noResponse } from '../../../test/scripted-store.js';
 import { currentLease } from '../holds/context.js';
 
 const TTL = { ttlMs: 3_000 };
 const UNCERTAIN = expect.objectContaining({ code: 'LEASE_UNCERTAIN', outcome: 'unknown' });
 const HOUR_MS = 3_600_000;
 
-describe('a lease whose renewals go unanswered', () => {
-  it('passes until less than a third of the ttl is left, then refuses, then is lost at the deadline', async () => {
+describe('a lease whose renewals get no response', () => {
+  it('passes assertHeld() until less than a third of the ttl is left, then throws, and is lost at the deadline', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     const lease = await locks.acquire('invoice:1', TTL);
@@ -24,9 +24,9 @@ describe('a lease whose renewals go unanswered', () => {
     );
   });
 
-  it('does not pass when the deadline falls between two looks at the clock', async () => {
+  it('does not pass when the deadline falls between two clock readings', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(2_967);
     const read = clock.monotonicMs.bind(clock);
@@ -55,7 +55,7 @@ describe('a lease whose renewals go unanswered', () => {
 
   it('still lets a body that ends in time keep its result', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     const pause = gate();
     const done = locks.withLock('invoice:1', TTL, () => pause.passed.then(() => 'settled'));
     await clock.advance(2_800);
@@ -66,7 +66,7 @@ describe('a lease whose renewals go unanswered', () => {
 
   it('stops the first read of the context', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     const pause = gate();
     const done = outcomeOf(
       locks.withLock('invoice:1', TTL, async () => {
@@ -81,18 +81,18 @@ describe('a lease whose renewals go unanswered', () => {
 });
 
 describe('a lease whose clocks disagree', () => {
-  it('is refused at once when only the wall clock went on, verified, and then held again', async () => {
+  it('is uncertain at once when only the wall clock has advanced, and held again after a confirmation', async () => {
     const { clock, store, locks } = lockBench();
-    const answer = gate();
+    const response = gate();
     const lease = await locks.acquire('invoice:1', TTL);
-    store.onRenew = (_, forward) => answer.passed.then(forward);
+    store.onRenew = (_, forward) => response.passed.then(forward);
     clock.stepWall(HOUR_MS);
     expect(() => lease.assertHeld()).toThrow(UNCERTAIN);
     expect(store.renewals).toHaveLength(1);
     expect(lease.state).toMatchObject({ kind: 'uncertain', doubt: 'clocks' });
     await clock.advance(500);
     expect(() => lease.assertHeld()).toThrow(UNCERTAIN);
-    answer.open();
+    response.open();
     await settled();
     lease.assertHeld();
     expect(lease.state.kind).toBe('acquired');
@@ -101,7 +101,7 @@ describe('a lease whose clocks disagree', () => {
     await lease.release();
   });
 
-  it('is lost when the store says that somebody else has the key', async () => {
+  it('is lost when the store reports that another owner has the key', async () => {
     const { clock, store, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     await store.giveToAnother('invoice:1');
@@ -123,7 +123,7 @@ describe('a lease whose clocks disagree', () => {
     expect(lease.state).toEqual({ kind: 'lease-lost', reason: 'clock-jump' });
   });
 
-  it('counts as lost when the store does not answer the release either, because somebody else may have had the lock', async () => {
+  it('counts as lost when the release fails too, because another owner may have had the lock', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = refusal;
     store.onRelease = refusal;
@@ -137,14 +137,14 @@ describe('a lease whose clocks disagree', () => {
     expect(await done).toMatchObject({ code: 'LEASE_LOST', reason: 'clock-jump', value: 'settled' });
   });
 
-  it('is not held again by an answer to a renewal that was sent before the clocks disagreed', async () => {
+  it('is not confirmed by a renewal that was sent before the clocks disagreed', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = (_, forward) => after(clock, 500, forward);
     const lease = await locks.acquire('invoice:1', TTL);
-    await clock.advance(1_200); // a renewal is under way
+    await clock.advance(1_200); // a renewal is in flight
     clock.stepWall(HOUR_MS);
     expect(() => lease.assertHeld()).toThrow(UNCERTAIN);
-    await clock.advance(400); // answered, but it was asked before the machine slept
+    await clock.advance(400); // confirmed, but it was sent before the machine slept
     expect(() => lease.assertHeld()).toThrow(UNCERTAIN);
     await clock.advance(600);
     lease.assertHeld();
@@ -152,9 +152,9 @@ describe('a lease whose clocks disagree', () => {
     await lease.release();
   });
 
-  it('is asked about once per doubt, however often it is read', async () => {
+  it('is renewed once per disagreement, however often its state is read', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     const lease = await locks.acquire('invoice:1', TTL);
     clock.stepWall(HOUR_MS);
     for (let i = 0; i < 50; i++) expect(() => lease.assertHeld()).toThrow(UNCERTAIN);
@@ -165,7 +165,7 @@ describe('a lease whose clocks disagree', () => {
 
   it('gains nothing from a wall clock that was set back', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     const lease = await locks.acquire('invoice:1', TTL);
     clock.stepWall(-HOUR_MS);
     expect(lease.remainingMs).toBe(2_968);
@@ -173,28 +173,28 @@ describe('a lease whose clocks disagree', () => {
     expect(lease.state).toEqual({ kind: 'lease-lost', reason: 'expired' });
   });
 
-  it('goes on being renewed after a step back, and by the new wall time', async () => {
+  it('is still renewed after the wall clock was set back, and by the new wall time', async () => {
     const { clock, store, locks } = lockBench();
     const lease = await locks.acquire('invoice:1', TTL);
     clock.stepWall(-HOUR_MS);
     await clock.advance(1_000);
     lease.assertHeld();
-    store.onRenew = silence;
+    store.onRenew = noResponse;
     clock.stepWall(3_000); // a suspend after the correction is seen by the corrected clock
     expect(() => lease.assertHeld()).toThrow(UNCERTAIN);
     await lease.release();
   });
 
-  it('is not entered: a process that was suspended between grant and body gives the lock back', async () => {
+  it('is not used: a process that was suspended between grant and body releases the lock', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = async (_, forward) => {
-      const answer = await forward();
+      const response = await forward();
       clock.stepWall(HOUR_MS);
-      return answer;
+      return response;
     };
     const work = jest.fn();
-    const refused = await outcomeOf(locks.withLock('invoice:1', TTL, work));
-    expect(refused).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
+    const rejected = await outcomeOf(locks.withLock('invoice:1', TTL, work));
+    expect(rejected).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
     expect(work).not.toHaveBeenCalled();
     expect(await store.taken('invoice:1')).toBe(false);
   });

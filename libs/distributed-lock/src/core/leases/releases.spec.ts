@@ -1,11 +1,11 @@
 import { lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, silence } from '../../../test/scripted-store.js';
+import { after, refusal, noResponse } from '../../../test/scripted-store.js';
 
 const KEY = 'invoice:1';
 const CALL = { ttlMs: 3_000, waitMs: 0 };
 
-describe('a grant that nobody holds', () => {
-  it('because its answer was lost is given back by owner id at once', async () => {
+describe('a grant that no call uses', () => {
+  it('because its response was lost is released by owner id at once', async () => {
     const { store, locks } = lockBench();
     store.onAcquire = async (_, forward) => {
       await forward();
@@ -17,7 +17,7 @@ describe('a grant that nobody holds', () => {
     expect(await store.taken(KEY)).toBe(false);
   });
 
-  it('because its answer came too late is given back when it was asked for, and once more when it came', async () => {
+  it('because its response came too late is released at the timeout, and again when the response arrives', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = (_, forward) => after(clock, 1_500, forward); // takes the key long after the first release
     const call = outcomeOf(locks.acquire(KEY, CALL));
@@ -30,7 +30,7 @@ describe('a grant that nobody holds', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('because its caller gave up meanwhile is given back as well', async () => {
+  it('because its caller gave up meanwhile is released too', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = (_, forward) => after(clock, 900, forward);
     const aborter = new AbortController();
@@ -43,12 +43,12 @@ describe('a grant that nobody holds', () => {
     expect(await store.taken(KEY)).toBe(false);
   });
 
-  it('because this process slept through its ttl is given back, and the body not entered', async () => {
+  it('because this process slept through its ttl is released, and the body does not start', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = async (_, forward) => {
-      const answer = await forward();
+      const response = await forward();
       clock.block(2_970);
-      return answer;
+      return response;
     };
     const work = jest.fn();
     expect(await outcomeOf(locks.withLock(KEY, CALL, work))).toMatchObject({
@@ -60,7 +60,7 @@ describe('a grant that nobody holds', () => {
     expect(await store.taken(KEY)).toBe(false);
   });
 
-  it('is asked for until the store answers', async () => {
+  it('has its release retried until the store responds', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = async (_, forward) => {
       await forward();
@@ -77,26 +77,26 @@ describe('a grant that nobody holds', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('is no longer asked for once it has run out by itself', async () => {
+  it('is no longer released once it has expired', async () => {
     const { clock, store, locks } = lockBench();
-    store.onAcquire = silence;
-    store.onRelease = silence;
+    store.onAcquire = noResponse;
+    store.onRelease = noResponse;
     await Promise.all([outcomeOf(locks.acquire(KEY, CALL)), clock.advance(1_000)]);
     await clock.advance(5_000);
-    const asked = store.releases.length;
+    const sent = store.releases.length;
     await clock.advance(60_000);
-    expect(store.releases).toHaveLength(asked);
+    expect(store.releases).toHaveLength(sent);
     expect(clock.armed).toBe(0);
   });
 
-  it('costs one command at a time and key, however many tries the outage took', async () => {
+  it('has one release in flight per key, however many attempts failed during the outage', async () => {
     const { clock, store, locks } = lockBench();
-    let underWay = 0;
+    let inFlight = 0;
     let most = 0;
     store.onAcquire = refusal;
     store.onRelease = () => {
-      most = Math.max(most, ++underWay);
-      return after(clock, 5, refusal).finally(() => (underWay -= 1));
+      most = Math.max(most, ++inFlight);
+      return after(clock, 5, refusal).finally(() => (inFlight -= 1));
     };
     const call = outcomeOf(locks.acquire(KEY, { ttlMs: 15_000, waitMs: 10_000 }));
     await clock.advance(10_000);
@@ -118,7 +118,7 @@ describe('a grant that nobody holds', () => {
       await forward();
       return refusal();
     };
-    store.onRelease = ({ key }, forward) => (key === 'invoice:0' ? silence() : forward());
+    store.onRelease = ({ key }, forward) => (key === 'invoice:0' ? noResponse() : forward());
     await Promise.all([0, 1, 2].map((i) => outcomeOf(locks.acquire(`invoice:${i}`, CALL))));
     await settled();
     expect(await Promise.all([0, 1, 2].map((i) => store.taken(`invoice:${i}`)))).toEqual([

@@ -1,5 +1,5 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, silence } from '../../../test/scripted-store.js';
+import { after, refusal, noResponse } from '../../../test/scripted-store.js';
 import type { Clock } from '../runtime/clock.js';
 
 const KEY = 'invoice:1';
@@ -7,8 +7,8 @@ const TTL = { ttlMs: 3_000 };
 
 const troubles: readonly (readonly [what: string, renew: (clock: Clock) => Promise<never>])[] = [
   ['is rejected', refusal],
-  ['is never answered', silence],
-  ['is rejected after it was given up', (clock) => after(clock, 1_500, refusal)],
+  ['gets no response', noResponse],
+  ['is rejected after its timeout', (clock) => after(clock, 1_500, refusal)],
   ['is rejected after the lease has ended', (clock) => after(clock, 20_000, refusal)],
 ];
 
@@ -23,7 +23,7 @@ describe('a renewal that', () => {
   });
 
   it.each(troubles)(
-    '%s each time is told to the awaited call at the deadline, and to nobody else',
+    '%s each time fails only the awaited call, at the deadline',
     async (_, renew) => {
       const { clock, store, locks } = lockBench();
       store.onRenew = () => renew(clock);

@@ -1,5 +1,5 @@
 import { lockBench, outcomeOf } from '../../../test/lock-bench.js';
-import { after, silence } from '../../../test/scripted-store.js';
+import { after, noResponse } from '../../../test/scripted-store.js';
 import type { Lease } from '../holds/lease.js';
 
 async function many(
@@ -51,12 +51,12 @@ describe('the renewals of a store', () => {
     await Promise.all(leases.map((lease) => lease.release()));
   });
 
-  it('of short and long leases do not share a command, so that a slow answer hurts only those in a hurry', async () => {
+  it('of short and long leases do not share a command, so that a slow response affects only the short ones', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = (_, forward) => after(clock, 80, forward);
     const { leases, release } = await many(50, (i) => locks.acquire(`invoice:${i}`, { ttlMs: 600 }));
     for (let i = 0; i < 40; i++) {
-      const hurried = await locks.acquire(`invoice:hurried:${i}`, { ttlMs: 150 }); // has 50 ms for an answer
+      const hurried = await locks.acquire(`invoice:hurried:${i}`, { ttlMs: 150 }); // has 50 ms for a response
       await clock.advance(149);
       expect(hurried.state.kind).toBe('lease-lost');
     }
@@ -64,7 +64,7 @@ describe('the renewals of a store', () => {
     await release();
   });
 
-  it('keep different ttls each to its own third', async () => {
+  it('renew each lease after a third of its own ttl', async () => {
     const { clock, store, locks } = lockBench();
     const short = await locks.acquire('invoice:short', { ttlMs: 600 });
     const long = await locks.acquire('invoice:long', { ttlMs: 60_000 });
@@ -79,7 +79,7 @@ describe('the renewals of a store', () => {
   it('that hang in one batch do not hold up the others', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = (claims, forward) =>
-      claims.some(({ key }) => key === 'invoice:0') ? silence() : forward();
+      claims.some(({ key }) => key === 'invoice:0') ? noResponse() : forward();
     const { leases, release } = await many(250, (i) => locks.acquire(`invoice:${i}`, { ttlMs: 3_000 }));
     await clock.advance(20_000);
     const lost = leases.filter(({ state }) => state.kind === 'lease-lost');
@@ -89,7 +89,7 @@ describe('the renewals of a store', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('leave out a lease that was released while its batch was under way, and go on with the others', async () => {
+  it('skip a lease that was released while its batch was in flight, and continue with the others', async () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = (_, forward) => after(clock, 100, forward);
     const { leases } = await many(3, (i) => locks.acquire(`invoice:${i}`, { ttlMs: 3_000 }));
@@ -104,7 +104,7 @@ describe('the renewals of a store', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('leave out a lease that a listener of another one releases at the moment of sending', async () => {
+  it('skip a lease that the listener of another one releases just before sending', async () => {
     const { clock, store, locks } = lockBench();
     const first = await locks.acquire('invoice:1', { ttlMs: 3_000 });
     const second = await locks.acquire('invoice:2', { ttlMs: 3_000 });
@@ -117,7 +117,7 @@ describe('the renewals of a store', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('answer each lease for itself', async () => {
+  it('give each lease its own result', async () => {
     const { clock, store, locks } = lockBench();
     const { leases } = await many(3, (i) => locks.acquire(`invoice:${i}`, { ttlMs: 3_000 }));
     await store.giveToAnother('invoice:1');

@@ -1,12 +1,12 @@
 import { gate, lockBench, ManualClock, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, ScriptedStore, silence } from '../../../test/scripted-store.js';
+import { after, refusal, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { LockService } from './lock-service.js';
 
 const KEY = 'invoice:1';
 const TTL = { ttlMs: 3_000 };
 
 describe('closing the service', () => {
-  it('refuses new calls at once, without asking the store', async () => {
+  it('rejects new calls at once, without contacting the store', async () => {
     const { store, locks, events } = lockBench();
     await locks.close();
     expect(await outcomeOf(locks.withLock(KEY, () => 'entered'))).toMatchObject({
@@ -22,8 +22,8 @@ describe('closing the service', () => {
   it.each([
     ['in the queue of this process', 'local'],
     ['for a busy key', 'busy'],
-    ['for an answer of the store', 'answer'],
-  ])('refuses calls that wait %s', async (_, where) => {
+    ['for a response of the store', 'answer'],
+  ])('rejects calls that wait %s', async (_, where) => {
     const { clock, store, locks } = lockBench();
     const pause = gate();
     const held = where === 'local' ? locks.withLock(KEY, TTL, () => pause.passed) : undefined;
@@ -64,7 +64,7 @@ describe('closing the service', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('takes what is held after the grace time from its holder, and gives it back', async () => {
+  it('ends the leases that are held after the grace period, and releases them', async () => {
     const { clock, store, locks, events } = lockBench();
     const pause = gate();
     const body = outcomeOf(locks.withLock('body', TTL, () => pause.passed.then(() => 'late')));
@@ -84,7 +84,7 @@ describe('closing the service', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('lets running work wait for what it needs to finish, until the grace time is over', async () => {
+  it('lets running work wait for the locks that it needs, until the grace period ends', async () => {
     const { clock, store, locks } = lockBench();
     await store.giveToAnother('other');
     const work = jest.fn();
@@ -113,7 +113,7 @@ describe('closing the service', () => {
     expect(await store.taken('tick')).toBe(true);
   });
 
-  it('gives back, before it closes the store, what was granted while it closed', async () => {
+  it('releases a lock that was granted during the shutdown, before it closes the store', async () => {
     const { clock, store, locks } = lockBench();
     const log: string[] = [];
     store.onAcquire = (_, forward) => after(clock, 100, forward);
@@ -130,11 +130,11 @@ describe('closing the service', () => {
     expect(await store.taken(KEY)).toBe(false);
   });
 
-  it('gives back what the store has granted, though nobody has heard its answer', async () => {
+  it('releases a lock that the store has granted, although the response never arrived', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = async (_, forward) => {
       await forward();
-      return silence();
+      return noResponse();
     };
     const call = outcomeOf(locks.acquire(KEY));
     await Promise.all([locks.close(0), clock.advance(1_000)]);
@@ -143,17 +143,17 @@ describe('closing the service', () => {
     expect(await call).toMatchObject({ code: 'SHUTTING_DOWN' });
   });
 
-  it('is harmless twice, also at once', async () => {
+  it('is harmless twice, also concurrently', async () => {
     const { store, locks } = lockBench();
     await Promise.all([locks.close(), locks.close()]);
     await locks.close();
     expect(store.closed).toBe(1);
   });
 
-  it('ends although the store hangs in everything', async () => {
+  it('ends although every command of the store hangs', async () => {
     const { clock, store, locks } = lockBench();
     await locks.acquire(KEY, TTL);
-    store.onRelease = store.onRenew = store.onAcquire = store.onClose = silence;
+    store.onRelease = store.onRenew = store.onAcquire = store.onClose = noResponse;
     const waiting = outcomeOf(locks.acquire('other', TTL));
     let closed = false;
     const closing = locks.close(2_000).then(() => (closed = true));
@@ -181,20 +181,20 @@ describe('closing the service', () => {
     expect(clock.armed).toBe(0);
   });
 
-  it('stops asking for what the store did not take back', async () => {
+  it('stops retrying the releases that the store did not confirm', async () => {
     const { clock, store, locks } = lockBench();
     store.onRelease = refusal;
     await outcomeOf((await locks.acquire(KEY, { ttlMs: 60_000 })).release());
     const closing = locks.close();
     await clock.advance(2_000);
     await closing;
-    const asked = store.releases.length;
+    const sent = store.releases.length;
     await clock.advance(60_000);
-    expect(store.releases).toHaveLength(asked);
+    expect(store.releases).toHaveLength(sent);
     expect(clock.armed).toBe(0);
   });
 
-  it.each([-1, NaN, Infinity, '10s'])('refuses %p as grace time, as a rejection', async (graceMs) => {
+  it.each([-1, NaN, Infinity, '10s'])('rejects %p as the grace period, asynchronously', async (graceMs) => {
     const { locks } = lockBench();
     await expect(locks.close(graceMs as number)).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
     await locks.close();

@@ -3,7 +3,7 @@ import { currentLease } from '../holds/context.js';
 import { LockService } from './lock-service.js';
 
 describe('LockService', () => {
-  it('lets 1 000 parallel calls in one at a time, answers all and leaves nothing behind', async () => {
+  it('runs 1 000 parallel calls one at a time, resolves all and leaves nothing behind', async () => {
     const locks = new LockService({ stores: { default: memoryStore() } });
     let inside = 0;
     let most = 0;

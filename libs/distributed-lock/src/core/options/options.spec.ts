@@ -5,7 +5,7 @@ import { type LockStore } from '../store/store.js';
 import { type LockOptions } from './options.js';
 
 const KEY = 'invoice:1';
-const REFUSED = ['negative', 'NaN', 'text', 'null', 'bigint', 'object', 'boolean'] as const;
+const REJECTED = ['negative', 'NaN', 'text', 'null', 'bigint', 'object', 'boolean'] as const;
 const VALUES: Record<string, unknown> = {
   zero: 0,
   negative: -1,
@@ -18,16 +18,16 @@ const VALUES: Record<string, unknown> = {
   Infinity: Infinity,
 };
 
-/** What each option refuses besides {@link REFUSED}. */
-const ALSO_REFUSED = {
+/** The values that each option rejects besides {@link REJECTED}. */
+const ALSO_REJECTED = {
   ttlMs: ['zero', 'Infinity'],
   waitMs: [],
   minHoldMs: ['Infinity'],
   maxHoldMs: ['zero'],
 } as const;
 
-const ROWS = Object.entries(ALSO_REFUSED).flatMap(([option, also]) =>
-  [...REFUSED, ...also].map((value) => ({ option, value })),
+const ROWS = Object.entries(ALSO_REJECTED).flatMap(([option, also]) =>
+  [...REJECTED, ...also].map((value) => ({ option, value })),
 );
 const ACCEPTED = [
   { option: 'waitMs', value: 0 },
@@ -43,23 +43,23 @@ const ACCEPTED = [
 ];
 
 describe('an option of a lock', () => {
-  it.each(ROWS)('$option refuses $value by name, in a call and at boot', async ({ option, value }) => {
+  it.each(ROWS)('$option rejects $value by name, in a call and at boot', async ({ option, value }) => {
     const { store, locks } = lockBench();
     const options = { [option]: VALUES[value] } as LockOptions;
     const work = jest.fn();
-    const refused = (await outcomeOf(locks.withLock(KEY, options, work))) as Error;
-    expect(refused).toMatchObject({ code: 'LOCK_CONFIG_INVALID', outcome: 'not-started' });
-    expect(refused.message).toMatch(new RegExp(`^${option} is .*. Write a number of milliseconds`));
-    expect(() => locks.checkOptions(options)).toThrow(refused.message);
-    await expect(locks.acquire(KEY, options)).rejects.toThrow(refused.message);
-    await expect(locks.tryAcquire(KEY, options)).rejects.toThrow(refused.message);
+    const rejected = (await outcomeOf(locks.withLock(KEY, options, work))) as Error;
+    expect(rejected).toMatchObject({ code: 'LOCK_CONFIG_INVALID', outcome: 'not-started' });
+    expect(rejected.message).toMatch(new RegExp(`^${option} is .*. Write a number of milliseconds`));
+    expect(() => locks.checkOptions(options)).toThrow(rejected.message);
+    await expect(locks.acquire(KEY, options)).rejects.toThrow(rejected.message);
+    await expect(locks.tryAcquire(KEY, options)).rejects.toThrow(rejected.message);
     expect(work).not.toHaveBeenCalled();
     expect(store.acquires).toEqual([]);
     expect(locks.busy).toBe(false);
   });
 
   it.each(ROWS.filter(({ option }) => option !== 'minHoldMs'))(
-    '$option refuses $value as a default when the service is made',
+    '$option rejects $value as a default when the service is created',
     ({ option, value }) => {
       const store = new ScriptedStore(new ManualClock());
       const make = (): LockService =>
@@ -89,30 +89,30 @@ describe('an option of a lock', () => {
     expect(store.acquires[0]?.ttlMs).toBe(15_000);
   });
 
-  it('ttlMs refuses what is shorter than the store can keep', async () => {
+  it('ttlMs rejects a value below the minimum of the store', async () => {
     const store = Object.assign(new ScriptedStore(new ManualClock()), { minTtlMs: 1_000 });
     const locks = new LockService({ stores: { default: store } });
     await expect(locks.acquire(KEY, { ttlMs: 999 })).rejects.toThrow('ttlMs is 999');
   });
 
-  it('ttlMs refuses what is longer than the store can keep, and so does extend()', async () => {
+  it('ttlMs rejects a value above the maximum of the store, and so does extend()', async () => {
     const { store, locks } = lockBench();
     Object.assign(store, { maxTtlMs: 40_000 });
-    const refusal = { code: 'LOCK_CONFIG_INVALID', message: expect.stringContaining('at most 40000') };
-    expect(await outcomeOf(locks.acquire(KEY, { ttlMs: 40_001 }))).toMatchObject(refusal);
+    const rejection = { code: 'LOCK_CONFIG_INVALID', message: expect.stringContaining('at most 40000') };
+    expect(await outcomeOf(locks.acquire(KEY, { ttlMs: 40_001 }))).toMatchObject(rejection);
     const lease = await locks.acquire(KEY, { ttlMs: 40_000 });
-    expect(await outcomeOf(lease.extend(60_000))).toMatchObject(refusal);
+    expect(await outcomeOf(lease.extend(60_000))).toMatchObject(rejection);
     await lease.release();
   });
 
-  it('minHoldMs refuses what is longer than the ttl: a crash would free the key too early', async () => {
+  it('minHoldMs rejects a value above the ttl: a crash would free the key too early', async () => {
     const { locks } = lockBench();
     await expect(locks.acquire(KEY, { ttlMs: 1_000, minHoldMs: 1_001 })).rejects.toThrow(
       'Raise ttlMs to at least minHoldMs',
     );
   });
 
-  it('minHoldMs is refused by a store that cannot keep a released key', async () => {
+  it('minHoldMs is rejected by a store that cannot keep a released key', async () => {
     const store: LockStore = Object.assign(new ScriptedStore(new ManualClock()), {
       keepsReleasedKeys: false,
     });
@@ -120,12 +120,12 @@ describe('an option of a lock', () => {
     await expect(locks.acquire(KEY, { minHoldMs: 10 })).rejects.toThrow('A scripted store cannot keep a key');
   });
 
-  it('store names one that there is, or the call is refused with those that there are', async () => {
+  it('store must be configured, or the call is rejected with a list of the stores', async () => {
     const store = new ScriptedStore(new ManualClock());
     const locks = new LockService({ stores: { default: store, archive: store } });
-    const refused = (await outcomeOf(locks.acquire(KEY, { store: 'archiv' }))) as Error;
-    expect(refused).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
-    expect(refused.message).toContain('There is no lock store "archiv". Configured: "default", "archive".');
+    const rejected = (await outcomeOf(locks.acquire(KEY, { store: 'archiv' }))) as Error;
+    expect(rejected).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+    expect(rejected.message).toContain('There is no lock store "archiv". Configured: "default", "archive".');
     expect(() => locks.checkOptions({ store: 'toString' })).toThrow('There is no lock store "toString"');
     expect(() => locks.checkOptions({ store: '' })).toThrow('There is no lock store ""');
   });
@@ -133,7 +133,7 @@ describe('an option of a lock', () => {
 
 describe('the work of a lock', () => {
   it.each([undefined, null, {}, 'work'])(
-    'that is no function but %p is refused before anything is taken',
+    'that is not a function but %p is rejected before anything is acquired',
     async (work) => {
       const { store, locks } = lockBench();
       await expect(locks.withLock(KEY, {}, work as never)).rejects.toMatchObject({

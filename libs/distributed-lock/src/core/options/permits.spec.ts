@@ -27,7 +27,7 @@ function twoServices(): { one: LockService; other: LockService; claims: Claim[] 
 }
 
 describe('permits', () => {
-  it('let in so many calls, of one process or of several, and the next one as soon as one has ended', async () => {
+  it('admit that many calls, of one process or of several, and the next one as soon as one has ended', async () => {
     const { one, other, claims } = twoServices();
     const first = await one.acquire(KEY, TWO);
     const second = await one.acquire(KEY, TWO);
@@ -37,16 +37,16 @@ describe('permits', () => {
       other.acquire(KEY, { ...TWO, waitMs: 60_000 }),
     ];
     await pause(300);
-    const asked = claims.length;
+    const sent = claims.length;
     await Promise.all([first.release(), second.release()]);
     const next = await Promise.all(waiting);
-    expect(asked).toBeLessThanOrEqual(7); // those who wait are woken, and do not ask again and again
+    expect(sent).toBeLessThanOrEqual(7); // waiters are notified, and do not poll
     expect(await one.tryAcquire(KEY, TWO)).toBeNull();
     await Promise.all(next.map((lease) => lease.release()));
     expect([one.busy, other.busy]).toEqual([false, false]);
   });
 
-  it('come back when their owner has lost them or stops', async () => {
+  it('become free when their owner has lost them or stops', async () => {
     const { one, other } = twoServices();
     await one.acquire(KEY, { ...TWO, ttlMs: 60 });
     const lost = await one.acquire(KEY, TWO);
@@ -59,28 +59,28 @@ describe('permits', () => {
     await other.close(0);
   });
 
-  it('of another number, and a lock, are refused while somebody has the key', async () => {
+  it('of another number, and an exclusive lock, are rejected while the key is held', async () => {
     const { one, other } = twoServices();
     const permit = await one.acquire(KEY, TWO);
-    const refusal = (text: string) => ({
+    const rejection = (text: string) => ({
       code: 'LOCK_CONFIG_INVALID',
       outcome: 'not-started',
       message: expect.stringContaining(text),
     });
     for (const service of [one, other]) {
       await expect(service.acquire(KEY)).rejects.toMatchObject(
-        refusal('"tenant:7" is in use with { permits: 2 }, and this call requests it without permits.'),
+        rejection('"tenant:7" is in use with { permits: 2 }, and this call requests it without permits.'),
       );
       await expect(service.acquire(KEY, { permits: 3 })).rejects.toMatchObject(
-        refusal('requests it with { permits: 3 }. The work did not start. Use the same number'),
+        rejection('requests it with { permits: 3 }. The work did not start. Use the same number'),
       );
     }
     await permit.release();
     await one.withLock(KEY, async (lock) => {
       for (const service of [one, other])
-        await expect(service.acquire(KEY, TWO)).rejects.toMatchObject(refusal('is in use without permits'));
+        await expect(service.acquire(KEY, TWO)).rejects.toMatchObject(rejection('is in use without permits'));
       await expect(one.withLock(KEY, { ...TWO, lease: lock }, () => 'ran')).rejects.toMatchObject(
-        refusal('is in use without permits'),
+        rejection('is in use without permits'),
       );
     });
   });
@@ -101,7 +101,7 @@ describe('permits', () => {
     });
   });
 
-  it('are told one by one: who has them, and what happens to them', async () => {
+  it('are reported individually, with their holders and events', async () => {
     const { one, other } = twoServices();
     const events: LockEvent[] = [];
     one.events.subscribe((event) => events.push(event));
@@ -129,7 +129,7 @@ describe('permits', () => {
     await Promise.all([one.close(0), other.close(0)]);
   });
 
-  it('are refused by name where the store has none, and when their number makes no sense', async () => {
+  it('are rejected by name if the store has none, or if their number is invalid', async () => {
     const scripted = new LockService({ stores: { default: new ScriptedStore(systemClock) } });
     expect(() => scripted.checkOptions(TWO)).toThrow('A scripted store has no permits');
     await expect(scripted.acquire(KEY, TWO)).rejects.toThrow('Omit permits, or name a store on Redis');

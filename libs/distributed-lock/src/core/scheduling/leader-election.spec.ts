@@ -6,7 +6,7 @@ import type { LockEvent } from '../runtime/events.js';
 import { LeaderElection, type LeaderStatus, type LeaderWork } from './leader-election.js';
 
 const ROLE = 'price-feed';
-/** After this, somebody leads again if the role is free. */
+/** After this time, some process leads again if the role is free. */
 const SOON_MS = 2_000;
 const MINUTE_MS = 60_000;
 
@@ -32,9 +32,9 @@ class Process {
 
   constructor(clock: ManualClock, store: ReturnType<typeof memoryStore>, work: LeaderWork) {
     const reach =
-      <Args extends unknown[], Answer>(ask: (...args: Args) => Promise<Answer>) =>
-      (...args: Args): Promise<Answer> =>
-        this.isCutOff ? Promise.reject(new Error('connection refused')) : ask(...args);
+      <Args extends unknown[], Result>(command: (...args: Args) => Promise<Result>) =>
+      (...args: Args): Promise<Result> =>
+        this.isCutOff ? Promise.reject(new Error('connection refused')) : command(...args);
     const reached = {
       kind: store.kind,
       minTtlMs: 1,
@@ -81,7 +81,7 @@ describe('a leader', () => {
     expect(second.elections.status(ROLE)?.term).toBe(second.terms[0]?.token);
   });
 
-  it('steps down in good order: its signal aborts, and it has the lock until its work has ended', async () => {
+  it('steps down gracefully: its signal aborts, and it holds the lock until its work has ended', async () => {
     const cluster = new Cluster();
     let finish = (): void => undefined;
     const first = await cluster.join(async (lease) => {
@@ -101,7 +101,7 @@ describe('a leader', () => {
     expect(await first.elections.stepDown(ROLE)).toBe(false);
   });
 
-  it('is replaced after its grace time if its work does not listen, and campaigns again when that has ended', async () => {
+  it('is replaced after its grace period if its work ignores the signal, and campaigns again when that has ended', async () => {
     const cluster = new Cluster();
     let finish = (): void => undefined;
     const first = await cluster.join(() => new Promise<void>((resolve) => (finish = resolve)));

@@ -84,7 +84,7 @@ describe('one run of a schedule', () => {
     expect(ran).toEqual(['there']);
   });
 
-  it('is remembered even if the store is away when it ends', async () => {
+  it('is marked as done even if the store is unavailable when it ends', async () => {
     const { clock, store, here, there } = twoProcesses();
     const ran: string[] = [];
     const { tryAcquire } = store;
