@@ -8,7 +8,6 @@ import { Redis } from 'ioredis';
 import { hasCode, LockService } from '../src/core/index.js';
 import { redisStore } from '../src/stores/redis/index.js';
 
-
 /** The configuration, passed as JSON in the first argument. */
 interface PermitsConfig {
   readonly url: string;

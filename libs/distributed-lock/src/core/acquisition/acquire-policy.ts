@@ -1,3 +1,6 @@
+// The timeouts, backoff and final error of one call that waits for a lock. `StoreLocks` (acquiring.ts) creates one
+// policy for each call.
+
 import { describeDuration, describeHolder, shellCommand } from '../activity/format.js';
 import { longHoldMs } from '../activity/holders.js';
 import { shuttingDown } from '../context/lifecycle.js';
@@ -8,34 +11,30 @@ import { LockTimeoutError, StoreUnavailableError, type LockHolder } from '../run
 import { isSilent, NoAnswer, retryBusyAfterMs, Wait, type WaitLimit } from '../runtime/wait.js';
 import type { Busy, KeyWatch, LockStore } from '../store/store.js';
 
-/*
- * The timeout, backoff and final error of one caller. `acquiring.ts` decides which caller goes next.
- */
-
 /** A lock request with validated, complete options. */
 export interface LockRequest extends HoldOptions {
   /** Monotonic time from which `waitMs` counts. */
   readonly requestedAtMs: number;
   readonly signal: AbortSignal | undefined;
-  /** Aborts when the process stops and has no more time for this call. */
+  /** Aborts when the process shuts down and this call may no longer start. */
   readonly closing: AbortSignal;
 }
 
-/** What a `LOCK_TIMEOUT` tells the caller to change. A function is called when the time is over. */
+/** The advice in the message of a `LOCK_TIMEOUT`. A function is evaluated when the timeout occurs. */
 export type TimeoutAdvice = string | (() => string | undefined);
 
-/** The store failed or timed out. */
-export interface Unanswered {
+/** An attempt on which the store failed or timed out. The store may still have granted the lock. */
+export interface FailedAttempt {
   readonly kind: 'unanswered';
   readonly cause: unknown;
 }
 
 /** The timeout of an attempt at the very end of `waitMs`. */
-const SHORTEST_TRY_MS = 250;
-/** With `waitMs: 0` there is only one try. */
-const SINGLE_TRY_MS = 1_000;
-/** If a try takes longer, it is better to send another one, perhaps on a new connection. */
-const LONGEST_TRY_MS = 2_000;
+const MIN_ATTEMPT_TIMEOUT_MS = 250;
+/** The timeout of the only attempt when `waitMs` is 0. */
+const SINGLE_ATTEMPT_TIMEOUT_MS = 1_000;
+/** The longest timeout. After it, a new attempt, perhaps on a new connection, is more likely to succeed. */
+const MAX_ATTEMPT_TIMEOUT_MS = 2_000;
 
 /** How long one caller waits, and which error it gets in the end. */
 export class AcquirePolicy {
@@ -60,15 +59,16 @@ export class AcquirePolicy {
     return { timeoutMs: this.remainingMs, signals: signal ? [signal, closing] : [closing] };
   }
 
-  /** The timeout of one attempt. */
+  /** The timeout of one attempt. It is at most half the TTL, so that a slow grant still leaves time to renew. */
   get attemptTimeoutMs(): number {
     const { waitMs, ttlMs } = this.request.timing;
-    const budgetMs = waitMs === 0 ? SINGLE_TRY_MS : Math.max(this.remainingMs, SHORTEST_TRY_MS);
-    return Math.min(budgetMs, ttlMs / 2, LONGEST_TRY_MS);
+    const budgetMs =
+      waitMs === 0 ? SINGLE_ATTEMPT_TIMEOUT_MS : Math.max(this.remainingMs, MIN_ATTEMPT_TIMEOUT_MS);
+    return Math.min(budgetMs, ttlMs / 2, MAX_ATTEMPT_TIMEOUT_MS);
   }
 
   /** The final error if the last attempt failed or timed out. */
-  unavailable({ cause }: Unanswered): StoreUnavailableError {
+  unavailable({ cause }: FailedAttempt): StoreUnavailableError {
     const { key, store } = this.request;
     const problem =
       cause instanceof Error && !(cause instanceof NoAnswer)
@@ -82,9 +82,9 @@ export class AcquirePolicy {
   }
 
   /**
-   * The error when the time is over, and the key is still busy.
+   * The final error if `waitMs` has passed and the key is still busy.
    *
-   * @param namespace of the application, or nothing
+   * @param namespace the application's namespace, or an empty string
    */
   timedOut(last: Busy, holder: LockHolder | null, namespace: string): LockTimeoutError {
     const { key, store, permits, timing } = this.request;
@@ -103,7 +103,7 @@ export class AcquirePolicy {
     });
   }
 
-  /** Assumes that the holder has our ttl, which saves a round trip. */
+  /** Tells an operator whether the holder seems alive. It assumes that the holder has our TTL, which saves a round trip. */
   #help({ retryAfterMs: remainingMs }: Busy, namespace: string): string {
     const { key, tenant, timing } = this.request;
     let state = 'Its holder may hang.';
@@ -141,16 +141,19 @@ const STANDBY_PAUSE_MS = 10_000;
 /** How a caller in a wait queue polls. */
 export interface Polling {
   readonly intervalMs: number;
-  /** False while the key is free for another replica. No notification would report that it has missed its turn. */
+  /**
+   * False while the key is free and it is another replica's turn. No notification would report that it has missed its
+   * turn.
+   */
   readonly awaitsRelease: boolean;
 }
 
-/** The pauses of one caller between its tries. The store may end a pause when the key may have become free. */
+/** The pauses between the attempts of one call. A release notification from the store ends a pause early. */
 export class AttemptPauses {
   readonly #watch: KeyWatch | undefined;
   #wait: Wait | undefined;
   #pauses = 0;
-  /** A notification arrived during an attempt, whose response may be older. The next pause is skipped. */
+  /** True if a notification arrived during an attempt. The response may be outdated, so the next pause is skipped. */
   #wasWoken = false;
 
   constructor(
@@ -167,7 +170,7 @@ export class AttemptPauses {
 
   /** Resolves when the next attempt is due, at the latest when the holder's lease expires. */
   async after(
-    response: Busy | Unanswered,
+    response: Busy | FailedAttempt,
     { timeoutMs, signals }: WaitLimit,
     polling?: Polling,
   ): Promise<void> {

@@ -1,3 +1,18 @@
+// Acquires locks. `LockService` has one `StoreLocks` for each store, and calls its `acquire()`, which takes these steps:
+//
+// 1. Wait for the local turn. Callers in this process queue for a key first come, first served, and only the first one
+//    contacts the store (local-key.ts).
+// 2. If other replicas want the key too, wait for this replica's turn in the store's wait queue (wait-queue.ts).
+// 3. Send an attempt with a new owner id, or inherit the attempt that an earlier caller has left in flight.
+// 4. If the attempt failed or timed out, release it in the background, because the store may have granted it.
+// 5. Without a grant, pause until a release notification or the next poll, and go back to step 2. After `waitMs`, throw
+//    `LOCK_TIMEOUT` if the key was busy, or `STORE_UNAVAILABLE` if the last attempt failed (acquire-policy.ts).
+// 6. With a grant, create the `Hold`. From now on its lease is renewed (../leases/lease-monitor.ts).
+// 7. Raise the fences to the new token, so that the databases reject writes of all earlier owners (fence.ts).
+// 8. Check that the lease is still held. Only then may the work begin.
+//
+// If step 7 or 8 fails, the lock is released and the work does not start.
+
 import { heldLock, sorted } from '../activity/holders.js';
 import type { LockOverview, WaitingCalls } from '../activity/lock-views.js';
 import { ActivityLog } from '../activity/recent-activity.js';
@@ -32,7 +47,7 @@ import {
   throwIfAborted,
   type LockRequest,
   type TimeoutAdvice,
-  type Unanswered,
+  type FailedAttempt,
 } from './acquire-policy.js';
 import { DiscardedAttempts } from './discarded-attempts.js';
 import type { Fences } from './fence.js';
@@ -40,7 +55,10 @@ import { LocalKey, type PendingClaim } from './local-key.js';
 import { RESUMABLE } from './retained-locks.js';
 import { WaitQueues } from './wait-queue.js';
 
-/** An attempt that is sent ahead of its call. At most one of the methods is called, synchronously. */
+/**
+ * Lets another store command carry the first attempt of a call that is about to start. See
+ * {@link StoreLocks.acquireAhead}. At most one of the methods is called, synchronously.
+ */
 export interface AcquireCommand {
   /** Replaces `tryAcquire` of the store. */
   send(claim: Claim): Promise<Grant | Busy>;
@@ -48,25 +66,24 @@ export interface AcquireCommand {
   follow(response: Promise<unknown>): void;
 }
 
-/** The line in {@link EventLoopPacer} of callers whose wait for a turn has ended. The other lines are keys, and no key is empty. */
+/**
+ * The {@link EventLoopPacer} queue for callers whose wait for a turn has ended. Other queues are named by key, and no
+ * key is empty.
+ */
 const WAIT_ENDED = '';
-/** Stands in for the answer to a claim until it is sent. */
+/** A placeholder for the response to a claim that has not been sent yet. */
 const NEVER = new Promise<never>(() => undefined);
 
-/**
- * Takes the locks of one store.
- *
- * Callers of this process that want the same key queue here, first come, first served. Only the first of them asks the store.
- */
+/** Acquires the locks of one store, and tracks which of them this process holds or waits for. */
 export class StoreLocks {
-  /** The keys that are held, given back or waited for by this process. */
+  /** The keys that this process holds, is releasing or waits for. */
   readonly #keys = new Map<string, LocalKey>();
   /** Calls that wait for a busy key. */
   readonly #waiting = new Set<AcquirePolicy>();
-  /** What has happened to the locks of this store. */
+  /** The recent activity of this store's locks, for the dashboard and the CLI. */
   readonly past: ActivityLog;
   readonly reporter: Reporter;
-  readonly #tries: ConcurrencyLimit;
+  readonly #concurrency: ConcurrencyLimit;
   readonly #queues: WaitQueues;
   readonly #discarded: DiscardedAttempts;
   readonly #dependencies: HoldDependencies;
@@ -78,7 +95,7 @@ export class StoreLocks {
       /** See {@link ownerName}. */
       readonly ownerName: string;
       readonly processId: string;
-      /** The namespace of the application, or nothing. */
+      /** The application's namespace, or an empty string. */
       readonly space: string;
       readonly clock: Clock;
       readonly events: LockEventHub;
@@ -89,33 +106,33 @@ export class StoreLocks {
     },
   ) {
     const { clock, events, fences, releases, lifecycle } = shared;
-    this.#tries = new ConcurrencyLimit(clock, store.triesAtOnce);
-    this.#queues = new WaitQueues(clock, store, this.#tries);
+    this.#concurrency = new ConcurrencyLimit(clock, store.triesAtOnce);
+    this.#queues = new WaitQueues(clock, store, this.#concurrency);
     this.#discarded = new DiscardedAttempts(clock, store, releases);
     this.past = new ActivityLog(clock, () => this.reporter.begin());
     const { past } = this;
     const terminations = new Terminations(clock, store);
     const renewals = new Renewals(store, clock);
     this.#dependencies = { store, events, fences, releases, past, renewals, lifecycle, terminations };
-    lifecycle.afterGrace(() => this.#takeBack());
+    lifecycle.afterGrace(() => this.#releaseAll());
     this.reporter = new Reporter(clock, store, shared, this.past, this);
   }
 
-  /** What this process holds, and what waits for locks in it. */
+  /** The locks that this process holds, and its calls that wait for locks. */
   get overview(): LockOverview {
     const { ownerName: name } = this.shared;
     const held = this.holds.flatMap((hold) =>
       hold.remainingMs ? heldLock(hold, name, this.past.usualMs(hold.template)) : [],
     );
-    const crowds = new Map<string, WaitingCalls>();
+    const waitingByKey = new Map<string, WaitingCalls>();
     for (const { request, waitedMs } of this.#waiting) {
       const { key, template, store, qualifiedKey } = request;
-      const nobody = { key, template, store, qualifiedKey, name, calls: 0, waitedMs: 0 };
-      const crowd = crowds.get(qualifiedKey) ?? nobody;
-      const longestMs = Math.max(waitedMs, crowd.waitedMs);
-      crowds.set(qualifiedKey, { ...crowd, calls: crowd.calls + 1, waitedMs: longestMs });
+      const empty = { key, template, store, qualifiedKey, name, calls: 0, waitedMs: 0 };
+      const group = waitingByKey.get(qualifiedKey) ?? empty;
+      const longestMs = Math.max(waitedMs, group.waitedMs);
+      waitingByKey.set(qualifiedKey, { ...group, calls: group.calls + 1, waitedMs: longestMs });
     }
-    return sorted({ held, waiting: [...crowds.values()] });
+    return sorted({ held, waiting: [...waitingByKey.values()] });
   }
 
   /** Undefined unless this process holds the key or waits for it. */
@@ -124,19 +141,20 @@ export class StoreLocks {
     return key?.turns.idle ? undefined : key;
   }
 
-  /** All that is held here. */
+  /** All locks of this store that this process holds. */
   get holds(): readonly Hold[] {
     return [...this.#keys.values()].flatMap(({ hold }) => hold ?? []);
   }
 
   /**
-   * Takes the lock, and raises the fences. Once this resolves, the work may begin.
+   * Acquires the lock and raises the fences, by the steps at the top of this file. Once this resolves, the work may
+   * begin.
    *
-   * @param advice what to write instead, for a call that may wait for itself
+   * @param advice the fix that a timeout error suggests, if the call may be waiting for itself
    * @throws {LockTimeoutError} the key was busy for all of `waitMs`
-   * @throws {LockConfigInvalidError} others use the key with another number of permits
-   * @throws {StoreUnavailableError} the store did not answer, or failed, when it was last asked within `waitMs`
-   * @throws {ShuttingDownError} the process began to stop meanwhile
+   * @throws {LockConfigInvalidError} other callers use the key with a different number of permits
+   * @throws {StoreUnavailableError} the last attempt within `waitMs` failed or timed out
+   * @throws {ShuttingDownError} the process began to shut down during the wait
    * @throws the reason of `request.signal`
    */
   async acquire(request: LockRequest, advice?: TimeoutAdvice): Promise<Hold> {
@@ -157,39 +175,40 @@ export class StoreLocks {
         throwIfAborted(request);
         policy.tries += 1;
         const place = key.pending ? undefined : this.#queues.placeFor(policy);
-        let answer: Busy | Unanswered | undefined =
+        let lastResponse: Busy | FailedAttempt | undefined =
           place?.isDue === false ? await place.checkTurn(policy) : undefined;
-        if (!answer) {
+        if (!lastResponse) {
           throwIfAborted(request);
-          // The caller before us may have given up while the store was being asked. Its claim is still under way, so we wait for that one.
+          // The previous caller may have given up with its claim still in flight. This call inherits that claim instead
+          // of sending one.
           const inherited = key.pending;
           const mayMeetOwnGrant = this.#discarded.has(key.name);
-          const pending = inherited ?? this.#ask(request, policy, key);
+          const pending = inherited ?? this.#startAttempt(request, policy, key);
           const isReady = pending.hasResponse && !pending.isUnwanted;
           const response = await ((inherited && !isReady) || request.signal
-            ? this.#answerWithin(inherited ? policy.attemptTimeoutMs : Infinity, pending, request, key)
-            : pending.answer);
+            ? this.#responseWithin(inherited ? policy.attemptTimeoutMs : Infinity, pending, request, key)
+            : pending.response);
           if (!pending.isUnwanted) key.pending = undefined;
           if (response.kind === 'granted') {
             hold = this.#accept(pending, response, policy, key);
             continue;
           }
-          if (inherited && !pending.isUnwanted) continue; // the answer may be old, so the store is asked again at once
-          answer =
+          if (inherited && !pending.isUnwanted) continue; // an inherited response may be outdated, so retry at once
+          lastResponse =
             mayMeetOwnGrant && response.kind === 'busy' ? await this.#discarded.released(policy) : response;
-          if (!answer) continue;
+          if (!lastResponse) continue;
         }
-        throwIfAborted(request); // it is why there is no answer, and the store may be well
-        if (answer.kind === 'unanswered')
-          this.shared.events.tell(request, () => ({ type: 'acquire-unanswered', cause: answer.cause }));
-        key.lastResponse = answer;
-        if (answer.kind === 'busy' && answer.permits !== undefined)
-          throw permitsDiffer(request, answer.permits);
-        if (policy.remainingMs === 0) throw await this.#refusal(answer, key, policy);
+        throwIfAborted(request); // an abort also ends an attempt, and must not be reported as a store failure
+        if (lastResponse.kind === 'unanswered')
+          this.shared.events.tell(request, () => ({ type: 'acquire-unanswered', cause: lastResponse.cause }));
+        key.lastResponse = lastResponse;
+        if (lastResponse.kind === 'busy' && lastResponse.permits !== undefined)
+          throw permitsDiffer(request, lastResponse.permits);
+        if (policy.remainingMs === 0) throw await this.#timeoutError(lastResponse, key, policy);
         this.#beginWait(policy, key);
         pauses ??= new AttemptPauses(this.shared.clock, this.store, request.qualifiedKey);
-        const polling = answer.kind === 'busy' ? this.#queues.stay(policy)?.polling : undefined;
-        await pauses.after(answer, policy.limit, polling);
+        const polling = lastResponse.kind === 'busy' ? this.#queues.stay(policy)?.polling : undefined;
+        await pauses.after(lastResponse, policy.limit, polling);
       }
       if (this.shared.fences.any && request.permits === undefined) await this.#raiseFences(hold, request);
       hold.assertHeld();
@@ -198,15 +217,16 @@ export class StoreLocks {
       this.#endWait(policy, key);
       if (hold) await hold.abandon();
       else if (hasTurn) key.pass();
-      throw this.#refused(request, cause, hold);
+      throw this.#reportFailure(request, cause, hold);
     } finally {
       pauses?.stop();
     }
   }
 
   /**
-   * Tries all of these at once, without waiting. It keeps the locks before the first one that is not free, and releases the later ones: to
-   * hold them during a wait could cause a deadlock.
+   * Sends one attempt for each request concurrently, and never waits for a busy key. It keeps the locks before the
+   * first one that is not free. It releases the later ones, because holding them while waiting for an earlier key could
+   * deadlock.
    *
    * @param holds receives the locks, even if a fence then fails
    */
@@ -217,22 +237,22 @@ export class StoreLocks {
       const key = this.#newKey(request.qualifiedKey, request.permits);
       key.turns.tryTake();
       policy.tries += 1;
-      const pending = this.#ask(request, policy, key);
+      const pending = this.#startAttempt(request, policy, key);
       return {
         request,
         policy,
         key,
         pending,
-        answer: await this.#answerWithin(Infinity, pending, request, key),
+        response: await this.#responseWithin(Infinity, pending, request, key),
       };
     });
     const raises: Promise<void>[] = [];
     let isBlocked = false;
-    for (const { request, policy, key, pending, answer } of await Promise.all(attempts)) {
+    for (const { request, policy, key, pending, response } of await Promise.all(attempts)) {
       if (
         isBlocked ||
-        answer.kind !== 'granted' ||
-        this.#queues.isOutOfTurn(answer, policy) ||
+        response.kind !== 'granted' ||
+        this.#queues.isOutOfTurn(response, policy) ||
         isAborted(request)
       ) {
         isBlocked = true;
@@ -241,11 +261,11 @@ export class StoreLocks {
         continue;
       }
       key.pending = undefined;
-      const hold = this.#newHold(request, pending, answer, policy, key);
+      const hold = this.#newHold(request, pending, response, policy, key);
       holds.push(hold);
       raises.push(
         this.#raiseFences(hold, request).catch((cause: unknown) => {
-          throw this.#refused(request, cause, hold);
+          throw this.#reportFailure(request, cause, hold);
         }),
       );
     }
@@ -254,34 +274,39 @@ export class StoreLocks {
   }
 
   /**
-   * Sends the first attempt of a call that is about to follow, through `command`. The next {@link acquire} of the key inherits it. Does
-   * nothing if this process already uses the key, or expects a wait queue. The returned function releases a grant that no call has inherited.
+   * Sends the first attempt of a call that is about to start, through `command`, to save a round trip. The next
+   * {@link acquire} of the key inherits it. Does nothing if this process already uses the key, or expects a wait queue.
+   *
+   * @returns a function that releases the grant if no call has inherited it
    */
   acquireAhead(request: LockRequest, timeoutMs: number, command: AcquireCommand): (() => void) | undefined {
     const used = this.#keys.get(request.qualifiedKey);
-    if (used?.pending?.isAhead && used.turns.idle) command.follow(used.pending.answer);
+    if (used?.pending?.isAhead && used.turns.idle) command.follow(used.pending.response);
     if (used || isAborted(request) || this.#queues.expectsQueue(request)) return undefined;
     const key = this.#newKey(request.qualifiedKey, request.permits);
-    const pending = this.#ask(request, { attemptTimeoutMs: timeoutMs }, key, command);
+    const pending = this.#startAttempt(request, { attemptTimeoutMs: timeoutMs }, key, command);
     return () => {
       if (key.pending === pending && key.turns.idle) this.#leaveToNext(pending, key);
     };
   }
 
-  /** True while a key is held, given back or waited for. */
+  /** True while any key is held, being released or waited for. */
   get busy(): boolean {
     return this.#keys.size > 0;
   }
 
-  /** Ends all locks that are still held, and gives them back, together with what the store may still grant. Never rejects. */
-  async #takeBack(): Promise<void> {
+  /**
+   * Runs after the shutdown grace period. Releases all held locks, and any that attempts in flight may still get. Never
+   * rejects.
+   */
+  async #releaseAll(): Promise<void> {
     this.reporter.end();
     this.#dependencies.terminations.forgetAll();
     for (const key of this.#keys.values()) {
       const { pending } = key;
       if (!pending) continue;
-      this.#leaveToNext(pending, key); // no caller comes any more, so a late grant is given back
-      if (pending.sentAt) this.#releaseUnused(pending.claim, pending.answer);
+      this.#leaveToNext(pending, key); // no caller will inherit it, so a late grant is released
+      if (pending.sentAt) this.#releaseUnused(pending.claim, pending.response);
     }
     const held = this.holds;
     for (const hold of held) hold.lose('session-ended');
@@ -313,8 +338,8 @@ export class StoreLocks {
     }
   }
 
-  /** The error for a call that did not get the lock, or has lost it before its work could begin. */
-  #refused(request: LockRequest, cause: unknown, hold: Hold | undefined): unknown {
+  /** Emits the event and returns the error for a call that did not get the lock, or lost it before its work could begin. */
+  #reportFailure(request: LockRequest, cause: unknown, hold: Hold | undefined): unknown {
     const hasEnded = hold && hasCode(cause, 'LEASE_LOST', 'LEASE_UNCERTAIN');
     const error = errorOfUnstartedWork(hasEnded ? endedTooEarly(hold, cause) : cause);
     const waitedMs = this.shared.clock.monotonicMs() - request.requestedAtMs;
@@ -327,8 +352,8 @@ export class StoreLocks {
     return error;
   }
 
-  /** The error for a call whose time is over. It names who has the lock, if the store says so in time. */
-  async #refusal(last: Busy | Unanswered, key: LocalKey, policy: AcquirePolicy): Promise<LockError> {
+  /** The error for a call whose `waitMs` has passed. It names the holder if the store reports one in time. */
+  async #timeoutError(last: Busy | FailedAttempt, key: LocalKey, policy: AcquirePolicy): Promise<LockError> {
     if (last.kind === 'unanswered') return policy.unavailable(last);
     const { hold } = key;
     const holder = hold
@@ -355,7 +380,7 @@ export class StoreLocks {
     const end = await key.turns.take(this.shared.clock, policy.limit);
     await this.shared.pace.step(WAIT_ENDED); // thousands of waits may end at once
     if (end === 'timed-out')
-      throw await this.#refusal(
+      throw await this.#timeoutError(
         key.responseWithoutSending(this.shared.clock, policy.attemptTimeoutMs),
         key,
         policy,
@@ -363,7 +388,7 @@ export class StoreLocks {
     if (end === 'aborted') throwIfAborted(request);
   }
 
-  #ask(
+  #startAttempt(
     request: LockRequest,
     policy: Pick<AcquirePolicy, 'attemptTimeoutMs'>,
     key: LocalKey,
@@ -376,12 +401,12 @@ export class StoreLocks {
     const pending: PendingClaim = {
       claim,
       sentAt: undefined,
-      answer: NEVER,
+      response: NEVER,
       isUnwanted: false,
       hasResponse: false,
       isAhead: through !== undefined,
     };
-    pending.answer = this.#send(
+    pending.response = this.#send(
       pending,
       this.store.answersAtOnce ? Infinity : policy.attemptTimeoutMs,
       through,
@@ -389,12 +414,15 @@ export class StoreLocks {
     return (key.pending = pending);
   }
 
-  /** If the answer is not a clear one, the store may have granted the lock. So the claim is released. */
+  /**
+   * After an error, a timeout or an invalid response, the store may have granted the lock. So the claim is then
+   * released.
+   */
   #send(
     pending: PendingClaim,
     timeoutMs: number,
     through?: AcquireCommand,
-  ): Promise<Grant | Busy | Unanswered> {
+  ): Promise<Grant | Busy | FailedAttempt> {
     const { claim } = pending;
     let command: Promise<Grant | Busy> | undefined;
     const send = (): Promise<Grant | Busy> => {
@@ -402,46 +430,54 @@ export class StoreLocks {
       pending.sentAt = readInstant(this.shared.clock);
       return (command = through?.send(claim) ?? this.store.tryAcquire(claim, timeoutMs));
     };
-    const read = (said: Grant | Busy): Grant | Busy => {
+    const read = (raw: Grant | Busy): Grant | Busy => {
       pending.hasResponse = true;
-      const answer = requireAcquireResponse(said);
+      const response = requireAcquireResponse(raw);
       const { monotonicMs: sentAtMs } = pending.sentAt as unknown as Instant;
       const slept = this.shared.clock.monotonicMs() - sentAtMs >= reliableMs(claim.ttlMs);
-      if (slept && answer.kind === 'granted') throw new Error('this process slept through its own lease');
-      return answer;
+      if (slept && response.kind === 'granted') throw new Error('this process slept through its own lease');
+      return response;
     };
-    const recover = (cause: unknown): Unanswered => {
+    const recover = (cause: unknown): FailedAttempt => {
       if (pending.sentAt) this.#releaseUnused(claim, cause instanceof NoAnswer ? command : undefined);
       if (through) this.#discarded.add(claim.key);
       return { kind: 'unanswered', cause };
     };
     if (through)
-      return withinTime<Grant | Busy, Grant | Busy | Unanswered>(this.shared.clock, timeoutMs, send, {
+      return withinTime<Grant | Busy, Grant | Busy | FailedAttempt>(this.shared.clock, timeoutMs, send, {
         read,
         recover,
       });
-    return this.#tries.run<Grant | Busy, Grant | Busy | Unanswered>(timeoutMs, send, { read, recover });
+    return this.#concurrency.run<Grant | Busy, Grant | Busy | FailedAttempt>(timeoutMs, send, {
+      read,
+      recover,
+    });
   }
 
-  /** The answer, if it comes within `timeoutMs` and before the caller's signal aborts. Otherwise the claim is left to the next caller. */
-  #answerWithin(
+  /**
+   * Waits for the response. If `timeoutMs` passes or the caller's signal aborts first, the claim is left to the next
+   * caller.
+   */
+  #responseWithin(
     timeoutMs: number,
     pending: PendingClaim,
     { signal }: LockRequest,
     key: LocalKey,
-  ): Promise<Grant | Busy | Unanswered> {
+  ): Promise<Grant | Busy | FailedAttempt> {
     pending.isUnwanted = false;
     const options = { signals: signal ? [signal] : [] };
-    return withinTime(this.shared.clock, timeoutMs, () => pending.answer, options).catch((cause: unknown) => {
-      this.#leaveToNext(pending, key);
-      return { kind: 'unanswered', cause };
-    });
+    return withinTime(this.shared.clock, timeoutMs, () => pending.response, options).catch(
+      (cause: unknown) => {
+        this.#leaveToNext(pending, key);
+        return { kind: 'unanswered', cause };
+      },
+    );
   }
 
-  /** If no other caller has come by the time of the answer, a grant is given back. */
+  /** Lets the next caller inherit a claim in flight. If none has arrived when the store responds, a grant is released. */
   #leaveToNext(pending: PendingClaim, key: LocalKey): void {
     pending.isUnwanted = true;
-    void pending.answer.then(({ kind }) => {
+    void pending.response.then(({ kind }) => {
       if (!pending.isUnwanted || key.pending !== pending) return;
       key.pending = undefined;
       if (kind === 'granted') this.#releaseUnused(pending.claim);
@@ -449,14 +485,21 @@ export class StoreLocks {
     });
   }
 
-  /** @param underWay the command of this claim, if it may still take the key; the claim is then released once more at its end */
+  /**
+   * @param underWay the claim's command, if it is still in flight and may yet take the key. The release is repeated
+   * when it settles.
+   */
   #releaseUnused({ key, ownerId, ttlMs, permits }: Claim, underWay?: Promise<unknown>): void {
     this.shared.releases.giveBack(this.store, { key, ownerId, keepForMs: 0, permits }, ttlMs, { underWay });
   }
 
   /**
-   * Undefined if the call cannot use the grant, which is then released. An inherited one may have another TTL. One that was sent ahead had
-   * the timeout of another command, so it may have less than the half of its TTL that any other attempt leaves.
+   * Turns a grant into a hold. Releases it and returns undefined if the call cannot use it:
+   *
+   * - It was inherited from a caller with a different TTL.
+   * - It was sent ahead, under another command's timeout, and less than half of its TTL is left.
+   * - The call has been aborted.
+   * - It is another replica's turn in the wait queue.
    */
   #accept(pending: PendingClaim, grant: Grant, policy: AcquirePolicy, key: LocalKey): Hold | undefined {
     const { request } = policy;
@@ -480,7 +523,7 @@ export class StoreLocks {
     key: LocalKey,
   ): Hold {
     const grant = { ownerId: claim.ownerId, token, sentAt: sentAt as Instant };
-    const place = request.permits === undefined ? key : this.#besideTheLine(claim);
+    const place = request.permits === undefined ? key : this.#keyForPermit(claim);
     const hold = new Hold(request, grant, this.#dependencies, place);
     place.hold = hold;
     key.lastResponse = undefined;
@@ -497,8 +540,11 @@ export class StoreLocks {
     return hold;
   }
 
-  /** Whoever has a permit keeps nobody waiting. So it leaves the line of its key, and the next caller asks for another permit. */
-  #besideTheLine({ ownerId, permits }: Claim): LocalKey {
+  /**
+   * The holder of a permit blocks no other caller. It is tracked under its owner id, so the next caller can request
+   * another permit.
+   */
+  #keyForPermit({ ownerId, permits }: Claim): LocalKey {
     const place = this.#newKey(ownerId, permits);
     place.turns.tryTake();
     return place;

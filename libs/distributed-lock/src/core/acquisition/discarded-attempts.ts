@@ -1,12 +1,15 @@
+// Tracks the keys whose attempt was sent ahead of its call, could not be used, and is now being released. `StoreLocks`
+// (acquiring.ts) checks it when a key is reported as busy.
+
 import type { Releases } from '../leases/releases.js';
 import type { Clock } from '../runtime/clock.js';
 import { withinTime } from '../runtime/wait.js';
 import type { LockStore } from '../store/store.js';
-import type { AcquirePolicy, Unanswered } from './acquire-policy.js';
+import type { AcquirePolicy, FailedAttempt } from './acquire-policy.js';
 
 /**
- * The keys whose attempt was sent ahead of its call and is now being released. That call has yet to make its own attempt. It must not
- * take the discarded grant for another holder: with `onBusy: 'skip'`, it would drop its work.
+ * The call still has to make its own attempt, and must not mistake its discarded grant for another holder. With
+ * `onBusy: 'skip'`, it would drop its work.
  */
 export class DiscardedAttempts {
   readonly #keys = new Set<string>();
@@ -34,11 +37,11 @@ export class DiscardedAttempts {
     request,
     attemptTimeoutMs,
     limit: { signals },
-  }: AcquirePolicy): Promise<Unanswered | undefined> {
+  }: AcquirePolicy): Promise<FailedAttempt | undefined> {
     const served = async (): Promise<undefined> =>
       void (await this.releases.served(this.store, request.qualifiedKey));
-    const recover = (cause: unknown): Unanswered => ({ kind: 'unanswered', cause });
-    return withinTime<undefined, Unanswered | undefined>(this.clock, attemptTimeoutMs, served, {
+    const recover = (cause: unknown): FailedAttempt => ({ kind: 'unanswered', cause });
+    return withinTime<undefined, FailedAttempt | undefined>(this.clock, attemptTimeoutMs, served, {
       signals,
       recover,
     });

@@ -87,11 +87,14 @@ describe('a fence', () => {
       0,
     ],
     ['hangs', noResponse, 1_000],
-  ])('that %s prevents the body from starting, because it could not reject a stale write', async (_, raise, elapsedMs) => {
-    const rejected = await rejectedBy(lockBench(), fenceThat(raise), elapsedMs);
-    expect(rejected).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started', key: KEY });
-    expect((rejected as Error).cause).toBeInstanceOf(Error);
-  });
+  ])(
+    'that %s prevents the body from starting, because it could not reject a stale write',
+    async (_, raise, elapsedMs) => {
+      const rejected = await rejectedBy(lockBench(), fenceThat(raise), elapsedMs);
+      expect(rejected).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started', key: KEY });
+      expect((rejected as Error).cause).toBeInstanceOf(Error);
+    },
+  );
 
   it('that is raised while the lease ends prevents the body from starting, and reports not-started', async () => {
     const bench = lockBench();

@@ -1,3 +1,7 @@
+// The `Fence` interface, which database integrations implement to reject stale writes, and the registry of all fences.
+// `StoreLocks` raises them after each grant; `LockService` and `Inspector` use them for received tokens and forced
+// releases.
+
 import { AmbientTransactions } from '../context/ambient-transactions.js';
 import type { Lease } from '../holds/lease.js';
 import type { StoreName } from '../options/options.js';
@@ -29,9 +33,9 @@ import type { ResumeRules, RunInContext } from './retained-locks.js';
 export interface Fence {
   /**
    * Records the lease's token as the highest one. From then on, stale writes are rejected, even if the new
-   * owner has not written yet. Resolves at once when the fence keeps nothing for this key.
+   * owner has not written yet. Resolves at once if the fence stores nothing for this key.
    *
-   * @throws {FencedOutError} a higher token is there already
+   * @throws {FencedOutError} a higher token is already stored
    */
   raise(lease: Lease, timeoutMs: number): Promise<void>;
   /** @internal Lets a fence in the database of the lock store join the statement that grants `claim`. {@link raise} is still called. */
@@ -42,45 +46,54 @@ export interface Fence {
   prepare?(lease: Lease): Promise<void> | undefined;
   /** @internal If present, the work starts even though {@link raise} has failed or timed out. */
   tolerateFailure?(lease: Lease): void;
-  /** How many calls of {@link raise} it takes at a time. The others wait, and their timeout begins when they are sent. Absent: no limit. */
+  /**
+   * The maximum number of concurrent {@link raise} calls. Others queue, and their timeout starts when they are sent.
+   * Default: no limit.
+   */
   readonly raisesAtOnce?: number;
-  /** False when the fence keeps nothing for this lock, so that {@link raise} need not be called. Absent: it is called each time. */
+  /**
+   * Returns false if the fence stores nothing for this lock, which skips {@link raise}. Without it, every lock is
+   * raised.
+   */
   concerns?(lease: Lease): boolean;
   /** What it protects under this lock, such as `Invoice`. Shown to operators before a forced release. */
   guards?(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[];
   /**
-   * Checks a token that came with a call. Resolves when it is the highest one of its key; a higher one than before is written down.
-   * Resolves at once when the fence keeps nothing for this key. Absent where no tokens come with calls.
+   * Checks a received token. Resolves if it is the highest one of its key, and stores it if it is higher than before.
+   * Resolves at once if the fence stores nothing for this key. Omit it if the application receives no tokens.
    *
-   * @throws {StaleTokenError} a higher token is there
-   * @throws {TokenInvalidError} no store can have given it out yet
+   * @throws {StaleTokenError} a higher token is already stored
+   * @throws {TokenInvalidError} the token is so high that no store can have issued it yet
    */
   accept?(token: TokenCheck, timeoutMs: number): Promise<void>;
   /**
-   * Runs an idempotent call, and watches its writes in transactions that were open before. The record must not be done while those can
-   * still be rolled back. Absent where there are no transactions.
+   * Runs an idempotent call, and tracks its writes in transactions that were already open. The record must not be
+   * completed while those writes can still be rolled back. Omit it if the database has no transactions.
    */
   barOpenTransactions?<T>(key: string, work: () => Promise<T>): Promise<T>;
   /** @deprecated Check in {@link raise}. Called before each acquisition, which it prevents by throwing. */
   beforeAcquire?(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>): void;
   /** @deprecated Use {@link barOpenTransactions}. Called before each idempotent call, which it prevents by throwing. */
   requireOutside?(key: string): void;
-  /** @internal The older transactions in which the current idempotent call has written. */
+  /** @internal The transactions that were open before the current idempotent call, and in which it has written. */
   outerTransactions?(): readonly OuterTransaction[];
   /** @internal Present if its transactions can retain locks. */
   readonly resumeRules?: ResumeRules;
-  /** @internal As {@link accept}, and ends the transactions of earlier owners. `blocked`: one of them cannot be ended from here. */
+  /**
+   * @internal As {@link accept}, and also ends the transactions of earlier owners. `blocked`: this process cannot end
+   * one of them.
+   */
   evict?(token: TokenCheck, timeoutMs: number): Promise<'fenced' | 'blocked'>;
 }
 
 /** `unknown`: COMMIT was sent and not confirmed. */
 export type TransactionOutcome = 'committed' | 'rolled-back' | 'unknown';
 
-/** What depends on the end of a transaction. */
+/** Callbacks for the end of a transaction. */
 export interface CommitHook {
   /** Prevents the COMMIT by throwing. */
   beforeCommit(): void;
-  /** COMMIT or ROLLBACK returns to the application after this. */
+  /** Called with the outcome. The application's COMMIT or ROLLBACK returns only after this has resolved. */
   settle(outcome: TransactionOutcome): Promise<void>;
 }
 
@@ -88,7 +101,7 @@ export interface OuterTransaction {
   defer(hook: CommitHook): void;
 }
 
-/** A token that came with a call, and that the fences have to check. */
+/** A received token that the fences have to check. */
 export interface TokenCheck {
   readonly key: string;
   /** The key with namespace and tenant. */
@@ -98,24 +111,24 @@ export interface TokenCheck {
   /** Names the store in fence rows. Tokens of different stores cannot be compared. */
   readonly storeId: string;
   readonly token: number;
-  /** @internal That of the store. */
+  /** @internal The `tokenOrder` of the store that issued the token. */
   readonly tokenOrder?: LockStore['tokenOrder'];
 }
 
 /** Where a token comes from: a store of this application, or `elsewhere`, a name for a store that only the callers know. */
 export type TokenOrigin = StoreName | { readonly elsewhere: string };
 
-/** Stands for the store of another application where tokens are compared. */
+/** A stand-in for another application's store, with only the fields that a token check needs. */
 export function foreignStore({ elsewhere }: { readonly elsewhere: string }) {
   return { name: elsewhere, store: { kind: 'elsewhere', tokenOrder: undefined } } as const;
 }
 
-/** How long a fence may take to check a token that came with a call. There is no lease that could end meanwhile. */
+/** The timeout for checking a received token. It is fixed, because there is no lease from whose TTL it could be derived. */
 const ACCEPT_TIMEOUT_MS = 5_000;
-/** The lease is renewed meanwhile, so this does not depend on its TTL. */
+/** The timeout of a fence's one-time setup. The lease is renewed meanwhile, so this does not depend on its TTL. */
 const PREPARE_TIMEOUT_MS = 15_000;
 
-/** A fence is told a little less time than the lock service waits for it. So it can still say by itself why it failed. */
+/** A fence gets this share of the real timeout, so that it can fail first with a more specific error. */
 const FENCE_SHARE = 0.9;
 
 /** All fences of one lock service. */
@@ -126,7 +139,7 @@ export class Fences {
 
   constructor(private readonly clock: Clock) {}
 
-  /** Has the fence asked whenever a lock is taken. Returns the function that takes it out again. */
+  /** Registers a fence, which is then raised on every acquisition. Returns a function that removes it. */
   add(fence: Fence): () => void {
     if (fence.beforeAcquire) warnDeprecated('Fence.beforeAcquire()', 'Check in raise().');
     if (fence.requireOutside) warnDeprecated('Fence.requireOutside()', 'Use barOpenTransactions().');
@@ -181,14 +194,17 @@ export class Fences {
     return undefined;
   }
 
-  /** See {@link Fence.resumeRules}. Undefined if no fence follows transactions. */
+  /** See {@link Fence.resumeRules}. Undefined if no fence tracks transactions. */
   get resumeRules(): readonly ResumeRules[] | undefined {
     let all: ResumeRules[] | undefined;
     for (const { resumeRules } of this.#fences.keys()) if (resumeRules) (all ??= []).push(resumeRules);
     return all;
   }
 
-  /** All of {@link Fence.outerTransactions} as one, which ends with the last. Undefined if there is none. */
+  /**
+   * Combines all {@link Fence.outerTransactions} into one, which settles when the last has ended. Undefined if there is
+   * none.
+   */
   outerTransaction(): OuterTransaction | undefined {
     const all = [...this.#fences.keys()].flatMap((fence) => fence.outerTransactions?.() ?? []);
     if (all.length < 2) return all[0];
@@ -207,8 +223,8 @@ export class Fences {
   /**
    * Raises all fences that concern this lock, before its work begins.
    *
-   * @param signals end the wait of a call that has not had its turn yet
-   * @throws {StoreUnavailableError} a fence failed or did not answer, so it would not refuse a late write
+   * @param signals abort a call that still waits for the fence's setup or in its queue
+   * @throws {StoreUnavailableError} a fence failed or timed out, so it might not reject a stale write
    */
   async raise(lease: Lease, signals: readonly AbortSignal[]): Promise<void> {
     for (const fence of this.#fences.keys()) {
@@ -216,7 +232,7 @@ export class Fences {
       try {
         const preparing = fence.prepare?.(lease);
         if (preparing) await withinTime(this.clock, PREPARE_TIMEOUT_MS, () => preparing, { signals });
-        await this.#inTurn(fence, lease, (timeoutMs) => fence.raise(lease, timeoutMs), signals);
+        await this.#raiseInTurn(fence, lease, (timeoutMs) => fence.raise(lease, timeoutMs), signals);
       } catch (cause) {
         if (fence.tolerateFailure && !signals.some(({ aborted }) => aborted)) fence.tolerateFailure(lease);
         else throw notRaised(lease, cause, 'The work did not start and the lock was released');
@@ -227,18 +243,18 @@ export class Fences {
   /**
    * For a fence that is raised only when its database is first used under the lock.
    *
-   * @throws {StoreUnavailableError} it failed or did not answer, so the statement that waits for it must not be sent
+   * @throws {StoreUnavailableError} it failed or timed out, so the statement that waits for it must not be sent
    */
   async raiseAtUse(fence: Fence, lease: Lease, raise: (timeoutMs: number) => Promise<void>): Promise<void> {
-    await this.#inTurn(fence, lease, raise, []).catch((cause: unknown) => {
+    await this.#raiseInTurn(fence, lease, raise, []).catch((cause: unknown) => {
       throw notRaised(lease, cause, 'This statement was not sent');
     });
   }
 
-  /** @throws {StoreUnavailableError} a fence failed or did not answer, so the token may be an old one */
+  /** @throws {StoreUnavailableError} a fence failed or timed out, so the token may be stale */
   async accept(token: TokenCheck): Promise<void> {
     for (const fence of this.#fences.keys())
-      await this.#ask(token, async () => fence.accept?.(token, ACCEPT_TIMEOUT_MS));
+      await this.#checkToken(token, async () => fence.accept?.(token, ACCEPT_TIMEOUT_MS));
   }
 
   /** For a forced release. False when a transaction of the holder blocks a fence. @throws as {@link accept} */
@@ -246,7 +262,7 @@ export class Fences {
     let isFenced = true;
     for (const fence of this.#fences.keys()) {
       const method = fence.evict ? 'evict' : 'accept';
-      const result = await this.#ask(token, async () => fence[method]?.(token, ACCEPT_TIMEOUT_MS));
+      const result = await this.#checkToken(token, async () => fence[method]?.(token, ACCEPT_TIMEOUT_MS));
       if (result === 'blocked') isFenced = false;
     }
     return isFenced;
@@ -268,7 +284,7 @@ export class Fences {
     );
   }
 
-  #inTurn(
+  #raiseInTurn(
     fence: Fence,
     { hold }: Lease,
     raise: (timeoutMs: number) => Promise<void>,
@@ -279,9 +295,9 @@ export class Fences {
     return raises.run(timeoutMs, () => raise(timeoutMs * FENCE_SHARE), { signals });
   }
 
-  async #ask<T>(token: TokenCheck, question: () => Promise<T>): Promise<T> {
+  async #checkToken<T>(token: TokenCheck, check: () => Promise<T>): Promise<T> {
     try {
-      return await withinTime(this.clock, ACCEPT_TIMEOUT_MS, question);
+      return await withinTime(this.clock, ACCEPT_TIMEOUT_MS, check);
     } catch (cause) {
       if (isLockError(cause)) throw cause;
       throw new StoreUnavailableError(
@@ -293,11 +309,11 @@ export class Fences {
   }
 }
 
-function notRaised({ key, store }: Lease, cause: unknown, undone: string): Error {
+function notRaised({ key, store }: Lease, cause: unknown, consequence: string): Error {
   if (isLockError(cause)) return cause;
   return new StoreUnavailableError(
     `The database did not record the new owner of lock "${key}", so it could not reject stale writes of an earlier one. ` +
-      `${undone}. Check the database, then try again.`,
+      `${consequence}. Check the database, then try again.`,
     { key, store, cause },
   );
 }

@@ -1,3 +1,6 @@
+// The state of one key in this process: its queue of callers, its holder, and the attempt in flight. `StoreLocks`
+// (acquiring.ts) keeps one for each key in use.
+
 import { holderFrom } from '../activity/holders.js';
 import type { LocalTurn } from '../holds/hold-options.js';
 import type { Hold } from '../holds/lease.js';
@@ -6,77 +9,77 @@ import { TurnQueue } from '../runtime/concurrency-limit.js';
 import type { LockHolder } from '../runtime/errors.js';
 import { NoAnswer, withinTime } from '../runtime/wait.js';
 import type { Busy, Claim, Grant, Holder, LockStore } from '../store/store.js';
-import type { Unanswered } from './acquire-policy.js';
+import type { FailedAttempt } from './acquire-policy.js';
 
-/** How long the store may take to say who has a key. */
-const LOOK_MS = 250;
+/** The timeout for looking up the holder of a key. */
+const LOOKUP_TIMEOUT_MS = 250;
 
 /**
- * A claim that the store has not answered yet. It belongs to the key, not to the caller who made it: if that caller gives up, the next one
- * gets the answer.
+ * A claim that is in flight. It belongs to the key, not to the caller that sent it: if that caller gives up, the next
+ * one inherits the response.
  */
 export interface PendingClaim {
   readonly claim: Claim;
-  /** Undefined while the claim waits for its turn at the store. */
+  /** Undefined while the claim is queued behind the store's concurrency limit. */
   sentAt: Instant | undefined;
   /** Never rejects. */
-  answer: Promise<Grant | Busy | Unanswered>;
-  /** True while nobody waits for the answer: its caller has given up, and no other has come. */
+  response: Promise<Grant | Busy | FailedAttempt>;
+  /** True while no caller waits for the response: the sender has given up, and no other has arrived. */
   isUnwanted: boolean;
   hasResponse: boolean;
   /** True if it was sent ahead of its call, with another command. */
   readonly isAhead: boolean;
 }
 
-/** What this process knows of one key: who waits for it here, who holds it, and what the store last said. */
 export class LocalKey implements LocalTurn {
   readonly turns = new TurnQueue();
   pending: PendingClaim | undefined = undefined;
   hold: Hold | undefined = undefined;
-  /** Undefined after a grant. */
-  lastResponse: Busy | Unanswered | undefined = undefined;
-  /** Calls that wait for the key in this process, and since when there has been one. */
+  /** The last response of the store. Undefined after a grant. */
+  lastResponse: Busy | FailedAttempt | undefined = undefined;
+  /** The number of calls that wait for the key in this process. `awaitedSinceMs` is when it last rose from 0. */
   waiters = 0;
   awaitedSinceMs = 0;
-  /** While the store is asked who has the key. */
-  #looking: Promise<LockHolder | null> | undefined = undefined;
+  /** The holder lookup in flight, if any. */
+  #lookup: Promise<LockHolder | null> | undefined = undefined;
 
   constructor(
     readonly name: string,
-    /** What those who use it here ask for. */
+    /** The number of permits that the callers in this process use. Undefined for an exclusive lock. */
     readonly permits: number | undefined,
     private readonly dropIfIdle: (key: LocalKey) => void,
     /** A shutdown waits for the key until this is called. */
     readonly untrack: () => void,
   ) {}
 
-  /** Lets the next caller of this process in. */
+  /** Passes the turn to the next caller in this process. */
   pass(): void {
     this.hold = undefined;
     this.turns.pass();
     this.dropIfIdle(this);
   }
 
-  /** Thousands of calls may give up at the same time, and the store is asked once for all of them. */
+  /** Looks up the holder for a timeout error. Thousands of calls may time out together, so they share one query. */
   lookUpHolder(clock: Clock, store: LockStore): Promise<LockHolder | null> {
-    const look = async (): Promise<Holder | null> => (await store.look?.(this.name, LOOK_MS)) ?? null;
-    return (this.#looking ??= withinTime(clock, LOOK_MS, look)
+    const look = async (): Promise<Holder | null> =>
+      (await store.look?.(this.name, LOOKUP_TIMEOUT_MS)) ?? null;
+    return (this.#lookup ??= withinTime(clock, LOOKUP_TIMEOUT_MS, look)
       .then((found) => found && holderFrom(found))
-      .catch(() => null) // the error has no name in it then
-      .finally(() => (this.#looking = undefined)));
+      .catch(() => null) // the error then names no holder
+      .finally(() => (this.#lookup = undefined)));
   }
 
   /**
-   * What to tell a caller whose time is over before it was its turn to ask the store. If the store is away, the caller must not hear that
-   * the key is busy.
+   * The response for a caller that timed out in the local queue, before it could send an attempt. If the store is
+   * unavailable, the caller must not get an error that says the key is busy.
    *
-   * @param answerWithinMs how long that caller would have waited for an answer
+   * @param attemptTimeoutMs how long that caller would have waited for a response
    */
-  responseWithoutSending(clock: Clock, answerWithinMs: number): Busy | Unanswered {
+  responseWithoutSending(clock: Clock, attemptTimeoutMs: number): Busy | FailedAttempt {
     if (this.hold) return { kind: 'busy', retryAfterMs: this.hold.remainingMs || null };
     const sentAt = this.pending?.sentAt;
-    const silentMs = sentAt ? clock.monotonicMs() - sentAt.monotonicMs : 0;
-    if (silentMs >= answerWithinMs) return { kind: 'unanswered', cause: new NoAnswer(silentMs) };
+    const inFlightMs = sentAt ? clock.monotonicMs() - sentAt.monotonicMs : 0;
+    if (inFlightMs >= attemptTimeoutMs) return { kind: 'unanswered', cause: new NoAnswer(inFlightMs) };
     return this.lastResponse ?? { kind: 'busy', retryAfterMs: null };
   }
 }

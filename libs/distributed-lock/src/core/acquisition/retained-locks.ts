@@ -1,17 +1,26 @@
-/* Locks that outlast their call because a transaction has used them, and how a later call of that transaction resumes one. See ADR 28. */
+// A retained lock stays held after its call has returned, until the transaction that the call used has ended. `LockService` acquires
+// through `acquireOrResume()`, and each tracked transaction owns a `RetainedLocks`. See docs/adr/0028-transactions-outside-the-lock.md.
+//
+// A later call resumes a retained lock, instead of waiting for it, when all of these are true (`RetainedLocks.take()`):
+//
+// 1. The call belongs to a transaction that retains the lock. The database's `ResumeRules` decide this: see `Candidate.evidence`.
+// 2. No other body runs under the lock.
+// 3. The lease is neither lost nor released.
+//
+// Otherwise it waits like any other caller, and is woken if the lock becomes resumable.
 import type { Hold } from '../holds/lease.js';
 import { isLive } from '../leases/lease-monitor.js';
 import { type Clock, nextSequenceNumber } from '../runtime/clock.js';
 import type { LockRequest, TimeoutAdvice } from './acquire-policy.js';
 
-/** Ends the wait of a call that may now resume the lock. */
+/** The abort reason that wakes a waiting call when it may resume the lock. */
 export const RESUMABLE = new Error('The transaction of this call retains the lock.');
 
 /** An open transaction that a call may belong to. */
 export interface Candidate {
   readonly locks: RetainedLocks;
   /**
-   * - `passed`: the call shows the transaction's manager.
+   * - `passed`: the call was passed the transaction's manager.
    * - `provisional`: it may resume the lock, and the guard verifies its statements.
    * - `none`: it must not resume the lock.
    */
@@ -35,9 +44,12 @@ export type RunInContext = <T>(call: () => Promise<T>) => Promise<T>;
 export interface ResumeRules {
   /** @param hint the `transaction` option, or the arguments of a locked method */
   candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[];
-  /** Set if a call for `keys` has to run in the async context of the transaction that `hint` shows, and does not yet. */
+  /**
+   * Returns a wrapper if a call for `keys` must run in the async context of the transaction in `hint`, and is not in it
+   * yet.
+   */
   contextFor?(hint: unknown, keys: () => readonly string[]): RunInContext | undefined;
-  /** What to change, if transactions may be why the call has timed out. */
+  /** The advice for a timeout error, if a transaction may have caused the timeout. */
   timeoutAdvice(call: PendingCall): string | undefined;
   /** Replaces {@link RetainedLocks.take}. */
   readonly take?: ((call: PendingCall) => Promise<Hold>) | undefined;
@@ -49,7 +61,7 @@ interface NewCall extends Pick<PendingCall, 'clock' | 'request' | 'local'> {
   readonly acquire: (request: LockRequest, advice: TimeoutAdvice) => Promise<Hold>;
 }
 
-/** Takes a lock under the rules of all databases whose transactions may retain it. */
+/** Acquires or resumes a lock, by the rules of all databases whose transactions may retain it. */
 export function acquireOrResume(
   rules: readonly ResumeRules[],
   { clock, request, hint, local, acquire }: NewCall,
@@ -68,18 +80,18 @@ export function acquireOrResume(
   return candidates.length > 0 ? RetainedLocks.take(call) : call.acquire(request);
 }
 
-/** The locks that a transaction keeps until it ends, because locked bodies have used it. */
+/** The locks that one transaction retains until it ends, because work under those locks has used it. */
 export class RetainedLocks {
   /** The locks that `withLock()` has requested while the transaction was open, even if they were granted later. */
   readonly requested = new WeakSet<Hold>();
-  /** When it first retained a lock. */
+  /** The sequence number at which the transaction first retained a lock. */
   since = Infinity;
   readonly #holds = new Map<string, Hold>();
   /** Calls of this transaction that wait for a lock, oldest first. */
   readonly #waiting = new Map<string, Set<AbortController>>();
-  /** When the last two calls under each lock ended. */
+  /** The sequence numbers at which the last two calls under each lock ended. */
   readonly #callEnds = new Map<Hold, readonly number[]>();
-  /** The locks whose last call is in `callEnds`. */
+  /** The locks under which no call runs, and whose last call is already counted in `#callEnds`. */
   readonly #idle = new Set<Hold>();
 
   /** Resumes the lock if a candidate retains it and no body runs under it. Otherwise waits in `acquire`, like any other caller. */
@@ -91,7 +103,7 @@ export class RetainedLocks {
     for (;;) {
       const aborter = new AbortController();
       const abort = (): void => aborter.abort(signal?.reason);
-      const lines = transactions.map((transaction) => transaction.#lineFor(name).add(aborter));
+      const queues = transactions.map((transaction) => transaction.#waitersFor(name).add(aborter));
       signal?.addEventListener('abort', abort);
       let isWoken = false;
       try {
@@ -105,12 +117,13 @@ export class RetainedLocks {
           for (const { locks } of candidates) locks.requested.add(acquired);
         return acquired;
       } catch (error) {
-        // If the request's own signal says so, the rules that called this method resume the lock.
+        // If the request's own signal has this reason, the `ResumeRules` that called this method resume the lock
+        // instead.
         isWoken = error === RESUMABLE && signal?.reason !== RESUMABLE;
         if (!isWoken) throw error;
       } finally {
         signal?.removeEventListener('abort', abort);
-        for (const line of lines) line.delete(aborter);
+        for (const queue of queues) queue.delete(aborter);
         // A call that fails just as it is woken must not leave the others waiting.
         if (!isWoken) for (const transaction of transactions) transaction.wakeNext(request);
       }
@@ -139,12 +152,12 @@ export class RetainedLocks {
     next?.abort(RESUMABLE);
   }
 
-  /** Counts up to two. */
-  callsEndedSince(hold: Hold, moment: number): number {
-    return this.#callEnds.get(hold)?.filter((end) => end > moment).length ?? 0;
+  /** How many calls under `hold` have ended after the given sequence number. It counts up to two. */
+  callsEndedSince(hold: Hold, sequenceNumber: number): number {
+    return this.#callEnds.get(hold)?.filter((end) => end > sequenceNumber).length ?? 0;
   }
 
-  /** The transaction has ended. Never rejects. */
+  /** Called when the transaction has ended. Releases the locks that nothing else uses. Never rejects. */
   async release(): Promise<void> {
     const holds = [...this.#holds.values()];
     this.#holds.clear();
@@ -161,10 +174,10 @@ export class RetainedLocks {
     return hold && isIdle(hold) ? hold : undefined;
   }
 
-  #lineFor(name: string): Set<AbortController> {
-    const line = this.#waiting.get(name) ?? new Set();
-    this.#waiting.set(name, line);
-    return line;
+  #waitersFor(name: string): Set<AbortController> {
+    const queue = this.#waiting.get(name) ?? new Set();
+    this.#waiting.set(name, queue);
+    return queue;
   }
 }
 

@@ -1,3 +1,8 @@
+// Makes replicas take turns on a busy key: the store keeps a queue of them, and only the first one tries to acquire the
+// lock. `StoreLocks` (acquiring.ts) consults it before each attempt.
+//
+// The queue is advisory. Losing it affects the order, never mutual exclusion. See docs/adr/0036-replicas-take-turns.md.
+
 import type { Clock } from '../runtime/clock.js';
 import type { ConcurrencyLimit } from '../runtime/concurrency-limit.js';
 import { newOwnerId } from '../runtime/platform.js';
@@ -5,21 +10,22 @@ import { withinTime } from '../runtime/wait.js';
 import type { Busy, Grant, KeyWatch, LockStore, WaitQueueChange, WaitQueueState } from '../store/store.js';
 import type { AcquirePolicy, LockRequest, Polling } from './acquire-policy.js';
 
-/*
- * Replicas take turns on a busy key. The store keeps a list of them, and only the first one tries to acquire the lock. The list is advisory:
- * losing it affects the order, never mutual exclusion. See ADR 36.
- */
-
 /** How long a free key waits for the first replica, which may be dead. It is twice the longest poll interval. */
 const TURN_TIMEOUT_MS = 500;
-/** A shorter wait could end before the queue has been read, although the key is free. */
+/** Calls with a shorter `waitMs` bypass the queue. They could time out on a free key before the queue has been read. */
 const MIN_WAIT_MS = 100;
 const QUEUE_TTL_MS = 30_000;
 /** How often the first replica checks that it is still in the queue. */
 const RECHECK_MS = 1_000;
-/** With notifications, how long a free key may stay silent before the queue is read. The first replica may have left without one. */
+/**
+ * With notifications, the queue of a free key is read again after this time. The first replica may have left without a
+ * notification.
+ */
 const FREE_RECHECK_MS = 100;
-/** For this long after a call has met another replica, the next call for the key joins the queue before its first attempt. */
+/**
+ * For this long after contention with another replica, the next call for the key joins the queue before its first
+ * attempt.
+ */
 const CONTENDED_MS = 2_000;
 const COMMAND_TIMEOUT_MS = 1_000;
 const CLOSE_TIMEOUT_MS = 250;
@@ -34,7 +40,7 @@ type WatchQueue = (listener: (state: WaitQueueState | undefined) => void) => Key
 export class WaitQueues {
   readonly #places = new Map<string, QueuePlace>();
   readonly #leaving = new Set<Promise<void>>();
-  /** When this process left the queue of each key on which it has met another replica. The oldest entry is the first. */
+  /** When this process left the queue of each contended key, oldest first. */
   readonly #contendedAtMs = new Map<string, number>();
 
   constructor(
@@ -72,7 +78,7 @@ export class WaitQueues {
     return takesTurns(request) && remainingMs > 0;
   }
 
-  /** The call has to wait: joins the queue, or keeps the place alive. */
+  /** For a call that has to wait: joins the queue, or keeps the existing place alive. */
   stay(policy: AcquirePolicy): QueuePlace | undefined {
     const key = policy.request.qualifiedKey;
     const watch: WatchQueue = (listener) => this.store.watchWaitQueue?.(key, listener);
@@ -83,7 +89,10 @@ export class WaitQueues {
     return place;
   }
 
-  /** With more local callers, the process moves to the end at once. Joining after its release would cost a distant replica turns. */
+  /**
+   * Leaves the queue after a grant. If more local callers wait, the process moves to the end of the queue instead,
+   * because rejoining after the release would cost a high-latency replica turns.
+   */
   acquired(key: string, hasMoreCallers: boolean): void {
     const place = this.#places.get(key);
     if (hasMoreCallers && place?.isContended) place.moveToEnd();
@@ -100,7 +109,7 @@ export class WaitQueues {
     void leaving.then(() => this.#leaving.delete(leaving));
   }
 
-  /** Never rejects. A place that stays behind is skipped like that of a dead replica. */
+  /** Never rejects. If a place cannot be removed, other replicas skip it as they would skip a dead replica. */
   async leaveAll(): Promise<void> {
     for (const key of this.#places.keys()) this.leave(key);
     if (this.#leaving.size === 0) return;
@@ -126,12 +135,18 @@ export class WaitQueues {
   }
 }
 
-/** Leader candidates and the standbys of a tick have no time limits. Any of them will do, and their idle cost matters more. */
+/**
+ * Whether a call uses the wait queue. Leader candidates and the standbys of a tick, which have no time limits, do not:
+ * their order does not matter, and the queue would add traffic while they are idle.
+ */
 function takesTurns({ permits, timing: { waitMs, maxHoldMs } }: LockRequest): boolean {
   return permits === undefined && waitMs >= MIN_WAIT_MS && Math.min(waitMs, maxHoldMs) < Infinity;
 }
 
-/** A command in flight, with the last notification since it was sent. Its response may be older, and must not overwrite that. */
+/**
+ * A command in flight, with the last notification since it was sent. The response may be older, and must not overwrite
+ * that state.
+ */
 interface InFlight {
   notification?: { readonly state: WaitQueueState | undefined };
 }
@@ -143,7 +158,7 @@ export class QueuePlace {
   #ahead: readonly string[] | undefined;
   /** Replicas that have missed their turn. They are removed together with this one. */
   #skipped: readonly string[] = [];
-  /** Of the lock. Null: it is free. */
+  /** The time left on the holder's lease. Null if the key is free. */
   #remainingMs: number | null = null;
   /** When the key was first seen free for the replica that is first now. */
   #freeSinceMs: number | undefined;
@@ -159,7 +174,7 @@ export class QueuePlace {
   readonly #watch: KeyWatch | undefined;
   /** When {@link #ahead} and {@link #remainingMs} were last updated. */
   #observedAtMs = -Infinity;
-  /** True if something may have changed since then. */
+  /** True if the queue or the lock may have changed since `#observedAtMs`. */
   #isOutdated = true;
   #inFlight: InFlight | undefined;
 
@@ -201,7 +216,7 @@ export class QueuePlace {
   async checkTurn(policy: AcquirePolicy): Promise<Busy | undefined> {
     const { attemptTimeoutMs, limit, request } = policy;
     const { waitMs } = request.timing;
-    // A call fails, or skips a replica, only on a response of the store.
+    // Only a fresh response from the store may make a call fail or skip a replica.
     const isKnown = (): boolean => this.#isCurrent && policy.remainingMs > 0 && !this.#isOverdue(waitMs);
     // The response to an earlier command may be older than the notification that has woken the caller.
     const read = (): Promise<void> =>
@@ -255,7 +270,10 @@ export class QueuePlace {
     return this.clock.monotonicMs() - this.#observedAtMs;
   }
 
-  /** True while notifications keep this place up to date, so that it need not read the queue. None reports that a lease has expired. */
+  /**
+   * True while notifications keep this place up to date, so the queue need not be read. A lease that expires sends no
+   * notification.
+   */
   get #isCurrent(): boolean {
     if (this.#isOutdated || !this.#watch?.hears) return false;
     return (
@@ -264,14 +282,18 @@ export class QueuePlace {
   }
 
   /**
-   * The key is free, and no replica has taken its turn since this one joined. Callers that give up before a turn is overdue would never
-   * get past a dead replica, and each of them renews the queue. So they skip those before them. A live one joins again.
+   * True if the key is free and no replica has taken its turn since this one joined. Callers that give up before a turn
+   * is overdue would never get past a dead replica, because each of them renews the queue's TTL. So they remove the
+   * replicas ahead of them. A live replica that was removed joins again.
    */
   get #isStalled(): boolean {
     return this.#remainingMs === null && !this.#hasAdvanced;
   }
 
-  /** Later positions wait a little longer, so the first live replica usually wins. Several dead ones cost one timeout. */
+  /**
+   * True if the replicas ahead have left the key free for too long. Later positions wait a little longer, so the first
+   * live replica usually wins, and several dead ones cost only one timeout.
+   */
   #isOverdue(waitMs: number): boolean {
     const timeoutMs = Math.min(TURN_TIMEOUT_MS, waitMs / 2) * (1.5 - 0.5 / (this.#ahead?.length ?? 1));
     return this.clock.monotonicMs() - (this.#freeSinceMs ?? Infinity) >= timeoutMs;
@@ -281,7 +303,7 @@ export class QueuePlace {
     return (this.#commands = this.#commands.then(command));
   }
 
-  /** Only reads, unless there is something to remove, or this place is missing or about to expire. */
+  /** Reads the queue. It also writes if there is something to remove, or if this place is missing or about to expire. */
   async #update(remove: readonly string[] = []): Promise<void> {
     const sentAtMs = (this.#checkedAtMs = this.clock.monotonicMs());
     const writes = remove.length > 0 || sentAtMs - this.#writtenAtMs >= QUEUE_TTL_MS / 3;
@@ -302,7 +324,7 @@ export class QueuePlace {
     this.#onNotification(mayPredateMove ? undefined : notified);
   }
 
-  /** A queue without this place may be older than its join. */
+  /** A notification without this place may predate the join, so it only marks the state as outdated. */
   #onNotification(state: WaitQueueState | undefined): void {
     if (this.#inFlight) this.#inFlight.notification = { state };
     if (this.#inFlight || !this.#ahead || !state?.waiters.includes(this.#id)) {
@@ -314,7 +336,7 @@ export class QueuePlace {
     this.#checkedAtMs = this.clock.monotonicMs();
   }
 
-  /** Returns whether this place is in the queue. */
+  /** Updates the local view of the queue. Returns whether this place is in it. */
   #observe({ waiters, remainingMs }: WaitQueueState): boolean {
     const ids: readonly string[] = waiters.match(WAITER_ID) ?? [];
     const position = ids.indexOf(this.#id);

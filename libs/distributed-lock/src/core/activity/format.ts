@@ -1,3 +1,5 @@
+// Formats holders, durations and shell commands for error messages, logs and the CLI.
+
 import type { LockHolder } from '../runtime/errors.js';
 import { keyArgument, printable } from '../runtime/printable.js';
 
@@ -19,7 +21,7 @@ export function describeDuration(durationMs: number): string {
   return `${Math.round(durationMs / lengthMs)} ${unit}`;
 }
 
-/** A command as people copy it into a shell: `npx nestjs-distributed-lock show invoice:42 --namespace shop`. */
+/** A CLI command that is safe to paste into a shell: `npx nestjs-distributed-lock show invoice:42 --namespace shop`. */
 export function shellCommand(
   command: string,
   key: string,
@@ -31,7 +33,7 @@ export function shellCommand(
   return ['npx nestjs-distributed-lock', command, quoted(keyArgument(key)), ...given].join(' ');
 }
 
-/** Keys come from requests, and must not be run. */
+/** Keys come from requests, so the shell must not interpret them. */
 function quoted(value: string): string {
   return /^[\w:./@%+,=-]+$/.test(value) ? value : `'${value.replaceAll("'", `'\\''`)}'`;
 }

@@ -1,3 +1,6 @@
+// Builds and sorts the views of held locks, and defines when a hold counts as long. `StoreLocks`, `Inspector`, the CLI
+// and the dashboard use it.
+
 import type { LockHolder } from '../runtime/errors.js';
 import { nameIn } from '../store/owner-name.js';
 import type { Holder } from '../store/store.js';
@@ -11,7 +14,7 @@ export function holderFrom({ ownerId, token, heldMs }: Holder): LockHolder {
 const LONG_HOLD_MS = 10_000;
 const TIMES_USUAL = 10;
 
-/** Work that takes longer than this may hang. */
+/** The hold time after which work is suspected to hang, given how long it usually takes. */
 export function longHoldMs(usualMs = 0): number {
   return Math.max(LONG_HOLD_MS, usualMs * TIMES_USUAL);
 }

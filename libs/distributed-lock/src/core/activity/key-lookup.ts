@@ -1,4 +1,4 @@
-/* Finds the stored key for a key that an operator has typed with its plain ids, for the command line and the dashboard. */
+// Finds the stored key for a key that an operator has typed with unescaped ids. The CLI and the dashboard call it.
 import { canonicalText, escapeValue, hasLoneSurrogate } from '../keys/key-text.js';
 import { exactKey, type LabelledKey } from '../keys/keys.js';
 import { printable } from '../runtime/printable.js';

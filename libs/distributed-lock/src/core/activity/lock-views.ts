@@ -1,3 +1,6 @@
+// The argument and result types of `LockService.show()`, `list()`, `overview()` and `forceRelease()`. The CLI and the
+// dashboard display them.
+
 import type { LockOptions, StoreName } from '../options/options.js';
 import type { LockHolder } from '../runtime/errors.js';
 import type { RecentActivity } from './recent-activity.js';
@@ -11,15 +14,15 @@ export interface HeldLock {
   /** The key with namespace and tenant. */
   readonly qualifiedKey: string;
   readonly holder: LockHolder;
-  /** How many may hold the key at the same time. Each of them is listed. Absent: one. */
+  /** The number of permits of a semaphore. Each of its holders is listed separately. Absent for an exclusive lock. */
   readonly permits?: number | undefined;
   readonly ttlMs: number;
   /**
-   * When the key will be free if its holder does not renew. Less than half of `ttlMs`: the holder has missed
-   * a renewal, and may be dead.
+   * The time until the key is free if its holder does not renew. If it is less than half of `ttlMs`, the holder has
+   * missed a renewal and may be dead.
    */
   readonly remainingMs: number;
-  /** How long locks of this template are usually held. Absent until their holder knows it. */
+  /** How long locks of this template are usually held. Absent until the holder's process has enough samples. */
   readonly usualMs?: number;
 }
 
@@ -29,14 +32,14 @@ export interface WaitingCalls {
   readonly template: string;
   readonly store: string;
   readonly qualifiedKey: string;
-  /** The process in which they wait. */
+  /** The name of the process in which they wait. */
   readonly name: string;
   readonly calls: number;
   /** How long the first of them has waited. */
   readonly waitedMs: number;
 }
 
-/** What one process, or all of them, hold and wait for. */
+/** The held locks and waiting calls of one process, or of all. */
 export interface LockOverview {
   /** The longest held first. */
   readonly held: readonly HeldLock[];
@@ -46,7 +49,7 @@ export interface LockOverview {
 
 /** The merged reports of all processes. */
 export interface ClusterSnapshot extends LockOverview {
-  /** Locks beyond those in `held`: each process names its 200 oldest. */
+  /** The number of locks that `held` omits. Each process reports only its 200 oldest. */
   readonly unlisted: number;
   readonly past: RecentActivity;
 }
@@ -54,19 +57,22 @@ export interface ClusterSnapshot extends LockOverview {
 /** The store and tenant of a lock. */
 export type LockLocation = Pick<LockOptions, 'store' | 'tenant'>;
 
-/** What is known of one lock, over all processes. */
+/** The status of one lock across all processes. */
 export interface LockStatus {
   readonly key: string;
   readonly store: string;
   /** The key with namespace and tenant. */
   readonly qualifiedKey: string;
-  /** Null: the key is free. If its token is null, the key has been released, and stays taken for `minHoldMs`. */
+  /**
+   * Null if the key is free. A holder whose token is null has released the key, which stays taken for the rest of
+   * `minHoldMs`.
+   */
   readonly holder: LockHolder | null;
-  /** How many may hold the key at the same time, if it has `permits`. */
+  /** The number of permits, if the key is a semaphore. */
   readonly permits?: number | undefined;
-  /** Who else holds one of the permits. */
+  /** The other holders of a semaphore. */
   readonly others: readonly LockHolder[];
-  /** When the key will be free if its holder does not renew. Null if unknown. */
+  /** The time until the key is free if its holder does not renew. Null if unknown. */
   readonly remainingMs: number | null;
   readonly waiting: readonly WaitingCalls[];
 }
@@ -82,16 +88,16 @@ export interface ListOptions {
 
 /** Which lock to force-release, and why. */
 export interface ForcedRelease extends LockLocation {
-  /** The token of the holder, as `show()` has shown it. */
+  /** The holder's token, as returned by `show()`. */
   readonly token: number;
   /** For the event `released-by-hand`: who did it, and why. */
   readonly reason: string;
 }
 
-/** What `forceRelease()` has done. */
+/** The result of `forceRelease()`. */
 export interface ForcedReleaseAnswer {
-  /** False if the lock had another holder by then, or none. Then nothing was done. */
+  /** False if the lock had another holder by then, or none. In that case it was not released. */
   readonly released: boolean;
-  /** Who has lost the lock; or, if nothing was done, who holds it. */
+  /** The holder that lost the lock, or the current holder if it was not released. */
   readonly holder: LockHolder | null;
 }

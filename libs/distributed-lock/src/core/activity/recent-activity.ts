@@ -1,20 +1,18 @@
+// Records this process's recent stale writes, forced releases, replays and contended keys, which `Reporter` publishes
+// for the dashboard. Other versions read the reports, so their field names must not change.
+
 import type { Clock } from '../runtime/clock.js';
 import type { LockEvent } from '../runtime/events.js';
-
-/*
- * Recent stale writes, forced releases, replays and contended keys. Each process records its own, and
- * `Reporter` publishes them. Other versions read the reports, so their field names must not change.
- */
 
 /** A rejected stale write. */
 export interface StaleWrite {
   readonly key: string;
   readonly entity: string;
-  /** The token that the write came with. */
+  /** The fencing token of the write. */
   readonly token: number | null;
-  /** Who wrote. Null: only its token was known. */
+  /** The name of the stale owner. Null if only its token was known. */
   readonly late: string | null;
-  /** How long before the write this owner had got the lock. Null: it is not known. */
+  /** The time from that owner's acquisition to the write. Null if unknown. */
   readonly heldMs: number | null;
   /** The new owner. Null if there is none, or it is unknown. */
   readonly successor: { readonly name: string; readonly token: number } | null;
@@ -33,27 +31,27 @@ export interface ForceReleasedLock {
 /** Sums by name, the largest first. */
 export interface RecentSums {
   readonly sums: readonly (readonly [name: string, sum: number])[];
-  /** With names that are not in `sums`, because there are too many. */
+  /** The grand total. It includes the names that `sums` omits because there are too many. */
   readonly total: number;
-  /** How far back the oldest part of them goes. */
+  /** The age of the oldest data in the sums. */
   readonly sinceMs: number;
 }
 
 /** The recent activity of one process, or of all. All lists are bounded. */
 export interface RecentActivity {
-  /** The latest of the last day, the newest first. */
+  /** The latest stale writes of the last day, newest first. */
   readonly lateWrites: readonly StaleWrite[];
-  /** Stale writes of the last day: by entity. */
+  /** The number of rejected stale writes in the last day, by entity. */
   readonly refused: RecentSums;
-  /** Of the last day, the newest first. */
+  /** The latest forced releases of the last day, newest first. */
   readonly taken: readonly ForceReleasedLock[];
   /** Replays of idempotent calls in the last day: by label. */
   readonly repeats: RecentSums;
-  /** Milliseconds that calls have waited for a key in the last quarter of an hour: by key. */
+  /** Milliseconds that calls have waited in the last 15 minutes, by key. */
   readonly waits: RecentSums;
   /** Lock timeouts of the last minutes: by {@link grantName} of the holder. */
   readonly timeouts: RecentSums;
-  /** Writes of the last day that no lock guarded, and that passed: by entity. */
+  /** Unguarded writes that were allowed in the last day, by entity. */
   readonly unguarded: RecentSums;
   /** Guard violations of the last day. Each name is the JSON of `[entity, path, problem, site, fix]`. Older replicas do not report them. */
   readonly violations?: RecentSums;
@@ -70,24 +68,24 @@ const DAY_MS = 86_400_000;
 const WAITS_MS = 900_000;
 /** Readers keep timeouts for {@link WAITS_MS}, so a caller that retries every few minutes stays visible. */
 const TIMEOUTS_MS = 600_000;
-/** Of each list, for each process. */
+/** The maximum length of each list in one process's report. */
 export const MAX_REPORTED = 5;
-const MOST_TIMEOUTS = 20;
-const MOST_VIOLATIONS = 25;
-/** Of each list, when those of all processes are put together. */
-const MOST_SHOWN = 50;
-const LONGEST_REASON = 200;
+const MAX_TIMEOUTS = 20;
+const MAX_VIOLATIONS = 25;
+/** The maximum length of each list after the reports are merged. */
+const MAX_SHOWN = 50;
+const MAX_REASON_LENGTH = 200;
 /** Shorter waits are not worth a report. */
 const SHORTEST_WAIT_MS = 50;
 /** Shorter holds are not reported. */
 const SHORTEST_HOLD_MS = 1_000;
 
-/** The share of one process. */
+/** The recent activity of this process in one store. */
 export class ActivityLog {
-  readonly #lateWrites: Timed<StaleWrite>[] = [];
-  readonly #taken: Timed<ForceReleasedLock>[] = [];
-  readonly #refused: Tally;
-  readonly #repeats: Tally;
+  readonly #staleWrites: Timed<StaleWrite>[] = [];
+  readonly #forcedReleases: Timed<ForceReleasedLock>[] = [];
+  readonly #rejectedWrites: Tally;
+  readonly #replays: Tally;
   readonly #waits: Tally;
   readonly #timeouts: Tally;
   readonly #unguarded: Tally;
@@ -102,15 +100,18 @@ export class ActivityLog {
     private readonly clock: Clock,
     private readonly onChange: () => void,
   ) {
-    this.#refused = new Tally(clock, DAY_MS);
-    this.#repeats = new Tally(clock, DAY_MS);
+    this.#rejectedWrites = new Tally(clock, DAY_MS);
+    this.#replays = new Tally(clock, DAY_MS);
     this.#waits = new Tally(clock, WAITS_MS);
     this.#timeouts = new Tally(clock, TIMEOUTS_MS);
     this.#violations = new Tally(clock, DAY_MS);
     this.#unguarded = new Tally(clock, DAY_MS);
   }
 
-  /** Called with the rarer events. What happens to each lock comes by the methods below. */
+  /**
+   * Records an infrequent event. Events that occur for every lock bypass the event hub, and call the methods below
+   * directly.
+   */
   note(event: LockEvent): void {
     switch (event.type) {
       case 'refused':
@@ -120,16 +121,16 @@ export class ActivityLog {
         return this.noteWait(event.key, event.waitedMs);
       case 'stale-write-refused': {
         const { key, entity, token, late, heldMs, successor } = event;
-        this.#refused.add(entity, 1);
-        return this.#add(this.#lateWrites, { key, entity, token, late, heldMs, successor });
+        this.#rejectedWrites.add(entity, 1);
+        return this.#add(this.#staleWrites, { key, entity, token, late, heldMs, successor });
       }
       case 'released-by-hand': {
         const { key, token, holder, reason } = event;
-        return this.#add(this.#taken, {
+        return this.#add(this.#forcedReleases, {
           key,
           token,
           holder: holder.name,
-          reason: reason.slice(0, LONGEST_REASON),
+          reason: reason.slice(0, MAX_REASON_LENGTH),
         });
       }
       case 'guard-violation': {
@@ -154,7 +155,7 @@ export class ActivityLog {
 
   /** Counts a replay of an idempotent call. */
   noteRepeat(label: string): void {
-    this.#count(this.#repeats, label, 1);
+    this.#count(this.#replays, label, 1);
   }
 
   noteRecordLoss(): void {
@@ -162,23 +163,23 @@ export class ActivityLog {
     this.#markDirty();
   }
 
-  /** How long work under locks of this template usually takes: the median of the latest. Undefined until it is known. */
+  /** The median of the latest hold times of this template. Undefined until there are enough samples. */
   usualMs(template: string): number | undefined {
     const holds = this.#holds.get(template);
-    if (!holds || holds.length < FEWEST_HOLDS) return undefined;
+    if (!holds || holds.length < MIN_HOLD_SAMPLES) return undefined;
     return [...holds].sort((one, next) => one - next)[holds.length >> 1];
   }
 
   /** Undefined if nothing has happened. */
   get recent(): RecentActivity | undefined {
-    const violations = this.#violations.largest(MOST_VIOLATIONS);
+    const violations = this.#violations.largest(MAX_VIOLATIONS);
     const activity: RecentActivity = {
-      lateWrites: this.#ofToday(this.#lateWrites),
-      taken: this.#ofToday(this.#taken),
-      refused: this.#refused.largest(MAX_REPORTED),
-      repeats: this.#repeats.largest(MAX_REPORTED),
+      lateWrites: this.#ofLastDay(this.#staleWrites),
+      taken: this.#ofLastDay(this.#forcedReleases),
+      refused: this.#rejectedWrites.largest(MAX_REPORTED),
+      repeats: this.#replays.largest(MAX_REPORTED),
       waits: this.#waits.largest(MAX_REPORTED),
-      timeouts: this.#timeouts.largest(MOST_TIMEOUTS),
+      timeouts: this.#timeouts.largest(MAX_TIMEOUTS),
       unguarded: this.#unguarded.largest(MAX_REPORTED),
       ...(violations.total > 0 && { violations }),
       ...recordLoss(this.clock.monotonicMs() - this.#recordsLostAtMs),
@@ -216,12 +217,12 @@ export class ActivityLog {
   noteHold(template: string, heldMs: number): void {
     const holds = this.#holds.get(template);
     if (holds) {
-      if (holds.length === HOLDS_KEPT) holds.shift();
+      if (holds.length === MAX_HOLD_SAMPLES) holds.shift();
       holds.push(heldMs);
-    } else if (this.#holds.size < MOST_NAMES) this.#holds.set(template, [heldMs]);
+    } else if (this.#holds.size < MAX_NAMES) this.#holds.set(template, [heldMs]);
   }
 
-  #ofToday<T>(list: readonly Timed<T>[]): T[] {
+  #ofLastDay<T>(list: readonly Timed<T>[]): T[] {
     const nowMs = this.clock.monotonicMs();
     return list
       .filter(({ atMs }) => nowMs - atMs < DAY_MS)
@@ -234,13 +235,13 @@ interface Timed<T> {
   readonly atMs: number;
 }
 
-/** A median of fewer holds says little. */
-const FEWEST_HOLDS = 3;
-const HOLDS_KEPT = 15;
-const MOST_NAMES = 200;
+/** A median of fewer samples is not meaningful. */
+const MIN_HOLD_SAMPLES = 3;
+const MAX_HOLD_SAMPLES = 15;
+const MAX_NAMES = 200;
 const SLOTS = 8;
 
-/** Sums by name, of a time that goes back from now. Keys come from requests, so it keeps the largest only. */
+/** Sums by name over a sliding window. Keys come from requests, so only the largest sums are retained, to bound memory. */
 class Tally {
   readonly #slots: { readonly sinceMs: number; sums: Map<string, number>; total: number }[] = [];
 
@@ -259,7 +260,7 @@ class Tally {
     }
     slot.total += amount;
     slot.sums.set(name, (slot.sums.get(name) ?? 0) + amount);
-    if (slot.sums.size > MOST_NAMES) slot.sums = new Map(largestOf(slot.sums, MOST_NAMES / 2));
+    if (slot.sums.size > MAX_NAMES) slot.sums = new Map(largestOf(slot.sums, MAX_NAMES / 2));
   }
 
   largest(limit: number): RecentSums {
@@ -291,9 +292,9 @@ function largestOf(sums: ReadonlyMap<string, number>, limit: number): Sums {
 /** Merges the reports of several processes. */
 export function mergeActivity(reported: readonly RecentActivity[]): RecentActivity {
   const newest = <T extends { readonly agoMs: number }>(items: readonly T[]): T[] =>
-    [...items].sort((one, next) => one.agoMs - next.agoMs).slice(0, MOST_SHOWN);
+    [...items].sort((one, next) => one.agoMs - next.agoMs).slice(0, MAX_SHOWN);
   const joined = (parts: readonly RecentSums[]): RecentSums => ({
-    sums: largestOf(summed(parts.flatMap(({ sums }) => sums)), MOST_SHOWN),
+    sums: largestOf(summed(parts.flatMap(({ sums }) => sums)), MAX_SHOWN),
     total: parts.reduce((sum, { total }) => sum + total, 0),
     sinceMs: Math.max(0, ...parts.map(({ sinceMs }) => sinceMs)),
   });
@@ -310,7 +311,10 @@ export function mergeActivity(reported: readonly RecentActivity[]): RecentActivi
   };
 }
 
-/** What is left of a report that was written `ageMs` ago. Sums that may go back too far are dropped as a whole. */
+/**
+ * Adjusts a report that was written `ageMs` ago. Sums that may include data from outside their window are dropped
+ * entirely.
+ */
 export function ageActivity(activity: RecentActivity, ageMs: number): RecentActivity {
   const items = <T extends { readonly agoMs: number }>(reported: readonly T[]): T[] =>
     reported.map((item) => ({ ...item, agoMs: item.agoMs + ageMs })).filter(({ agoMs }) => agoMs < DAY_MS);
@@ -335,5 +339,5 @@ function recordLoss(agoMs: number): Pick<RecentActivity, 'recordsLostAgoMs'> {
   return agoMs < DAY_MS ? { recordsLostAgoMs: agoMs } : {};
 }
 
-/** How long others may want to read it. */
+/** How long the store retains a report that contains activity. */
 export const ACTIVITY_RETENTION_MS = DAY_MS;

@@ -1,3 +1,8 @@
+// Publishes this process's holds, waits and recent activity to the store's `ProcessRegistry` once a second. Each
+// `StoreLocks` owns a reporter.
+//
+// The store knows the holder of a key, but not its waiters, and listing keys would take a full scan.
+
 import { backoffMs } from '../runtime/backoff.js';
 import type { Clock, Timer } from '../runtime/clock.js';
 import { hasCode } from '../runtime/errors.js';
@@ -7,27 +12,22 @@ import type { LockOverview } from './lock-views.js';
 import { ACTIVITY_RETENTION_MS, type ActivityLog } from './recent-activity.js';
 import { MIN_RETENTION_MS, type Report } from './reports.js';
 
-/*
- * The store knows the holder of a key. It does not know the waiters, and listing keys takes a full scan. So
- * each process publishes its holds and waits to the `ProcessRegistry` once a second.
- */
-
 const REPORT_EVERY_MS = 1_000;
 
 /** The interval while a process only waits and nothing changes, as a leader candidate does. */
 const STANDBY_REPORT_MS = 10_000;
 const POST_TIMEOUT_MS = 2_000;
-/** While the store cannot take reports at all: its table for them may be missing. */
+/** The longest backoff while the store rejects all reports, for example because their table is missing. */
 const LONGEST_PAUSE_MS = 300_000;
-/** Of each process. */
-const MOST_LISTED = 200;
+/** The maximum number of holds, and of waits, in one report. */
+const MAX_LISTED = 200;
 
 /**
  * Publishes recent activity, and holds and waits older than a second. An idle process sends nothing.
  */
 export class Reporter {
   #timer: Timer | undefined;
-  /** Others may see locks of this process. */
+  /** True while the published report may list locks or waits of this process. */
   #isListed = false;
   /** Reports in a row that failed because the store has no table for them. */
   #failures = 0;
@@ -43,7 +43,7 @@ export class Reporter {
     private readonly locks: { readonly overview: LockOverview; readonly busy: boolean },
   ) {}
 
-  /** Called when the process begins to use locks, and when something has happened. */
+  /** Schedules the next report. Called when the process starts to use a key, and when there is new activity. */
   begin(): void {
     if (this.#timer || !this.store.board) return;
     const pauseMs = backoffMs({ firstMs: REPORT_EVERY_MS, maxMs: LONGEST_PAUSE_MS }, this.#failures);
@@ -55,7 +55,7 @@ export class Reporter {
     this.#timer?.cancel();
   }
 
-  /** Does not wait for the next report. Never rejects. */
+  /** Reports now instead of at the next interval. Never rejects. */
   async flush(): Promise<void> {
     this.#timer?.cancel();
     await this.#report();
@@ -72,7 +72,7 @@ export class Reporter {
     if (this.#isListed || this.locks.busy || this.past.isDirty) this.begin();
   }
 
-  /** If it fails, the next report makes up for it. */
+  /** Never rejects. After a failure, the next report includes the same data. */
   async #post(overview: Report): Promise<void> {
     const { processId: id, space } = this.process;
     const past = this.past.recent;
@@ -116,8 +116,8 @@ function isEmpty({ held, waiting }: LockOverview): boolean {
 function lasting({ held, waiting }: LockOverview): Report {
   const long = held.filter(({ holder }) => (holder.heldMs ?? 0) >= REPORT_EVERY_MS);
   return {
-    held: long.slice(0, MOST_LISTED),
-    ...(long.length > MOST_LISTED ? { unlisted: long.length - MOST_LISTED } : {}),
-    waiting: waiting.filter(({ waitedMs }) => waitedMs >= REPORT_EVERY_MS).slice(0, MOST_LISTED),
+    held: long.slice(0, MAX_LISTED),
+    ...(long.length > MAX_LISTED ? { unlisted: long.length - MAX_LISTED } : {}),
+    waiting: waiting.filter(({ waitedMs }) => waitedMs >= REPORT_EVERY_MS).slice(0, MAX_LISTED),
   };
 }

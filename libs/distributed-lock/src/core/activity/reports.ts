@@ -1,3 +1,6 @@
+// Reads and merges the reports that each process's `Reporter` publishes. `Inspector` calls it to list locks and
+// waiters.
+
 import type { LockStore } from '../store/store.js';
 import { sorted } from './holders.js';
 import type { LockOverview, ClusterSnapshot } from './lock-views.js';
@@ -14,7 +17,10 @@ export interface Report extends LockOverview {
   readonly space?: string;
 }
 
-/** A report stays until the next one is surely there, and until the locks in it have ended. */
+/**
+ * The minimum time for which the store retains a report, long enough for the next one to arrive. A report also outlasts
+ * its leases.
+ */
 export const MIN_RETENTION_MS = 5_000;
 
 /** Merges all reports, adjusted for their age. Activity is limited to one namespace. */

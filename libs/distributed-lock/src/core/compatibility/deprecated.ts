@@ -1,3 +1,6 @@
+// Former names of core types, so that programs written for earlier releases still compile. Only core/index.ts imports
+// them.
+
 import type { TokenCheck } from '../acquisition/fence.js';
 import type { LockLocation } from '../activity/lock-views.js';
 import type { UncertaintyReason } from '../runtime/errors.js';

@@ -85,7 +85,12 @@ describe('the body', () => {
     });
     const outcome = await outcomeOf(call);
     expect(inner).toMatchObject({ outcome: 'not-started' });
-    expect(outcome).toMatchObject({ code: 'LOCK_TIMEOUT', key: 'stock:7', outcome: 'unknown', statusCode: 503 });
+    expect(outcome).toMatchObject({
+      code: 'LOCK_TIMEOUT',
+      key: 'stock:7',
+      outcome: 'unknown',
+      statusCode: 503,
+    });
   });
 });
 

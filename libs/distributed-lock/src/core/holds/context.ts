@@ -1,3 +1,6 @@
+// Finds the leases and received tokens of the running code in the async context, for `currentLease()`, the guards and
+// the decorators. It also gives `LockService` its warnings about nested calls that may deadlock.
+
 import { contextChain, type Frame } from '../context/async-context.js';
 import { FencedOutError, LockConfigInvalidError, LockNotHeldError, type Outcome } from '../runtime/errors.js';
 import type { LockEventHub, LockEventDetails } from '../runtime/events.js';
@@ -8,7 +11,7 @@ import { leasesOn } from './lease-lists.js';
 
 /** The leases of one frame of the async context and of all frames around it, innermost first. */
 interface FrameLeases {
-  /** Nested calls that were passed a lease have one of their own here. */
+  /** One lease for each key and call. A reentrant call has a lease of its own here. */
   readonly own: readonly Lease[];
   readonly acquired: readonly Lease[];
   /** As `acquired`, without permits. */
@@ -17,7 +20,7 @@ interface FrameLeases {
 
 const NO_LEASES: FrameLeases = { own: [], acquired: [], locks: [] };
 
-/** Frames never change, so each keeps its lists. The guard reads them several times per statement. */
+/** Frames never change, so each caches its lists. The guard reads them several times per statement. */
 function leasesIn(frame: (Frame<object> & { leases?: FrameLeases }) | undefined): FrameLeases {
   if (!frame) return NO_LEASES;
   if (frame.leases) return frame.leases;
@@ -29,8 +32,9 @@ function leasesIn(frame: (Frame<object> & { leases?: FrameLeases }) | undefined)
 }
 
 /**
- * The locks that this code runs under, innermost first. Of each lock it is the lease of whoever took it. Locks that have ended meanwhile
- * are in it as well, so that the error of a late write can name the lock. Permits are not: they protect nothing.
+ * The locks that this code runs under, innermost first, each as the lease of the call that acquired it. Locks that have
+ * since ended are included, so that the error for a stale write can name them. Permits are excluded, because they fence
+ * no writes.
  */
 export function contextLeases(): readonly Lease[] {
   return leasesIn(contextChain.current).locks;
@@ -42,13 +46,13 @@ export function leasesAround(): readonly Lease[] {
 }
 
 /**
- * The lease of the lock that this code runs under. If there are several, it is that of the innermost one, or of the innermost one on `key`.
- * Undefined when there is none, and when that lock was released.
+ * Returns the lease of the innermost lock that this code runs under, or of the innermost lock on `key`. Undefined if
+ * there is none, or if that lock has been released.
  *
  * `key` is the key as it was locked, e.g. `'invoice:42'` or `InvoiceKey({ id: 42 })`.
  *
- * A function that a queue, a socket or an event emitter starts may find the lease of another caller. Give it the lease, or wrap the queue
- * with `keepContext()`.
+ * A function that a queue, a socket or an event emitter starts may find another caller's lease. Pass it the lease, or
+ * wrap the queue with `keepContext()`.
  *
  * @example
  * const token = currentLease()?.token;
@@ -62,7 +66,7 @@ export function currentLease(key?: string): Lease | undefined {
 }
 
 /**
- * As {@link currentLease}, for code that must not go on without one.
+ * As {@link currentLease}, but throws if there is no lease.
  *
  * @throws {LockNotHeldError} this code runs under no such lock
  * @throws {LeaseLostError | LeaseUncertainError} the lease cannot be relied on any more
@@ -80,7 +84,10 @@ export function requireLease(key?: string): Lease {
   );
 }
 
-/** Without a key, it is the innermost lease or none. If that was released, the next one further out may belong to somebody else. */
+/**
+ * Without a key, this returns the innermost lease or none. If that one was released, the enclosing lease may belong to
+ * another caller.
+ */
 function innermost(key: string | undefined): Lease | undefined {
   const isHeld = (lease: Lease): boolean => lease.state.kind !== 'released';
   if (key !== undefined) return leasesOn(currentLeases(), key).find(isHeld);
@@ -89,8 +96,8 @@ function innermost(key: string | undefined): Lease | undefined {
 }
 
 /**
- * All leases that this code runs under, innermost first, each for one key. Nested calls that were passed a lease have one of their own in
- * it.
+ * All leases that this code runs under, innermost first, one for each key. A reentrant call has a lease of its own in
+ * the list.
  */
 function currentLeases(): readonly Lease[] {
   return leasesIn(contextChain.current).own;
@@ -106,14 +113,17 @@ export interface HandedOverToken {
   readonly token: number;
 }
 
-/** Work that finds handed-over tokens in its context. It may consist of several functions, like the steps of a stream. */
+/**
+ * Runs work with received tokens in its context. The work may consist of several functions, such as the steps of a
+ * stream.
+ */
 export interface OpenReceivedTokens {
   run<T>(work: () => T): T;
-  /** From now on, code that the work has left running does not find the tokens any more. */
+  /** Ends the scope. Code that the work has left running no longer finds the tokens. */
   end(): void;
 }
 
-/** What stands in the context for an {@link OpenReceivedTokens}. */
+/** The async context entry of an {@link OpenReceivedTokens}. */
 class ReceivedTokenScope {
   over = false;
 
@@ -121,16 +131,16 @@ class ReceivedTokenScope {
 }
 
 /**
- * Begins work that finds these tokens in its context.
+ * Opens a scope in which work finds these tokens in its context.
  *
  * @throws {FencedOutError} this code already has another token for one of the keys
  */
 export function beginReceivedTokens(tokens: readonly HandedOverToken[]): OpenReceivedTokens {
   for (const one of tokens) requireAgreement(one, receivedToken(one.key), 'not-started');
-  const handOver = new ReceivedTokenScope(tokens);
+  const scope = new ReceivedTokenScope(tokens);
   return {
-    run: (work) => contextChain.run(handOver, work),
-    end: () => void (handOver.over = true),
+    run: (work) => contextChain.run(scope, work),
+    end: () => void (scope.over = true),
   };
 }
 
@@ -143,15 +153,15 @@ export async function withReceivedTokens<T>(
   tokens: readonly HandedOverToken[],
   work: () => Promise<T> | T,
 ): Promise<T> {
-  const handOver = beginReceivedTokens(tokens);
+  const scope = beginReceivedTokens(tokens);
   try {
-    return await handOver.run(work);
+    return await scope.run(work);
   } finally {
-    handOver.end();
+    scope.end();
   }
 }
 
-/** The tokens that were handed over to this code. If there are several for one key, it is the innermost one. */
+/** The received tokens in this code's context. If there are several for one key, the innermost one is returned. */
 export function receivedTokens(): readonly HandedOverToken[] {
   const tokens = new Map<string, HandedOverToken>();
   for (const part of contextChain.parts)
@@ -164,24 +174,24 @@ export function receivedToken(key: string): HandedOverToken | undefined {
 }
 
 /**
- * The token that this code may send with a call. It is that of `key`, or the innermost one: of a lock that is held here, or one that was
- * handed over.
+ * The token that this code may send with an outgoing call: that of `key`, or else the innermost one. It comes from a
+ * lock that is held here, or is a received token.
  *
  * @throws {LeaseLostError | LeaseUncertainError} the lease cannot be relied on any more
  * @throws {LockNotHeldError} there is no token, and a call without one would not be fenced
- * @throws {LockConfigInvalidError} no key was given, and several tokens were handed over
- * @throws {FencedOutError} the lock that is held here has another token than the one that was handed over
+ * @throws {LockConfigInvalidError} no key was given, and several tokens were received
+ * @throws {FencedOutError} the token of the lock that is held here differs from the received one
  */
 export function requireToken(key?: string): HandedOverToken {
-  const given = key === undefined ? givenInnermost() : receivedToken(key);
-  const held = given ? currentLease(given.key) : requireLease(key);
-  if (!held) return given as HandedOverToken;
-  requireAgreement(held, given ?? receivedToken(held.key));
+  const received = key === undefined ? innermostReceivedToken() : receivedToken(key);
+  const held = received ? currentLease(received.key) : requireLease(key);
+  if (!held) return received as HandedOverToken;
+  requireAgreement(held, received ?? receivedToken(held.key));
   return held;
 }
 
-/** The handed-over token if that is the innermost thing in the context. Undefined if it is a lock. */
-function givenInnermost(): HandedOverToken | undefined {
+/** The received token, if that is the innermost entry of the context. Undefined if a lock is. */
+function innermostReceivedToken(): HandedOverToken | undefined {
   const tokens = tokensOf(contextChain.parts.find((part) => part instanceof Lease || 'tokens' in part));
   if (tokens.length > 1) throw ambiguous(tokens);
   return tokens[0];
@@ -192,7 +202,7 @@ function tokensOf(part: { readonly over: boolean } | undefined): readonly Handed
   return part && !part.over && 'tokens' in part ? (part as ReceivedTokenScope).tokens : [];
 }
 
-/** @throws {FencedOutError} there are two tokens for one key: one of them is old, and nobody here knows which */
+/** @throws {FencedOutError} there are two tokens for one key, so one of them is stale */
 function requireAgreement(
   { key, token }: HandedOverToken,
   other: HandedOverToken | undefined,
@@ -213,8 +223,8 @@ function ambiguous(tokens: readonly HandedOverToken[]): LockConfigInvalidError {
   );
 }
 
-/** More than anybody reads. */
-const MOST_WARNINGS = 100;
+/** Bounds the memory for warnings, and the noise in the log. */
+const MAX_WARNINGS = 100;
 
 const KEEP_CONTEXT =
   'If a queue started this for another caller, wrap the queue where it is made: keepContext(queue).';
@@ -227,28 +237,28 @@ const PASS_INNER_LEASE =
   `itself was given. ${KEEP_CONTEXT}`;
 
 /**
- * Warns, through events, of calls that may wait for ever: for a lock that they hold themselves, or for each other. It only looks at the
- * context, which can be wrong when a queue has started the call. So it never refuses one.
+ * Emits warnings about calls that may deadlock, with themselves or with each other. It relies on the async context,
+ * which can be wrong if a queue has started the call. So it never rejects a call.
  */
 export class ChainWarnings {
   /** One warning for each pair of templates is enough to find the code. */
-  readonly #given = new Set<string>();
+  readonly #emitted = new Set<string>();
 
   constructor(private readonly events: LockEventHub) {}
 
   /**
-   * Warns of a call that asks for a lock which it holds already. Also warns of nested locks that are not taken in the order of their keys:
-   * if another caller takes them the other way round, both wait for each other.
+   * Warns if a call requests a lock that an enclosing call holds. Also warns if nested locks are not acquired in key
+   * order, because a caller that acquires them in the opposite order would deadlock with this one.
    *
-   * @returns what to write instead, for a call that may wait for itself
+   * @returns the advice for a timeout error, if the call may be waiting for itself
    */
-  beforeTaking(asked: HoldOptions, store: LockStore): string | undefined {
+  beforeTaking(request: HoldOptions, store: LockStore): string | undefined {
     for (const held of leasesAround()) {
       if (held.state.kind === 'released') continue;
-      if (held.qualifiedKey === asked.qualifiedKey) {
-        if (held.hold.lockStore === store && !held.over) return this.#ownChain(asked, PASS_LEASE);
-      } else if (held.qualifiedKey > asked.qualifiedKey) {
-        this.#once(asked, `${held.template}\n${asked.template}`, {
+      if (held.qualifiedKey === request.qualifiedKey) {
+        if (held.hold.lockStore === store && !held.over) return this.#ownChain(request, PASS_LEASE);
+      } else if (held.qualifiedKey > request.qualifiedKey) {
+        this.#once(request, `${held.template}\n${request.template}`, {
           type: 'order-inversion',
           heldTemplate: held.template,
         });
@@ -258,25 +268,25 @@ export class ChainWarnings {
   }
 
   /**
-   * Warns of a call that was passed the wrong lease: not that of the work which makes the call, but one from further out. The call then
-   * waits for the end of that very work.
+   * Warns if a call was passed the lease of a call further out, instead of that of its direct caller. It then waits for
+   * its own caller to end.
    *
-   * @returns what to write instead
+   * @returns the advice for a timeout error
    */
-  beforeJoining(asked: HoldOptions, lease: Lease): string | undefined {
+  beforeJoining(request: HoldOptions, lease: Lease): string | undefined {
     const passed = lease.nearestInUse;
     const isFromFurtherOut = currentLeases().some((own) => own.inUse && own.isInside(passed));
-    return isFromFurtherOut ? this.#ownChain(asked, PASS_INNER_LEASE) : undefined;
+    return isFromFurtherOut ? this.#ownChain(request, PASS_INNER_LEASE) : undefined;
   }
 
-  #ownChain(asked: HoldOptions, advice: string): string {
-    this.#once(asked, `${asked.template}\n${advice}`, { type: 'own-chain-wait', advice });
+  #ownChain(request: HoldOptions, advice: string): string {
+    this.#once(request, `${request.template}\n${advice}`, { type: 'own-chain-wait', advice });
     return advice;
   }
 
-  #once({ key, template, store }: HoldOptions, warning: string, happening: LockEventDetails): void {
-    if (this.#given.has(warning) || this.#given.size >= MOST_WARNINGS) return;
-    this.#given.add(warning);
-    this.events.emit({ key, template, store, ...happening });
+  #once({ key, template, store }: HoldOptions, warning: string, details: LockEventDetails): void {
+    if (this.#emitted.has(warning) || this.#emitted.size >= MAX_WARNINGS) return;
+    this.#emitted.add(warning);
+    this.events.emit({ key, template, store, ...details });
   }
 }

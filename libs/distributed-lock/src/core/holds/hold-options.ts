@@ -1,3 +1,6 @@
+// The types that `StoreLocks` (../acquisition/acquiring.ts) passes to a new `Hold`, and those through which
+// transactions retain one.
+
 import type { ActivityLog } from '../activity/recent-activity.js';
 import type { AmbientTransactions } from '../context/ambient-transactions.js';
 import type { Lifecycle } from '../context/lifecycle.js';
@@ -9,11 +12,9 @@ import type { LockEventHub, LockSubject } from '../runtime/events.js';
 import type { LockStore } from '../store/store.js';
 import type { Terminations } from './termination.js';
 
-/* What `../acquisition/acquiring.ts` passes to a new `Hold`. */
-
-/** What the caller asked for. */
+/** What the caller has requested. */
 export interface HoldOptions extends LockSubject {
-  /** The key with namespace and tenant, as the store and the fences know it. */
+  /** The key with namespace and tenant, as the store and the fences use it. */
   readonly qualifiedKey: string;
   /** `library`: at the end of the work, as in `withLock()`. `caller`: explicitly, as after `acquire()`. */
   readonly releasedBy: 'library' | 'caller';
@@ -26,7 +27,7 @@ export interface HoldOptions extends LockSubject {
 export interface HoldGrant {
   readonly ownerId: string;
   readonly token: number;
-  /** When the command was sent. The lease counts from then. */
+  /** When the acquire command was sent. The lease's deadline counts from then. */
   readonly sentAt: Instant;
 }
 
@@ -44,20 +45,20 @@ export interface HoldDependencies {
 
 /** The turn of a hold among the callers of this process that want the same key. */
 export interface LocalTurn {
-  /** Lets the next caller in. */
+  /** Passes the turn to the next caller. */
   pass(): void;
 }
 
-/** What a hold knows of a transaction that retains it. See retained-locks.ts. */
+/** A transaction that retains a hold. `RetainedLocks` (../acquisition/retained-locks.ts) implements it. */
 export interface Retainer<Hold> {
   noteResumed(hold: Hold): void;
   wakeNext(hold: Hold): void;
-  callsEndedSince(hold: Hold, moment: number): number;
+  callsEndedSince(hold: Hold, sequenceNumber: number): number;
 }
 
-/** How a body got a lock that it did not acquire. */
+/** Describes how a call resumed a retained lock instead of acquiring it. */
 export interface Resumption<Hold> {
-  /** See `nextSequenceNumber()`. */
+  /** When it was resumed. See `nextSequenceNumber()`. */
   readonly at: number;
   /** The transactions that retained the lock then. */
   readonly from: readonly Retainer<Hold>[];

@@ -1,3 +1,6 @@
+// A hold is one acquisition of a lock: it runs the work, emits the lock's events, and releases the lock when no work or
+// transaction needs it. `StoreLocks` creates it, and `LockService` and `Lease` call it.
+
 import { runOutside } from '../context/async-context.js';
 import { currentExecution, Execution } from '../context/execution.js';
 import { resultUnderLock, type WorkResult } from '../context/outcomes.js';
@@ -36,7 +39,7 @@ export interface HoldLease {
   runInContext<T>(work: () => Promise<T> | T): Promise<T>;
 }
 
-/** When a lock has been held for this many ttls, an event says so, once. */
+/** The event `held-long` is emitted once, when a lock has been held for this many TTLs. */
 const LONG_HOLD_TTLS = 10;
 
 /** One grant of the store, with all the work that runs under it in this process. */
@@ -54,7 +57,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   readonly takenAt = nextSequenceNumber();
   /** The lease of the call that acquired the lock. */
   readonly lease: L;
-  /** Undefined if no other key was locked together with this one. */
+  /** All locks of a call with several keys. Undefined if the call has only this key. */
   together: { readonly leases: readonly L[] } | undefined = undefined;
   /** The open transactions that defer its release. */
   retainedBy: Set<Retainer<this>> | undefined = undefined;
@@ -69,7 +72,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   readonly #graceOver: AbortSignal;
   readonly #releasedBy: HoldOptions['releasedBy'];
   readonly #minHoldMs: number;
-  readonly #life: LeaseMonitor;
+  readonly #monitor: LeaseMonitor;
   #longHoldMs: number;
   #aborter: AbortController | undefined;
   #releasing: Promise<ReleaseResult | Error> | undefined;
@@ -77,7 +80,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   #isUncertain = false;
   /** Set when only the release has shown that the lease may have ended before the work. */
   #lostAtRelease: LossReason | undefined;
-  /** Undefined once it was passed on. */
+  /** This hold's turn in the local queue of its key. Undefined once it has passed to the next caller. */
   #turn: LocalTurn | undefined;
 
   constructor(
@@ -102,12 +105,12 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     const { ttlMs, maxHoldMs } = timing;
     this.#graceOver = dependencies.lifecycle.graceOver;
     if (currentExecution()) this.#execution = this.#newExecution(ttlMs);
-    this.#life = new LeaseMonitor(dependencies.renewals, { sentAt, ttlMs, maxHoldMs }, this);
+    this.#monitor = new LeaseMonitor(dependencies.renewals, { sentAt, ttlMs, maxHoldMs }, this);
   }
 
   protected abstract createLease(): L;
 
-  /** Ends with the release. */
+  /** Tracks the work under this lock, so that it can be terminated. It ends with the release. */
   get execution(): Execution {
     return (this.#execution ??= runOutside(() => this.#newExecution(this.ttlMs)));
   }
@@ -131,24 +134,24 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
 
   /** The claim of the next renewal. */
   get claim(): Claim {
-    return this.#life.claim;
+    return this.#monitor.claim;
   }
 
   /** After this time the lease is lost in any case. */
   get maxHoldMs(): number {
-    return this.#life.maxHoldMs;
+    return this.#monitor.maxHoldMs;
   }
 
   get state(): LeaseState {
-    return this.#life.check();
+    return this.#monitor.check();
   }
 
   get remainingMs(): number {
-    return this.#life.remainingMs;
+    return this.#monitor.remainingMs;
   }
 
   get heldMs(): number {
-    return this.#life.heldMs;
+    return this.#monitor.heldMs;
   }
 
   get ttlMs(): number {
@@ -162,13 +165,13 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   }
 
   onStateChange(listener: (state: LeaseState) => void): () => void {
-    return this.#life.listen(listener);
+    return this.#monitor.listen(listener);
   }
 
   assertHeld(): void {
     let { state } = this;
-    const doubt = state.kind === 'uncertain' ? this.#life.doubt : undefined;
-    if (state.kind === 'uncertain' && !doubt) state = this.state; // it may have ended since the first look at the clocks
+    const doubt = state.kind === 'uncertain' ? this.#monitor.doubt : undefined;
+    if (state.kind === 'uncertain' && !doubt) state = this.state; // it may have ended since the clocks were first read
     if (!isLive(state)) throw this.#endError();
     if (doubt === 'clocks')
       throw leaseUncertain(this, 'the clocks of this machine disagree about its deadline');
@@ -179,24 +182,24 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     const { minTtlMs, maxTtlMs } = this.lockStore;
     requireDurationMs('ttlMs', ttlMs, { atLeast: Math.max(minTtlMs, this.#minHoldMs), atMost: maxTtlMs });
     this.assertHeld();
-    await this.#life.extend(ttlMs);
+    await this.#monitor.extend(ttlMs);
     this.assertHeld();
     if (this.state.kind === 'uncertain')
       throw leaseUncertain(this, 'the store did not confirm the extension');
   }
 
   lose(reason: LossReason): void {
-    this.#life.lose(reason);
+    this.#monitor.lose(reason);
   }
 
-  /** After a loss: ends all that the call holds, including its other keys, without waiting for its work. */
+  /** After a loss, ends everything that the call holds, including its other keys, without waiting for its work. */
   terminate(): void {
     const error = this.lossError();
     if (!error || this.execution.isTerminated) return;
     for (const { hold } of this.together?.leases ?? [this.lease]) hold.execution.terminate(error);
   }
 
-  /** Aborts the signal and keeps the lock, so that the work can end in good order. */
+  /** Aborts the signal but keeps the lock, so that the work can stop gracefully. */
   requestStop(): void {
     this.#aborter ??= new AbortController();
     this.#aborter.abort(
@@ -210,7 +213,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   }
 
   /**
-   * Runs `work` under `lease`. `release`: then releases the lock, unless reentrant calls still run.
+   * Runs `work` under `lease`. With `afterwards: 'release'`, it then releases the lock, unless reentrant calls or a
+   * transaction still need it.
    *
    * @throws {LeaseLostError} the lease ended before the work did; its value or error is attached
    */
@@ -218,7 +222,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     if (!this.#execution?.isNested || callingRequest())
       this.dependencies.lifecycle.noteEffects('unprotected');
     const result = this.#run(lease, work, afterwards);
-    // Enclosing calls release what they hold only when this one settles. An outermost call can wait for the result of its work.
+    // Enclosing calls release their locks only when this call settles, so a nested call settles as soon as it is
+    // terminated. An outermost call can wait for the result of its work.
     return this.#execution?.isNested && lease === this.lease
       ? this.execution.unlessTerminated(result)
       : result;
@@ -263,18 +268,19 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    */
   release(): Promise<ReleaseResult | Error> {
     if (!this.#releasing && this.permits === undefined) this.dependencies.fences.ambient.onRelease(this.key);
-    // Outside of the call chain, because the promise would keep the chain in memory, with the leases of all its earlier rounds.
+    // Run outside the async context. Otherwise the promise would keep that context in memory, with the leases of all
+    // enclosing calls.
     return (this.#releasing ??= runOutside(() => this.#sendRelease()));
   }
 
   #sendRelease(): Promise<ReleaseResult | Error> {
     const { qualifiedKey: key, ownerId, permits, state } = this;
-    const { longestTtlMs } = this.#life;
+    const { longestTtlMs } = this.#monitor;
     // A state listener called release() during the release. It gets the same promise.
     if (state.kind === 'released') return Promise.resolve().then(() => this.release());
     this.execution.end();
     this.dependencies.terminations.forget(this);
-    this.#life.release();
+    this.#monitor.release();
     const keepForMs = this.#minHoldMs && Math.max(0, Math.ceil(this.#minHoldMs - this.heldMs));
     return this.dependencies.releases.send<ReleaseResult | Error>(
       this.lockStore,
@@ -286,7 +292,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     );
   }
 
-  /** @param state that of the lease before its release */
+  /** @param state the state of the lease before its release */
   #onReleaseResponse(response: ReleaseAnswer, state: LeaseState): ReleaseResult {
     const { token, heldMs } = this;
     this.#releaseSettled = true;
@@ -308,10 +314,10 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     // The machine may have slept past the deadline, and only the store could rule out another owner.
     if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';
     this.#emit(() => ({ type: 'release-unanswered', token: this.token, cause }));
-    return releaseUnconfirmed(this, this.#life.longestTtlMs, cause);
+    return releaseUnconfirmed(this, this.#monitor.longestTtlMs, cause);
   }
 
-  /** All work under this lock has ended. */
+  /** Called by the lease when all work under this lock has ended. */
   workEnded(): void {
     this.resumption?.onEnd?.();
     if (!this.#execution?.isAwaited) this.dependencies.terminations.forget(this);
@@ -320,17 +326,21 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     void this.releaseIfUnused();
   }
 
-  /** Lets the next caller of this process in, once, and only if it may enter by now. To be called whenever that may have changed. */
+  /**
+   * Passes the turn to the next caller in this process, once, and only if that is safe by now. Call it whenever that
+   * may have changed.
+   */
   #passTurn(): void {
     const { state } = this;
     const reason = state.kind === 'lease-lost' ? state.reason : undefined;
     const mayEnter =
       this.#releaseSettled ||
-      // Work that hangs must not keep the others out for ever. If the store says that the key is not ours, other processes get in as well.
+      // Work that hangs must not block local callers for ever. And if the store has freed the key, other processes can
+      // acquire it anyway.
       reason === 'max-hold' ||
       reason === 'taken-over' ||
       reason === 'released-by-hand' ||
-      // A caller may never release a lost lease.
+      // After `acquire()`, the caller might never release a lease that it has lost.
       (reason && this.#releasedBy === 'caller' && !this.lease.inUse);
     if (!mayEnter) return;
     const turn = this.#turn;

@@ -1,3 +1,6 @@
+// Cached lookups in lists of leases, so that a call with thousands of keys stays fast. The async context, `Lease` and
+// the TypeORM guard use them.
+
 interface Keyed {
   readonly key: string;
 }

@@ -58,20 +58,23 @@ describe('the release of a lease', () => {
   it.each([
     ['is rejected', refusal],
     ['gets no response', noResponse],
-  ])('that %s does not replace the result of the work, and is retried in the background', async (_, trouble) => {
-    const { clock, store, locks, events } = lockBench();
-    store.onRelease = trouble;
-    const work = jest.fn(() => 'settled');
-    const done = locks.withLock('invoice:1', TTL, work);
-    await clock.advance(1_000);
-    expect(await done).toBe('settled');
-    expect(events).toContainEqual(expect.objectContaining({ type: 'release-unanswered' }));
-    store.onRelease = (_request, forward) => forward();
-    await clock.advance(1_500);
-    expect(await store.taken('invoice:1')).toBe(false);
-    expect(clock.armed).toBe(0);
-    expect(work).toHaveBeenCalledTimes(1);
-  });
+  ])(
+    'that %s does not replace the result of the work, and is retried in the background',
+    async (_, trouble) => {
+      const { clock, store, locks, events } = lockBench();
+      store.onRelease = trouble;
+      const work = jest.fn(() => 'settled');
+      const done = locks.withLock('invoice:1', TTL, work);
+      await clock.advance(1_000);
+      expect(await done).toBe('settled');
+      expect(events).toContainEqual(expect.objectContaining({ type: 'release-unanswered' }));
+      store.onRelease = (_request, forward) => forward();
+      await clock.advance(1_500);
+      expect(await store.taken('invoice:1')).toBe(false);
+      expect(clock.armed).toBe(0);
+      expect(work).toHaveBeenCalledTimes(1);
+    },
+  );
 
   it('that fails does not replace the error of the work either', async () => {
     const { clock, store, locks } = lockBench();
@@ -104,12 +107,15 @@ describe('the release of a lease', () => {
     await clock.advance(10_000);
   });
 
-  it.each(["'0'", '0n', 'null', 'a Buffer'])('does not count as released when the store responds with %s', async (label) => {
-    const { store, locks } = lockBench();
-    const response = { "'0'": '0', '0n': 0n, null: null, 'a Buffer': Buffer.from('released') }[label];
-    store.onRelease = () => Promise.resolve(response);
-    expect(await (await locks.acquire('invoice:1', TTL)).release()).toBe('already-gone');
-  });
+  it.each(["'0'", '0n', 'null', 'a Buffer'])(
+    'does not count as released when the store responds with %s',
+    async (label) => {
+      const { store, locks } = lockBench();
+      const response = { "'0'": '0', '0n': 0n, null: null, 'a Buffer': Buffer.from('released') }[label];
+      store.onRelease = () => Promise.resolve(response);
+      expect(await (await locks.acquire('invoice:1', TTL)).release()).toBe('already-gone');
+    },
+  );
 
   it('stops the renewals at once, including one that was due at the same time', async () => {
     const { clock, store, locks } = lockBench();

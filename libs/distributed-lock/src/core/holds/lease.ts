@@ -1,3 +1,9 @@
+// The public `Lease`, which `LockService` gives to the work under a lock. It is the outermost of three classes:
+//
+// - `Lease` is what the application gets. Each reentrant call gets one of its own.
+// - `Hold` (hold.ts) is what those leases share: one grant of the store, with the work that runs under it.
+// - `LeaseMonitor` (../leases/lease-monitor.ts) renews the grant, and decides when it is lost.
+
 import { contextChain, type Frame } from '../context/async-context.js';
 import type { Execution } from '../context/execution.js';
 import { canonicalText } from '../keys/key-text.js';
@@ -10,14 +16,6 @@ import type { WaitEnd, WaitLimit } from '../runtime/wait.js';
 import { BaseHold, type ReleaseResult } from './hold.js';
 import type { Resumption } from './hold-options.js';
 import { leasesOn } from './lease-lists.js';
-
-/*
- * Three classes, from the outside to the inside:
- *
- * - `Lease` is what the user gets. Nested calls that were passed a lease get one each.
- * - `Hold` is what all these leases share: one grant of the store, with the work that runs under it. See hold.ts.
- * - `LeaseMonitor`, in a file of its own, knows whether the grant can still be relied on.
- */
 
 const BRAND = Symbol.for('nestjs-distributed-lock/lease');
 
@@ -41,9 +39,12 @@ export class Lease implements AsyncDisposable {
 
   /** Reference count: the work or `acquire()` caller that got the lease, plus reentrant calls. */
   #users = 1;
-  /** Made when the lease is passed on for the first time. */
+  /** Serializes the reentrant calls. Created when the lease is first passed to one. */
   #turns: TurnQueue | undefined;
-  /** Where the lease was taken. It is dropped with the last user: a chain that takes locks in rounds would keep all earlier rounds. */
+  /**
+   * The async context in which the lease was acquired. It is dropped with the last user. Otherwise a loop in which each
+   * round starts the next would keep all earlier rounds in memory.
+   */
   #takenIn: Frame<{ readonly over: boolean }> | undefined = contextChain.current;
 
   /** @internal */
@@ -104,12 +105,12 @@ export class Lease implements AsyncDisposable {
     );
   }
 
-  /** The lease of each key that was locked. It is one, unless several were locked together. */
+  /** One lease for each locked key. The list has one entry, unless several keys were locked together. */
   get each(): readonly Lease[] {
     return [this];
   }
 
-  /** The state at this moment, by both clocks. */
+  /** The current state, checked against the monotonic clock and the wall clock. */
   get state(): LeaseState {
     return this.hold.state;
   }
@@ -133,7 +134,10 @@ export class Lease implements AsyncDisposable {
     return `${this.hold.lockStore.kind}:${this.store}`;
   }
 
-  /** Returns the function that ends the subscription. A listener that throws does no harm. */
+  /**
+   * Subscribes to state changes, and returns a function that unsubscribes. A listener that throws does not affect the
+   * lease.
+   */
   onStateChange(listener: (state: LeaseState) => void): () => void {
     return this.hold.onStateChange(listener);
   }
@@ -152,7 +156,7 @@ export class Lease implements AsyncDisposable {
   }
 
   /**
-   * Renews at once and, from now on, with `ttlMs`.
+   * Renews the lease now with `ttlMs`. All later renewals use that TTL too.
    *
    * @throws {LeaseLostError} the lease is lost
    * @throws {LeaseUncertainError} the store did not respond; the old deadline still applies
@@ -176,9 +180,8 @@ export class Lease implements AsyncDisposable {
   }
 
   /**
-   * Releases the lock at the end of the block, if you write
-   * `await using lease = await locks.acquire('invoice:42')`. If the store does not respond then, that is only
-   * an event, because it must not replace the result of the block.
+   * Releases the lock at the end of the block in `await using lease = await locks.acquire('invoice:42')`. A store
+   * failure only emits an event, because it must not replace the result of the block.
    */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.hold.release();
@@ -203,17 +206,17 @@ export class Lease implements AsyncDisposable {
     }
   }
 
-  /** Leaves the lease out of logs, jobs and fingerprints: it means nothing outside of this process. */
+  /** Omits the lease from logs, jobs and fingerprints, because it has no meaning outside this process. */
   toJSON(): undefined {
     return undefined;
   }
 
-  /** Ends the lease for a reason that the store does not know of. Its holder learns of it at once. */
+  /** Marks the lease as lost, for a reason that the store does not know. Its signal aborts at once. */
   lose(reason: LossReason): void {
     this.hold.lose(reason);
   }
 
-  /** The error for the holder if the lease has been lost by now. Undefined while it is held, and once it was released. */
+  /** The error for the holder if the lease is lost. Undefined while it is held, and after its release. */
   lossError(result?: { readonly value?: unknown; readonly cause?: unknown }): LeaseLostError | undefined {
     return this.hold.lossError(result);
   }
@@ -247,7 +250,10 @@ export class Lease implements AsyncDisposable {
     return this.#users > 0;
   }
 
-  /** This lease; or, if its work has ended and left something running, the nearest lease further out that is still in use. */
+  /**
+   * This lease while it is in use, otherwise the nearest enclosing lease that is. Unawaited work can outlive its own
+   * lease.
+   */
   get nearestInUse(): Lease {
     return !this.inUse && this.parent ? this.parent.nearestInUse : this;
   }
@@ -257,7 +263,10 @@ export class Lease implements AsyncDisposable {
     return this.parent !== null && (this.parent === outer || this.parent.isInside(outer));
   }
 
-  /** Lets in a call that was passed this lease, when it is its turn. It gets a lease of its own, to be ended with {@link userEnded}. */
+  /**
+   * Waits for the turn of a reentrant call that was passed this lease. The call gets a lease of its own, and ends it
+   * with {@link userEnded}.
+   */
   async join(limit: WaitLimit): Promise<Lease | Exclude<WaitEnd, 'woken'>> {
     const parent = this.nearestInUse;
     const turns = (parent.#turns ??= new TurnQueue());
@@ -268,7 +277,7 @@ export class Lease implements AsyncDisposable {
     return end;
   }
 
-  /** One user less. The last one ends the lease, and lets in the next call that waits for its turn. */
+  /** Decrements the reference count. At zero the lease ends, and the next waiting reentrant call gets its turn. */
   userEnded(): void {
     this.#users -= 1;
     if (this.inUse) return;
@@ -291,12 +300,13 @@ export class Lease implements AsyncDisposable {
       (part) => part instanceof Lease && leasesOn(part.each, this.key).some(({ hold }) => hold === this.hold),
     );
     const outer = isHere ? contextChain.current : this.nearestInUse.#takenIn;
-    // A query builder, for example, begins its work only when its then() is called. Promise.resolve() has that happen in the context, too.
+    // A thenable such as a query builder starts its work only in then(). Promise.resolve() makes that happen inside the
+    // context too.
     return contextChain.runFrom(outer, this, () => Promise.resolve(work()));
   }
 }
 
-/** Locks that were taken together, because what they protect changes together. */
+/** Locks that one call acquired together, because the data that they protect changes together. */
 export interface LocksTogether {
   readonly leases: readonly Lease[];
 }

@@ -81,7 +81,8 @@ class Watch {
     );
     const actual = describeOutcome(outcome);
     const expected = hasRun ? (call.fails ? 'planned' : 'done') : hasEnded ? 'LOCK_NOT_HELD' : 'LOCK_TIMEOUT';
-    if (actual !== expected) this.faults.push(`a call on ${call.key} ended with ${actual}, not with ${expected}`);
+    if (actual !== expected)
+      this.faults.push(`a call on ${call.key} ended with ${actual}, not with ${expected}`);
     if (hasRun && (hasEnded || waitsForItself)) this.faults.push(`a call on ${call.key} should have waited`);
     if (actual === 'LOCK_TIMEOUT') this.timedOut += 1;
   }

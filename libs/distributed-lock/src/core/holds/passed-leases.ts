@@ -1,3 +1,5 @@
+// Validates the lease that is passed to a reentrant call. `LockService` calls it before the call joins the hold.
+
 import { permitsDiffer } from '../options/permits.js';
 import { errorOfUnstartedWork, LockConfigInvalidError } from '../runtime/errors.js';
 import type { LockStore } from '../store/store.js';
@@ -6,9 +8,9 @@ import { Lease } from './lease.js';
 import { leasesOn } from './lease-lists.js';
 
 /**
- * The lease that a caller has passed on, for the key that is asked for.
+ * Returns the lease for the requested key from the value that the caller has passed.
  *
- * @throws {LockError} it is no lease, or belongs to another lock, or has ended
+ * @throws {LockError} the value is not a lease, belongs to another lock, or has ended
  */
 export function requireLeaseOf(
   { key, store, qualifiedKey, permits }: HoldOptions,

@@ -1,3 +1,6 @@
+// Builds the lease that `LockService.acquire()` returns. If the lock was resumed, releasing that lease leaves the lock
+// with the transaction that retains it.
+
 import { isLive } from '../leases/lease-monitor.js';
 import type { ReleaseResult } from './hold.js';
 import { Lease, type Hold } from './lease.js';

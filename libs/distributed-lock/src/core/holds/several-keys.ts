@@ -1,3 +1,8 @@
+// Acquires several keys for one call, and combines them into one lease that is held only while all of them are.
+// `LockService` uses it for a list of keys, such as the two accounts of a transfer.
+//
+// Each key has a hold of its own, with its own token, renewals and fence row.
+
 import { contextChain } from '../context/async-context.js';
 import { isLive, type LeaseState } from '../leases/lease-monitor.js';
 import {
@@ -9,11 +14,6 @@ import {
 import type { ReleaseResult } from './hold.js';
 import { Lease, type Hold } from './lease.js';
 import { MANY_KEYS } from './lease-lists.js';
-
-/*
- * A transfer needs the locks of two accounts. Each key has a hold of its own: its own token, its own renewals, its own row in the fence. This
- * file makes one lease of them, which is held while all of them are.
- */
 
 /** Lists often come from a request, and some stores need a round trip for each key. */
 const MAX_KEYS = 2_000;
@@ -34,8 +34,8 @@ export function leaseOf(leases: readonly Lease[]): Lease {
 }
 
 /**
- * Acquires the locks in their order. The first few go one by one. Then each batch is as large as the run of free keys before it, so the
- * attempts that a busy key wastes stay linear.
+ * Acquires the locks in the given order. The first few are acquired one by one. After that, each batch is as large as
+ * the run of free keys before it, so the number of attempts that busy keys waste stays linear.
  *
  * @param holds receives the locks, also after a failure
  * @param acquireFree appends the locks up to the first busy one to `holds`
@@ -63,9 +63,10 @@ interface OpenRun<T> {
 }
 
 /**
- * Runs `work` under all of these. It gets the lease of all. The runs begin in order but are not nested, so the async context stays short.
+ * Runs `work` under all the locks, and passes it their combined lease. The runs begin in order but are not nested, so
+ * the async context stays shallow.
  *
- * @param runUnder runs something under one of them, and gives it the lease
+ * @param runUnder runs a function under one of the locks, and passes it that lock's lease
  */
 export async function runUnderAll<One, T>(
   all: readonly One[],
@@ -85,7 +86,7 @@ export async function runUnderAll<One, T>(
         });
         if (leases.length === runs.length) await Promise.race([entered.promise, result]);
         runs.push({ result, end: ended.resolve });
-        result.catch(reject); // it was terminated, and the work may hang
+        result.catch(reject); // after a termination, reject without waiting for work that may hang
       }
       return runUnder(all.at(-1) as One, async (last) => {
         const lease = leaseOf([...leases, last]);
@@ -117,7 +118,7 @@ function deferred<T>(): { readonly promise: Promise<T>; readonly resolve: (value
   return { promise, resolve };
 }
 
-/** The writes under these locks belong together: each of them needs all of the locks. */
+/** Links the holds of one call, so that each write under them requires all of the locks. */
 export function bindTogether(holds: readonly Hold[]): void {
   if (holds.length < 2) return;
   const together = { leases: holds.map(({ lease }) => lease) };
@@ -200,8 +201,8 @@ class LeaseOfSeveral extends Lease {
   }
 
   override async release(): Promise<ReleaseResult> {
-    const answers = await Promise.all(this.leases.map((lease) => lease.release()));
-    return answers.find((answer) => answer === 'already-gone') ?? 'released';
+    const results = await Promise.all(this.leases.map((lease) => lease.release()));
+    return results.find((result) => result === 'already-gone') ?? 'released';
   }
 
   override async [Symbol.asyncDispose](): Promise<void> {

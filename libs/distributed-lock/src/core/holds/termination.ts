@@ -1,3 +1,6 @@
+// Decides when work that has lost its lock is terminated: after a forced release, and at `maxHoldMs`. `Hold` registers
+// here when it loses its lease while work is running.
+
 import {
   ageActivity,
   MAX_REPORTED,
@@ -27,9 +30,8 @@ type ForcedReleases = readonly (readonly ForceReleasedLock[])[];
 const QUERY_TIMEOUT_MS = 5_000;
 
 /**
- * Decides when work that has lost its lock is terminated: on `forceRelease()`, and at `maxHoldMs`.
- *
- * Any other loss, such as a failover, terminates nothing. The idempotency record then still keeps a retry from running concurrently.
+ * Any other loss, such as a failover, terminates nothing. The work's idempotency record then still prevents a retry
+ * from running concurrently.
  */
 export class Terminations {
   readonly #watched = new Map<LostHold, Timer[]>();
@@ -61,7 +63,7 @@ export class Terminations {
   /** A forced release is published just after the key is freed, and the query can fail. So it is repeated, with backoff. */
   async #terminateIfForced(hold: LostHold, backoff: Backoff): Promise<void> {
     const { board } = this.store;
-    // Without a list, every takeover may be a forced release. The work gets one more TTL.
+    // Without a process registry, any takeover may have been a forced release. The work gets one more TTL.
     if (!board) return this.#after(hold.ttlMs, hold, () => hold.terminate());
     const lists = await (this.#query ??= withinTime(this.clock, QUERY_TIMEOUT_MS, () =>
       readForcedReleases(board),
@@ -81,7 +83,7 @@ export class Terminations {
   }
 }
 
-/** Of all namespaces, because an operator may have named a lock by its qualified key. */
+/** Reads the forced releases of all namespaces, because an operator may have named a lock by its qualified key. */
 async function readForcedReleases(board: ProcessRegistry): Promise<ForcedReleases> {
   return (await board.read(QUERY_TIMEOUT_MS)).map(({ text, ageMs }) => {
     const { past } = JSON.parse(text) as { readonly past?: RecentActivity };
@@ -89,7 +91,7 @@ async function readForcedReleases(board: ProcessRegistry): Promise<ForcedRelease
   });
 }
 
-/** A list that filled up within the last TTL may have dropped the lock. */
+/** True if the list names the hold, or may have dropped it: a list that filled up within the last TTL is incomplete. */
 function mayInclude(list: readonly ForceReleasedLock[], hold: LostHold): boolean {
   const hasOverflowed = (list[MAX_REPORTED - 1]?.agoMs ?? Infinity) <= hold.ttlMs;
   return (

@@ -1,3 +1,35 @@
+// Keeps one lease renewed, and decides when it is lost. Each `Hold` and each claimed idempotency record has a `LeaseMonitor`.
+//
+// How a lease is renewed:
+//
+// 1. The deadline is the time at which the acquire command was sent, plus the TTL, minus a margin for clock drift (1% of
+//    the TTL and 2 ms). So the lease ends here before it ends in the store.
+// 2. After a third of the TTL, `Renewals` (renewals.ts) sends a renewal. The state is `renewing`.
+// 3. If the store confirms it before the deadline, the state is `acquired` again. The new deadline counts from when that
+//    renewal was sent. Go back to step 2.
+// 4. If the renewal fails or times out, the state is `uncertain`. The deadline does not move, and the renewal is retried
+//    until then. Once less than a third of the TTL is left, `assertHeld()` throws.
+// 5. If only the wall clock is past the deadline, the machine may have been suspended. The state is `uncertain`,
+//    `assertHeld()` throws, and a renewal is sent at once.
+//
+// A lease counts as lost, with this reason, when:
+//
+// - `expired`: the deadline passes on the monotonic clock without a confirmed renewal.
+// - `clock-jump`: the same happens while the clocks disagree (step 5).
+// - `max-hold`: it has been held for `maxHoldMs`, even if every renewal succeeded.
+// - `taken-over`: the store responds to a renewal that this owner no longer has the key.
+// - `released-by-hand`: `forceRelease()` is called in this process. Other processes see that as `taken-over`.
+// - `session-ended`: the shutdown grace period ends, or the database ends the session of a transaction that the work uses.
+//
+// Other code reports the last two through `lose()`. It also does so for the other leases of a call that is terminated
+// (../holds/termination.ts). A failed renewal alone is never a loss. A loss is final, even if a confirmation arrives later.
+//
+// The release can also reveal a loss, which `Hold.run()` then throws: `taken-over` if the store no longer had this owner, and
+// `clock-jump` if the release failed while the clocks disagreed.
+//
+// No timer fires while the event loop is blocked or the process is stopped. So every read of the state goes through
+// `check()`, which reads the clocks.
+
 import { runOutside } from '../context/async-context.js';
 import { jittered } from '../runtime/backoff.js';
 import { readInstant, type Instant, type Timer } from '../runtime/clock.js';
@@ -6,10 +38,7 @@ import { emitSafely } from '../runtime/events.js';
 import type { Claim, RenewalAnswer } from '../store/store.js';
 import type { Renewable, Renewals } from './renewals.js';
 
-/**
- * What is known about a lease at a moment. `deadline`: from then on, the store may have granted the key to
- * another owner.
- */
+/** The state of a lease. From `deadline` on, the store may have granted the key to another owner. */
 export type LeaseState =
   | { readonly kind: 'acquired'; readonly deadline: Instant }
   | { readonly kind: 'renewing'; readonly deadline: Instant }
@@ -25,51 +54,36 @@ export function isLive(state: LeaseState): state is LiveState {
 }
 
 export interface LeaseTerms {
-  /** Both clocks, read before the acquire was sent. */
+  /** Both clocks, read just before the acquire command was sent. */
   readonly sentAt: Instant;
   readonly ttlMs: number;
-  /** The lease is lost after this time, whatever the store says. Infinity: no limit. */
+  /** The lease is lost after this time, even if every renewal succeeds. `Infinity` has no limit. */
   readonly maxHoldMs: number;
 }
 
-/** Whose lease it is: a lock that somebody holds, or the record of an idempotent call. */
+/** The owner of a lease: a `Hold`, or the record of an idempotent call. */
 export interface LeaseOwner {
-  /** What a renewal asks the store for. */
+  /** The claim that a renewal sends to the store. */
   claimFor(ttlMs: number): Claim;
   stateChanged(state: LeaseState): void;
-  /** @param lateMs how long after its time the renewal was sent */
+  /** @param lateMs how long after its due time the renewal was sent */
   renewed?(lateMs: number): void;
   renewalUnanswered(cause: unknown): void;
 }
 
-/**
- * Knows until when a lease can be relied on, and has it renewed. Locks and idempotent calls both use it.
- *
- * **It decides that a lease is lost.** That happens in one of three ways, and each of them ends in {@link lose}:
- *
- * - The time of the lease is over: {@link check} compares it with the clocks.
- * - The store answers a renewal with `lost`: {@link renewalAnswered}.
- * - The owner says so, for example because the process stops.
- *
- * A renewal without an answer loses nothing: the deadline stays where it is. A lock may also learn only at its release that the lease had
- * gone: see `Hold.run()`.
- *
- * The deadline counts from the moment before the command was sent, so the lease ends here before it ends in the store. Timers are not
- * enough to notice that: none fires while the event loop is blocked or the process is stopped. So everybody who wants to know the state
- * calls {@link check}.
- */
+/** The state machine of one lease. The comment at the top of this file gives its rules. */
 export class LeaseMonitor implements Renewable {
   /** Monotonic time at which the next renewal has to be sent. */
   renewalDueAtMs: number;
   readonly maxHoldMs: number;
   readonly #heldSinceMs: number;
   #state: LeaseState;
-  /** What the next renewal asks for. */
+  /** The TTL that the next renewal requests. */
   #ttlMs: number;
-  /** What the store has last agreed to. */
+  /** The TTL that the store last confirmed. */
   #confirmedTtlMs: number;
   #timer: Timer | undefined;
-  /** Made when it is needed: few leases have any. */
+  /** Created on first use, because few leases have listeners. */
   #listeners: Set<(state: LeaseState) => void> | undefined;
 
   constructor(
@@ -87,26 +101,32 @@ export class LeaseMonitor implements Renewable {
     this.#setTimer();
   }
 
-  /** Reads both clocks, and returns the state at this moment. If the time of the lease is over, it is lost from now on. */
+  /**
+   * Reads both clocks and returns the current state. If the deadline or `maxHoldMs` has passed, this marks the lease as
+   * lost.
+   */
   check(): LeaseState {
     const state = this.#state;
     if (!isLive(state)) return state;
     const { clock } = this.renewals;
-    if (this.#endsAtMs(state) <= clock.monotonicMs()) this.lose(this.#whyOver(state));
+    if (this.#endsAtMs(state) <= clock.monotonicMs()) this.lose(this.#lossReason(state));
     else if (state.deadline.wallMs <= clock.wallMs() && !isClockDoubt(state)) {
-      // Only the wall clock says that the time is over. The lease is uncertain until the store has confirmed it, so the store is asked now.
+      // Only the wall clock is past the deadline. The lease is uncertain until the store confirms it, so renew now.
       this.#apply({ type: 'clocks-disagree' });
       void this.renewals.renewNow(this);
     }
     return this.#state;
   }
 
-  /** Every loss of a lease comes through here. Once it was released, nothing can lose it any more. */
+  /** The only transition to `lease-lost`. It does nothing if the lease is already lost or released. */
   lose(reason: LossReason): void {
     this.#apply({ type: 'lost', reason });
   }
 
-  /** Its owner gives the lease back: from now on it is neither renewed nor lost. This does not tell the store. */
+  /**
+   * Marks the lease as released, so it is no longer renewed and cannot be lost. The owner sends the release to the
+   * store.
+   */
   release(): void {
     this.#apply({ type: 'release-started' });
   }
@@ -126,27 +146,33 @@ export class LeaseMonitor implements Renewable {
     return Math.max(this.#ttlMs, this.#confirmedTtlMs);
   }
 
-  /** Why nothing new should begin under the lease, although it is not lost. Unanswered renewals count once less than a third is left. */
+  /**
+   * Why no new work should start under a lease that is not lost yet. Failed renewals count only when less than a third
+   * of the TTL is left.
+   */
   get doubt(): UncertaintyReason | undefined {
     const state = this.check();
     if (state.kind !== 'uncertain') return undefined;
     return state.doubt === 'clocks' || this.remainingMs < this.#reliableTtlMs / 3 ? state.doubt : undefined;
   }
 
-  /** Returns the function that ends the subscription. */
+  /** Subscribes to state changes, and returns a function that unsubscribes. */
   listen(listener: (state: LeaseState) => void): () => void {
     const listeners = (this.#listeners ??= new Set());
     listeners.add(listener);
     return () => void listeners.delete(listener);
   }
 
-  /** Renews at once and, from now on, with `ttlMs`. Resolves also when the store does not answer: look at the state then. */
+  /**
+   * Renews now with `ttlMs`, which later renewals use too. It also resolves if the renewal fails, so check the state
+   * afterwards.
+   */
   extend(ttlMs: number): Promise<void> {
     this.#ttlMs = ttlMs;
     return this.renewals.renewAfresh(this);
   }
 
-  /** The deadline stays where it is, so the lease ends soon. */
+  /** Lets the lease expire at its current deadline. */
   stopRenewing(): void {
     this.renewals.remove(this);
     this.renewalDueAtMs = Infinity;
@@ -157,7 +183,7 @@ export class LeaseMonitor implements Renewable {
     return this.owner.claimFor(this.#ttlMs);
   }
 
-  /** If the ttl has become shorter, it counts from now on: the store may do what we ask, and its answer may get lost. */
+  /** A shorter TTL applies as soon as it is sent, because the store may apply it even if its response is lost. */
   renewalSent(): boolean {
     this.check();
     this.#apply({
@@ -167,10 +193,10 @@ export class LeaseMonitor implements Renewable {
     return isLive(this.check());
   }
 
-  renewalAnswered(answer: RenewalAnswer, sentAt: Instant, ttlMs: number): void {
-    // A yes that comes after the deadline is too late: the holder may already know of the loss.
+  renewalAnswered(response: RenewalAnswer, sentAt: Instant, ttlMs: number): void {
+    // A confirmation after the deadline is ignored, because the owner may already have acted on the loss.
     if (!isLive(this.check())) return;
-    if (answer === 'lost') return this.lose('taken-over');
+    if (response === 'lost') return this.lose('taken-over');
     const lateMs = Math.max(0, sentAt.monotonicMs - this.renewalDueAtMs);
     this.#confirmedTtlMs = ttlMs;
     this.renewalDueAtMs = sentAt.monotonicMs + ttlMs / 3;
@@ -178,7 +204,7 @@ export class LeaseMonitor implements Renewable {
     this.owner.renewed?.(lateMs);
   }
 
-  /** The deadline stays where it is. Until then the renewal is tried again, in shorter and shorter intervals. */
+  /** The renewal failed or timed out. The deadline does not move, and retries become more frequent as it approaches. */
   renewalUnanswered(cause: unknown): void {
     if (!isLive(this.check())) return;
     const delayMs = jittered(Math.max(this.remainingMs / 4, this.#reliableTtlMs * SHORTEST_RETRY_SHARE));
@@ -187,12 +213,15 @@ export class LeaseMonitor implements Renewable {
     this.owner.renewalUnanswered(cause);
   }
 
-  /** The ttl that the deadline is counted with: a shorter one as soon as it is sent, a longer one only when the store has confirmed it. */
+  /**
+   * The TTL behind the deadline. A shorter one applies when it is sent, a longer one only when the store has confirmed
+   * it.
+   */
   get #reliableTtlMs(): number {
     return Math.min(this.#ttlMs, this.#confirmedTtlMs);
   }
 
-  /** Changes the state first, and then tells everybody who wants to know. */
+  /** Changes the state first, and then notifies the owner and the listeners. */
   #apply(event: LeaseEvent): void {
     const state = nextLeaseState(this.#state, event);
     if (state === this.#state) return;
@@ -201,7 +230,7 @@ export class LeaseMonitor implements Renewable {
     if (!isLive(state)) this.renewals.remove(this);
     this.owner.stateChanged(state);
     for (const listener of [...(this.#listeners ?? [])]) {
-      if (this.#state !== state) return; // a listener has changed the state again, and all were told of the new one
+      if (this.#state !== state) return; // a listener changed the state again, and all listeners have received the newer one
       emitSafely(listener, state);
     }
   }
@@ -210,24 +239,27 @@ export class LeaseMonitor implements Renewable {
     return Math.min(state.deadline.monotonicMs, this.#heldSinceMs + this.maxHoldMs);
   }
 
-  #whyOver(state: LiveState): LossReason {
+  #lossReason(state: LiveState): LossReason {
     if (this.#heldSinceMs + this.maxHoldMs <= state.deadline.monotonicMs) return 'max-hold';
     return isClockDoubt(state) ? 'clock-jump' : 'expired';
   }
 
-  /** Has somebody look when the lease ends. Usually that needs no timer, because the next renewal comes sooner, and looks as well. */
+  /**
+   * Schedules a check for the end of the lease. Usually no timer is needed, because the next renewal comes sooner and
+   * checks too.
+   */
   #setTimer(): void {
     this.#timer?.cancel();
-    this.#timer = undefined; // it would keep its call chain in memory
+    this.#timer = undefined; // the timer would keep its async context in memory
     const state = this.#state;
     if (!isLive(state)) return;
     const endsAtMs = this.#endsAtMs(state);
     if (state.kind === 'acquired' && this.renewalDueAtMs < endsAtMs) return;
     const delayMs = Math.max(0, endsAtMs - this.renewals.clock.monotonicMs());
-    this.#timer = this.renewals.clock.schedule(delayMs, () => runOutside(() => this.#timeOver()));
+    this.#timer = this.renewals.clock.schedule(delayMs, () => runOutside(() => this.#onTimer()));
   }
 
-  #timeOver(): void {
+  #onTimer(): void {
     if (isLive(this.check())) this.#setTimer(); // timers may fire a fraction of a millisecond early
   }
 }
@@ -240,10 +272,7 @@ export type LeaseEvent =
   | { readonly type: 'lost'; readonly reason: LossReason }
   | { readonly type: 'release-started' };
 
-/**
- * The state after `event`. This is the whole life of a lease. `lease-lost` and `released` are final: an event that comes later changes
- * nothing.
- */
+/** All state transitions of a lease. `lease-lost` and `released` are final: later events change nothing. */
 export function nextLeaseState(state: LeaseState, event: LeaseEvent): LeaseState {
   if (!isLive(state)) return state;
   switch (event.type) {
@@ -263,33 +292,39 @@ export function nextLeaseState(state: LeaseState, event: LeaseEvent): LeaseState
   }
 }
 
-/** The deadline may come nearer, when the new ttl is shorter. It moves away only when the store has answered. */
+/** Sending a renewal with a shorter TTL can move the deadline earlier. Only a confirmation can move it later. */
 function whileRenewing(state: LiveState, deadline: Instant): LeaseState {
   const sooner = deadline.monotonicMs < state.deadline.monotonicMs;
   if (state.kind !== 'acquired' && !sooner) return state;
-  // A machine that has slept knows the old end from its wall clock only.
+  // After a suspend, only the wall clock shows that the old deadline has passed. So the earlier wall time is retained.
   const wallMs = Math.min(deadline.wallMs, state.deadline.wallMs);
-  const kept = sooner ? { monotonicMs: deadline.monotonicMs, wallMs } : state.deadline;
-  return state.kind === 'uncertain' ? { ...state, deadline: kept } : { kind: 'renewing', deadline: kept };
+  const earliest = sooner ? { monotonicMs: deadline.monotonicMs, wallMs } : state.deadline;
+  return state.kind === 'uncertain'
+    ? { ...state, deadline: earliest }
+    : { kind: 'renewing', deadline: earliest };
 }
 
 function isClockDoubt(state: LeaseState): boolean {
   return state.kind === 'uncertain' && state.doubt === 'clocks';
 }
 
-/** By how much the store's clock may run faster than ours: a share of the ttl, plus a constant. */
+/** The margin for a store clock that runs faster than ours: a share of the TTL, plus a constant. */
 const DRIFT_SHARE = 0.01;
 const DRIFT_MS = 2;
-/** The shortest pause after an unanswered renewal, as a share of the ttl. Without it, tries would pile up before the deadline. */
+/**
+ * The shortest pause after a failed renewal, as a share of the TTL. Without it, retries would pile up before the
+ * deadline.
+ */
 const SHORTEST_RETRY_SHARE = 1 / 30;
 
-/** How long a lease of `ttlMs` can be relied on, counted from when it was asked for. */
+/** How long a lease of `ttlMs` can be relied on, counted from when its command was sent. */
 export function reliableMs(ttlMs: number): number {
   return ttlMs - ttlMs * DRIFT_SHARE - DRIFT_MS;
 }
 
 function deadlineOf(sentAt: Instant, ttlMs: number): Instant {
   const forMs = reliableMs(ttlMs);
-  // The wall clock gets a little longer. It is rounded and corrected all the time, and that alone is no reason for doubt.
+  // The wall deadline has only half the margin. The wall clock is rounded and adjusted constantly, which alone must not
+  // cause doubt.
   return { monotonicMs: sentAt.monotonicMs + forMs, wallMs: sentAt.wallMs + (forMs + ttlMs) / 2 };
 }

@@ -1,39 +1,42 @@
+// Sends releases to the stores, and retries those that fail. Holds, unused grants, idempotency records and Redlock
+// nodes are all released through it.
+
 import { Backoff, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import type { Clock } from '../runtime/clock.js';
 import { commandTimeoutMs, Wait, withinTime } from '../runtime/wait.js';
 import type { ReleaseAnswer, ReleaseRequest } from '../store/store.js';
 
 const RETRIES: BackoffPolicy = { firstMs: 20, maxMs: 1_000 };
-const MOST_AT_ONCE = 1_000;
+const MAX_CONCURRENT = 1_000;
 
 /** Where releases are sent: the store of a lock, or that of an idempotent call. */
-export interface ReleaseTarget<Request, Answer> {
+export interface ReleaseTarget<Request, Response> {
   readonly answersAtOnce?: boolean;
-  release(request: Request, timeoutMs: number): Promise<Answer>;
+  release(request: Request, timeoutMs: number): Promise<Response>;
 }
 
-export interface ReleaseAttemptOptions<Answer> {
-  /** How long to go on asking. Default: the ttl, because the lease has ended by itself then. */
+export interface ReleaseAttemptOptions<Response> {
+  /** How long to retry. Default: the TTL, after which the lease has expired anyway. */
   readonly forMs?: number;
-  /** Called with the store's answer, if there ever is one. */
-  readonly onAnswer?: (answer: Answer) => void;
-  /** A command that may still take the key after the release. When it has ended, the release is sent once more. */
+  /** Called with the store's response, if one ever arrives. */
+  readonly onAnswer?: (response: Response) => void;
+  /** A command in flight that may still take the key after the release. When it settles, the release is sent again. */
   readonly underWay?: Promise<unknown>;
 }
 
-/** A release that the store has not answered yet. */
-interface OpenRelease<Request, Answer> {
+/** A release to which the store has not responded yet. */
+interface PendingRelease<Request, Response> {
   readonly request: Request;
   readonly ttlMs: number;
-  /** Monotonic time from which it is not worth a try any more. */
+  /** The monotonic time at which retries stop. */
   readonly untilMs: number;
-  readonly onAnswer: ((answer: Answer) => void) | undefined;
+  readonly onAnswer: ((response: Response) => void) | undefined;
 }
 
-/** The open releases of one key. */
-interface KeyQueue<Request, Answer> {
-  readonly store: ReleaseTarget<Request, Answer>;
-  readonly releases: OpenRelease<Request, Answer>[];
+/** The pending releases of one key. */
+interface KeyQueue<Request, Response> {
+  readonly store: ReleaseTarget<Request, Response>;
+  readonly releases: PendingRelease<Request, Response>[];
   /** Resolves when the queue is empty. */
   served: Promise<void>;
   readonly backoff: Backoff;
@@ -41,81 +44,82 @@ interface KeyQueue<Request, Answer> {
 }
 
 /**
- * Sends releases to the stores. If a store does not answer, it is asked again until the lease has ended by itself. Otherwise a key could
- * stay taken although its owner is gone.
+ * A release is retried until the store responds or the lease has expired. Otherwise a key could stay taken although its
+ * owner is gone.
  *
- * The open releases of one key wait in a queue until the store answers the first of them. So an outage does not end in a storm of releases.
+ * The pending releases of one key form a queue, and only the first is retried until the store responds. So an outage
+ * does not cause a retry storm.
  */
-export class Releases<Request extends { readonly key: string } = ReleaseRequest, Answer = ReleaseAnswer> {
-  readonly #queues = new Map<ReleaseTarget<Request, Answer>, Map<string, KeyQueue<Request, Answer>>>();
+export class Releases<Request extends { readonly key: string } = ReleaseRequest, Response = ReleaseAnswer> {
+  readonly #queues = new Map<ReleaseTarget<Request, Response>, Map<string, KeyQueue<Request, Response>>>();
   readonly #pending = new Set<Promise<void>>();
   readonly #giveUp = new AbortController();
   readonly #signals = [this.#giveUp.signal];
 
   constructor(private readonly clock: Clock) {}
 
-  /** How many keys have open releases. */
+  /** The number of keys with pending releases. */
   get size(): number {
     return this.#pending.size;
   }
 
   /**
-   * Sends a release and waits for the answer.
+   * Sends a release and waits for the response.
    *
-   * @param read makes the result out of the answer
-   * @param unanswered the same if there is none in time. {@link giveBack} then goes on in the background
+   * @param read converts the response to the result
+   * @param onFailure returns the result after an error or a timeout. {@link giveBack} then retries in the background
    * @param command replaces `store.release` in the first attempt
    */
   send<Result>(
-    store: ReleaseTarget<Request, Answer>,
+    store: ReleaseTarget<Request, Response>,
     request: Request,
     ttlMs: number,
-    read: (answer: Answer) => Result,
-    unanswered: (cause: unknown) => Result,
-    command?: ReleaseTarget<Request, Answer>['release'],
+    read: (response: Response) => Result,
+    onFailure: (cause: unknown) => Result,
+    command?: ReleaseTarget<Request, Response>['release'],
   ): Promise<Result> {
     const timeoutMs = store.answersAtOnce ? Infinity : commandTimeoutMs(ttlMs);
     const recover = (cause: unknown): Result => {
       this.giveBack(store, request, ttlMs);
-      return unanswered(cause);
+      return onFailure(cause);
     };
-    const send = (): Promise<Answer> => command?.(request, timeoutMs) ?? store.release(request, timeoutMs);
+    const send = (): Promise<Response> => command?.(request, timeoutMs) ?? store.release(request, timeoutMs);
     return withinTime(this.clock, timeoutMs, send, { read, recover });
   }
 
-  /** Sends a release in the background, again and again until the store answers. */
+  /** Sends a release in the background, and retries it until the store responds or `forMs` has passed. */
   giveBack(
-    store: ReleaseTarget<Request, Answer>,
+    store: ReleaseTarget<Request, Response>,
     request: Request,
     ttlMs: number,
-    { forMs = ttlMs, onAnswer, underWay }: ReleaseAttemptOptions<Answer> = {},
+    { forMs = ttlMs, onAnswer, underWay }: ReleaseAttemptOptions<Response> = {},
   ): void {
     if (this.#giveUp.signal.aborted) return;
     const again = (): void => this.giveBack(store, request, ttlMs, { forMs });
     underWay?.then(again, again);
-    const keys = this.#queues.get(store) ?? new Map<string, KeyQueue<Request, Answer>>();
+    const keys = this.#queues.get(store) ?? new Map<string, KeyQueue<Request, Response>>();
     this.#queues.set(store, keys);
     const release = { request, ttlMs, untilMs: this.clock.monotonicMs() + forMs, onAnswer };
     const queue = keys.get(request.key);
     if (queue) return void queue.releases.push(release);
-    const begun: KeyQueue<Request, Answer> = {
+    const newQueue: KeyQueue<Request, Response> = {
       store,
       releases: [release],
       served: Promise.resolve(),
       backoff: new Backoff(RETRIES),
       pause: undefined,
     };
-    keys.set(request.key, begun);
-    const served = (begun.served = this.#serve(begun, () => keys.delete(request.key)));
+    keys.set(request.key, newQueue);
+    const served = (newQueue.served = this.#serve(newQueue, () => keys.delete(request.key)));
     this.#pending.add(served);
     void served.then(() => this.#pending.delete(served));
   }
 
   /**
-   * Resolves when `key` has no open releases any more; undefined when it has none now. Call it when somebody waits for that: the store is
-   * then asked at once, and again in short intervals.
+   * Resolves when `key` has no more pending releases. Undefined if it has none now. The caller is assumed to be waiting
+   * for the key, so this also retries at once and resets the backoff.
    */
-  served(store: ReleaseTarget<Request, Answer>, key: string): Promise<void> | undefined {
+  served(store: ReleaseTarget<Request, Response>, key: string): Promise<void> | undefined {
     const queue = this.#queues.get(store)?.get(key);
     if (!queue) return undefined;
     queue.backoff.reset();
@@ -123,52 +127,55 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     return queue.served;
   }
 
-  /** Waits up to `timeoutMs` for the open releases, and gives up the rest. Never rejects. */
+  /** Waits up to `timeoutMs` for the pending releases, and abandons the rest. Never rejects. */
   async close(timeoutMs: number): Promise<void> {
     const allServed = (): Promise<unknown> => Promise.allSettled([...this.#pending]);
-    await withinTime(this.clock, timeoutMs, allServed).catch(() => undefined); // too slow: given up below
+    await withinTime(this.clock, timeoutMs, allServed).catch(() => undefined); // after a timeout, the rest is abandoned below
     this.#giveUp.abort();
     await allServed();
   }
 
-  async #serve(queue: KeyQueue<Request, Answer>, onEnd: () => void): Promise<void> {
+  async #serve(queue: KeyQueue<Request, Response>, onEnd: () => void): Promise<void> {
     const { releases } = queue;
     for (let first = releases[0]; first && !this.#giveUp.signal.aborted; first = releases[0]) {
       if (first.untilMs <= this.clock.monotonicMs()) releases.shift();
-      else if (await this.#isAnswered(queue, first)) {
+      else if (await this.#trySend(queue, first)) {
         releases.shift();
         queue.backoff.reset();
         await this.#sendOthers(queue);
       } else await this.#pause(queue);
     }
-    onEnd(); // before anything else can run, or a release would join a queue that nobody serves
+    onEnd(); // synchronously, or a new release could join a queue that is no longer processed
   }
 
-  async #pause(queue: KeyQueue<Request, Answer>): Promise<void> {
+  async #pause(queue: KeyQueue<Request, Response>): Promise<void> {
     const limit = { timeoutMs: jittered(queue.backoff.nextMs()), signals: this.#signals };
     await new Promise((resolve) => (queue.pause = new Wait(this.clock, limit, resolve)));
   }
 
-  /** The store answers again. So the others are sent together: whoever waits for the key does not have to wait for one after the other. */
-  async #sendOthers(queue: KeyQueue<Request, Answer>): Promise<void> {
-    const sent = queue.releases.slice(0, MOST_AT_ONCE);
-    const answered = await Promise.all(sent.map((release) => this.#isAnswered(queue, release)));
-    const left = sent.filter((_, i) => !answered[i]);
+  /**
+   * The store responds again, so the rest of the queue is sent concurrently. That frees the key sooner for a waiting
+   * caller.
+   */
+  async #sendOthers(queue: KeyQueue<Request, Response>): Promise<void> {
+    const sent = queue.releases.slice(0, MAX_CONCURRENT);
+    const isConfirmed = await Promise.all(sent.map((release) => this.#trySend(queue, release)));
+    const left = sent.filter((_, i) => !isConfirmed[i]);
     queue.releases.splice(0, sent.length, ...left);
   }
 
-  async #isAnswered(
-    { store }: KeyQueue<Request, Answer>,
-    { request, ttlMs, onAnswer }: OpenRelease<Request, Answer>,
+  async #trySend(
+    { store }: KeyQueue<Request, Response>,
+    { request, ttlMs, onAnswer }: PendingRelease<Request, Response>,
   ): Promise<boolean> {
     const timeoutMs = commandTimeoutMs(ttlMs);
-    const command = (): Promise<Answer> => store.release(request, timeoutMs);
+    const command = (): Promise<Response> => store.release(request, timeoutMs);
     try {
-      const answer = await withinTime(this.clock, timeoutMs, command, { signals: this.#signals });
-      onAnswer?.(answer);
+      const response = await withinTime(this.clock, timeoutMs, command, { signals: this.#signals });
+      onAnswer?.(response);
       return true;
     } catch {
-      return false; // the store is still away; until the lease has ended by itself, it is worth another try
+      return false; // the store is still unavailable, so the caller retries
     }
   }
 }

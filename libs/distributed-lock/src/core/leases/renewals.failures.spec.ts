@@ -22,30 +22,27 @@ describe('a renewal that', () => {
     expect(unhandled).toEqual([]);
   });
 
-  it.each(troubles)(
-    '%s each time fails only the awaited call, at the deadline',
-    async (_, renew) => {
-      const { clock, store, locks } = lockBench();
-      store.onRenew = () => renew(clock);
-      const pause = gate();
-      const aborted = jest.fn();
-      const call = outcomeOf(
-        locks.withLock(KEY, TTL, (lease) => {
-          lease.signal.addEventListener('abort', aborted);
-          return pause.passed;
-        }),
-      );
-      await clock.advance(2_967);
-      expect(aborted).not.toHaveBeenCalled();
-      await clock.advance(1);
-      expect(aborted).toHaveBeenCalledTimes(1);
-      pause.open();
-      expect(await call).toMatchObject({ code: 'LEASE_LOST', reason: 'expired' });
-      await clock.advance(60_000);
-      await settled();
-      expect(clock.armed).toBe(0);
-    },
-  );
+  it.each(troubles)('%s each time fails only the awaited call, at the deadline', async (_, renew) => {
+    const { clock, store, locks } = lockBench();
+    store.onRenew = () => renew(clock);
+    const pause = gate();
+    const aborted = jest.fn();
+    const call = outcomeOf(
+      locks.withLock(KEY, TTL, (lease) => {
+        lease.signal.addEventListener('abort', aborted);
+        return pause.passed;
+      }),
+    );
+    await clock.advance(2_967);
+    expect(aborted).not.toHaveBeenCalled();
+    await clock.advance(1);
+    expect(aborted).toHaveBeenCalledTimes(1);
+    pause.open();
+    expect(await call).toMatchObject({ code: 'LEASE_LOST', reason: 'expired' });
+    await clock.advance(60_000);
+    await settled();
+    expect(clock.armed).toBe(0);
+  });
 
   it.each(troubles)('%s the first time costs nothing', async (_, renew) => {
     const { clock, store, locks } = lockBench();

@@ -1,33 +1,39 @@
+// Schedules and batches the renewals of all leases in one store. Each `LeaseMonitor` registers here, and decides what a
+// response means: see lease-monitor.ts.
+
 import { runOutside } from '../context/async-context.js';
 import { readInstant, type Clock, type Instant, type Timer } from '../runtime/clock.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
 import type { Claim, LockStore, RenewalAnswer } from '../store/store.js';
 import { requireRenewalResponses } from '../store/store-responses.js';
 
-/** What {@link Renewals} needs to know of a lease, and tells it. */
+/** A lease as {@link Renewals} sees it. `LeaseMonitor` implements it. */
 export interface Renewable {
-  /** What the next renewal asks for. */
+  /** The claim that the next renewal sends. */
   readonly claim: Claim;
   /** Monotonic time at which the next renewal has to be sent. */
   readonly renewalDueAtMs: number;
   /** Called just before a renewal is sent. False when there is nothing left to renew. */
   renewalSent(): boolean;
-  /** @param ttlMs the ttl that was sent; that of the lease may have changed since */
-  renewalAnswered(answer: RenewalAnswer, sentAt: Instant, ttlMs: number): void;
+  /** @param ttlMs the TTL that was sent; the lease's TTL may have changed since */
+  renewalAnswered(response: RenewalAnswer, sentAt: Instant, ttlMs: number): void;
   renewalUnanswered(cause: unknown): void;
 }
 
 const BATCH_SIZE = 100;
-/** A lease that is due within this share of its ttl is renewed with one that is due now. So a thousand leases take ten commands. */
+/**
+ * A lease that is due within this share of its TTL joins a batch that is due now. So a thousand leases take ten
+ * commands.
+ */
 const TOGETHER_SHARE = 1 / 15;
 
-/** Renews the leases of one store: each after a third of its ttl, many with one command, and none twice at the same time. */
+/** Renews each lease after a third of its TTL, many in one command. A lease never has two renewals in flight. */
 export class Renewals {
-  /** Leases of which no renewal is under way. */
+  /** Leases without a renewal in flight. */
   readonly #idle = new Set<Renewable>();
-  /** Leases of which one is, and when that has ended. */
+  /** Leases with a renewal in flight, each with a promise for its end. */
   readonly #inFlight = new Map<Renewable, Promise<void>>();
-  /** Ends the wait for answers, with its timers, once all leases that they are about have been removed. */
+  /** Aborts the wait for responses, and its timers, once all leases with a renewal in flight have been removed. */
   #unwanted = new AbortController();
   #timer: Timer | undefined;
   #timerAtMs = Infinity;
@@ -52,19 +58,19 @@ export class Renewals {
     if (this.#idle.size === 0) this.#disarm();
   }
 
-  /** Renews the lease now, or waits for the renewal that is under way. Resolves also when the store does not answer. */
+  /** Renews the lease now, or waits for the renewal in flight. It also resolves if the renewal fails. */
   async renewNow(lease: Renewable): Promise<void> {
     if (this.#idle.has(lease)) this.#send([lease]);
     await this.#inFlight.get(lease);
   }
 
-  /** As {@link renewNow}, but always sends a new renewal: one that is under way has the old ttl. */
+  /** As {@link renewNow}, but always sends a new renewal, because one in flight has the old TTL. */
   async renewAfresh(lease: Renewable): Promise<void> {
     await this.#inFlight.get(lease);
     await this.renewNow(lease);
   }
 
-  /** No renewal is sent by itself any more, so each lease ends at its deadline. */
+  /** Stops scheduling renewals, so each lease expires at its deadline. */
   close(): void {
     this.#isClosed = true;
     this.#disarm();
@@ -98,8 +104,8 @@ export class Renewals {
   }
 
   /**
-   * Leases of similar ttl share a group. A short lease cannot wait long for an answer, and would otherwise end the wait of the long leases
-   * that are in the same command.
+   * Groups the leases that are due, or nearly due, by similar TTL. A batch gets the timeout of its shortest lease,
+   * which would be needlessly short for long leases.
    */
   #readyAt(nowMs: number): Iterable<Renewable[]> {
     const groups = new Map<number, Renewable[]>();
@@ -115,13 +121,14 @@ export class Renewals {
   }
 
   #send(leases: readonly Renewable[]): void {
-    // renewalSent() may run listeners, and one of them may end another lease. It may also see that the clocks disagree, and renew at once.
+    // renewalSent() may run listeners, which may end another lease. It may also find that the clocks disagree, and
+    // renew at once.
     const live = leases.filter((lease) => lease.renewalSent()).filter((lease) => this.#idle.has(lease));
     if (live.length === 0) return;
-    const answered = this.#exchange(live);
+    const settled = this.#exchange(live);
     for (const lease of live) {
       this.#idle.delete(lease);
-      this.#inFlight.set(lease, answered);
+      this.#inFlight.set(lease, settled);
     }
   }
 
@@ -129,27 +136,27 @@ export class Renewals {
     const sentAt = readInstant(this.clock);
     const claims = leases.map((lease) => lease.claim);
     const timeoutMs = Math.min(...claims.map((claim) => commandTimeoutMs(claim.ttlMs)));
-    let tell: (lease: Renewable, i: number) => void;
+    let notify: (lease: Renewable, i: number) => void;
     try {
       const command = (): Promise<readonly RenewalAnswer[]> => this.store.renew(claims, timeoutMs);
-      const said = await withinTime(this.clock, timeoutMs, command, { signals: [this.#unwanted.signal] });
-      const answers = requireRenewalResponses(said, claims.length);
-      tell = (lease, i) =>
-        lease.renewalAnswered(answers[i] as RenewalAnswer, sentAt, (claims[i] as Claim).ttlMs);
+      const raw = await withinTime(this.clock, timeoutMs, command, { signals: [this.#unwanted.signal] });
+      const responses = requireRenewalResponses(raw, claims.length);
+      notify = (lease, i) =>
+        lease.renewalAnswered(responses[i] as RenewalAnswer, sentAt, (claims[i] as Claim).ttlMs);
     } catch (cause) {
-      // Nobody knows whether the store has renewed them. So the deadlines stay where they are.
-      tell = (lease) => lease.renewalUnanswered(cause);
+      // It is unknown whether the store has renewed them, so their deadlines do not move.
+      notify = (lease) => lease.renewalUnanswered(cause);
     }
     leases.forEach((lease, i) => {
-      if (!this.#inFlight.delete(lease)) return; // removed while the renewal was under way
+      if (!this.#inFlight.delete(lease)) return; // removed while the renewal was in flight
       this.#idle.add(lease);
-      tell(lease, i);
+      notify(lease, i);
       if (this.#idle.has(lease)) this.#wakeBy(lease.renewalDueAtMs);
     });
   }
 }
 
-/** The leases that are due. Those that will soon be due fill up the last command, but get none of their own. */
+/** Splits the due leases into batches. Leases that are nearly due fill up the last batch, but never start a new one. */
 function batchesOf(ready: Renewable[], nowMs: number, size: number): Renewable[][] {
   ready.sort((a, b) => a.renewalDueAtMs - b.renewalDueAtMs);
   const due = ready.filter((lease) => lease.renewalDueAtMs <= nowMs).length;

@@ -1,3 +1,6 @@
+// The operator's commands: show, list, force-release and probe. `LockService` delegates to it and documents the public
+// ones; the dashboard also calls it directly.
+
 import type { Fences } from '../acquisition/fence.js';
 import { holderFrom, ownersIn } from '../activity/holders.js';
 import type {
@@ -60,7 +63,6 @@ interface LocatedKey {
   readonly subject: Pick<LockStatus, 'key' | 'store' | 'qualifiedKey'>;
 }
 
-/** The operator's commands, behind the dashboard, the CLI and health checks. `LockService` documents the public ones. */
 export class Inspector {
   constructor(private readonly service: InspectedService) {}
 
@@ -69,7 +71,7 @@ export class Inspector {
     const found = await this.#send(subject, (timeoutMs) =>
       readHolder(store, timeoutMs, subject.qualifiedKey),
     );
-    // The list may be missing, and who holds the lock is known without it.
+    // The process registry may be unavailable. The holder is known without it, so only the waiters are then missing.
     const snapshot = await this.#send(subject, (timeoutMs) => readReports(store, timeoutMs)).catch(
       () => null,
     );
@@ -169,7 +171,7 @@ export class Inspector {
     locks.holds.find((one) => one.ownerId === ownerId)?.lose('released-by-hand');
     const holder = holderFrom(found);
     this.service.events.emit({ ...subject, template, type: 'released-by-hand', token, holder, reason });
-    await locks.reporter.flush(); // the old holder will look for the reason, and this process may end before the next report
+    await locks.reporter.flush(); // publish now: the old holder will look up the reason, and this process may exit before its next report
     // The holder rolls back the transaction that blocks the fence as soon as it learns of the release.
     if (!isFenced) await this.service.fences.evictWithin(fence, found.remainingMs ?? 0);
     return { released: true, holder };
@@ -220,7 +222,7 @@ async function stillHeld(
   });
 }
 
-/** @throws {LockConfigInvalidError} this kind of store does not know it */
+/** @throws {LockConfigInvalidError} this kind of store cannot report holders */
 async function readHolder(store: LockStore, timeoutMs: number, qualifiedKey: string): Promise<Holder | null> {
   if (store.look) return store.look(qualifiedKey, timeoutMs);
   throw new LockConfigInvalidError(`A ${store.kind} store cannot report who holds a lock.`);

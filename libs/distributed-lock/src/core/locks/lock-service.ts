@@ -1,3 +1,6 @@
+// The public entry point for locks, which applications and `@Locked` call. It validates keys and options, and leaves
+// the acquisition to one `StoreLocks` (../acquisition/acquiring.ts) for each store.
+
 import type { LockRequest } from '../acquisition/acquire-policy.js';
 import { StoreLocks, type AcquireCommand } from '../acquisition/acquiring.js';
 import { Fences, foreignStore, type TokenOrigin } from '../acquisition/fence.js';
@@ -63,10 +66,10 @@ export interface LockServiceOptions extends KeySpaceOptions {
   readonly events?: LockEventHub;
 }
 
-/** Work to be done under a lock. */
+/** The work that runs under a lock. */
 export type LockedWork<T> = (lease: Lease) => Promise<T> | T;
 
-/** Options of one lock, as `withLock()` takes them. */
+/** The options of `withLock()`. */
 export interface WithLockOptions extends LockOptions {
   /**
    * The caller's lease, for a reentrant call with the same lock and token. Calls that share a lease run one
@@ -88,9 +91,9 @@ const WITH_LOCK_RULES: OptionRules<WithLockOptions> = { ...ACQUIRE_RULES, lease:
 const NO_OPTIONS: WithLockOptions = {};
 /** How long {@link LockService.close} waits for unconfirmed releases. */
 const RELEASE_GRACE_MS = 1_000;
-/** A driver that hangs must not keep the process from ending. */
+/** The timeout for closing a store. A driver that hangs must not prevent the process from exiting. */
 const STORE_CLOSE_MS = 5_000;
-/** A call that was passed the wrong lease may wait for itself. This ends the wait. */
+/** The longest wait of a reentrant call. A call that was passed the wrong lease may be waiting for itself. */
 const LONGEST_TURN_WAIT_MS = 60_000;
 
 /**
@@ -113,7 +116,7 @@ export class LockService {
   readonly self: LockService = this;
   readonly events: LockEventHub;
   readonly clock: Clock;
-  /** The name of this process, as others see it. */
+  /** The name under which this process appears as a lock holder. */
   readonly name: string;
   /** The databases that record each new token, so that they reject stale writes. */
   readonly fences: Fences;
@@ -129,7 +132,7 @@ export class LockService {
   readonly #pace: EventLoopPacer;
   #closed: Promise<void> | undefined;
 
-  /** @throws {LockConfigInvalidError} a default makes no sense */
+  /** @throws {LockConfigInvalidError} a default is invalid */
   constructor(options: LockServiceOptions) {
     const events = (this.events = options.events ?? new LockEventHub());
     const clock = (this.clock = options.clock ?? systemClock);
@@ -190,11 +193,12 @@ export class LockService {
     const onSettled = this.lifecycle.notePending('unprotected');
     try {
       if (isList(key)) return await this.#withLocks(key, given, work);
-      // This comes before any wait: if the caller does not await this call, the lock must know of it before the caller ends.
+      // Join before any await. If the caller does not await this call, the hold must count it before the caller
+      // returns.
       if (given.lease !== undefined)
         return await this.#join(given.lease, this.#requestFor(key, given, 'library'), given.waitMs, work);
       const backlog = this.#pace.step(queueKeyOf(key));
-      const options = backlog ? { ...given } : given; // while we wait, the caller may use its object for something else
+      const options = backlog ? { ...given } : given; // the caller may mutate its options object during the wait
       if (backlog) await backlog;
       const hold = await this.#take(this.#requestFor(key, options, 'library'), options);
       return await hold.run(hold.lease, () => work(hold.lease), 'release');
@@ -207,8 +211,8 @@ export class LockService {
   }
 
   /**
-   * Takes the lock and returns its lease. You have to release it. Code that you call next does not know of the lock, unless it runs in
-   * `lease.run(work)`.
+   * Acquires the lock and returns its lease, which you have to release. The lock is not in the async context of the
+   * code that follows, unless that code runs in `lease.run(work)`.
    *
    * @example
    * const lease = await locks.acquire('invoice:42');
@@ -265,10 +269,10 @@ export class LockService {
   }
 
   /**
-   * Checks with all fences that a received token is the newest of its key. If it is newer than what a fence
-   * knows, the fence records it.
+   * Checks with all fences that a received token is the newest of its key. A fence that has a lower token stores this
+   * one.
    *
-   * @throws {StaleTokenError} a newer owner is there
+   * @throws {StaleTokenError} the key has had a newer owner
    * @throws {TokenInvalidError} the token is too far ahead of the database's clock
    * @throws {StoreUnavailableError} a fence did not respond
    */
@@ -281,7 +285,7 @@ export class LockService {
   /**
    * Validates options at boot, without acquiring a lock.
    *
-   * @throws {LockConfigInvalidError} names the option, or the stores that there are
+   * @throws {LockConfigInvalidError} names the invalid option, or lists the configured stores
    */
   checkOptions(options: LockOptions): void {
     resolveTiming(
@@ -291,7 +295,7 @@ export class LockService {
     );
   }
 
-  /** @internal By these names, databases know the stores: `redis:default`. */
+  /** @internal The ids of the stores in fence rows, such as `redis:default`. */
   get storeIds(): readonly string[] {
     return [...this.#locks.values()].map(({ name, store }) => `${store.kind}:${name}`);
   }
@@ -312,7 +316,7 @@ export class LockService {
   }
 
   /**
-   * The key with namespace and tenant, as stores and fences know it.
+   * The key with namespace and tenant, as stores and fences use it.
    *
    * @throws {LockKeyInvalidError} it is unknown which tenant the key belongs to
    */
@@ -325,7 +329,7 @@ export class LockService {
     return this.#pace.hasBacklog || [...this.#locks.values()].some((locks) => locks.busy);
   }
 
-  /** @internal The leases of all that is held here. */
+  /** @internal The leases of all locks that this process holds. */
   get leases(): readonly Lease[] {
     return [...this.#locks.values()].flatMap(({ holds }) => holds.map(({ lease }) => lease));
   }
@@ -379,8 +383,8 @@ export class LockService {
   /**
    * Force-releases a stuck lock.
    *
-   * First the fences are raised, so that the old holder's writes are rejected. Then the key is free. Pass the
-   * token that {@link show} has shown: if the lock has another holder by now, nothing happens.
+   * It first raises the fences, so that the old holder's writes are rejected, and then frees the key. Pass the token
+   * that {@link show} returned. If the lock has another holder by now, nothing happens.
    *
    * The old holder learns of it at its next renewal. Its work continues until then, so what it does outside
    * of guarded tables is not undone.
@@ -451,7 +455,7 @@ export class LockService {
     );
   }
 
-  /** Once this resolves, the work may begin. */
+  /** Acquires the lock, or resumes it if the caller's transaction retains it. Once this resolves, the work may begin. */
   #take(request: LockRequest, { transaction }: WithLockOptions = NO_OPTIONS): Promise<Hold> {
     const locks = this.#locksOf(request.store);
     this.fences.beforeAcquire(request);
@@ -481,7 +485,7 @@ export class LockService {
     );
   }
 
-  /** Takes all of these locks, or none. */
+  /** Acquires all of these locks, or none. */
   async #takeAll(
     keys: readonly KeyInput[],
     options: LockOptions,
@@ -506,7 +510,10 @@ export class LockService {
     return holds;
   }
 
-  /** Undefined if each key needs {@link #take}: an open transaction may retain it, or the store gains nothing from a batch. */
+  /**
+   * Returns a function that acquires a batch of free keys. Undefined if each key needs {@link #take}, because an open
+   * transaction may retain it or the store gains nothing from a batch.
+   */
   #batchTaker(
     { store, permits, transaction }: WithLockOptions,
     holds: Hold[],
@@ -524,7 +531,7 @@ export class LockService {
     };
   }
 
-  /** One for each key. All callers take the same keys in the same order, so they never wait for each other in a circle. */
+  /** One request for each distinct key, sorted. All callers acquire keys in the same order, so they cannot deadlock. */
   #requestsFor(
     keys: readonly KeyInput[],
     options: LockOptions,
@@ -539,7 +546,7 @@ export class LockService {
     return [...byKey.keys()].sort().map((key) => byKey.get(key) as LockRequest);
   }
 
-  /** Runs `work` under a lock that its caller holds, and has passed on as `lease`. */
+  /** A reentrant call: runs `work` under the lock whose lease the caller has passed. */
   async #join<T>(
     passed: Lease,
     request: LockRequest,
@@ -550,7 +557,8 @@ export class LockService {
     const { signal } = request;
     signal?.throwIfAborted();
     const advice = this.#warnings.beforeJoining(request, lease);
-    // The calls before this one do work for the same caller, so it is worth waiting for them. If there is advice, it may wait for itself.
+    // The calls ahead of this one work for the same caller, so a long wait is justified, unless this call may be
+    // waiting for itself.
     const waitMs = givenWaitMs ?? (advice ? request.timing.waitMs : LONGEST_TURN_WAIT_MS);
     const timeoutMs = Math.min(waitMs, LONGEST_TURN_WAIT_MS);
     const own = await lease.join({ timeoutMs, signals: signal ? [signal, lease.signal] : [lease.signal] });

@@ -1,3 +1,5 @@
+// The options of a lock, with their defaults and validation rules. `LockService` and `@Locked` validate against them.
+
 import { LockConfigInvalidError } from '../runtime/errors.js';
 import { numberRules } from '../runtime/number-rules.js';
 import type { OptionRules } from '../runtime/read-options.js';
@@ -66,7 +68,7 @@ export const LOCK_RULES: OptionRules<LockOptions> = {
 };
 
 /**
- * The names of your stores. Fill them in, and a misspelt name does not compile:
+ * The names of your stores. Declare them, and a misspelt name does not compile:
  * `declare module 'nestjs-distributed-lock' { interface LockStores { invoices: true } }`.
  *
  * @example
@@ -75,10 +77,10 @@ export const LOCK_RULES: OptionRules<LockOptions> = {
 // eslint-disable-next-line @typescript-eslint/no-empty-object-type -- filled by users
 export interface LockStores {}
 
-/** Any text, unless the application has filled in {@link LockStores}. */
+/** Any string, unless the application has declared its names in {@link LockStores}. */
 export type StoreName = [keyof LockStores] extends [never] ? string : keyof (LockStores & { default: true });
 
-/** The durations of one lock, complete and checked. */
+/** The durations of one lock, validated and with defaults applied. */
 export interface LockTiming {
   readonly ttlMs: number;
   readonly waitMs: number;
@@ -87,9 +89,9 @@ export interface LockTiming {
 }
 
 /**
- * Fills in defaults, and refuses what makes no sense. Only undefined means "not given": null is refused.
+ * Applies defaults, and rejects invalid values. Only undefined counts as omitted; null is rejected.
  *
- * @throws {LockConfigInvalidError} names the option and what it takes
+ * @throws {LockConfigInvalidError} names the option and its valid values
  */
 export function resolveTiming(options: LockOptions, defaults: LockDefaults, store: LockStore): LockTiming {
   if (options.permits !== undefined) requirePermits(options.permits, store);

@@ -1,21 +1,21 @@
+// Validation and errors for the `permits` option, which makes a key a semaphore. `resolveTiming()`, `StoreLocks` and
+// `Lease` use them.
+//
+// With `permits: 5`, a key has up to five concurrent owners, which the store counts atomically with each grant. Each
+// owner has its own lease, which is renewed, lost and released like that of a lock, so a crash frees the permit. There
+// are two differences: an owner does not block the next caller in its process, and it has no fencing token.
+
 import { LockConfigInvalidError } from '../runtime/errors.js';
 import type { LockStore } from '../store/store.js';
 
-/*
- * With `permits: 5`, a key has up to five owners at the same time. The store counts them, in the step that lets somebody in.
- *
- * Each owner has a lease of its own, which is renewed, lost and released as that of a lock. So a crash gives the permit back. Only two things
- * are different: in its process, an owner does not keep the next caller waiting (see `StoreLocks`), and it has no fencing token.
- */
+/** The limit exists because the store scans all owners of a key on each attempt. */
+const MAX_PERMITS = 1_000;
 
-/** The store looks at all owners of a key each time somebody asks for it. */
-const MOST_PERMITS = 1_000;
-
-/** @throws {LockConfigInvalidError} it is no such number, or the store offers no permits */
+/** @throws {LockConfigInvalidError} the number is invalid, or the store does not support permits */
 export function requirePermits(permits: number, { kind, offersPermits }: LockStore): void {
-  if (!Number.isInteger(permits) || permits < 1 || permits > MOST_PERMITS) {
+  if (!Number.isInteger(permits) || permits < 1 || permits > MAX_PERMITS) {
     throw new LockConfigInvalidError(
-      `permits is ${permits}. Write a whole number from 1 to ${MOST_PERMITS}, or omit it to allow one call at a time.`,
+      `permits is ${permits}. Write a whole number from 1 to ${MAX_PERMITS}, or omit it to allow one call at a time.`,
     );
   }
   if (offersPermits) return;
@@ -31,9 +31,9 @@ interface RequestedKey {
 }
 
 /**
- * The error for a call that asks for another number of permits than the owners of the key.
+ * The error for a call whose number of permits differs from that of the key's current owners.
  *
- * @param theirs null: they have it as a lock
+ * @param theirs the owners' number; null or undefined if they hold the key as an exclusive lock
  */
 export function permitsDiffer(
   { key, store, permits }: RequestedKey,

@@ -1,3 +1,9 @@
+// Leader election on top of `LockService`: the leader is the holder of the lock that is named after the role.
+// `@Leading` methods and applications call it.
+//
+// The leader's work is a promise, and its term lasts until that settles. So there is no pair of "elected" and "revoked"
+// callbacks, one of which could be missed.
+
 import { runOutside } from '../context/async-context.js';
 import type { Lease } from '../holds/lease.js';
 import { labelledKey } from '../keys/keys.js';
@@ -9,11 +15,6 @@ import { LockConfigInvalidError } from '../runtime/errors.js';
 import type { LockEventDetails } from '../runtime/events.js';
 import { requireDurationMs } from '../runtime/number-rules.js';
 import { pause, Wait } from '../runtime/wait.js';
-
-/*
- * A leader is the holder of a lock that does not wait for others: the role. Its work is a promise, and its term lasts as long as that. So
- * there are no two events, "began" and "ended", of which one could get lost.
- */
 
 /**
  * What the leader does. It should run until `lease.signal` aborts. `lease.token` is the number of the term.
@@ -51,8 +52,8 @@ export interface LeaderStatus {
 }
 
 /**
- * Lets one of your processes do some work, until that ends or the process dies. Then another one takes over. `@Leading` does the same for a
- * method.
+ * Runs some work in one of your processes, until the work ends or the process dies. Then another process takes over.
+ * `@Leading` does the same for a method.
  *
  * There is one for each application: inject it.
  *
@@ -70,7 +71,7 @@ export class LeaderElection {
 
   constructor(private readonly locks: LockService) {}
 
-  /** All roles that this process has, or waits for. */
+  /** All roles that this process leads or campaigns for. */
   get roles(): readonly LeaderStatus[] {
     return [...this.#candidates.values()].map(({ status }) => status);
   }
@@ -81,11 +82,11 @@ export class LeaderElection {
   }
 
   /**
-   * Campaigns for the role from now on, and runs `work` whenever this process leads. When that ends, however it does, the next campaign
-   * begins.
+   * Campaigns for the role from now on, and runs `work` whenever this process leads. When the work resolves or rejects,
+   * the next campaign begins.
    *
-   * @returns the function that withdraws. It resolves when others may lead
-   * @throws {LockConfigInvalidError} this process is a candidate already, or an option makes no sense
+   * @returns a function that withdraws from the election, and resolves when other processes may lead
+   * @throws {LockConfigInvalidError} this process is already a candidate for the role, or an option is invalid
    */
   lead(role: string, work: LeaderWork, options: LeaderOptions = {}): () => Promise<void> {
     if (this.#candidates.has(role)) {
@@ -122,17 +123,17 @@ export class LeaderElection {
   }
 }
 
-/** A term that ends sooner has failed, whatever its work says. */
+/** A shorter term counts as failed, even if its work resolved. */
 export const SHORT_TERM_MS = 1_000;
-/** Between two campaigns, so that others are first. It grows with each short term in a row. */
+/** The pause between two campaigns, which gives other processes a head start. It grows with each consecutive short term. */
 const TERM_PAUSES: BackoffPolicy = { firstMs: 1_000, maxMs: 60_000 };
 
 class Candidate {
   #state: LeaderStatus['state'] = 'campaigning';
   #lease: Lease | undefined;
-  #wasAskedToEnd = false;
+  #isStopRequested = false;
   #grace: Timer | undefined;
-  /** Aborts when the present term is over for others. */
+  /** Aborts when the current term has ended and other processes may lead. */
   #freed = new AbortController();
   readonly #withdrawn = new AbortController();
 
@@ -152,7 +153,7 @@ class Candidate {
   async stepDown(): Promise<boolean> {
     if (!this.#lease) return false;
     const freed = this.#freed.signal;
-    this.#wasAskedToEnd = true;
+    this.#isStopRequested = true;
     this.#lease.hold.requestStop();
     await pause(this.locks.clock, { timeoutMs: Infinity, signals: [freed] });
     return true;
@@ -169,16 +170,16 @@ class Candidate {
     const untilShutdown = new Wait(this.locks.clock, shutdown, () => void this.withdraw());
     for (let shortTerms = 0; !signal.aborted;) {
       const term = await this.#serve();
-      const requested = this.#wasAskedToEnd;
+      const requested = this.#isStopRequested;
       shortTerms = term && !requested && term.ledMs < SHORT_TERM_MS ? shortTerms + 1 : 0;
       const pauseMs = jittered(backoffMs(TERM_PAUSES, shortTerms));
-      if (term) this.#tell({ type: 'term-ended', ...term, pauseMs, ...(requested && { requested }) });
+      if (term) this.#emit({ type: 'term-ended', ...term, pauseMs, ...(requested && { requested }) });
       await pause(this.locks.clock, { timeoutMs: pauseMs, signals: [signal] });
     }
     untilShutdown.wake();
   }
 
-  /** Waits for the role, and leads once. Undefined if it came to nothing. */
+  /** Waits for the role, and leads for one term. Undefined if the term never began. */
   async #serve(): Promise<{ token: number; ledMs: number; cause?: unknown } | undefined> {
     const { clock } = this.locks;
     const { ttlMs, store, tenant } = this.options;
@@ -193,7 +194,7 @@ class Candidate {
       });
     } catch (cause) {
       // Work that passes its signal on ends with an AbortError.
-      if (!this.#wasAskedToEnd || (cause as Error | undefined)?.name !== 'AbortError') ending = { cause };
+      if (!this.#isStopRequested || (cause as Error | undefined)?.name !== 'AbortError') ending = { cause };
     }
     this.#grace?.cancel();
     this.#lease = undefined;
@@ -205,28 +206,31 @@ class Candidate {
   #lead(lease: Lease): Promise<unknown> {
     this.#lease = lease;
     this.#state = 'leading';
-    this.#wasAskedToEnd = false;
+    this.#isStopRequested = false;
     this.#freed = new AbortController();
     lease.signal.addEventListener('abort', () => this.#end(lease), { once: true });
-    this.#tell({ type: 'term-began', token: lease.token });
+    this.#emit({ type: 'term-began', token: lease.token });
     return this.work(lease);
   }
 
-  /** The work is told by its signal. If it does not listen, the role is freed all the same. */
+  /**
+   * Starts the grace period after the work's signal has aborted. If the work ignores the signal, the role is released
+   * anyway.
+   */
   #end(lease: Lease): void {
     this.#state = 'ending';
     this.#grace = this.locks.clock.schedule(this.options.graceMs, () => {
       this.#state = 'overdue';
-      this.#tell({ type: 'term-overdue', token: lease.token });
+      this.#emit({ type: 'term-overdue', token: lease.token });
       void lease
         .release()
-        .catch(() => undefined) // it is free when its ttl is over
+        .catch(() => undefined) // the lock then expires after its TTL
         .then(() => this.#freed.abort());
     });
   }
 
-  #tell(happening: LockEventDetails): void {
+  #emit(details: LockEventDetails): void {
     const { key, template } = labelledKey(this.role);
-    this.locks.events.emit({ key, template, store: this.options.store ?? 'default', ...happening });
+    this.locks.events.emit({ key, template, store: this.options.store ?? 'default', ...details });
   }
 }

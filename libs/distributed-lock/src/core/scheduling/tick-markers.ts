@@ -1,3 +1,5 @@
+// Stores whether a tick of a scheduled job is due, done or being recovered. ticks.ts reads and writes these markers.
+
 import type { LockLocation } from '../activity/lock-views.js';
 import { labelledKey, type LabelledKey } from '../keys/keys.js';
 import type { LockService } from '../locks/lock-service.js';
@@ -18,11 +20,17 @@ export interface Tick extends LockLocation {
   /** How long the markers last, in milliseconds. */
   readonly rememberMs: number;
   readonly ttlMs?: number | undefined;
-  /** `timer`: recorded as due, so that a replica that starts later can run it. `recovery`: found in that way. */
+  /**
+   * `timer`: the tick is marked as due, so that a replica that starts later can run it. `recovery`: it was found by
+   * that marker.
+   */
   readonly origin?: 'timer' | 'recovery' | undefined;
 }
 
-/** `split`: the `done` of a shared former name was written for 0.2 only, and each job has its own. */
+/**
+ * `split`: the `done` marker of a shared former name was written only for version 0.2, and each job has its own `done`
+ * marker.
+ */
 type Marker = 'due' | 'done' | 'split' | `recovery ${number}`;
 
 /** A job that crashes its process must not crash every process that starts after it. */
@@ -80,7 +88,7 @@ export class TickMarkers {
     return this.#set(this.#key, 'due');
   }
 
-  /** `done-as-renamed`: a method with another name has run it. */
+  /** `done-as-renamed`: the tick is done under this job's name, but a method with another name has run it. */
   async state(): Promise<'open' | 'done' | 'done-as-renamed'> {
     const former = this.#formerKey;
     const isFormerDone = former !== undefined && (await this.#has(former, 'done'));
@@ -97,7 +105,7 @@ export class TickMarkers {
     await this.#set(this.#key, 'done');
   }
 
-  /** Call it with the tick's lock held. False if the limit has been reached. */
+  /** Counts one more recovery of the tick, whose lock must be held. Returns false if the limit has been reached. */
   async countRecovery(): Promise<boolean> {
     for (let count = 1; count <= MAX_RECOVERIES; count += 1) {
       if (await this.#has(this.#key, `recovery ${count}`)) continue;

@@ -1,3 +1,9 @@
+// Runs each tick of a scheduled job once across all replicas. The Nest integration (nest/boot/job.ts) calls it when a
+// timer fires, and at boot to recover unfinished ticks.
+//
+// Every replica has the same schedule. The tick's lock admits one of them, and the others stand by to take over.
+// Markers record that the tick is due, and that it is done. See docs/adr/0023-ticks-and-terms.md.
+
 import type { Lease } from '../holds/lease.js';
 import { isLive } from '../leases/lease-monitor.js';
 import type { LockService } from '../locks/lock-service.js';
@@ -6,11 +12,6 @@ import { didNotRun, hasCode } from '../runtime/errors.js';
 import type { LockEventDetails } from '../runtime/events.js';
 import { pause } from '../runtime/wait.js';
 import { TickMarkers, type Tick } from './tick-markers.js';
-
-/*
- * Every replica has the same schedule. The lock of a tick admits one of them, and the others stand by to take over. Markers record that
- * the tick is due, and that it is done. See docs/adr/0023-ticks-and-terms.md.
- */
 
 export { isTick, type Tick } from './tick-markers.js';
 
@@ -24,19 +25,20 @@ const RUN_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 10_000 };
 const MAX_QUEUED = 100;
 /** A job with `maxHoldMs: Infinity` and a key for each run must not block its later runs for ever. */
 const MAX_TURN_MS = 3_600_000;
-/** A late run starts only in the first half of the markers' life. The rest allows for clock skew. */
+/** A late run may start only in the first half of the markers' lifetime. The rest allows for clock skew. */
 const LATE_SHARE = 0.5;
-/** After this share of their life, `done` may have expired before `due`. */
+/** After this share of the markers' lifetime, `done` may have expired before `due`. */
 const RELIABLE_SHARE = 0.9;
-/** Recovery looks past this many ticks that are done, or for which no replica was up. */
+/** Recovery stops searching after this many ticks that are done, or for which no replica was running. */
 const MAX_PASSED = 10;
 
 /**
  * Runs `work` once for the tick, across all replicas. Resolves when the tick is done, missed, or left to other replicas.
  *
- * A run that fails is done. One that could not start is retried. One that a shutdown cut short is not done.
+ * A run that fails counts as done. A run that could not start is retried. A run that a shutdown interrupted is not
+ * done.
  *
- * @param turn the run waits for this
+ * @param turn the run starts only after this has resolved
  * @throws the error of a run that started
  */
 export async function runOncePerTick(
@@ -146,7 +148,7 @@ class TickRun {
       }
       return await this.#execute(leases);
     } finally {
-      await Promise.all(leases.map((lease) => failureOf(lease.release()))); // a key that was not released expires
+      await Promise.all(leases.map((lease) => failureOf(lease.release()))); // a lock whose release fails expires
     }
   }
 
@@ -230,7 +232,7 @@ function reportMissed(locks: LockService, tick: Tick, reason: MissReason, cause?
 function report(
   locks: LockService,
   { name, store = 'default', tenant }: Tick,
-  happening: LockEventDetails,
+  details: LockEventDetails,
 ): void {
-  locks.events.tell({ key: name, template: name, store, tenant }, () => happening);
+  locks.events.tell({ key: name, template: name, store, tenant }, () => details);
 }
