@@ -1,3 +1,5 @@
+// Makes the shutdown wait for the `handleDisconnect` methods of WebSocket gateways. `LockLifecycle` calls it.
+
 import type { ModulesContainer } from '@nestjs/core';
 
 import type { Lifecycle } from '../core/index.js';
@@ -9,8 +11,8 @@ const wrappers = new WeakSet<Handler>();
 const lifecycles = new WeakMap<object, Lifecycle>();
 
 /**
- * Makes `handleDisconnect` of every gateway admitted work. Nest does not await it, and no other replica can clean up after a socket of
- * this one.
+ * Runs `handleDisconnect` of every gateway as admitted work, which a drain waits for and does not reject. Nest does not
+ * await it, and no other replica can clean up after a socket of this one.
  *
  * Nest binds the method before it calls any hook. So call this twice: at construction for the classes, and at bootstrap for the instances.
  */

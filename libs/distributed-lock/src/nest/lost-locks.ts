@@ -1,3 +1,6 @@
+// Logs a warning, with the reason, when this process loses a lock or a database session is terminated. `LockLifecycle`
+// subscribes it at boot.
+
 import { describeDuration, type LockEvent, type LockService, type ForceReleasedLock } from '../core/index.js';
 import { SHORTEST_LIKELY_TTL_MS } from './diagnostics/likely-mistakes.js';
 import { EscapingLogger } from './framework/escaping-logger.js';
@@ -6,7 +9,7 @@ const logger = new EscapingLogger('DistributedLock');
 
 type Loss = Extract<LockEvent, { type: 'lease-lost' }>;
 
-/** What this process knows by itself. For the other reasons, it asks the store who has released the lock, and why. */
+/** The reasons that this process can explain itself. For the others, it queries the store for a force release. */
 const WHY: Partial<Record<Loss['reason'], string>> = {
   expired: 'The store did not confirm its renewals in time, or this process was paused.',
   'clock-jump': 'The clocks of this machine disagree about its deadline. The machine may have slept.',
@@ -17,11 +20,9 @@ const WHY: Partial<Record<Loss['reason'], string>> = {
 const TOO_SHORT =
   'Its ttlMs was too short for a renewal. The unit is milliseconds: for 30 seconds, write ttlMs: 30000.';
 
-/**
- * Warns in the log of a process that has lost a lock. Its work may hang, and then the error that its caller gets at the end never comes.
- */
+/** A loss is logged at once, because the work may hang, and then its caller never gets the error. */
 export function warnOfLostLocks(locks: LockService): void {
-  const reasons = new Reasons(locks);
+  const reasons = new ForceReleaseReasons(locks);
   locks.events.subscribeToRare((event) => {
     if (event.type === 'lease-lost') void warn(event, reasons);
     if (event.type === 'session-terminated')
@@ -33,7 +34,7 @@ export function warnOfLostLocks(locks: LockService): void {
   });
 }
 
-async function warn(loss: Loss, reasons: Reasons): Promise<void> {
+async function warn(loss: Loss, reasons: ForceReleaseReasons): Promise<void> {
   const wasTooShort = loss.reason === 'expired' && loss.heldMs < SHORTEST_LIKELY_TTL_MS;
   const why = wasTooShort ? TOO_SHORT : (WHY[loss.reason] ?? (await reasons.of(loss)));
   logger.warn(
@@ -42,24 +43,27 @@ async function warn(loss: Loss, reasons: Reasons): Promise<void> {
   );
 }
 
-/** What people have said when they released a lock. Thousands of locks may be lost at once, and the store is asked once for all of them. */
-class Reasons {
-  readonly #asking = new Map<string, Promise<readonly ForceReleasedLock[]>>();
+/**
+ * Looks up the reasons that operators gave for force releases. Thousands of locks may be lost at once, so they share
+ * one query per store.
+ */
+class ForceReleaseReasons {
+  readonly #queries = new Map<string, Promise<readonly ForceReleasedLock[]>>();
 
   constructor(private readonly locks: LockService) {}
 
   async of({ key, token, store }: Loss): Promise<string> {
-    const asking = this.#asking.get(store) ?? this.#ask(store);
-    this.#asking.set(store, asking);
-    const taken = (await asking).find((one) => one.key === key && one.token === token);
-    return taken
-      ? `It was force-released: ${JSON.stringify(taken.reason)}.`
+    const query = this.#queries.get(store) ?? this.#query(store);
+    this.#queries.set(store, query);
+    const released = (await query).find((one) => one.key === key && one.token === token);
+    return released
+      ? `It was force-released: ${JSON.stringify(released.reason)}.`
       : 'It was force-released, or another owner holds it.';
   }
 
-  async #ask(store: string): Promise<readonly ForceReleasedLock[]> {
-    const told = await this.locks.inspector.snapshot(store).catch(() => null);
-    this.#asking.delete(store);
-    return [...(told?.past.taken ?? []), ...this.locks.inspector.localActivity(store).taken];
+  async #query(store: string): Promise<readonly ForceReleasedLock[]> {
+    const snapshot = await this.locks.inspector.snapshot(store).catch(() => null);
+    this.#queries.delete(store);
+    return [...(snapshot?.past.taken ?? []), ...this.locks.inspector.localActivity(store).taken];
   }
 }

@@ -1,3 +1,5 @@
+// Defines and validates the options of `DistributedLockModule.forRoot()` and `forRootAsync()`. module.ts calls it.
+
 import type { InjectionToken, ModuleMetadata, OptionalFactoryDependency, Type } from '@nestjs/common';
 
 import type { StoreUrl } from '../addresses/index.js';
@@ -52,12 +54,12 @@ export interface DistributedLockOptions {
 }
 
 /**
- * Where locks are kept:
+ * Where locks are stored:
  *
  * - an address: `redis://localhost:6379`, `postgres://user@localhost/billing`, `memory:`, and others; see `STORE_ADDRESSES`
  * - a URL with options: `{ url, tls: { ca } }`
  * - a store: `redisStore({ client })`
- * - a function that makes one
+ * - a function that creates one
  */
 export type StoreSource = string | StoreUrl | LockStore | (() => LockStore);
 
@@ -68,7 +70,7 @@ export interface StaticLockOptions {
 }
 
 /**
- * A provider that makes the options.
+ * A provider that creates the options.
  *
  * @example
  * class LockOptionsOfBilling implements DistributedLockOptionsFactory {
@@ -98,7 +100,7 @@ export interface AsyncLockOptions extends StaticLockOptions, Pick<ModuleMetadata
   readonly useExisting?: InjectionToken<DistributedLockOptionsFactory>;
 }
 
-/** The provider of the options. */
+/** The injection token of the validated options. */
 export const LOCK_OPTIONS = Symbol.for('nestjs-distributed-lock/options');
 
 export const DEFAULT_SHUTDOWN_GRACE_MS = 10_000;
@@ -125,7 +127,7 @@ const RULES: OptionRules<DistributedLockOptions & StaticLockOptions> = {
   filter: 'flag',
 };
 
-/** For the options that are needed before any provider exists. */
+/** Reads the options that are needed before any provider exists. */
 export function staticOptions(given: StaticLockOptions): StaticLockOptions {
   return convertOptions(given, RULES);
 }

@@ -1,3 +1,5 @@
+// Defines `DistributedLockModule`, which an application imports once to register all providers of the library.
+
 import { Inject, Module, type DynamicModule, type Provider } from '@nestjs/common';
 import {
   APP_FILTER,
@@ -52,9 +54,9 @@ export class DistributedLockModule {
     adaptCatchAllFilters();
   }
 
-  /** @throws {LockConfigInvalidError} at boot, when an option makes no sense */
+  /** @throws {LockConfigInvalidError} at boot, when an option is invalid */
   static forRoot(options: DistributedLockOptions & StaticLockOptions): DynamicModule {
-    // With useValue, Nest 10 would print the options to tell dynamic modules apart.
+    // With useValue, Nest 10 would serialize the options to tell dynamic modules apart.
     return registration([{ provide: LOCK_OPTIONS, useFactory: () => checkOptions(options) }], options);
   }
 
@@ -90,7 +92,7 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
         inject: [LOCK_OPTIONS, ModulesContainer, LazyModuleLoader],
         useFactory: (given: DistributedLockOptions, modules: ModulesContainer, loader: LazyModuleLoader) => {
           requireOneRegistration(modules);
-          refuseVainOverride(loader);
+          rejectModuleOverride(loader);
           warnOfDefaults(given);
           return openLocks(given);
         },
@@ -156,7 +158,7 @@ function requireOneRegistration(modules: ModulesContainer): void {
  * `overrideModule(DistributedLockModule)` has no effect, because `imports` contains what `forRoot()` returned, and not the class. So the
  * test would use the stores of production.
  */
-function refuseVainOverride(loader: LazyModuleLoader): void {
+function rejectModuleOverride(loader: LazyModuleLoader): void {
   if (!overriddenModules(loader).includes(DistributedLockModule)) return;
   throw new LockConfigInvalidError(
     'overrideModule(DistributedLockModule) replaces nothing, because imports hold what forRoot() has returned. Write ' +

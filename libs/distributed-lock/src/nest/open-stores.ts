@@ -1,3 +1,6 @@
+// Creates and opens the lock stores and the idempotency store that the module's options name. The `LockService` factory
+// in module.ts calls it at boot.
+
 import { Logger } from '@nestjs/common';
 
 import type { StoresAt, StoreUrl } from '../addresses/index.js';
@@ -8,7 +11,7 @@ import { invalidOption, type DistributedLockOptions, type StoreSource } from './
 
 const logger = new Logger('DistributedLock');
 
-/** Makes the service, and opens its stores. */
+/** Creates the `LockService`, and opens its stores. */
 export async function openLocks(options: DistributedLockOptions): Promise<LockService> {
   const { idempotency } = options;
   const main = await storesFrom('default', unlessUnset(options.store) ?? storeWithoutAddress());
@@ -31,7 +34,10 @@ export async function openLocks(options: DistributedLockOptions): Promise<LockSe
   }
 }
 
-/** While you develop, there is one process, and its memory is enough. */
+/**
+ * Without a configured store, locks are in memory. That is enough for one development process, and an error in
+ * production.
+ */
 function storeWithoutAddress(): string {
   if (inProduction())
     throw invalidOption(
@@ -45,7 +51,7 @@ function storeWithoutAddress(): string {
   return 'memory:';
 }
 
-/** In production, tables are made by migrations. */
+/** In production, migrations create the tables. */
 const inProduction = (): boolean => process.env['NODE_ENV'] === 'production';
 
 async function storesFrom(name: string, source: StoreSource): Promise<StoresAt> {

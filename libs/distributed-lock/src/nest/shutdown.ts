@@ -1,3 +1,16 @@
+// Shuts the library down with its application. `DistributedLockModule` registers the provider and the modules here, and
+// Nest calls their hooks:
+//
+// 1. Before any `onModuleDestroy` of the application: leaders stop, and give up their roles.
+// 2. In `beforeApplicationShutdown`: new calls are rejected. Running work gets `shutdownGraceMs` to finish, while the
+// transports can respond.
+// 3. Locks that are still held after that time are released.
+// 4. Calls are admitted again, for the application's other hooks and for work that closing the transports starts, such
+// as `handleDisconnect`.
+// 5. Before any `onApplicationShutdown` of the application, where clients and data sources close: steps 2 and 3 run
+// again, with the grace period that is left. Calls stay rejected from then on.
+// 6. The lock stores and the idempotency store close, and `LockEvents` completes.
+
 import {
   Inject,
   Injectable,
@@ -22,20 +35,16 @@ import { LockEvents } from './providers/lock-events.js';
 
 const logger = new EscapingLogger('DistributedLock');
 
-/** These end a process at a deploy, unless somebody listens to them. */
+/** A deploy sends these signals. They end the process at once unless it has a listener for them. */
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
-/** `main.ts` may enable the shutdown hooks after the boot. It gets this long. */
-const MAIN_IS_DONE_MS = 10_000;
+/** How long after the boot `main.ts` may still enable the shutdown hooks. */
+const ENABLE_HOOKS_WITHIN_MS = 10_000;
 /** Disconnect handlers get this long even if earlier work has used up the grace period. */
 const MIN_FINAL_GRACE_MS = 1_000;
 
 /**
- * Maps the shutdown onto Nest's hooks:
- *
- * 1. Before any `onModuleDestroy`: leaders stop.
- * 2. `beforeApplicationShutdown`: running work drains while the transports can still respond. Then calls are admitted again, for other
- *    hooks and for the work that closing the transports starts.
- * 3. Before any `onApplicationShutdown`, where clients and data sources close: that work drains, and the stores close.
+ * Runs steps 2 to 6 of the shutdown. At boot, it also applies the option `campaign` and starts the warnings about
+ * locks.
  */
 @Injectable()
 export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationShutdown {
@@ -52,7 +61,7 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
   ) {
     this.#graceLeftMs = options.shutdownGraceMs ?? DEFAULT_SHUTDOWN_GRACE_MS;
     admitDisconnects(modules, locks.lifecycle);
-    campaigns.isWanted = options.campaign ?? true;
+    campaigns.isEnabled = options.campaign ?? true;
     locks.events.subscribeToRare((event) => {
       if (event.type === 'own-chain-wait') logger.warn(`"${event.key}" waits. ${event.advice}`);
     });
@@ -64,13 +73,16 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
     this.#warnWithoutHooks();
   }
 
-  /** Warns if nothing will call the hook below. It looks once, when a lock is taken, so a script without locks gets no warning. */
+  /**
+   * Warns if shutdown hooks are not enabled. It checks once, when a lock is acquired, so a script without locks gets no
+   * warning.
+   */
   #warnWithoutHooks(): void {
     if (isUnderTest(this.modules)) return;
     const { clock = systemClock } = this.options;
     const bootedAtMs = clock.monotonicMs();
     const stop = this.locks.events.subscribe(({ type, template }) => {
-      if (type !== 'acquired' || clock.monotonicMs() - bootedAtMs < MAIN_IS_DONE_MS) return;
+      if (type !== 'acquired' || clock.monotonicMs() - bootedAtMs < ENABLE_HOOKS_WITHIN_MS) return;
       stop();
       if (SIGNALS.some((signal) => process.listenerCount(signal) > 0)) return;
       logger.warn(
@@ -109,7 +121,10 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
   }
 }
 
-/** Nest orders hooks by the distance of their module, and its versions differ in the direction. One of these two is always first. */
+/**
+ * These run step 1 and start step 5. Nest orders hooks by the distance of their module, and its versions differ in the
+ * direction, so one of the two is always first.
+ */
 export const SHUTDOWN_MODULES: readonly Type[] = [shutdownModuleAt(-Infinity), shutdownModuleAt(Infinity)];
 
 function shutdownModuleAt(distance: number): Type {

@@ -1,3 +1,6 @@
+// Starts a leader election for each `@Leading` method at bootstrap, and logs its terms. `DistributedLockModule`
+// registers this provider.
+
 import { Inject, Injectable, type OnApplicationBootstrap } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
@@ -21,11 +24,10 @@ const logger = new EscapingLogger('LeaderElection');
 
 type Work = (lease: Lease) => Promise<unknown>;
 
-/** Has the application campaign for the roles of its `@Leading` methods, and logs how that goes. */
 @Injectable()
 export class Campaigns implements OnApplicationBootstrap {
-  /** For scripts: `forRoot({ campaign: false })`. */
-  isWanted = true;
+  /** False with `forRoot({ campaign: false })`, which scripts use to stay out of elections. */
+  isEnabled = true;
 
   constructor(
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
@@ -36,8 +38,8 @@ export class Campaigns implements OnApplicationBootstrap {
   }
 
   onApplicationBootstrap(): void {
-    if (!this.isWanted) return;
-    // One object may be known under several names.
+    if (!this.isEnabled) return;
+    // One instance may be registered under several provider tokens.
     const providers = new Map(providersOf(this.modules).map((provider) => [provider.instance, provider]));
     for (const provider of providers.values()) this.#begin(provider);
   }

@@ -1,3 +1,6 @@
+// Turns the calls of a cron or interval timer into ticks, each of which runs on one replica. schedules.ts creates a
+// `Job` for a decorated method, and scheduled-jobs.ts for a dynamic job.
+
 import {
   findUnfinishedTicks,
   LockConfigInvalidError,
@@ -23,7 +26,7 @@ type Args = readonly unknown[];
 
 /** What differs between a decorated method and a dynamic job. */
 interface JobDefinition {
-  /** Of an interval. Undefined for a cron job. */
+  /** The period of an interval. Undefined for a cron job. */
   readonly everyMs: number | undefined;
   /** False: an overlapping run goes straight to the job's lock, where `onBusy` decides. */
   readonly queues: boolean;
@@ -39,9 +42,9 @@ interface JobDefinition {
 
 const JOB = Symbol.for('nestjs-distributed-lock/job');
 
-/** Turns the calls of a timer into ticks. */
+/** One scheduled job. Its timer calls {@link onTick}. */
 export class Job {
-  /** The job whose {@link onTick} this is. */
+  /** Returns the job whose {@link onTick} is `callback`. */
   static of(callback: object): Job | undefined {
     return (callback as { readonly [JOB]?: Job })[JOB];
   }

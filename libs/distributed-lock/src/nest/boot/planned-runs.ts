@@ -1,3 +1,6 @@
+// Computes the planned times of cron and interval jobs, so that all replicas identify a tick by the same time. `Job`
+// calls it.
+
 import type { PlannedRun } from '../methods/scheduled-call.js';
 
 /** The public members of a `CronTime` of the package `cron`. */
@@ -36,7 +39,10 @@ export function currentRun(cronTime: CronTime, nowMs: number): PlannedRun {
   return { plannedAt: new Date(plannedMs), everyMs: next.toMillis() - plannedMs };
 }
 
-/** The earlier runs, newest first. It may stop at a gap that no marker outlives. */
+/**
+ * Yields the earlier runs, newest first. It may stop at a gap between runs that is longer than any tick marker is
+ * stored.
+ */
 export function* pastRuns(cronTime: CronTime, nowMs: number): Iterable<PlannedRun> {
   if (cronTime.realDate) return;
   const next = cronTime.sendAt();
@@ -57,17 +63,20 @@ export function* pastRuns(cronTime: CronTime, nowMs: number): Iterable<PlannedRu
   }
 }
 
-/** Interval timers start with their process. So time is divided into slots, and each has one run. */
+/**
+ * Interval timers start with their process, so replicas fire at different times. Time is therefore divided into slots
+ * of one run each.
+ */
 export function currentSlot(everyMs: number, nowMs: number): PlannedRun {
   return { plannedAt: new Date(Math.floor(nowMs / everyMs) * everyMs), everyMs };
 }
 
-/** How long the store remembers a run. */
+/** How long the store retains the marker of a run: 100 periods, but at least ten minutes and at most a day. */
 export function rememberMsOf({ everyMs }: PlannedRun): number {
   return Math.min(DAY_MS, Math.max(HOUR_MS / 6, 100 * everyMs));
 }
 
-/** The whole second of `ms`, in the time zone of `date`. */
+/** Returns `ms`, rounded down to a second, as a date in the time zone of `date`. */
 function at(date: CronDate, ms: number): CronDate {
   return date.plus(Math.floor(ms / SECOND_MS) * SECOND_MS - date.toMillis());
 }

@@ -1,3 +1,6 @@
+// Finds the decorated methods of an application at boot, and runs the boot checks on them. `DistributedLockModule`
+// registers this provider.
+
 import { Inject, Injectable, Logger, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
 import { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
@@ -30,7 +33,7 @@ const logger = new Logger('DistributedLock');
 type ClassLike = { readonly name: string; readonly prototype: unknown };
 type Factory = (...dependencies: unknown[]) => unknown;
 
-/** A lock that some method takes. */
+/** A lock that a `@Locked` method acquires. */
 export interface KnownLock {
   readonly store: string;
   readonly template: string;
@@ -39,10 +42,8 @@ export interface KnownLock {
 }
 
 /**
- * Finds the decorated methods of an application at boot, and checks them.
- *
- * It also gives the `LockService` to everything into which Nest injects nothing: objects from `useFactory` and `useValue`, overrides in
- * tests, and classes with static methods.
+ * Besides checking the providers, this binds the `LockService` to the objects into which Nest injects nothing: those
+ * from `useFactory` and `useValue`, overrides in tests, and classes with static methods.
  */
 @Injectable()
 export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap {
@@ -70,7 +71,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     this.#visitAll();
   }
 
-  /** By now all objects are made. The module is global, so this runs before the hooks of the application. */
+  /** All providers exist by now. The module is global, so this runs before the hooks of the application. */
   onModuleInit(): void {
     this.#visitAll();
     this.#isInitialized = true;
@@ -79,7 +80,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     assignStoredNames(providersOf(this.modules));
     requireSamePermits(this.lockedMethods);
     for (const { instance } of providersOf(this.modules)) this.#warnOfQueues(instance);
-    // In production, nobody reads it who could change it.
+    // Audit warnings are for developers, so they are not logged in production or in tests.
     if (process.env['NODE_ENV'] !== 'production' && !isUnderTest(this.modules))
       for (const warning of this.audit.flatMap(({ warnings }) => warnings)) logger.warn(warning);
   }
@@ -100,7 +101,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     return [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner)).filter(isLocked);
   }
 
-  /** The locked methods of the application, and what may go wrong with them. */
+  /** The locked methods of the application, with their audit warnings. */
   get audit(): readonly AuditedMethod[] {
     return auditOf(this.#checked, this.locks, unguardedEntitiesIn(this.modules));
   }
@@ -111,7 +112,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     return unguarded.length === 0 || callsGuardDataSource(this.modules) ? [] : [unguardedMessage(unguarded)];
   }
 
-  /** Queues are properties of the objects, so this needs the finished ones. */
+  /** Queues are instance properties, so this check needs the constructed instance. */
   #warnOfQueues(instance: unknown): void {
     if (typeof instance !== 'object' || instance === null) return;
     for (const warning of queuedFunctions(instance, { isContextKept, contextWasKept })) logger.warn(warning);
@@ -125,7 +126,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     }
   }
 
-  /** A factory may make more objects later, e.g. one for each request. They are visited when it returns them. */
+  /** A factory may create more objects later, e.g. one for each request. They are visited when it returns them. */
   #watchFactory(provider: NestProvider): void {
     if (!provider.inject || typeof provider.metatype !== 'function') return;
     const factory = provider.metatype as unknown as Factory;

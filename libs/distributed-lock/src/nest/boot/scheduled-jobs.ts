@@ -1,3 +1,6 @@
+// Defines `ScheduledJobs`, which applications inject to run dynamic jobs once per tick. It also starts the recovery of
+// unfinished ticks for all cron jobs, and logs tick events.
+
 import { Inject, Injectable, Logger, type OnApplicationBootstrap } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 

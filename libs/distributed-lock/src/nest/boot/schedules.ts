@@ -1,3 +1,6 @@
+// Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick, and warns of jobs that only seem to.
+// providers.ts installs it at boot. For the names of ticks, see docs/adr/0027-stored-identities.md.
+
 import { Logger } from '@nestjs/common';
 
 import { labelledKey, type LockService } from '../../core/index.js';
@@ -11,7 +14,6 @@ import { ScheduledCall, type PlannedRun } from '../methods/scheduled-call.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { Job, type JobIdentity } from './job.js';
 
-/* Connects the methods that `@nestjs/schedule` calls with their ticks. Naming: docs/adr/0027-stored-identities.md. */
 
 const logger = new Logger('DistributedLock');
 
@@ -50,8 +52,8 @@ export function oncePerTick(
     identify: (planned, args) => identityOf(declared, all, planned, args),
     runDirectly: (args) => scheduled(...args),
     async runPlanned(planned, args, once) {
-      const call = new ScheduledCall(planned, (given, goOn) =>
-        once(given, async () => await goOn(withDate(method, planned, given))),
+      const call = new ScheduledCall(planned, (given, proceed) =>
+        once(given, async () => await proceed(withDate(method, planned, given))),
       );
       await scheduled(...args, call);
       if (call.hasArrived) return;
@@ -63,7 +65,10 @@ export function oncePerTick(
   }).onTick;
 }
 
-/** Keys and schedule name a job. Its method and provider count only where those do not tell two jobs apart. */
+/**
+ * A job is identified by its keys and its schedule. Its method and provider are used only if another job has the same
+ * keys and schedule.
+ */
 function identityOf(
   job: DeclaredJob,
   all: readonly DeclaredJob[],
@@ -93,7 +98,10 @@ function identityOf(
   };
 }
 
-/** `write(plannedAt: Date)` gets the planned time. The scheduler itself passes nothing of use. */
+/**
+ * Passes the planned time to a method whose first parameter is a `Date`. The scheduler itself passes no useful
+ * argument.
+ */
 function withDate(
   { owner, name }: LockedMethod,
   { plannedAt }: PlannedRun,
@@ -115,7 +123,10 @@ function placeOf(method: unknown, instance: object): Place | undefined {
   return undefined;
 }
 
-/** Such a job looks protected, but the lock only makes the replicas take turns. */
+/**
+ * Warns of a scheduled method that only calls locked methods. It looks protected, but every replica runs it, one after
+ * another.
+ */
 function warnIfOnlyCallsLocked(place: Place, instance: object): void {
   const source = readMethodSource(place);
   if (!source || decoratedMethodsOf(place.owner, place.name).length > 0) return;
@@ -137,10 +148,13 @@ function warnIfOnlyCallsLocked(place: Place, instance: object): void {
   );
 }
 
-/** Calls of methods, except logging, lookups of providers and error handling. */
+/** Matches method calls, except for logging, provider lookups and error handling. */
 const METHOD_CALLS = /(?<![lL]ogger|console)\.(?!(?:get|catch)\()([\w$]+)\(/g;
 
-/** The same for the callback of a dynamic job. Its closure cannot be read, so methods are matched by name. */
+/**
+ * As {@link warnIfOnlyCallsLocked}, for the callback of a dynamic job. Its closure cannot be read, so methods are
+ * matched by name.
+ */
 export function warnOfDynamicJob(callback: object, locked: readonly LockedMethod[]): void {
   if (typeof callback !== 'function') return;
   const calls = [...callback.name.matchAll(/^bound (.+)/g), ...String(callback).matchAll(METHOD_CALLS)];

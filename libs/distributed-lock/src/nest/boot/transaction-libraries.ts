@@ -1,7 +1,6 @@
-/*
- * Finds nestjs-cls and typeorm-transactional in an application, so that a lock or record that ends before their COMMIT is reported.
- * For providers.ts. It imports neither library, and reads only their public API.
- */
+// Detects nestjs-cls and typeorm-transactional, so that a lock or record that ends before their COMMIT is reported.
+// providers.ts calls it. It imports neither library, and reads only their public API.
+
 import Module from 'node:module';
 import { resolve } from 'node:path';
 
@@ -72,7 +71,7 @@ function warn(subject: string, library: string, fix: string): void {
   );
 }
 
-/** By its class, because a proxy provider may throw when a property is read outside its request. */
+/** Inspects the prototype, because a proxy provider may throw when a property is read outside its request. */
 function isTransactionHost(instance: unknown): instance is TransactionHost {
   const prototype = Object(Object.getPrototypeOf(Object(instance))) as object;
   return ['tx', 'isTransactionActive', 'withTransaction', 'withoutTransaction'].every((name) =>
@@ -88,7 +87,10 @@ function isGuarded(tx: object): boolean {
   return isManager(tx) && hasGuard(tx.dataSource ?? tx.connection);
 }
 
-/** Loading it here would load TypeORM into applications that only have it installed. */
+/**
+ * Returns a module only if the application has loaded it. Loading it here would load TypeORM into applications that do
+ * not use it.
+ */
 function alreadyLoaded(specifier: string): unknown {
   for (const base of [process.argv[1], 'package.json']) {
     try {

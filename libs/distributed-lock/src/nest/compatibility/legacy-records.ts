@@ -1,3 +1,7 @@
+// Computes the keys and fingerprints that versions 0.1 and 0.2 gave a call of an `@Idempotent` method, so that a retry
+// finds a record from before an upgrade. call-identity.ts calls it, and idempotency/compatibility/legacy-records.ts
+// reads those records.
+
 import type { KeyInput } from '../../core/index.js';
 import { fingerprintOf, type IdempotentCall, type ResultClasses } from '../../idempotency/index.js';
 import { isContextOfNest } from '../framework/nest-internals.js';
@@ -5,12 +9,8 @@ import { TokenHeader } from '../locked/accept-fencing-token.js';
 import { ifComparable, type CallData } from '../requests/equivalent-calls.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 
-/*
- * The keys and fingerprints that versions 0.1 and 0.2 gave a call of an `@Idempotent` method, for call-identity.ts. With them, a retry
- * finds a record that was stored before an upgrade. The idempotency core has a file of the same name, which reads those records.
- */
 
-/** What today's rules have found out about a call. */
+/** What `CallIdentity` has determined about a call under the current rules. */
 export interface CallFacts {
   readonly method: IdempotentMethod;
   readonly args: readonly unknown[];
@@ -41,13 +41,16 @@ export function formerAddress(
   });
 }
 
-/** If they do, a record of 0.2 belongs to this user, although that version stored no user. */
+/**
+ * Whether the arguments identify the user. If they do, a record of 0.2 belongs to this user, although that version
+ * stored no user.
+ */
 export function argumentsIdentifyUser(facts: CallFacts, sender: string | undefined): boolean {
   const { method, user } = facts;
   if (method.options.fingerprint !== undefined) return false;
   const fieldsOf = (one: unknown): [string, unknown][] =>
     typeof one === 'object' && one && !ArrayBuffer.isView(one) ? Object.entries(one) : [];
-  // A number could be any other id or an amount, unless its field says what it is.
+  // A number could be another id or an amount, so it counts only in a field that is named as a user id.
   const isSender = ([name, value]: [string, unknown]): boolean =>
     sender !== undefined &&
     (value === sender || value === Number(sender)) &&
@@ -57,7 +60,10 @@ export function argumentsIdentifyUser(facts: CallFacts, sender: string | undefin
     .some((one) => (user && one === user) || isSender(['', one]) || fieldsOf(one).some(isSender));
 }
 
-/** The key that version 0.1 made of the arguments, where it may differ. It normalized no ids, and hashed message contexts. */
+/**
+ * The key that version 0.1 built from the arguments, if it may differ from the current one. 0.1 normalized no ids, and
+ * hashed message contexts.
+ */
 export function keyIn01(
   method: IdempotentMethod,
   args: readonly unknown[],
@@ -74,7 +80,8 @@ export function keyIn01(
 export function fingerprintIn01(method: IdempotentMethod, data: CallData): string | undefined {
   const { fingerprint, classes = {} } = method.options;
   if (fingerprint === false) return undefined;
-  // 0.1 ignored `store`. An instance with private fields then has no fingerprint: two amounts would look the same.
+  // 0.1 ignored the `store` function of a class. Without it, an instance with private fields gets no fingerprint,
+  // because two amounts would look the same.
   const withoutStore: ResultClasses = Object.fromEntries(
     Object.entries(classes).map(([name, { type }]) => [name, { type }]),
   );

@@ -1,3 +1,6 @@
+// Lists each `@Locked` method with its protections and its likely mistakes. `DecoratedProviders` calls it, for the boot
+// log and for the `audit` command.
+
 import type { AnyNode } from 'acorn';
 
 import { matchKey, renderKey, type LockService } from '../../core/index.js';
@@ -11,7 +14,10 @@ import { isIdempotent } from '../requests/idempotent-method.js';
 import { memberCall, nodesIn, pathOf, REPOSITORY_WRITES } from './method-syntax.js';
 import type { UnguardedEntity } from './unguarded-entities.js';
 
-/** Under this name, an application has its {@link LockAudit}. There may be two copies of this package, so it is no class. */
+/**
+ * The injection token of the {@link LockAudit}. It is a symbol and not a class, because there may be two copies of this
+ * package.
+ */
 export const AUDIT = Symbol.for('nestjs-distributed-lock/audit');
 
 export interface LockAudit {
@@ -20,26 +26,26 @@ export interface LockAudit {
   readonly applicationWarnings?: readonly string[];
 }
 
-/** One method with `@Locked`, and what keeps its data right. */
+/** One method with `@Locked`, and what protects its data. */
 export interface AuditedMethod {
   /** E.g. `Billing.settle`. */
   readonly method: string;
-  /** The templates of its keys. Empty if a function makes them. */
+  /** The templates of its keys. Empty if a function computes them. */
   readonly keys: readonly string[];
   readonly store: string;
-  /** The entities whose tables refuse its late writes. */
+  /** The entities whose tables reject its stale writes. */
   readonly guards: readonly string[];
   /** The entities that are `@FencedBy` one of its keys, and whose DataSource has no guard yet. */
   readonly unguarded: readonly string[];
   readonly isIdempotent: boolean;
-  /** What may go wrong, and what to write. */
+  /** Each describes a likely mistake and its fix. */
   readonly warnings: readonly string[];
 }
 
-/** Where docs/choose.md explains each warning. */
+/** The page that explains each warning. */
 const EXPLAINED = 'See docs/choose.md';
 
-/** Looks at the locked methods of `owners`, each a prototype or a class. It calls none of them. */
+/** Audits the locked methods of `owners`, each a prototype or a class, without calling them. */
 export function auditOf(
   owners: Iterable<object>,
   locks: LockService,
@@ -63,12 +69,12 @@ function audited(
   const unguarded = unguardedEntities
     .filter(({ template }) => samples.some((key) => matchKey(template, key)))
     .map(({ name }) => name);
-  const beside = decoratedMethodsOf(method.owner, method.name);
+  const decorators = decoratedMethodsOf(method.owner, method.name);
   const facts: Facts = {
     method,
     guards,
     unguarded,
-    isIdempotent: beside.some(isIdempotent),
+    isIdempotent: decorators.some(isIdempotent),
     nodes: bodyOf(method),
     filled: filledParametersOf(method.owner).get(method.name) ?? [],
   };
@@ -89,7 +95,7 @@ interface Facts {
   readonly guards: readonly string[];
   readonly unguarded: readonly string[];
   readonly isIdempotent: boolean;
-  /** All parts of its body. Empty if that cannot be read. */
+  /** All syntax nodes of its body. Empty if the source cannot be read. */
   readonly nodes: readonly AnyNode[];
   /** Parameters that the library fills, such as `@CurrentLease()`. */
   readonly filled: readonly { readonly index: number; readonly filling: string }[];
@@ -97,8 +103,8 @@ interface Facts {
 
 type Rule = (facts: Facts) => string | undefined;
 
-/** A mistake each. They warn only of what can be seen in the code, and say nothing when they are not sure. */
-const RULES: readonly Rule[] = [oneLockForAll, noEnd, noFence, permitsForRows, notIdempotent];
+/** Each rule detects one mistake. It warns only of what is visible in the source, and not when it is unsure. */
+const RULES: readonly Rule[] = [oneLockForAll, fetchWithoutTimeout, noFence, permitsForRows, notIdempotent];
 
 function oneLockForAll({ method, filled }: Facts): string | undefined {
   const { templates } = method;
@@ -109,7 +115,7 @@ function oneLockForAll({ method, filled }: Facts): string | undefined {
     templates.length > 0 &&
     templates.every(({ placeholders }) => placeholders.length === 0);
   if (!isSame || own <= 0 || isCronJob(method)) return undefined;
-  // That mistake has its own warning, with better advice.
+  // A missed placeholder has its own warning, with better advice.
   if (templates.some((template) => missedPlaceholder(template, method))) return undefined;
   return (
     `all calls wait for each other, because the key "${templates[0]?.text}" is the same for all of them. Put into the key what the call is ` +
@@ -117,8 +123,8 @@ function oneLockForAll({ method, filled }: Facts): string | undefined {
   );
 }
 
-/** `fetch()` waits for minutes if the other side is silent. */
-function noEnd({ nodes }: Facts): string | undefined {
+/** Without a signal, `fetch()` waits for minutes on an unresponsive server. */
+function fetchWithoutTimeout({ nodes }: Facts): string | undefined {
   const endless = nodes.some((node) => {
     if (node.type !== 'CallExpression' || pathOf(node.callee)?.join('.') !== 'fetch') return false;
     const [, init] = node.arguments;
@@ -137,7 +143,10 @@ function isSignalOrSpread(property: AnyNode): boolean {
 
 const FENCED_CALLS = new Set(['fencingHeaders', 'fencedTransaction', 'tokenFor', 'tokenOf']);
 
-/** It writes with a repository, and no guard or token is in sight. An idempotency key is no fence. */
+/**
+ * Detects a method that writes through a repository without any guard or fencing token. An idempotency key is not a
+ * fence.
+ */
 function noFence({ guards, unguarded, filled, nodes, method }: Facts): string | undefined {
   if (unguarded.length > 0) return undefined; // the entity is right, and the missing guard has a warning of its own
   const calls = nodes.flatMap((node) => {

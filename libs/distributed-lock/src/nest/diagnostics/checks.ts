@@ -1,3 +1,6 @@
+// Validates decorated methods at boot, and prepares their handlers for Nest. `DecoratedProviders` calls it for each
+// prototype and class.
+
 import { Logger } from '@nestjs/common';
 
 import { LockConfigInvalidError, type LockService } from '../../core/index.js';
@@ -48,7 +51,7 @@ function lastByName<M extends DecoratedMethod>(methods: readonly M[]): Iterable<
 }
 
 function checkMethod(method: DecoratedMethod, locks: LockService): void {
-  naming(method, () => {
+  withMethodInError(method, () => {
     if (isLocked(method)) locks.checkOptions(method.options);
     if (isAccepting(method)) checkAccepting(method, locks);
     if (isIdempotent(method)) checkIdempotent(method, locks);
@@ -58,13 +61,13 @@ function checkMethod(method: DecoratedMethod, locks: LockService): void {
 /** Must wait until all providers exist, because one of them may supply the transactions. */
 export function checkTransactional(owner: object, locks: LockService): void {
   for (const method of decoratedMethodsOf(owner).filter(isIdempotent))
-    naming(method, () => {
+    withMethodInError(method, () => {
       idempotencyOf(locks)?.service.checkOptions({ ...method.options, fingerprint: undefined });
       if (!locks.fences.ambient.sharesRecordTransactions) requireManager(method);
     });
 }
 
-function naming(method: DecoratedMethod, check: () => void): void {
+function withMethodInError(method: DecoratedMethod, check: () => void): void {
   try {
     check();
   } catch (cause) {
@@ -74,7 +77,8 @@ function naming(method: DecoratedMethod, check: () => void): void {
 }
 
 /**
- * Two methods may share a key. With different numbers of permits, one of them would be refused whenever the other one runs.
+ * Two methods may share a key. With different numbers of permits, one of them would be rejected whenever the other one
+ * runs.
  *
  * @throws {LockConfigInvalidError} there are two such methods
  */
@@ -98,7 +102,7 @@ export function requireSamePermits(methods: readonly LockedMethod[]): void {
 function checkAccepting(method: AcceptingMethod, locks: LockService): void {
   if (typeof method.store === 'string') locks.checkOptions({ store: method.store });
   if (method.from || isHttpHandler(method)) return;
-  refuse(
+  reject(
     'it is no HTTP handler, so the token cannot come in a header. Specify where it is: { from: (data) => data.fencingToken }.',
   );
 }
@@ -112,22 +116,24 @@ function checkIdempotent(method: IdempotentMethod, locks: LockService): void {
   app.service.checkOptions({ ...method.options, fingerprint: undefined, transactional });
   if (transactional) requireManager(method);
   if (takesManager(method) && !method.options.transactional) {
-    refuse(
+    reject(
       'it has a @CurrentManager() parameter and no transaction to fill it from. Write { transactional: true }.',
     );
   }
   if (isHttpHandler(method)) return checkHttpHandler(method, app);
   if (!method.keyOf && isGraphQlMethod(method) && !isMutation(method) && !isQuery(method)) {
-    refuse(
+    reject(
       "only a mutation or a query takes its key from a header. Write a key: @Idempotent('payment:<input.id>').",
     );
   }
 }
 
-/** A transactional method needs the manager of its transaction, because only what it writes through that is a part of it. */
+/**
+ * A transactional method needs a manager parameter, because only writes through that manager belong to the transaction.
+ */
 function requireManager(method: IdempotentMethod): void {
   if (method.options.transactional && !takesManager(method)) {
-    refuse(
+    reject(
       'it is transactional and takes no manager, so its writes would not be in the transaction. Add a parameter, ' +
         '`@CurrentManager() manager?: EntityManager`, and write through it: manager.withRepository(this.payments).insert(…).',
     );
@@ -138,24 +144,25 @@ function takesManager({ owner, name }: IdempotentMethod): boolean {
   return positionsOf(owner, name, '@CurrentManager').length > 0;
 }
 
-/** Checks the handler, and then has Nest pass the request to it. */
+/** Checks the handler, and then makes Nest pass the request and the response to it. */
 function checkHttpHandler(method: IdempotentMethod, app: AppIdempotency): void {
-  if (sendsEvents(method)) refuse('a stream of events cannot be stored and replayed. Remove @Idempotent.');
+  if (sendsEvents(method)) reject('a stream of events cannot be stored and replayed. Remove @Idempotent.');
   if (sendsOwnResponse(method)) {
-    refuse(
+    reject(
       'a handler with @Res() or @Next() sends its response itself, so there is none to store. Return it, and write ' +
         '@Res({ passthrough: true }) for headers and status.',
     );
   }
-  // Guards of the whole application do not count, since a throttler is one, too. There a request of an unknown sender is refused later.
-  const saysWho = method.keyOf || method.options.caller !== undefined || app.caller;
-  if (isGuarded(method) && !saysWho) {
-    refuse(`it has guards, and nothing identifies the caller. Write ${CALLER_ADVICE}`);
+  // Global guards do not count, because a throttler is a guard too. Behind those, a request with an unknown sender is
+  // rejected at run time.
+  const identifiesCaller = method.keyOf || method.options.caller !== undefined || app.caller;
+  if (isGuarded(method) && !identifiesCaller) {
+    reject(`it has guards, and nothing identifies the caller. Write ${CALLER_ADVICE}`);
   }
   addExchangeParameters(method);
 }
 
-function refuse(why: string): never {
+function reject(why: string): never {
   throw new LockConfigInvalidError(why);
 }
 
@@ -174,7 +181,10 @@ function checkFilledParameters(owner: object, methods: readonly DecoratedMethod[
   }
 }
 
-/** How a wrapper, such as a tracing decorator, calls the method that it found. A proxy shows no source. */
+/**
+ * Matches the source of a wrapper, such as a tracing decorator, that calls the original method. A proxy shows no
+ * source.
+ */
 const FORWARDS = /\.(?:apply|call|bind)\(|\[native code\]/;
 
 /** Warns if another decorator has replaced the method with a function that does not seem to call it. */

@@ -1,9 +1,11 @@
+// Finds the TypeORM DataSources among an application's providers. providers.ts needs them so that stored results may
+// contain their entities, and transaction-libraries.ts to find open transactions.
+
 import type { ModulesContainer } from '@nestjs/core';
 
 import type { EntitySource, NamedSource } from '../../idempotency/index.js';
 import { providersOf } from '../framework/nest-internals.js';
 
-/* Finds the TypeORM DataSources among an application's providers, so that results may contain their entities. For providers.ts. */
 
 /** TypeORM marks its objects, so that they are recognised across copies of the package. */
 const DATA_SOURCE = Symbol.for('DataSource');
@@ -17,6 +19,6 @@ export function dataSourcesOf(modules: ModulesContainer): NamedSource[] {
 }
 
 function isDataSource(instance: unknown): instance is EntitySource {
-  // The descriptor, because a proxy provider may throw when a property is read outside its request.
+  // Reads the descriptor, because a proxy provider may throw when a property is read outside its request.
   return Object.getOwnPropertyDescriptor(Object(instance), '@instanceof')?.value === DATA_SOURCE;
 }

@@ -1,4 +1,5 @@
-/* Finds settings that are valid but probably not what was meant. The boot logs them as warnings, in production too. */
+// Warns of settings that are valid but probably not what was meant. module.ts and checks.ts call it at boot, in
+// production too.
 
 import { Logger } from '@nestjs/common';
 
@@ -35,7 +36,7 @@ function warn(place: string, mistake: string | undefined): void {
   if (mistake) logger.warn(`${place}: ${mistake}`);
 }
 
-/** The options may not be validated yet. */
+/** `value` is unknown, because the options may not be validated yet. */
 function secondsAsMs(option: string, value: unknown): string | undefined {
   if (typeof value !== 'number' || !(value > 0 && value < SHORTEST_LIKELY_TTL_MS)) return undefined;
   return (
@@ -50,12 +51,15 @@ function templatesOf(method: DecoratedMethod): readonly KeyTemplate[] {
   return template ? [template] : [];
 }
 
-/** `/:id` as in a route, `::id`, `$id`, `[id]` and `(id)`. */
+/** Matches the placeholder syntax of other tools: `/:id` as in a route, `::id`, `$id`, `[id]` and `(id)`. */
 const FOREIGN_PLACEHOLDER = /(?:(?<=^|[/:]):|\$)([A-Za-z_][\w.]*)|[[(]([A-Za-z_][\w.]*)[\])]/g;
-/** `payment:id`, without any marker. */
+/** Matches an id without any placeholder syntax, as in `payment:id`. */
 const BARE_ID = /(?<=[:/])(?:[\w.]*\.)?(?:id|\w+(?:Id|ID|_id))$/;
 
-/** A route parameter is reported whatever its name. The other forms are also usual in fixed keys, so they must name a parameter. */
+/**
+ * Describes fixed text in a key that looks like a placeholder. A route parameter is reported whatever its name. The
+ * other forms are also common in fixed keys, so they are reported only if they name a parameter.
+ */
 export function missedPlaceholder(
   { text, placeholders }: KeyTemplate,
   method: DecoratedMethod,

@@ -1,10 +1,12 @@
+// Looks up decorated methods and reads their syntax trees, for the other checks in this folder and for
+// boot/schedules.ts.
+
 import type { AnyNode, ArrowFunctionExpression, CallExpression, Expression, Super } from 'acorn';
 
 import { isLocked } from '../locked/locked-call.js';
 import { chainOf, type DecoratedMethod, type MethodSource } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 
-/* What audit.ts, nested-calls.ts and queued-functions.ts need to find decorated methods and to read their syntax trees. */
 
 /** The methods of a TypeORM repository that write. */
 export const REPOSITORY_WRITES = new Set([
@@ -29,9 +31,9 @@ export function methodsInUse(start: object): (readonly DecoratedMethod[])[] {
 }
 
 /**
- * The method that `start[name]()` runs: once for each of our decorators, from the bottom up.
+ * The method that `start[name]()` runs, with one entry for each of our decorators, from the bottom up.
  *
- * Empty if another decorator has put a function of its own there. That may do anything.
+ * Empty if another decorator has replaced the method, because the behaviour of its replacement is unknown.
  */
 export function methodInUse(start: unknown, name: string | symbol): readonly DecoratedMethod[] {
   const owner = chainOf(start).find((link) => Object.hasOwn(link, name));
@@ -45,18 +47,18 @@ export function leaseName(method: DecoratedMethod, { parameters }: MethodSource)
   return parameters[index]?.name ?? 'lease';
 }
 
-/** Reads a property, but calls no getter, since that may need a request. */
+/** Reads a property without calling a getter, because a getter may need a request. */
 export function fieldOf(holder: unknown, name: string | symbol): unknown {
   const owner = chainOf(holder).find((link) => Object.hasOwn(link, name));
   return owner && Object.getOwnPropertyDescriptor(owner, name)?.value;
 }
 
-/** Some proxies throw outside of a request. */
-export function unlessItThrows<T>(look: () => T): T | undefined {
+/** Returns undefined if `read` throws, as some proxies do outside a request. */
+export function unlessItThrows<T>(read: () => T): T | undefined {
   try {
-    return look();
+    return read();
   } catch {
-    return undefined; // What cannot be read counts as right.
+    return undefined; // Code that cannot be inspected is assumed to be correct.
   }
 }
 
@@ -66,7 +68,7 @@ export interface MemberCall {
   readonly args: CallExpression['arguments'];
 }
 
-/** `object.name(…args)` */
+/** Parses a call of the form `object.name(…args)`. Undefined for any other node. */
 export function memberCall(node: AnyNode): MemberCall | undefined {
   if (node.type !== 'CallExpression' || node.callee.type !== 'MemberExpression') return undefined;
   const { object, property, computed } = node.callee;
@@ -104,7 +106,7 @@ export function textOf(node: AnyNode | undefined): string {
   return path.replace(/^\w+_\d+\./, ''); // Compilers put billing_1. before an import.
 }
 
-/** Other functions have a `this` of their own. */
+/** Only arrow functions share the `this` of the method. */
 export function isArrow(node: AnyNode): node is ArrowFunctionExpression {
   return node.type === 'ArrowFunctionExpression';
 }
@@ -112,7 +114,7 @@ export function isArrow(node: AnyNode): node is ArrowFunctionExpression {
 /**
  * The nodes directly below this one.
  *
- * It is called for every node of every decorated method. With lists in between it was six times as slow.
+ * It is called for every node of every decorated method. A version with intermediate arrays was six times as slow.
  */
 export function partsOf(node: AnyNode): AnyNode[] {
   const parts: AnyNode[] = [];
@@ -128,14 +130,14 @@ function isNode(value: unknown): value is AnyNode {
   return typeof value === 'object' && value !== null && 'type' in value;
 }
 
-/** All nodes below this one, and itself. */
+/** The node and all its descendants. */
 export function nodesIn(node: AnyNode): readonly AnyNode[] {
   const nodes = [node];
   for (const one of nodes) nodes.push(...partsOf(one));
   return nodes;
 }
 
-/** The values of variables, by name. Only of those that are declared once and never changed. */
+/** The initial values, by name, of the variables that are declared once and never changed. */
 export type Variables = ReadonlyMap<string, AnyNode>;
 
 export function variablesOf(body: AnyNode): Variables {

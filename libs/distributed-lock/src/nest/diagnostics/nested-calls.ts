@@ -1,3 +1,6 @@
+// Detects a self-deadlock in the source of a class: a locked method that awaits another with the same key.
+// `DecoratedProviders` calls it at boot.
+
 import type { AnyNode, CallExpression } from 'acorn';
 
 import { LockConfigInvalidError, renderKey } from '../../core/index.js';
@@ -20,7 +23,7 @@ import {
 } from './method-syntax.js';
 
 /**
- * Refuses a method that would wait for itself:
+ * Rejects a method that would wait for itself:
  *
  * ```ts
  * @Locked('invoice:<id>')
@@ -29,10 +32,10 @@ import {
  * }
  * ```
  *
- * It refuses only what is certain. Anything else shows at run time, when the inner call waits for the lock.
+ * It rejects only certain cases. Any other shows at run time, when the inner call waits for the lock.
  *
- * @param target the prototype of a class that has objects, or the class itself for its static methods; not what these inherit from, because
- * a subclass may have replaced a method that its parent calls
+ * @param target the prototype of an instantiated class, or the class itself for its static methods. Do not pass a base
+ * class, because a subclass may have overridden a method that the base class calls
  * @throws {LockConfigInvalidError} says what to write instead
  */
 export function rejectNestedCalls(target: object): void {
@@ -44,7 +47,7 @@ export function rejectNestedCalls(target: object): void {
       const callee = innermostLock(methodInUse(start, call.name));
       if (callee && !passesLease(call, callee) && isSameKey(call, callee) && isAwaited(call))
         throw waitsForItself(call, callee);
-      // The parent's method runs on the same object, so this loop comes to it as well.
+      // The parent's method runs on the same object, so this loop must visit it too.
       if (call.on === 'super') methods.add(callee);
     }
   }
@@ -83,7 +86,7 @@ function isAwaited({ caller, source, node }: OwnCall): boolean {
   return callsDuring(source.body, variablesOf(source.body)).includes(node);
 }
 
-/** `lease.release()`: after it, the lock is free for others. */
+/** Whether the node is `lease.release()`, after which the lock is free. */
 function isRelease(node: AnyNode, caller: LockedMethod, { parameters }: MethodSource): boolean {
   const call = memberCall(node);
   if (call?.name !== 'release') return false;
@@ -93,7 +96,7 @@ function isRelease(node: AnyNode, caller: LockedMethod, { parameters }: MethodSo
   );
 }
 
-/** These call the functions that they get, and are not done before. */
+/** These methods call their callback before their result is available. */
 const RUNS_WITHIN = new Set(['map', 'flatMap', 'filter', 'reduce', 'then', 'catch', 'finally']);
 const WAITS_FOR_ALL = new Set(['Promise.all', 'Promise.allSettled']);
 /** The value of such a node is that of one of its parts. */
@@ -120,7 +123,7 @@ function callsDuring(node: AnyNode, variables: Variables): readonly CallExpressi
   const calls = partsOf(node).flatMap((part) => callsDuring(part, variables));
   if (node.type === 'ForOfStatement' && node.await) calls.push(...callsBehind(node.right, variables));
   const call = memberCall(node);
-  // Nobody can wait for what forEach() returns, so an "await" inside is meant for the method.
+  // The result of forEach() cannot be awaited, so an `await` in its callback was meant to block the method.
   if (call?.name === 'forEach') calls.push(...call.args.flatMap((one) => callsInside(one, variables)));
   return calls;
 }
@@ -151,7 +154,7 @@ function callsInside(argument: AnyNode, variables: Variables): readonly CallExpr
   return body.type === 'BlockStatement' ? callsDuring(body, variables) : callsBehind(body, variables);
 }
 
-/** Any argument may be a lease, apart from the words `undefined` and `null`. */
+/** Whether the call may pass a lease. Any argument except a literal `undefined` or `null` may be one. */
 function passesLease({ node }: OwnCall, callee: LockedMethod): boolean {
   const args = node.arguments;
   if (callee.leaseOf || args.some(({ type }) => type === 'SpreadElement')) return true;
@@ -168,7 +171,10 @@ function isSameKey(call: OwnCall, callee: LockedMethod): boolean {
   );
 }
 
-/** The keys, with `<0.id>` for a value that only a call knows. Without those of which a part cannot be read from the source. */
+/**
+ * The keys of a method, with `<0.id>` for a value that is known only at run time. Omits keys that cannot be read in
+ * full from the source.
+ */
 function visibleKeys(
   method: LockedMethod,
   valueOf: (index: number, path: readonly string[]) => unknown,

@@ -1,3 +1,6 @@
+// Detects a method that passes a function to an in-process queue, where it may lose the lock context of its call.
+// `DecoratedProviders` logs the warnings at boot.
+
 import type { AnyNode } from 'acorn';
 
 import { isLocked } from '../locked/locked-call.js';
@@ -27,10 +30,10 @@ import {
  * Warns of functions that need the lock of their call, and that a method gives to a queue:
  * `this.queue.add(() => this.invoices.save(invoice))`. The queue may start them in the context of another call.
  *
- * @param instance the object that Nest made, or a class for its static methods. If it is made for each request, it has no properties at
- * boot. Then the declared types of its properties are used
+ * @param instance the object that Nest created, or a class for its static methods. A request-scoped object has no
+ * properties at boot, so the declared types of its properties are used
  */
-export function queuedFunctions(instance: object, kept: KeptContexts): readonly string[] {
+export function queuedFunctions(instance: object, contexts: KeptContexts): readonly string[] {
   const warnings = methodsInUse(instance).flatMap((decorated) => {
     const method = decorated.find(isLocked) ?? decorated.find(({ decorator }) => decorator === '@Idempotent');
     const source = method && readMethodSource(method);
@@ -39,27 +42,27 @@ export function queuedFunctions(instance: object, kept: KeptContexts): readonly 
       const call = memberCall(node);
       if (!call || !TAKES_FUNCTIONS.has(call.name)) return [];
       const [use] = call.args.filter(isArrow).flatMap(({ body }) => usesOfContext(body, instance));
-      if (!use || isHarmless(call.object, source, instance, kept)) return [];
+      if (!use || isHarmless(call.object, source, instance, contexts)) return [];
       return [queueWarning(method, source, call, use)];
     });
   });
   return [...new Set(warnings)];
 }
 
-/** What has to be known of `keepContext()`. */
+/** Reports how the application has used `keepContext()`. */
 export interface KeptContexts {
   isContextKept(queue: unknown): boolean;
   /** Whether the application has used it at all. */
   contextWasKept(): boolean;
 }
 
-/** What queues call their methods. */
+/** The usual names of the methods that add a function to a queue. */
 const TAKES_FUNCTIONS = new Set(['add', 'push', 'schedule', 'unshift', 'enqueue']);
-/** A function that these get runs in a context of its own: that of a lease, a lock or an idempotent call. */
+/** These run their callback in its own context: that of a lease, a lock or an idempotent call. */
 const BRINGS_CONTEXT = new Set(['run', 'withLock', 'runOnce']);
 const READS_CONTEXT = new Set(['fencingHeaders', 'currentLease']);
 const LOCK_CONTEXT_READS = new Set(['token', 'tokenFor', 'signal', 'lease']);
-/** What in this code needs the lock of its call, in words: `reads this.lock.token`. */
+/** Describes each use of the lock context in this code, such as `reads this.lock.token`. */
 function usesOfContext(node: AnyNode, instance: object): readonly string[] {
   const call = memberCall(node);
   const uses = partsOf(node)
@@ -81,16 +84,16 @@ function usesOfContext(node: AnyNode, instance: object): readonly string[] {
   return uses;
 }
 
-function isHarmless(queue: AnyNode, { body }: MethodSource, instance: object, kept: KeptContexts): boolean {
+function isHarmless(queue: AnyNode, { body }: MethodSource, instance: object, contexts: KeptContexts): boolean {
   const path = pathOf(queue) ?? [];
   const [root = '', ...more] = path;
-  // `this.add()` is a method of the object, and no queue.
+  // `this.add()` is a method of the object, not of a queue.
   if (more.length === 0 && (root === 'this' || root === 'super')) return true;
-  // The method has made this array or queue itself, so it contains functions of this call alone.
+  // The method has created this array or queue itself, so it contains only functions of this call.
   const made = more.length === 0 && variablesOf(body).get(root)?.type;
   if (made === 'ArrayExpression' || made === 'NewExpression') return true;
   const value = valueAt(instance, path);
-  return value === undefined ? kept.contextWasKept() : kept.isContextKept(value);
+  return value === undefined ? contexts.contextWasKept() : contexts.isContextKept(value);
 }
 
 function queueWarning(method: DecoratedMethod, source: MethodSource, queue: MemberCall, use: string): string {

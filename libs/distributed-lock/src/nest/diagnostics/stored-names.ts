@@ -1,3 +1,6 @@
+// Gives each provider a distinct name for its records and ticks where `Class.method` is not unique.
+// `DecoratedProviders` calls it at boot. See docs/adr/0027-stored-identities.md.
+
 import { Logger } from '@nestjs/common';
 
 import { LockConfigInvalidError } from '../../core/index.js';
@@ -9,7 +12,6 @@ import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { unlessItThrows } from './method-syntax.js';
 
-/* `Class.method` is part of records and ticks, but is not unique. See docs/adr/0027-stored-identities.md. */
 
 const logger = new Logger('DistributedLock');
 
@@ -19,11 +21,11 @@ interface Use {
   /** The instance, the prototype if the provider is request-scoped or transient, or the class for a static method. */
   readonly target: object;
   readonly type: object;
-  /** Nest constructs it. A factory or a value may be configured differently for each token. */
+  /** Whether Nest constructs it. A factory or a value may be configured differently for each token. */
   readonly isClass: boolean;
   /** Nest's name of the provider. With `useClass`, it is that of the class. */
   readonly token: string;
-  /** The name of what `provide` says. */
+  /** The name of the token in `provide`. */
   readonly provide: string;
   readonly module: string;
 }
@@ -108,7 +110,10 @@ function separate(group: readonly Use[]): void {
   }
 }
 
-/** Released versions have stored the short form. So `provide` is added only where that does not separate different classes. */
+/**
+ * Released versions have stored the short qualifier. So `provide` is appended only where the short one does not
+ * separate different classes.
+ */
 function qualifiersOf(group: readonly Use[]): string[] {
   const short = group.map((use) => qualifierOf(use, group));
   return group.map((use, index) => {
@@ -130,7 +135,10 @@ function qualifierOf(use: Use, group: readonly Use[]): string {
   return group.some((one) => one.token === token && !same.includes(one)) ? `${module}/${token}` : token;
 }
 
-/** Their position in the module would tell them apart, but a deploy may change it. Each class would then replay the other's results. */
+/**
+ * Rejects different classes that share a qualifier. Their position in the module would distinguish them, but a deploy
+ * may change it, and each class would then replay the other's results.
+ */
 function requireOneClass(uses: readonly Use[]): void {
   const unnamed = uses.filter(({ method }) => hasRecordsUnderLabel(method));
   if (new Set(unnamed.map(({ type }) => type)).size < 2) return;

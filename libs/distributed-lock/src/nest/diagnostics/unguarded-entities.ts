@@ -1,7 +1,7 @@
-/*
- * Finds `@FencedBy` entities whose DataSource has no guard, for the audit and for the log of a running application. It must work when
- * `DistributedLockTypeOrmModule` was forgotten, and this folder imports no TypeORM, so it reads the marks that the TypeORM entry point leaves.
- */
+// Finds `@FencedBy` entities whose DataSource has no guard, for the audit and for the log of a running application. It
+// must work without `DistributedLockTypeOrmModule` and imports no TypeORM, so it reads the marks that the TypeORM entry
+// point leaves.
+
 import { Inject, Injectable, Logger, type OnApplicationShutdown, type OnModuleInit } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
@@ -12,7 +12,7 @@ import { providersOf } from '../framework/nest-internals.js';
 const FENCED_BY = Symbol.for('nestjs-distributed-lock/fenced-by');
 const HAS_GUARD = Symbol.for('nestjs-distributed-lock/has-guard');
 
-/** An application that calls `guardDataSource()` itself has this long after its boot. */
+/** How long after the boot an application may still call `guardDataSource()` itself. */
 const GRACE_MS = 60_000;
 
 const logger = new Logger('DistributedLock');
@@ -35,7 +35,7 @@ interface DataSourceLike {
 
 /**
  * Logs an error for each DataSource whose fencing is off. At boot that is not certain, because `guardDataSource()` may still be called.
- * It is when a lock of a fenced entity is acquired, or when the grace period ends.
+ * So the error is logged when a lock of a fenced entity is acquired, or when the grace period ends.
  */
 @Injectable()
 export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {

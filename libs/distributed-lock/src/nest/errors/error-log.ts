@@ -1,3 +1,6 @@
+// Decides which lock errors are logged, and throttles repeated ones. The exception filters and the GraphQL field
+// resolvers call it.
+
 import type { ArgumentsHost } from '@nestjs/common';
 
 import { WarnOnce, type LockError } from '../../core/index.js';
@@ -8,9 +11,10 @@ import { expectsReply, rmqContextOf } from './rabbitmq.js';
 const logger = new EscapingLogger('DistributedLock');
 
 /**
- * Logs an error that may not be the caller's fault, and who holds a lock that seems to be stuck. Returns whether it did.
+ * Logs an error that may not be the caller's fault, or the holder of a lock that seems to be stuck. Returns whether it
+ * logged.
  *
- * An invalid key is a 400, but a typo in its template has the same effect as a bad request.
+ * An invalid key is logged although it is a 400, because its cause may be a typo in the key template.
  */
 export function logFault(error: LockError): boolean {
   const { code, message, key = '', help } = error as LockError & { readonly help?: string | null };
@@ -24,7 +28,7 @@ export function logFault(error: LockError): boolean {
 
 const LOG_EVERY_MS = 60_000;
 
-/** Thousands of requests may have the same problem, and the log names it once a minute. */
+/** Lets each subject be logged once a minute, because thousands of requests may have the same problem. */
 class LogThrottle {
   #logged: WarnOnce | undefined;
   #sinceMs = -Infinity;
@@ -41,10 +45,10 @@ class LogThrottle {
   }
 }
 const stuckLocks = new LogThrottle(Infinity);
-/** Clients can vary these messages. */
+/** Clients can vary these messages, so their number is limited. */
 const invalidKeys = new LogThrottle(20);
 
-/** Everything is logged here, because an event has no caller who could be told. */
+/** Logs every lock error of a message handler, because an event has no caller that would receive the error. */
 export function logMessageError(error: LockError, host: ArgumentsHost): void {
   const rmq = rmqContextOf(host);
   if (rmq && !expectsReply(rmq) && retryDelayMs(error) !== null) logger.error(`${error.message} ${LOST}`);

@@ -1,3 +1,6 @@
+// Converts the library's errors into what a client receives: a status, a description without internal names, and a
+// retry delay. The exception filters and the transports call it, and applications may too.
+
 import { STATUS_CODES } from 'node:http';
 
 import { HttpException } from '@nestjs/common';
@@ -16,16 +19,16 @@ export interface LockProblem {
   /** The name of the status, e.g. `Locked`. */
   readonly title: string;
   readonly status: number;
-  /** A sentence for people. It names no key and no store. */
+  /** A human-readable description. It names no key and no store. */
   readonly detail: string;
   readonly code: LockErrorCode;
   readonly outcome: Outcome;
 }
 
-/** What the caller of a message handler gets, or the client of a socket. `didNotRun()` understands it. */
+/** The error that the caller of a message handler or the client of a socket receives. `didNotRun()` accepts it. */
 export interface LockMessageProblem {
   readonly status: 'error';
-  /** A sentence for people. It names no key and no store. */
+  /** A human-readable description. It names no key and no store. */
   readonly message: string;
   readonly code: LockErrorCode;
   readonly outcome: Outcome;
@@ -95,7 +98,7 @@ const MISTAKES: ReadonlySet<LockErrorCode> = new Set([
   'LOCK_CONFIG_INVALID',
 ]);
 
-/** What to tell the caller, where the status alone does not say it. */
+/** Descriptions for the errors that the status alone does not explain. */
 const DETAILS: { readonly [C in LockErrorCode]?: { readonly [O in Outcome]?: string } } = {
   FENCED_OUT: {
     'not-started': 'A newer owner has taken over. Nothing was done. Do not send this again.',
@@ -145,15 +148,15 @@ function detailOfStatus(status: number, outcome: Outcome): string {
   return 'This request was not carried out.';
 }
 
-/** In whole seconds, and at least one. */
+/** The `Retry-After` header, in whole seconds and at least 1. Empty if a retry is not safe. */
 function retryAfter(error: LockError): Record<string, string> {
   const inMs = retryDelayMs(error);
   if (inMs === null) return {};
   return { 'Retry-After': String(Math.max(1, Math.ceil(inMs / 1_000))) };
 }
 
-/** If nobody knows when the lock or the store will be free again. */
-const COME_BACK_MS = 2_000;
+/** The retry delay when it is unknown how long the lock stays busy or the store unavailable. */
+const DEFAULT_RETRY_DELAY_MS = 2_000;
 
 /**
  * The delay before a safe retry, in milliseconds. Null if a retry would fail again or could do harm, and for
@@ -170,10 +173,10 @@ export function retryDelayMs(error: unknown): number | null {
   switch (code) {
     case 'LOCK_TIMEOUT':
     case 'IDEMPOTENCY_IN_PROGRESS':
-      return retryAfterMs ?? COME_BACK_MS;
+      return retryAfterMs ?? DEFAULT_RETRY_DELAY_MS;
     case 'STORE_UNAVAILABLE':
     case 'SHUTTING_DOWN':
-      return COME_BACK_MS;
+      return DEFAULT_RETRY_DELAY_MS;
     default:
       return null;
   }

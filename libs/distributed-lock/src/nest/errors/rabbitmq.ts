@@ -1,3 +1,6 @@
+// Defines `RmqAckInterceptor`, which applications put on RabbitMQ handlers to acknowledge, requeue or dead-letter each
+// message by its outcome. error-log.ts uses it to recognize RabbitMQ messages.
+
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
 import {
@@ -43,14 +46,17 @@ export class RmqAckInterceptor implements NestInterceptor {
   intercept(host: ExecutionContext, next: CallHandler<unknown>): Observable<unknown> {
     const context = rmqContextOf(host);
     if (!context) return next.handle();
-    if (expectsReply(context)) return next.handle().pipe(finalize(() => answer(context, 'done')));
+    if (expectsReply(context)) return next.handle().pipe(finalize(() => settle(context, 'done')));
     const handled = Delivery.of(context).handle(next);
-    handled.catch(() => undefined); // Nest does not listen any more if another handler of the same event has failed.
+    handled.catch(() => undefined); // Nest has unsubscribed if another handler of the same event has failed.
     return from(handled);
   }
 }
 
-/** One event. Nest gives it to every handler of its pattern, but RabbitMQ takes only one answer. So the handler that ends last gives it. */
+/**
+ * The delivery of one event. Nest passes it to every handler of its pattern, but RabbitMQ accepts only one ack or nack,
+ * so the last handler to end sends it.
+ */
 class Delivery {
   static readonly #known = new WeakMap<object, Delivery>();
 
@@ -63,8 +69,8 @@ class Delivery {
 
   #running = 0;
   #hasFailed = false;
-  #backInMs: number | null = null;
-  #isAnswered = false;
+  #requeueInMs: number | null = null;
+  #isSettled = false;
 
   private constructor(private readonly context: RmqContext) {}
 
@@ -74,42 +80,48 @@ class Delivery {
       return await lastValueFrom(next.handle(), { defaultValue: undefined });
     } catch (error) {
       const known = isLockError(error) ? error : undefined;
-      const backInMs = known ? requeueDelayMs(known) : null;
-      if (backInMs !== null && !this.#isAnswered) {
-        this.#backInMs = backInMs;
-        return undefined; // The message will come again, so this is no error.
+      const requeueInMs = known ? requeueDelayMs(known) : null;
+      if (requeueInMs !== null && !this.#isSettled) {
+        this.#requeueInMs = requeueInMs;
+        return undefined; // The message will be redelivered, so this is not an error.
       }
       this.#hasFailed ||= known?.outcome !== 'committed';
       throw error;
     } finally {
       this.#running -= 1;
       await nextTurn(); // Another handler may be about to begin.
-      if (this.#running === 0 && !this.#isAnswered) await this.#answer();
+      if (this.#running === 0 && !this.#isSettled) await this.#settle();
     }
   }
 
-  /** Waits before the message goes back, because the queue delivers it again at once. */
-  async #answer(): Promise<void> {
-    this.#isAnswered = true;
-    if (this.#backInMs === null) return answer(this.context, this.#hasFailed ? 'failed' : 'done');
-    const pauseMs = Math.min(Math.max(this.#backInMs, SHORTEST_PAUSE_MS), LONGEST_PAUSE_MS);
+  /** Sends the ack or nack. It waits before a requeue, because RabbitMQ redelivers the message at once. */
+  async #settle(): Promise<void> {
+    this.#isSettled = true;
+    if (this.#requeueInMs === null) return settle(this.context, this.#hasFailed ? 'failed' : 'done');
+    const pauseMs = Math.min(Math.max(this.#requeueInMs, SHORTEST_PAUSE_MS), LONGEST_PAUSE_MS);
     await sleep(pauseMs, undefined, { ref: false });
-    answer(this.context, 'not begun');
+    settle(this.context, 'not begun');
   }
 }
 
-/** Dropping the message would lose work that its idempotency record protects. */
+/**
+ * Also requeues an error that an idempotency record covers: the redelivery is safe, and dropping the message would lose
+ * work.
+ */
 function requeueDelayMs(error: LockError): number | null {
   return retryDelayMs(isCoveredByRecord(error) ? { ...error, outcome: 'not-started' } : error);
 }
 
 const SHORTEST_PAUSE_MS = 100;
-/** A message that waits counts as one that this consumer is working on. And RabbitMQ waits for no more than half an hour. */
+/**
+ * During the pause the message stays unacknowledged on this consumer, which RabbitMQ allows for no more than half an
+ * hour.
+ */
 const LONGEST_PAUSE_MS = 60_000;
 
-function answer(context: RmqContext, ending: 'done' | 'failed' | 'not begun'): void {
+function settle(context: RmqContext, ending: 'done' | 'failed' | 'not begun'): void {
   const [channel, message] = [context.getChannelRef(), context.getMessage()];
-  explainRefusal(channel);
+  explainDoubleAck(channel);
   try {
     if (ending === 'done') channel.ack(message);
     else channel.nack(message, false, ending === 'not begun');
@@ -123,17 +135,17 @@ function answer(context: RmqContext, ending: 'done' | 'failed' | 'not begun'): v
 
 const explained = new WeakSet<RmqChannel>();
 
-/** If a message is answered twice, RabbitMQ ends the connection, and says only "unknown delivery tag". */
-function explainRefusal(channel: RmqChannel): void {
+/** If a message is acknowledged twice, RabbitMQ ends the connection, and reports only "unknown delivery tag". */
+function explainDoubleAck(channel: RmqChannel): void {
   if (explained.has(channel)) return;
   explained.add(channel);
   channel.once('error', (error) => {
-    if (error.message.includes('unknown delivery tag')) logger.error(`${error.message}. ${ANSWERED_TWICE}`);
+    if (error.message.includes('unknown delivery tag')) logger.error(`${error.message}. ${ACKNOWLEDGED_TWICE}`);
     throw error; // Without this listener it would be thrown, too. Then the client connects again.
   });
 }
 
-const ANSWERED_TWICE =
+const ACKNOWLEDGED_TWICE =
   'A message was acknowledged twice. Set noAck: false in the options of the transport, since Nest acknowledges by default, and leave ack() ' +
   'and nack() to RmqAckInterceptor.';
 
@@ -156,13 +168,13 @@ export function rmqContextOf(host: ArgumentsHost): RmqContext | undefined {
   return context?.getChannelRef && context.getMessage ? (context as RmqContext) : undefined;
 }
 
-/** Whether the sender waits for an answer. Then it decides itself whether to send the message again. */
+/** Whether the sender waits for a reply. Then it decides itself whether to send the message again. */
 export function expectsReply(context: RmqContext): boolean {
   const { content, properties } = context.getMessage();
   return properties.replyTo !== undefined && hasId(content);
 }
 
-/** Nest answers only messages with an id. Other senders may name a queue for answers and expect none. */
+/** Nest replies only to messages with an id. Other senders may name a reply queue and expect no reply. */
 function hasId(content: Buffer): boolean {
   try {
     return (JSON.parse(content.toString()) as { readonly id?: unknown } | null)?.id !== undefined;

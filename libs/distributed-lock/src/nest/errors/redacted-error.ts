@@ -1,3 +1,6 @@
+// Creates the copy of a lock error that is safe to show to a client, and finds the original again. The handler wrappers
+// and the exception filters call it.
+
 import { inspect } from 'node:util';
 
 import type { LockError } from '../../core/index.js';
@@ -22,7 +25,7 @@ export function redacted(error: LockError): LockError {
     [ORIGINAL]: { value: original },
     // Loggers that inspect the error print all of it.
     [inspect.custom]: { value: () => original },
-    predates: { value: (moment: number) => original.predates(moment) },
+    predates: { value: (sequence: number) => original.predates(sequence) },
     statusCode: { get: () => original.statusCode },
     // A caller of the handler that holds a lock may still correct the outcome.
     outcome: {

@@ -1,3 +1,10 @@
+// Registers the module's exception filter, and makes it cooperate with the application's filters. module.ts and
+// injection/testing-modules.ts call it.
+//
+// Nest passes an error to one filter only: the last registered one that catches it. That filter still decides the
+// response. But if it is ours, the application's filter must see server errors. And if it is the application's, it must
+// not send an internal message.
+
 import { Inject, Module, type ArgumentsHost, type ExceptionFilter, type NestModule } from '@nestjs/common';
 import { ApplicationConfig, BaseExceptionFilter, HttpAdapterHost, type ModulesContainer } from '@nestjs/core';
 import type { Observable } from 'rxjs';
@@ -19,12 +26,11 @@ import { transportOf } from '../transports/select-transport.js';
 import { errorForFilter } from './catch-all-filters.js';
 import { LockExceptionFilter } from './lock-exception.filter.js';
 
-/*
- * Nest gives an error to one filter only: the last registered one that catches it. That filter still decides the response. But if it is
- * ours, the application's filter must see server errors. And if it is the application's, it must not send an internal message.
- */
 
-/** The module's global filter. It sends the response, and shows 5xx errors to the filter that it has taken them from. */
+/**
+ * The module's global filter. It sends the response, and also reports 5xx errors to the application's filter that would
+ * have caught them.
+ */
 class ReportingFilter extends LockExceptionFilter {
   /** Not enumerable: it refers back to this filter, and tools serialize the metadata of handlers. */
   readonly #config: ApplicationConfig;
@@ -93,7 +99,10 @@ class RedactingFilter extends LockExceptionFilter {
     ) as Observable<never> | void;
   }
 
-  /** A filter that leaves the response to Nest, as Sentry's does, would send no status, code or `Retry-After` of ours. */
+  /**
+   * A filter that leaves the response to Nest, as Sentry's does, would omit our status, code and `Retry-After`. This
+   * makes it send them.
+   */
   #adapt(filter: BaseExceptionFilter): void {
     if (filter.handleUnknownError !== BaseExceptionFilter.prototype.handleUnknownError) return;
     const handleOthers = filter.handleUnknownError.bind(filter);
@@ -120,8 +129,9 @@ export class FilterOrderModule implements NestModule {
 }
 
 /**
- * Makes the filter of an application, and also puts it where Nest does not use such a filter: on gateways, and on the message handlers of a
- * microservice that was connected without `inheritAppConfig`. Their callers would get "Internal server error".
+ * Creates the module's filter, and also adds it where Nest applies no global filter: to gateways, and to the message
+ * handlers of a microservice that was connected without `inheritAppConfig`. Their callers would otherwise get "Internal
+ * server error".
  */
 export function filterFor(
   adapterHost: HttpAdapterHost,
@@ -144,7 +154,10 @@ function isClass(type: unknown): type is { readonly prototype: object } {
   return typeof type === 'function';
 }
 
-/** On each handler and not on the class. There it would also come before the application's filters for HTTP routes. */
+/**
+ * Adds the filter to each handler. On the class, it would also take precedence over the application's filters for HTTP
+ * routes.
+ */
 function addToMessageHandlers(filter: LockExceptionFilter, prototype: object): void {
   for (const owner of chainOf(prototype)) {
     for (const name of Reflect.ownKeys(owner)) {
@@ -156,7 +169,8 @@ function addToMessageHandlers(filter: LockExceptionFilter, prototype: object): v
 }
 
 /**
- * Puts our filter first in the list. Nest asks the last one first, so the target's own filters and those of its class come before ours.
+ * Puts our filter first in the list. Nest tries the last one first, so the target's own filters and those of its class
+ * take precedence.
  *
  * An application that ran earlier in this process may have left its filter there. That is removed.
  */

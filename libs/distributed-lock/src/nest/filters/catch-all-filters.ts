@@ -1,9 +1,8 @@
-/*
- * Gives 4xx errors to the application's catch-all filters as an `HttpException`. Such a filter usually responds with 500 to anything else.
- * The module installs this at boot.
- *
- * The error is converted after Nest has chosen the filter. So the choice, the interceptors and the idempotency record see the original.
- */
+// Passes 4xx errors to the application's catch-all filters as an `HttpException`, because such a filter usually
+// responds with 500 to anything else. The module installs this at boot.
+//
+// The error is converted after Nest has chosen the filter. So the choice, the interceptors and the idempotency record
+// see the original.
 
 import { HttpException, type ArgumentsHost, type HttpServer } from '@nestjs/common';
 import { BaseExceptionFilter } from '@nestjs/core';
@@ -15,7 +14,7 @@ import { redacted, unredacted } from '../errors/redacted-error.js';
 import { wrapBaseFilter, wrapHttpFilters } from '../framework/nest-patches.js';
 import { transportOf } from '../transports/select-transport.js';
 
-/** It is safe to call twice. */
+/** Patches Nest's exception handling. It is safe to call twice. */
 export function adaptCatchAllFilters(): void {
   wrapHttpFilters((error, host, caughtTypes) => {
     const given = errorForFilter(error, host, caughtTypes);
@@ -57,14 +56,17 @@ export function errorForFilter(
   return withMembersOf(redacted(error), new HttpException(body, problem.status));
 }
 
-/** Of Express or Fastify. */
+/** The part of an Express or Fastify response that is used here. */
 interface HttpResponse {
   readonly headersSent?: boolean;
   readonly sent?: boolean;
   header?(name: string, value: string): unknown;
 }
 
-/** Filters that check for our classes keep working. The members are not enumerable, so the JSON of the exception names no key or host. */
+/**
+ * Copies the error's members to the exception, so that filters that check for our classes keep working. The members are
+ * not enumerable, so the JSON of the exception names no key or host.
+ */
 function withMembersOf(error: LockError, exception: HttpException): HttpException {
   const { name, stack, code, outcome } = error;
   const own = new Set<PropertyKey>(['constructor', 'message', 'name', 'stack', 'code', 'outcome']);

@@ -1,3 +1,6 @@
+// Defines the exception filter that logs a lock error and sends it through the transport of the call.
+// application-filters.ts registers a subclass of it, and applications may use it directly.
+
 import { Catch, Inject, type ArgumentsHost, type ExceptionFilter } from '@nestjs/common';
 import { HttpAdapterHost } from '@nestjs/core';
 import type { Observable } from 'rxjs';

@@ -1,8 +1,10 @@
+// A Nest logger that escapes control characters, so that user input cannot forge log lines. The Nest integration uses
+// it for messages that contain keys or reasons.
+
 import { Logger } from '@nestjs/common';
 
 import { printable } from '../../core/index.js';
 
-/** For messages that contain keys or reasons: user input must not forge log lines. */
 export class EscapingLogger extends Logger {
   override log(message: string, ...rest: unknown[]): void {
     super.log(printable(message), ...rest);

@@ -1,15 +1,14 @@
+// Reads Nest's private metadata and wraps its private methods, for the rest of the Nest integration. Names outside
+// Nest's public API appear only here and in nest-patches.ts, and nest-internals.spec.ts fails if a version of Nest
+// drops one.
+
 import 'reflect-metadata';
 
 import { HttpStatus, RequestMethod, type ExecutionContext } from '@nestjs/common';
 import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
-/*
- * Names that are not a part of Nest's public API. They stand only in this file and in nest-patches.ts.
- *
- * If a version of Nest drops one of them, nest-internals.spec.ts fails.
- */
 
-/* Under these names Nest's decorators note what they know of a class or a method. */
+/* The metadata keys that Nest's decorators set on a class or a method. */
 
 /** `@Get()`, `@Post()` and so on. */
 const HTTP_PATH = 'path';
@@ -75,7 +74,10 @@ interface Place {
   readonly name: string | symbol;
 }
 
-/** Reads the function that is there now: a decorator may have replaced that of the source. */
+/**
+ * Reads the metadata of the function that is on the prototype now, because a decorator may have replaced the declared
+ * one.
+ */
 function metadataAt({ owner, name }: Place, key: string): unknown {
   const method: unknown = Object.getOwnPropertyDescriptor(owner, name)?.value;
   return typeof method === 'function' ? Reflect.getMetadata(key, method) : undefined;
@@ -166,7 +168,7 @@ export function hasScopedProviders(request: object): boolean {
   return Object.getOwnPropertySymbols(request).some(({ description }) => description === REQUEST_CONTEXT_ID);
 }
 
-/** Whether the method or its class has guards. Those of the whole application do not count. */
+/** Whether the method or its class has guards. Global guards do not count. */
 export function isGuarded(place: Place): boolean {
   return metadataAt(place, GUARDS) !== undefined || Reflect.hasMetadata(GUARDS, place.owner.constructor);
 }
@@ -210,16 +212,16 @@ export function activeCronJobs(modules: ModulesContainer): [callback: object, jo
 
 /** What a timer of `@nestjs/schedule` calls. `this` is the `CronJob`, or the timer of an interval. */
 export type ScheduledFunction = (this: unknown, ...args: unknown[]) => Promise<void>;
-/** Two copies of this package change it only once. */
+/** Marks a wrapped method, so that two copies of this package wrap it only once. */
 const CHANGED = Symbol.for('nestjs-distributed-lock/changed');
 type MakeScheduled = (this: object, method: unknown, instance: object) => ScheduledFunction;
 
 /**
- * Has `change` called with each function that a schedule is about to call. What it returns is called instead.
+ * Passes each function that a schedule will call to `change`. The schedule calls the returned function instead.
  *
- * It changes the class, before Nest has made the object. To do it twice does no harm.
+ * It patches the explorer's class, before Nest has created the instance. It is safe to call twice.
  *
- * @returns false if there are schedules, and nothing is known of this version of them
+ * @returns false if the application uses an unknown version of `@nestjs/schedule`
  */
 export function changeScheduled(
   modules: ModulesContainer,
@@ -240,13 +242,13 @@ export function changeScheduled(
   return isKnown;
 }
 
-/** Whether the handler sends the answer itself: it has `@Res()` without `passthrough`, or `@Next()`. */
+/** Whether the handler sends the response itself: it has `@Res()` without `passthrough`, or `@Next()`. */
 export function sendsOwnResponse({ owner, name }: Place): boolean {
   if (Reflect.getMetadata(PASSTHROUGH, owner.constructor, name) === true) return false;
   return parametersOf({ owner, name }).some(({ kind }) => RESPONSE_OR_NEXT.includes(kind));
 }
 
-/** The parameters of a method that Nest fills with something else than the data of the caller. */
+/** The parameters of a method that Nest fills with something other than the caller's data. */
 export interface NestParameters {
   /** Positions of `@Headers()`, `@Req()`, `@Res()`, `@Ctx()`, `@Ip()`, `@Session()` and the like. */
   readonly besideData: readonly number[];
@@ -255,7 +257,7 @@ export interface NestParameters {
   readonly takesFiles: boolean;
 }
 
-/** @param count how many parameters the source of the method has. Those behind them were added by this library */
+/** @param count how many parameters the method declares. Any further ones were added by this library */
 export function nestParametersOf(place: Place, count: number): NestParameters {
   const parameters = parametersOf(place).filter(({ index }) => index < count);
   const custom = parameters.filter(({ kind }) => kind.endsWith(CUSTOM));
@@ -285,7 +287,7 @@ function parametersOf({
 /**
  * Whether the value is a request, a response or a context of Nest.
  *
- * Not every such parameter has a decorator: a message handler gets the context behind its payload.
+ * Not every such parameter has a decorator: a message handler gets the context after its payload.
  */
 export function isContextOfNest(value: unknown): boolean {
   if (typeof value !== 'object' || value === null) return false;
@@ -321,7 +323,7 @@ export function handlersOf(owner: object): object[] {
     .map(({ name }) => Reflect.get(owner, name) as object);
 }
 
-/** Those of the whole application do not count. */
+/** Whether the method or its class has interceptors. Global interceptors do not count. */
 export function hasInterceptors(place: Place): boolean {
   return (
     metadataAt(place, INTERCEPTORS) !== undefined ||
@@ -383,7 +385,7 @@ export function wrapConsumers(creator: ExternalContextCreator, wrap: ConsumerWra
   return true;
 }
 
-/** The filters of a class or a method. Nest asks the last one first. */
+/** The filters of a class or a method. Nest tries the last one first. */
 export function filtersOf(target: object): readonly unknown[] {
   return (Reflect.getMetadata(EXCEPTION_FILTERS, target) as unknown[] | undefined) ?? [];
 }

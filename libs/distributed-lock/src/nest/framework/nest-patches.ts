@@ -1,7 +1,5 @@
-/*
- * Wraps methods of Nest's container, injector and exception handling, where Nest has no hook. Versions 10 to 12 have all of them.
- * Each is wrapped once per process. The policies are with the callers: injection/ and catch-all-filters.ts.
- */
+// Wraps methods of Nest's container, injector and exception handling where Nest has no hook, each once per process.
+// Versions 10 to 12 have all of them. The callers, injection/ and catch-all-filters.ts, decide what the wrappers do.
 
 import type { ArgumentsHost, InjectionToken, Provider } from '@nestjs/common';
 import { BaseExceptionFilter, NestContainer, type ModulesContainer } from '@nestjs/core';

@@ -1,3 +1,6 @@
+// Finds the `@Locked` next to an `@Idempotent`, so that the lock and the record can share their store round trips.
+// `IdempotentMethodCall` calls it.
+
 import { isList, type LockService } from '../../core/index.js';
 import { PairedLock, pairStores, type IdempotencyService } from '../../idempotency/index.js';
 import { isLocked, passedLease, type LockedMethod } from '../locked/locked-call.js';
@@ -23,7 +26,10 @@ export function pairedLockOf(
   }
 }
 
-/** Another decorator between the two could change the arguments or the result, or commit a transaction after the release. */
+/**
+ * Pairs only adjacent decorators. One between them could change the arguments or the result, or commit a transaction
+ * after the release.
+ */
 function adjacentLock({ plan, method }: MethodCall<IdempotentMethod>): LockedMethod | undefined {
   const locked = method.options.transactional ? undefined : plan.adjacentPair?.find(isLocked);
   return locked?.kind === 'promise' && locked.options.permits === undefined ? locked : undefined;

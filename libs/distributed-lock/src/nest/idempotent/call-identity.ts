@@ -1,3 +1,6 @@
+// Computes the key, caller and fingerprint that identify the record of an `@Idempotent` call. `IdempotentMethodCall`
+// calls it before the claim.
+
 import { randomUUID } from 'node:crypto';
 
 import type { ExecutionContext } from '@nestjs/common';
@@ -39,11 +42,14 @@ export interface RecordAddress {
   readonly call: IdempotentCall;
   readonly fingerprint?: string | undefined;
   readonly equivalentFingerprints?: () => Iterable<string | undefined>;
-  /** The sender has no name, so only the same credentials get a replay. */
+  /** The sender is not identified, so only a request with the same credentials gets a replay. */
   readonly isBoundToCredentials?: boolean;
 }
 
-/** Marks an argument record that has no request. Its version differs from that of requests, so a job matches all their records. */
+/**
+ * The fingerprint of a call that is keyed by its arguments and has no request, such as a job. Its version differs from
+ * that of request fingerprints, so a job matches the records of all requests.
+ */
 const OF_JOB = fingerprintOf(null);
 
 /**
@@ -87,13 +93,16 @@ export class CallIdentity {
     this.#clientKey = this.#readClientKey();
   }
 
-  /** The key is optional, and there is none. */
+  /** Whether the client key is optional and was not sent. */
   get isUnkeyed(): boolean {
     if (this.method.keyOf || this.#clientKey !== undefined) return false;
     return this.method.options.required === false || (this.#isDirectTestCall && this.#expectsClientKey);
   }
 
-  /** Whether the sender is told at once of a concurrent duplicate. A consumer waits by default, since an event may have no one to retry it. */
+  /**
+   * Whether a concurrent duplicate is rejected at once. A message consumer waits by default, because an event may have
+   * no sender that retries it.
+   */
   get failsFast(): boolean {
     return this.#clientKey !== undefined && this.#expectsClientKey;
   }
@@ -147,7 +156,10 @@ export class CallIdentity {
     };
   }
 
-  /** A handler that reads the user may return that user's data. Then the user is a part of what is compared. */
+  /**
+   * The user or credentials to bind into the fingerprint, or null. A handler that reads the user may return that user's
+   * data.
+   */
   #resultOwner(): string | readonly unknown[] | null {
     const { options, nestParameters, requestIndex } = this.method;
     const request = this.handled?.request;
@@ -180,8 +192,8 @@ export class CallIdentity {
     const address = { call, fingerprint, equivalentFingerprints: () => this.#equivalents(() => fingerprint) };
     const credentials = credentialsOf(request);
     if (caller !== undefined || method.options.caller || (fingerprint && !credentials)) return address;
-    // Senders without a name share one record, so that a changed cookie cannot repeat the work. Their credentials are compared instead. An
-    // anonymous request needs a fingerprint too, because having none matches every record.
+    // Unidentified senders share one record, so that a changed cookie cannot repeat the work. Their credentials are
+    // compared instead. An anonymous request needs a fingerprint too, because a missing one matches every record.
     return {
       ...address,
       fingerprint: boundTo(credentials, fingerprint),
@@ -238,7 +250,7 @@ export class CallIdentity {
     );
   }
 
-  /** What the method's `caller` option says. */
+  /** The result of the method's `caller` option. */
   #declaredCaller(args: readonly unknown[]): string | undefined {
     const { caller } = this.method.options;
     return typeof caller === 'function' ? requireName(this.method, caller(...(args as never[]))) : undefined;
@@ -252,7 +264,10 @@ export class CallIdentity {
       : undefined;
   }
 
-  /** A refreshed token changes the user object. The sender is compared separately, so its id is enough here. */
+  /**
+   * Replaces the user object among the arguments with its id, because a refreshed token changes the object. The sender
+   * is compared separately, so the id is enough.
+   */
   #withUserId(args: readonly unknown[]): readonly unknown[] {
     const request = this.#incoming?.request;
     if (!request?.user || typeof request.user !== 'object' || this.method.options.fingerprint) return args;
@@ -283,7 +298,9 @@ export class CallIdentity {
     );
   }
 
-  /** Without what Nest or this library has added. `f(1)` and `f(1, undefined)` are the same call. */
+  /**
+   * The arguments without those that Nest or this library has added. `f(1)` and `f(1, undefined)` are the same call.
+   */
   #ownArguments(args: readonly unknown[]): unknown[] {
     const { filledParameters } = this.method;
     const own = args.map((one, index) =>
@@ -300,21 +317,30 @@ export class CallIdentity {
   }
 }
 
-/** Guards, interceptors and middleware run outside the request context, but may pass on their own. */
+/**
+ * Finds the request among the arguments. Guards, interceptors and middleware run outside the request context, but may
+ * pass their request or context.
+ */
 function requestAmong(args: readonly unknown[]): IncomingCall | undefined {
   const given = args.find(isContextOfNest) as ExecutionContext | CallerRequest | undefined;
   if (given && 'getType' in given) return transportOf(given)?.read(given);
   return given?.headers && incomingHttpCall(given);
 }
 
-/** An HTTP handler is recognized by the request among its arguments instead. Instrumentation may wrap a handler, but keeps its name. */
+/**
+ * Whether the method is the handler of this context. Instrumentation may wrap a handler, but keeps its name. An HTTP
+ * handler is recognized by the request among its arguments instead.
+ */
 function isHandlerOf(context: ExecutionContext, { name }: IdempotentMethod, self: unknown): boolean {
   if (context.getType() === 'http' || !(self instanceof context.getClass())) return false;
   const handler = context.getHandler();
   return handler === Reflect.get(self as object, name) || handler.name === name;
 }
 
-/** Keeps the version prefix, because stores treat fingerprints of different versions as equal. */
+/**
+ * Mixes the sender into a fingerprint. It keeps the version prefix, because stores treat fingerprints of different
+ * versions as equal.
+ */
 function boundTo(sender: unknown, fingerprint: string | undefined): string {
   const bound = fingerprintOf({ sender, fingerprint });
   return (fingerprint ?? bound).slice(0, 2) + bound.slice(2);

@@ -1,3 +1,6 @@
+// Decides which HTTP exceptions of an `@Idempotent` route are final, and converts them to and from their stored form.
+// stored-response.ts and idempotent-call.ts call it.
+
 import { STATUS_CODES } from 'node:http';
 
 import {
@@ -27,7 +30,7 @@ export interface HttpFailure {
   readonly instance?: unknown;
   /** What the client got, if an interceptor or a filter changed it. */
   readonly sent?: CapturedResponse;
-  /** The same, for one reader only. It is a separate field because 0.2 gives `sent` to every reader. */
+  /** As `sent`, for one reader only. It is a separate field because 0.2 replays `sent` to every reader. */
   readonly sentTo?: { readonly reader: string; readonly sent: CapturedResponse };
 }
 
@@ -54,8 +57,9 @@ export function failureOf(error: unknown, headers: Headers): HttpFailure | undef
 /**
  * The errors that a route stores.
  *
- * After a stored error, a client can choose a new key. The caller of a written key cannot, so a 404 is not stored there: the resource may
- * exist by the next retry. With `onCrash: 'reject'` it is, because the handler may have had effects that must not be repeated.
+ * After a stored error, a client can choose a new key. With a business key it cannot, so a 404 is not stored there: the
+ * resource may exist by the next retry. With `onCrash: 'reject'` it is stored, because the handler may have had effects
+ * that must not be repeated.
  *
  * @param byStatus stores every final status, and replays what is stored
  */
@@ -95,7 +99,9 @@ export function exceptionFrom({ status, response, message, isStandard, instance 
   });
 }
 
-/** If the body is an Error, which may contain secrets, Nest sends only the status and its name. So does this. */
+/**
+ * If the body is an Error, which may contain secrets, Nest sends only the status and its name. Only those are stored.
+ */
 function bodyOf(exception: HttpException): string | object {
   const response = exception.getResponse();
   if (typeof response === 'string') return response;

@@ -1,3 +1,6 @@
+// Runs the claim step of an `@Idempotent` method, by passing the call to `IdempotencyService.runOnce()`. The decorator
+// in idempotent.ts creates one `IdempotentMethodCall` for each call.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { isObservable, lastValueFrom } from 'rxjs';
@@ -28,16 +31,21 @@ import { ResponseRecorder } from './stored-response.js';
 
 type Options = RunOnceOptions<unknown>;
 
-/** A request does not wait for its duplicate, but it survives a dropped connection. */
+/**
+ * How long a request retries its claim after a dropped store connection, although it does not wait for a duplicate.
+ */
 const REQUEST_RETRY_MS = 1_000;
 
-/** One call of an `@Idempotent` method: finds its key, claims the record, and lets the method run or answers without it. */
+/**
+ * One call of an `@Idempotent` method: finds its key, claims the record, and either runs the method or replays the
+ * stored result.
+ */
 export class IdempotentMethodCall {
   readonly #args: readonly unknown[];
   readonly #exchange: HttpExchange | undefined;
   /** Set when the call has reached the method, with every lock held. */
   #runMethod: (attempt: Attempt) => unknown = () => undefined;
-  /** A lock stayed busy, and its `onBusy` has answered the call. */
+  /** A lock stayed busy, and its `onBusy` has supplied the result. */
   #wasSkipped = false;
   /** Set if the request has a body that is missing from its fingerprint. */
   #unparsedBody: UnparsedBody | undefined;
@@ -76,7 +84,7 @@ export class IdempotentMethodCall {
         pairedLock,
       });
     if (!this.#exchange) {
-      const finalErrors = withRefusedStreams(method.options.finalErrors);
+      const finalErrors = withRejectedStreams(method.options.finalErrors);
       const classes = isGraphQlMethod(method)
         ? objectTypesOf(app, method.options.classes)
         : method.options.classes;
@@ -86,23 +94,23 @@ export class IdempotentMethodCall {
       );
     }
     const { request, response } = this.#exchange;
-    const keeper = new ResponseRecorder(response, method, app.answers, {
+    const recorder = new ResponseRecorder(response, method, app.answers, {
       reader: readerOf(method, app, request),
       takesResponse: this.#args.includes(response),
       late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locksFor(method, self))),
     });
-    const { classes } = keeper;
-    const finalErrors = withRefusedStreams(finalErrorsOfRoute(method, keeper.finalErrors));
-    const ask = (): Promise<unknown> =>
+    const { classes } = recorder;
+    const finalErrors = withRejectedStreams(finalErrorsOfRoute(method, recorder.finalErrors));
+    const runOnce = (): Promise<unknown> =>
       app.service.runOnce<unknown>(call, optionsWith(classes, finalErrors), (attempt) => {
-        const handle = (): Promise<unknown> => keeper.keep(attempt, this.#work(attempt));
+        const handle = (): Promise<unknown> => recorder.record(attempt, this.#work(attempt));
         return this.#unparsedBody ? this.#unparsedBody.withheldFrom(handle) : handle();
       });
-    const answer = await untilKnown(ask, keeper);
-    return this.#wasSkipped ? answer : keeper.give(answer);
+    const result = await pollWhilePending(runOnce, recorder);
+    return this.#wasSkipped ? result : recorder.respond(result);
   }
 
-  /** The record is claimed. The later steps, such as a lock, follow. `work` runs when they reach the body. */
+  /** Runs the steps after the claim, such as a lock. `work` runs when they reach the method body. */
   #proceed(work: () => Promise<unknown>, pairedLock: PairedLock | undefined): Promise<unknown> {
     this.#wasSkipped = true;
     const guardedWork = guardsRetries(this.call) ? untilOutcomeIsUnknown(work) : work;
@@ -122,7 +130,10 @@ export class IdempotentMethodCall {
   }
 }
 
-/** A retry decorator above `@Idempotent` that runs after the claim repeats the method under that claim, where the store cannot apply `onCrash`. */
+/**
+ * Whether in-process retries need a guard. A retry decorator above `@Idempotent` that runs after the claim repeats the
+ * method under that claim, where the store cannot apply `onCrash`.
+ */
 function guardsRetries({ plan, method }: MethodCall<IdempotentMethod>): boolean {
   return plan.hasForeignAboveIdempotent && (method.options.onCrash ?? 'rerun') !== 'rerun';
 }
@@ -159,15 +170,15 @@ function warnOfUnnamedCaller(method: IdempotentMethod): void {
   );
 }
 
-/** How long a repetition waits if the work is done and its answer has not been sent yet. */
-const LONGEST_SENDING_MS = 2_000;
-const LOOK_EVERY_MS = 50;
+/** How long a retry waits if the work is done and its response has not been stored yet. */
+const MAX_PENDING_WAIT_MS = 2_000;
+const POLL_INTERVAL_MS = 50;
 
-async function untilKnown(ask: () => Promise<unknown>, keeper: ResponseRecorder): Promise<unknown> {
-  for (let waitedMs = 0; ; waitedMs += LOOK_EVERY_MS) {
-    const answer = await ask();
-    if (!keeper.isToFollow(answer) || waitedMs >= LONGEST_SENDING_MS) return answer;
-    await sleep(LOOK_EVERY_MS);
+async function pollWhilePending(runOnce: () => Promise<unknown>, recorder: ResponseRecorder): Promise<unknown> {
+  for (let waitedMs = 0; ; waitedMs += POLL_INTERVAL_MS) {
+    const result = await runOnce();
+    if (!recorder.isPending(result) || waitedMs >= MAX_PENDING_WAIT_MS) return result;
+    await sleep(POLL_INTERVAL_MS);
   }
 }
 
@@ -186,8 +197,8 @@ export function notConfigured({ label }: IdempotentMethod): LockConfigInvalidErr
 }
 
 /**
- * Returns what the method returned, unless that is a stream. A stream begins its work only when it is read, and the record would say before
- * that everything is done.
+ * Returns the method's result, unless that is a stream. A stream does its work only when it is read, so the record
+ * would be completed before the work has run.
  *
  * Over HTTP an Observable becomes its last value, because that is what Nest sends. Files and streams of bytes are allowed.
  *
@@ -204,7 +215,7 @@ function oneValueOf(value: unknown, label: string, isHttp: boolean): unknown {
   );
 }
 
-/** The method has run, and returned a stream that cannot be kept. */
+/** The method has run, and returned a stream that cannot be stored. */
 class StreamRejectedError extends LockConfigInvalidError {
   constructor(message: string) {
     super(message, { outcome: 'unknown' });
@@ -212,18 +223,19 @@ class StreamRejectedError extends LockConfigInvalidError {
   }
 }
 
-const REFUSED = 'returnedStream';
+const STREAM_ERROR_FIELD = 'returnedStream';
 
 /**
- * Adds the refusal of a stream to the errors that are kept. Otherwise each repetition would run the method, and refuse its result again.
+ * Adds `StreamRejectedError` to the errors that are stored. Otherwise each retry would run the method, and reject its
+ * result again.
  */
-function withRefusedStreams(others: FinalErrors | undefined): FinalErrors {
+function withRejectedStreams(others: FinalErrors | undefined): FinalErrors {
   return {
     describe: (error) =>
-      error instanceof StreamRejectedError ? { [REFUSED]: error.message } : others?.describe(error),
-    revive: (kept) =>
-      typeof kept === 'object' && kept !== null && REFUSED in kept
-        ? new StreamRejectedError(String(kept[REFUSED]))
-        : others?.revive(kept),
+      error instanceof StreamRejectedError ? { [STREAM_ERROR_FIELD]: error.message } : others?.describe(error),
+    revive: (stored) =>
+      typeof stored === 'object' && stored !== null && STREAM_ERROR_FIELD in stored
+        ? new StreamRejectedError(String(stored[STREAM_ERROR_FIELD]))
+        : others?.revive(stored),
   };
 }

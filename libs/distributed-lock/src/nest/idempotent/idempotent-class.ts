@@ -1,3 +1,6 @@
+// Applies a class-level `@Idempotent()` to the routes and mutations that change data. The decorator in idempotent.ts
+// calls it.
+
 import { Logger } from '@nestjs/common';
 
 import { LockConfigInvalidError } from '../../core/index.js';

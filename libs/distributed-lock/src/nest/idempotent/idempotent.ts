@@ -1,3 +1,6 @@
+// Defines the `@Idempotent` decorator, which applications put on methods and classes, and validates its options.
+// idempotent-call.ts runs each call.
+
 import { LockConfigInvalidError, readOptions, type OptionRules } from '../../core/index.js';
 import { IDEMPOTENCY_DEFAULT_RULES } from '../../idempotency/index.js';
 import type { FitsKey, IsAny } from '../locked/method-types.js';

@@ -1,3 +1,10 @@
+// Encrypts the entity that a handler returned after an interceptor had responded with a timeout, so that
+// stored-response.ts can store it.
+//
+// No serializer has seen the entity, so its hidden fields are unknown. It is therefore encrypted with the idempotency
+// key, which the retry has and the record does not. The first replay passes the serializer, and its response replaces
+// the entity in the record.
+
 import { createCipheriv, createDecipheriv, createHmac, randomBytes } from 'node:crypto';
 
 import { exactKey, type KeyInput } from '../../core/index.js';
@@ -9,18 +16,12 @@ import {
   type ResultClasses,
 } from '../../idempotency/index.js';
 
-/*
- * Stores the entity that a handler returned after an interceptor had responded with a timeout, for http-answer.ts.
- *
- * No serializer has seen it, so its hidden fields are unknown. It is therefore encrypted with the idempotency key, which the retry has and
- * the record has not. The first replay passes the serializer, and its response replaces the entity in the record.
- */
 
 const CIPHER = 'aes-256-gcm';
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;
 
-/** The stored form. */
+/** The encrypted result, as the record stores it. */
 export class LateResult {
   /**
    * @param ciphertext nonce, authentication tag and data

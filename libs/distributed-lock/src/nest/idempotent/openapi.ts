@@ -1,8 +1,7 @@
-/*
- * Describes the headers and error responses of decorated routes to `@nestjs/swagger`. The boot check calls it for each prototype.
- *
- * It only writes metadata, so that package need not be installed. What the application has declared takes precedence.
- */
+// Describes the headers and error responses of decorated routes to `@nestjs/swagger`. The boot check calls it for each
+// prototype.
+//
+// It only writes metadata, so that package need not be installed. What the application has declared takes precedence.
 
 import { headerParametersOf, isHttpHandler, successStatusOf } from '../framework/nest-internals.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';

@@ -1,14 +1,13 @@
+// Captures an HTTP response while it is sent, and sends a captured one again. stored-response.ts calls it.
+//
+// It replaces `write` and `end` of Node's own response, for one request. All output passes through these: results and
+// exceptions after all interceptors, serializers and filters, and also redirects, views and streams.
+
 import { brotliDecompressSync, gunzipSync, inflateSync } from 'node:zlib';
 import type { HttpResponse } from '../requests/http-request.js';
 
-/*
- * Copies an answer while it is sent, and sends it again.
- *
- * This replaces the methods `write` and `end` of Node's own response, for one request. Everything passes these: results and exceptions
- * after all interceptors, serializers and filters, and also redirects, views and streams.
- */
 
-/** Whether the answer has been sent, or has begun to be. */
+/** Whether sending the response has begun. */
 export function isSent({ headersSent, sent, raw }: HttpResponse): boolean {
   return headersSent === true || sent === true || raw?.headersSent === true;
 }
@@ -27,18 +26,18 @@ export function onSend(response: HttpResponse, listener: () => void): void {
 
 export type Headers = Readonly<Record<string, unknown>>;
 
-/** What a client got. Some headers are left out: see {@link STORED_HEADERS}. */
+/** The response that a client received. It has only the {@link STORED_HEADERS}. */
 export interface CapturedResponse {
   readonly status: number;
   readonly headers: Headers;
-  /** A string if it is text, which takes less room, and which operators can read. */
+  /** A string if the body is text, which takes less space and is readable for operators. */
   readonly body: Buffer | string;
 }
 
 /** Status and headers. */
 type Head = Omit<CapturedResponse, 'body'>;
 
-/** All other headers belong to one request or one person: cookies, dates, lengths, rate limits, CORS. */
+/** All other headers are specific to one request or one user: cookies, dates, lengths, rate limits, CORS. */
 const STORED_HEADERS = [
   'Content-Type',
   'Content-Encoding',
@@ -58,25 +57,26 @@ export function storedHeadersOf(response: HttpResponse): Headers {
 }
 
 /**
- * Calls `keep` with the answer, and sends the last piece of it only when `keep` has ended. So whoever has the whole answer gets the same
- * one again.
+ * Calls `store` with the response, and holds back the last chunk until `store` has settled. So a client that has
+ * received the whole response gets the same one on a retry.
  *
- * @param keep gets undefined if the answer has more than `maxBytes`
+ * @param store receives undefined if the body has more than `maxBytes`
  */
 export function holdUntilStored(
   response: HttpResponse,
   maxBytes: number,
-  keep: (sent: CapturedResponse | undefined) => Promise<void>,
+  store: (sent: CapturedResponse | undefined) => Promise<void>,
 ): void {
   const node = nodeResponseOf(response);
   const [write, end] = [node.write.bind(node), node.end.bind(node)];
   const body = new Body(maxBytes);
   let head: Head | undefined;
-  /** The last piece so far. It is sent when the next one comes. */
-  let held: Piece | undefined;
+  /** The latest chunk. It is sent when the next one arrives. */
+  let held: WriteArgs | undefined;
   node.write = (...piece) => {
     head ??= headOf(response);
-    // Sends the head although the first piece is held back. If the source fails from now on, no other answer may follow.
+    // Sends the head although the first chunk is held back. If the source fails from now on, no other response may
+    // follow.
     if (!node.headersSent) node.writeHead(node.statusCode);
     const before = held;
     held = withoutCallback(piece);
@@ -85,17 +85,17 @@ export function holdUntilStored(
   };
   node.end = (...last) => {
     body.add(last);
-    node.write = () => true; // For everybody else the answer has ended.
+    node.write = () => true; // To all other code, the response has ended.
     node.end = () => node;
-    const putHeadBack = rememberHead(node);
-    const letGo = (): void => {
+    const restoreHead = rememberHead(node);
+    const flush = (): void => {
       Object.assign(node, { write, end });
-      putHeadBack();
+      restoreHead();
       if (held) write(...held);
       end(...last);
     };
     const sent = body.whole && capturedResponse(response, head ?? headOf(response), body.whole, maxBytes);
-    void keep(sent).then(letGo, letGo);
+    void store(sent).then(flush, flush);
     return node;
   };
 }
@@ -107,7 +107,8 @@ function headOf(response: HttpResponse): Head {
 /**
  * Returns a function that restores status and headers.
  *
- * While the end is held back, a timer may see that nothing was sent, and answer 504. That must not become the head of our body.
+ * While the end is held back, a timer may see that nothing was sent, and respond with 504. That must not become the
+ * head of our body.
  */
 function rememberHead(node: NodeResponse): () => void {
   const [status, headers] = [node.statusCode, node.getHeaders()];
@@ -133,17 +134,17 @@ function capturedResponse(
   try {
     if (decode) return { status, headers: others, body: textOf(decode(sent, { maxOutputLength: maxBytes })) };
   } catch {
-    // The body is not compressed, although its header says so, e.g. in an answer to HEAD. It is kept as it is.
+    // The body is not compressed, although its header says so, e.g. in a response to HEAD. It is stored as it is.
   }
-  // An answer to HEAD has a length and no body.
+  // A response to HEAD has a length and no body.
   const length = response.getHeader('Content-Length');
   const ofHead = sent.length === 0 && Number(length) > 0 && { 'Content-Length': length };
   return { status, headers: { ...headers, ...ofHead }, body: textOf(sent) };
 }
 
 /**
- * With Fastify, the body is compressed before it gets here. It is kept uncompressed, because a repetition is compressed again. Express
- * compresses it afterwards.
+ * With Fastify, the body is compressed before it is captured. It is stored uncompressed, because a replay is compressed
+ * again. Express compresses it after the capture.
  */
 const DECODERS: Readonly<Record<string, typeof gunzipSync>> = {
   gzip: gunzipSync,
@@ -151,10 +152,10 @@ const DECODERS: Readonly<Record<string, typeof gunzipSync>> = {
   br: brotliDecompressSync,
 };
 
-/** From now on, whatever anybody sends, the client gets `answer`. */
-export function sendInstead(response: HttpResponse, answer: CapturedResponse): void {
-  const { status, headers } = answer;
-  const body = Buffer.from(answer.body as string);
+/** Makes the client receive `replacement`, whatever Nest or the application sends from now on. */
+export function sendInstead(response: HttpResponse, replacement: CapturedResponse): void {
+  const { status, headers } = replacement;
+  const body = Buffer.from(replacement.body as string);
   const node = nodeResponseOf(response);
   const prepare = (): void => {
     response.status(status);
@@ -195,21 +196,21 @@ function nodeResponseOf(response: HttpResponse): NodeResponse {
   return (response.raw ?? response) as unknown as NodeResponse;
 }
 
-/** Calls the callback at once, so that nobody waits for a piece that is held back. */
-function withoutCallback(piece: Piece): Piece {
+/** Calls the write callback at once, so that the writer does not wait for a chunk that is held back. */
+function withoutCallback(piece: WriteArgs): WriteArgs {
   const callback = piece.find((part) => typeof part === 'function') as (() => void) | undefined;
   if (callback) queueMicrotask(callback);
-  return piece.filter((part) => part !== callback) as unknown as Piece;
+  return piece.filter((part) => part !== callback) as unknown as WriteArgs;
 }
 
 /** Everything that was written, unless it is more than `maxBytes`. */
 class Body {
-  #pieces: Buffer[] = [];
+  #chunks: Buffer[] = [];
   #bytes = 0;
 
   constructor(private readonly maxBytes: number) {}
 
-  add([chunk, encoding]: Piece): void {
+  add([chunk, encoding]: WriteArgs): void {
     if (typeof chunk === 'function' || (chunk ?? undefined) === undefined) return;
     if (this.#bytes > this.maxBytes) return;
     const piece =
@@ -217,24 +218,24 @@ class Body {
         ? Buffer.from(chunk, (encoding ?? 'utf8') as BufferEncoding)
         : Buffer.from(chunk as Uint8Array);
     this.#bytes += piece.length;
-    this.#pieces.push(piece);
-    if (this.#bytes > this.maxBytes) this.#pieces = [];
+    this.#chunks.push(piece);
+    if (this.#bytes > this.maxBytes) this.#chunks = [];
   }
 
   get whole(): Buffer | undefined {
-    return this.#bytes > this.maxBytes ? undefined : Buffer.concat(this.#pieces);
+    return this.#bytes > this.maxBytes ? undefined : Buffer.concat(this.#chunks);
   }
 }
 
-type Piece = [chunk?: unknown, encoding?: unknown, callback?: unknown];
+type WriteArgs = [chunk?: unknown, encoding?: unknown, callback?: unknown];
 
 /** The part of Node's own response that is used here. Express and Fastify both write to it. */
 interface NodeResponse {
   readonly headersSent: boolean;
   statusCode: number;
   writeHead(status: number): unknown;
-  write(...piece: Piece): boolean;
-  end(...piece: Piece): unknown;
+  write(...piece: WriteArgs): boolean;
+  end(...piece: WriteArgs): unknown;
   getHeaders(): Headers;
   setHeader(name: string, value: unknown): unknown;
   removeHeader(name: string): unknown;

@@ -1,3 +1,6 @@
+// Stores the HTTP response of an `@Idempotent` route in its record, and replays it to a retry. `IdempotentMethodCall`
+// creates one `ResponseRecorder` for each request.
+
 import { Readable } from 'node:stream';
 
 import { StreamableFile } from '@nestjs/common';
@@ -14,7 +17,7 @@ import {
   type ResultClasses,
 } from '../../idempotency/index.js';
 import { EscapingLogger } from '../framework/escaping-logger.js';
-import { UNKEPT } from '../methods/app-services.js';
+import { OMITTED_RESULT_NOTE } from '../methods/app-services.js';
 import { isSharedByAllCallers } from '../requests/callers.js';
 import type { HttpResponse } from '../requests/http-request.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
@@ -31,21 +34,22 @@ import {
 } from './response-capture.js';
 
 /**
- * The answer to a request, as its record keeps it. The record gets it in two steps:
+ * The response to a request, as its record stores it. It is written in two steps:
  *
- * 1. The handler has returned: `value` is what it returned. If the process dies now, a repetition gets that, through the interceptors.
- * 2. The answer is about to be sent: `value` is a {@link SentBody}, with what the client gets.
+ * 1. The handler has returned: `value` is its result. If the process dies now, a retry gets that result, through the
+ * interceptors.
+ * 2. The response is about to be sent: `value` is a {@link SentBody}, with what the client receives.
  */
-interface HttpAnswer {
+interface StoredResponse {
   readonly status: number;
   readonly headers: Headers;
   /** What the handler returned, or an instance of {@link OWN_CLASSES}. */
   readonly value: unknown;
 }
 
-/** The body as the client got it. */
+/** The body as the client received it. */
 class SentBody {
-  /** @param reader who got it: see `readerOf()` */
+  /** @param reader who received it: see `readerOf()` */
   constructor(
     readonly body: CapturedResponse['body'],
     readonly reader: string,
@@ -66,20 +70,24 @@ class FileContent {
 }
 
 /**
- * Stands for an instance of a class, such as an entity. Only a serializer knows what of it may be shown, so the record waits for step 2.
+ * A placeholder for a class instance, such as an entity. Only a serializer knows which fields may be shown, so the body
+ * is not stored until step 2.
  */
-class ToFollow {}
+class PendingBody {}
 
-/** By the names in the records. An older version of the library does not know them, and says that it cannot give the answer. */
+/**
+ * The keys are stored in records. An older version of the library does not know them, and reports that it cannot replay
+ * the response.
+ */
 const OWN_CLASSES: ResultClasses = {
   'http-body': { type: SentBody },
   'http-file': { type: FileContent },
   'http-late': { type: LateResult },
-  'http-to-follow': { type: ToFollow },
+  'http-to-follow': { type: PendingBody },
 };
 
 const logger = new EscapingLogger('DistributedLock');
-const SENT_PAST_NEST = new UnkeptResult('the handler sent it through the response. Return it instead.');
+const SENT_BY_HANDLER = new UnkeptResult('the handler sent it through the response. Return it instead.');
 const HEAD_UNKNOWN = new UnkeptResult(
   'an error response, such as a timeout, was sent in its place, so the status and headers that it sets through @Res() are unknown. ' +
     'Use @HttpCode() and @Header() instead.',
@@ -95,12 +103,12 @@ interface RequestTraits {
   readonly late: LateResultCodec;
 }
 
-/** Keeps the answer to one request, or gives the one that was kept. */
+/** Stores the response to one request, or replays the stored one. */
 export class ResponseRecorder {
   #attempt: Attempt | undefined;
-  /** Set if this request has run the handler: what it returned, and what the record keeps of that. */
-  #own: { readonly returned: unknown; readonly kept: unknown } | undefined;
-  /** Before the handler ran. */
+  /** Set if this request has run the handler: its result, and what the record stores for it. */
+  #own: { readonly returned: unknown; readonly stored: unknown } | undefined;
+  /** The status before the handler ran. */
   readonly #status: number;
   private readonly reader: string | undefined;
   /** Code outside the handler has sent an error response, as a timeout interceptor does. */
@@ -109,7 +117,7 @@ export class ResponseRecorder {
   constructor(
     private readonly response: HttpResponse,
     private readonly method: IdempotentMethod,
-    private readonly answers: FinalResults,
+    private readonly results: FinalResults,
     private readonly traits: RequestTraits,
   ) {
     this.#status = response.statusCode;
@@ -124,61 +132,61 @@ export class ResponseRecorder {
     return { ...this.method.options.classes, ...OWN_CLASSES };
   }
 
-  /** Waits for the handler, and returns what the record has to keep. */
-  async keep(attempt: Attempt, handler: Promise<unknown>): Promise<unknown> {
+  /** Step 1. Waits for the handler, and returns the value to store in the record. */
+  async record(attempt: Attempt, handler: Promise<unknown>): Promise<unknown> {
     this.#attempt = attempt;
     const { value: returned, content, failure } = await readAhead(await handler, this.#maxBytes);
-    const kept = failure
+    const stored = failure
       ? new UnkeptResult(`reading it failed: ${failure.message}.`)
-      : this.#answerOf(returned, content);
-    this.#own = { returned, kept };
-    return kept;
+      : this.#storedFormOf(returned, content);
+    this.#own = { returned, stored };
+    return stored;
   }
 
-  /** Whether another request has done the work, and has not sent its answer yet. */
-  isToFollow(answer: unknown): boolean {
-    return !this.#isOwn(answer) && isStoredResponse(answer) && answer.value instanceof ToFollow;
+  /** Whether another request has done the work, and has not stored its response yet. */
+  isPending(result: unknown): boolean {
+    return !this.#isOwn(result) && isStoredResponse(result) && result.value instanceof PendingBody;
   }
 
-  /** What Nest has to send: what the handler returned, or for a repetition what was kept of that. */
-  give(answer: unknown): unknown {
-    if (this.#isOwn(answer)) {
+  /** Returns the value for Nest to send: the handler's result, or for a retry the stored one. */
+  respond(result: unknown): unknown {
+    if (this.#isOwn(result)) {
       this.#mark('created');
-      if (isStoredResponse(answer)) this.#storeResponse(answer);
+      if (isStoredResponse(result)) this.#storeResponse(result);
       return this.#own?.returned;
     }
-    if (!isStoredResponse(answer)) return this.#replay({}, answer); // It is from an operator, or from `onCrash`.
-    const { status, headers, value } = answer;
-    if (value instanceof ToFollow) throw notKept(this.method);
+    if (!isStoredResponse(result)) return this.#replay({}, result); // The value comes from an operator, or from `onCrash`.
+    const { status, headers, value } = result;
+    if (value instanceof PendingBody) throw resultOmitted(this.method);
     if (value instanceof SentBody) {
-      if (value.reader !== this.reader) throw notKept(this.method);
+      if (value.reader !== this.reader) throw resultOmitted(this.method);
       return this.#resend({ status, headers, body: value.body });
     }
-    if (value instanceof LateResult) return this.#replayLate(answer, value);
+    if (value instanceof LateResult) return this.#replayLate(result, value);
     this.response.status(status);
     return this.#replay(headers, value instanceof FileContent ? value.toSend() : value);
   }
 
   /** Step 2. A timeout may also come after the handler has returned: while the record is completed, or in an interceptor. */
-  #storeResponse(answer: HttpAnswer): void {
+  #storeResponse(result: StoredResponse): void {
     const putLate = async (): Promise<void> => {
-      if (!this.#attempt || !(answer.value instanceof ToFollow)) return;
-      const late = this.#lateAnswer(answer, this.#own?.returned);
+      if (!this.#attempt || !(result.value instanceof PendingBody)) return;
+      const late = this.#lateResponse(result, this.#own?.returned);
       if (late instanceof UnkeptResult) this.#warnOfOmitted(late.why);
-      await this.answers.put(this.#attempt, 'value', late, OWN_CLASSES);
+      await this.results.put(this.#attempt, 'value', late, OWN_CLASSES);
     };
     if (this.#hasFailedOutside) putLate().catch((error: unknown) => this.#warnOfFailedPut(error));
-    this.#holdUntilStored(answer, (sent) => this.#putAnswer(answer, sent), putLate);
+    this.#holdUntilStored(result, (sent) => this.#putResponse(result, sent), putLate);
   }
 
-  /** Keeps an instance that no serializer has seen, for the retry of the same user. */
-  #lateAnswer(head: Omit<HttpAnswer, 'value'>, returned: unknown): HttpAnswer | UnkeptResult {
+  /** Prepares an instance that no serializer has seen for storage. Only a retry of the same user can read it. */
+  #lateResponse(head: Omit<StoredResponse, 'value'>, returned: unknown): StoredResponse | UnkeptResult {
     if (this.reader === undefined) return new UnkeptResult(UNKNOWN_READER);
     try {
       const value = this.traits.late.encode(returned, this.reader, this.#attempt as Attempt);
-      const answer = { ...head, value };
-      const bytes = Buffer.byteLength(toTypedJson(answer, { classes: OWN_CLASSES }));
-      return bytes <= this.#maxBytes ? answer : new UnkeptResult(this.#tooLarge);
+      const result = { ...head, value };
+      const bytes = Buffer.byteLength(toTypedJson(result, { classes: OWN_CLASSES }));
+      return bytes <= this.#maxBytes ? result : new UnkeptResult(this.#tooLarge);
     } catch (error) {
       return new UnkeptResult(
         `an error response, such as a timeout, was sent in its place, and ${(error as Error).message}`,
@@ -186,27 +194,30 @@ export class ResponseRecorder {
     }
   }
 
-  /** The instance passes the interceptors now, and the response takes its place in the record. */
-  #replayLate(answer: HttpAnswer, late: LateResult): unknown {
-    if (late.reader !== this.reader) throw notKept(this.method);
+  /**
+   * Replays a late result. The instance passes the interceptors now, and the serialized response replaces it in the
+   * record.
+   */
+  #replayLate(result: StoredResponse, late: LateResult): unknown {
+    if (late.reader !== this.reader) throw resultOmitted(this.method);
     let value: unknown;
     try {
       value = this.traits.late.decode(late);
     } catch (cause) {
-      throw notKept(this.method, cause);
+      throw resultOmitted(this.method, cause);
     }
-    this.#holdUntilStored(answer, async (sent) => {
-      if (sent) await this.answers.put(late.owner, 'value', asSent(sent, late.reader), OWN_CLASSES);
+    this.#holdUntilStored(result, async (sent) => {
+      if (sent) await this.results.put(late.owner, 'value', asSent(sent, late.reader), OWN_CLASSES);
     });
-    this.response.status(answer.status);
-    return this.#replay(answer.headers, value);
+    this.response.status(result.status);
+    return this.#replay(result.headers, value);
   }
 
-  #isOwn(answer: unknown): boolean {
-    return this.#own !== undefined && answer === this.#own.kept;
+  #isOwn(result: unknown): boolean {
+    return this.#own !== undefined && result === this.#own.stored;
   }
 
-  /** Exceptions of the handler that are answers, such as 404. */
+  /** Stores and replays the handler's exceptions that are final responses, such as 404. */
   readonly finalErrors: FinalErrors = {
     describe: (error) => {
       const failure = failureOf(error, storedHeadersOf(this.response));
@@ -215,8 +226,8 @@ export class ResponseRecorder {
       this.#holdUntilStored(failure, (sent) => this.#putFailure(failure, sent));
       return failure;
     },
-    revive: (kept) => {
-      const failure = kept as HttpFailure;
+    revive: (stored) => {
+      const failure = stored as HttpFailure;
       const { sentTo } = failure;
       const sent = sentTo && sentTo.reader === this.reader ? sentTo.sent : failure.sent;
       if (sent) this.#resend(sent);
@@ -226,27 +237,28 @@ export class ResponseRecorder {
   };
 
   get #maxBytes(): number {
-    return this.answers.maxBytes(this.method.options);
+    return this.results.maxBytes(this.method.options);
   }
 
   get #tooLarge(): string {
     return `it has more than maxResultBytes (${this.#maxBytes}).`;
   }
 
-  #answerOf(returned: unknown, content: FileContent | undefined): HttpAnswer | UnkeptResult {
+  #storedFormOf(returned: unknown, content: FileContent | undefined): StoredResponse | UnkeptResult {
     // An instance is not stored: only its serializer knows what to hide.
-    const value = content ?? (isReturnable(returned, this.classes) ? returned : new ToFollow());
+    const value = content ?? (isReturnable(returned, this.classes) ? returned : new PendingBody());
     if (!isSent(this.response))
       return { status: this.response.statusCode, headers: storedHeadersOf(this.response), value };
-    // If the handler takes no response, it cannot have sent it. So an interceptor has given up waiting, and the client will ask again.
+    // If the handler takes no response object, it cannot have sent the response. So an interceptor has timed out, and
+    // the client will retry.
     const cannotSend = returned !== undefined && this.method.nestParameters.besideData.length === 0;
-    if (!cannotSend && !this.#hasFailedOutside) return SENT_PAST_NEST;
+    if (!cannotSend && !this.#hasFailedOutside) return SENT_BY_HANDLER;
     if (this.traits.takesResponse) return HEAD_UNKNOWN;
     const head = { status: this.#status, headers: {} };
-    return value instanceof ToFollow ? this.#lateAnswer(head, returned) : { ...head, value };
+    return value instanceof PendingBody ? this.#lateResponse(head, returned) : { ...head, value };
   }
 
-  /** Calls `put` with the answer that goes out, and ends it when `put` is done. */
+  /** Calls `put` with the outgoing response, and ends the response when `put` has settled. */
   #holdUntilStored(
     own: { readonly status: number },
     put: (sent?: CapturedResponse) => Promise<void>,
@@ -254,7 +266,8 @@ export class ResponseRecorder {
   ): void {
     if (isSent(this.response)) return;
     holdUntilStored(this.response, this.#maxBytes, async (sent) => {
-      // An interceptor or a serializer has failed after the handler. That error is not kept, since the next request may have more luck.
+      // An interceptor or a serializer has failed after the handler. That error is not stored, because a retry may
+      // succeed.
       const failedLater = sent && sent.status >= 400 && sent.status !== own.status;
       await (failedLater ? onLaterFailure() : put(sent)).catch((error: unknown) =>
         this.#warnOfFailedPut(error),
@@ -268,19 +281,19 @@ export class ResponseRecorder {
   }
 
   #warnOfOmitted(why: string): void {
-    logger.warn(`${this.method.label} is done, and its response cannot be stored: ${why} ${UNKEPT}`);
+    logger.warn(`${this.method.label} is done, and its response cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`);
   }
 
-  async #putAnswer(answer: HttpAnswer, sent?: CapturedResponse): Promise<void> {
-    if (!this.#attempt || (sent && addsNothing(sent, answer))) return;
-    // Interceptors may show each reader something else, so a repetition passes them again.
-    if (isSharedByAllCallers(this.method) && !(answer.value instanceof ToFollow)) return;
+  async #putResponse(result: StoredResponse, sent?: CapturedResponse): Promise<void> {
+    if (!this.#attempt || (sent && addsNothing(sent, result))) return;
+    // Interceptors may show each reader something else, so a retry passes them again.
+    if (isSharedByAllCallers(this.method) && !(result.value instanceof PendingBody)) return;
     if (sent && this.reader !== undefined)
-      return this.answers.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);
-    if (!(answer.value instanceof ToFollow)) return;
+      return this.results.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);
+    if (!(result.value instanceof PendingBody)) return;
     const why = sent ? UNKNOWN_READER : this.#tooLarge;
     this.#warnOfOmitted(why);
-    await this.answers.put(this.#attempt, 'value', new UnkeptResult(why));
+    await this.results.put(this.#attempt, 'value', new UnkeptResult(why));
   }
 
   async #putFailure(failure: HttpFailure, sent?: CapturedResponse): Promise<void> {
@@ -288,7 +301,7 @@ export class ResponseRecorder {
     if (!this.#attempt || !sent || reader === undefined) return;
     if (addsNothing(sent, { ...failure, value: failure.response })) return;
     const response = reader === '' ? { sent } : { sentTo: { reader, sent } };
-    await this.answers.put(this.#attempt, 'error', { ...failure, ...response });
+    await this.results.put(this.#attempt, 'error', { ...failure, ...response });
   }
 
   #replay(headers: Headers, value: unknown): unknown {
@@ -298,7 +311,9 @@ export class ResponseRecorder {
     return value;
   }
 
-  /** Sends an answer again as it was sent before. Interceptors run and see it, but what they make of it is dropped. */
+  /**
+   * Sends a response exactly as it was sent before. Interceptors run and see its body, but their output is discarded.
+   */
   #resend(sent: CapturedResponse): unknown {
     sendInstead(this.response, { ...sent, headers: { 'Cache-Control': 'no-store', ...sent.headers } });
     return this.#replay({}, valueOf(sent.body));
@@ -309,27 +324,28 @@ export class ResponseRecorder {
   }
 }
 
-function asSent({ status, headers, body }: CapturedResponse, reader: string): HttpAnswer {
+function asSent({ status, headers, body }: CapturedResponse, reader: string): StoredResponse {
   return { status, headers, value: new SentBody(body, reader) };
 }
 
-function isStoredResponse(answer: unknown): answer is HttpAnswer {
-  if (typeof answer !== 'object' || answer === null || !('value' in answer)) return false;
-  const { status, headers } = answer as Partial<HttpAnswer>;
+function isStoredResponse(result: unknown): result is StoredResponse {
+  if (typeof result !== 'object' || result === null || !('value' in result)) return false;
+  const { status, headers } = result as Partial<StoredResponse>;
   return typeof status === 'number' && typeof headers === 'object';
 }
 
-/** Headers that Nest and the adapter set by themselves. They will do so for a repetition, too. */
+/** Headers that Nest and the adapter set themselves, on a replay too. */
 const AUTOMATIC_HEADERS = ['Content-Type', 'Content-Disposition', 'ETag'];
 
 /**
- * Whether a repetition would be sent the same anyway, from what the record has.
+ * Whether a replay of what step 1 has stored would produce the same response.
  *
- * That is so for most answers, which are the JSON of what the handler returned. Then the second step is left out, which saves a round trip.
+ * That is true for most responses, which are the JSON of the handler's result. Step 2 is then skipped, which saves a
+ * round trip.
  */
-function addsNothing(sent: CapturedResponse, { status, headers, value }: HttpAnswer): boolean {
-  if (value instanceof ToFollow) return false;
-  if (sent.status === 304) return true; // This client had the body already. The next one may not, and needs more than that.
+function addsNothing(sent: CapturedResponse, { status, headers, value }: StoredResponse): boolean {
+  if (value instanceof PendingBody) return false;
+  if (sent.status === 304) return true; // This client had cached the body. The next one may not have, so a 304 is never stored.
   if (sent.status !== status) return false;
   const names = Object.keys(sent.headers).filter((name) => !AUTOMATIC_HEADERS.includes(name));
   if (names.some((name) => String(sent.headers[name]) !== String(headers[name]))) return false;
@@ -346,7 +362,7 @@ function valueOf(sent: CapturedResponse['body']): unknown {
   }
 }
 
-function notKept({ label }: IdempotentMethod, cause?: unknown): IdempotencyResultOmittedError {
+function resultOmitted({ label }: IdempotentMethod, cause?: unknown): IdempotencyResultOmittedError {
   return new IdempotencyResultOmittedError(
     `An earlier request has executed ${label}, and its response was not stored. This one did nothing. Read the result where it is.`,
     cause === undefined ? {} : { cause },
@@ -354,7 +370,7 @@ function notKept({ label }: IdempotentMethod, cause?: unknown): IdempotencyResul
 }
 
 interface ReadAhead {
-  /** What Nest has to send. */
+  /** The value for Nest to send. */
   readonly value: unknown;
   /** Undefined if there is no file or stream, or if it has more than `maxBytes`. Then the rest is read while it is sent. */
   readonly content?: FileContent;
@@ -365,44 +381,44 @@ interface ReadAhead {
 /**
  * If the handler has returned a file or a stream, reads it before the record says that the work is done.
  *
- * Reading is a part of the work. And if the client goes away, the record has to have the whole content all the same.
+ * Reading is a part of the work. And if the client disconnects, the record must still get the whole content.
  */
 async function readAhead(value: unknown, maxBytes: number): Promise<ReadAhead> {
   const file = value instanceof StreamableFile ? value : undefined;
   const stream: unknown = file ? file.getStream() : value;
   if (!(stream instanceof Readable)) return { value };
   const source = stream[Symbol.asyncIterator]() as AsyncGenerator<string | Uint8Array, undefined>;
-  const pieces: (string | Uint8Array)[] = [];
+  const chunks: (string | Uint8Array)[] = [];
   let failure: Error | undefined;
   try {
     for (let bytes = 0; bytes <= maxBytes;) {
-      const { value: piece } = await source.next();
-      if (piece === undefined) {
-        const content = new FileContent(Buffer.concat(pieces.map(bytesOf)), file?.options ?? null);
+      const { value: chunk } = await source.next();
+      if (chunk === undefined) {
+        const content = new FileContent(Buffer.concat(chunks.map(bytesOf)), file?.options ?? null);
         return { value: content.toSend(), content };
       }
-      pieces.push(piece);
-      bytes += bytesOf(piece).length;
+      chunks.push(chunk);
+      bytes += bytesOf(chunk).length;
     }
   } catch (error) {
-    failure = error as Error; // Thrown again while the answer is sent. The adapter deals with it there.
+    failure = error as Error; // It is thrown again while the response is sent, where the adapter handles it.
   }
-  const whole = Readable.from(continued(pieces, source, failure)).once('close', () => stream.destroy());
+  const whole = Readable.from(continued(chunks, source, failure)).once('close', () => stream.destroy());
   if (!file) return { value: whole, failure };
   const again = new StreamableFile(whole, file.options);
   return { value: again.setErrorHandler(file.errorHandler).setErrorLogger(file.errorLogger), failure };
 }
 
 async function* continued(
-  pieces: readonly unknown[],
+  chunks: readonly unknown[],
   source: AsyncGenerator<unknown>,
   failure: Error | undefined,
 ): AsyncGenerator<unknown> {
-  yield* pieces;
+  yield* chunks;
   if (failure) throw failure;
   yield* source;
 }
 
-function bytesOf(piece: string | Uint8Array): Uint8Array {
-  return typeof piece === 'string' ? Buffer.from(piece) : piece;
+function bytesOf(chunk: string | Uint8Array): Uint8Array {
+  return typeof chunk === 'string' ? Buffer.from(chunk) : chunk;
 }

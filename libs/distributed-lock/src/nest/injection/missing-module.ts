@@ -1,4 +1,5 @@
-/* Replaces Nest's error about an unknown dependency when the cause is that `DistributedLockModule` is not registered. */
+// Replaces Nest's error about an unknown dependency when the cause is that `DistributedLockModule` is not registered.
+// module.ts calls it.
 
 import { LockConfigInvalidError } from '../../core/index.js';
 import { isUnderTest } from '../framework/nest-internals.js';

@@ -1,4 +1,5 @@
-/* The providers that follow from a `LockService`. `DistributedLockModule` registers them, and so does `LockTesting` in its absence. */
+// Lists the providers that are derived from a `LockService`. `DistributedLockModule` registers them, or
+// testing-modules.ts in its absence.
 
 import type { InjectionToken, Provider } from '@nestjs/common';
 
@@ -11,7 +12,7 @@ import { LockEvents } from '../providers/lock-events.js';
 export const SERVICE_PROVIDERS: readonly (Provider & { readonly provide: InjectionToken })[] = [
   { provide: LOCKS, useExisting: LockService },
   {
-    // Null without the option `idempotency`. Nest makes every provider, so this one must not throw.
+    // Null without the option `idempotency`. Nest instantiates every provider, so this one must not throw.
     provide: IdempotencyService,
     inject: [LockService],
     useFactory: (locks: LockService) => idempotencyOf(locks)?.service ?? null,

@@ -1,4 +1,5 @@
-/* Supplies the services of `LockTesting.install()` to testing modules that do not register `DistributedLockModule`. */
+// Supplies the services of `LockTesting.install()` to testing modules that do not register `DistributedLockModule`.
+// `LockTesting` calls it.
 
 import type { Provider } from '@nestjs/common';
 import { ApplicationConfig, ExternalContextCreator, HttpAdapterHost, ModulesContainer } from '@nestjs/core';

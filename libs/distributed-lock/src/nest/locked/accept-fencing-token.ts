@@ -1,3 +1,6 @@
+// Defines the `@AcceptFencingToken` decorator, which applications put on handlers that write under their caller's lock.
+// It reads and checks the received token, and runs the handler with it.
+
 import { createParamDecorator, type ExecutionContext } from '@nestjs/common';
 import { defer, isObservable, Observable, of } from 'rxjs';
 import { mergeMap } from 'rxjs/operators';
@@ -54,7 +57,7 @@ export type AcceptingDecorator<K, From extends TokenSource> = <M extends Method>
   descriptor?: TypedPropertyDescriptor<M> & Fits<M, K, 'throw'> & FitsSource<M, From>,
 ) => void;
 
-/** Without the option `from`, the compiler takes all of {@link TokenSource} for its type. */
+/** Without the option `from`, the compiler infers the whole {@link TokenSource} type, and nothing is checked. */
 type FitsSource<M extends Method, From> = [TokenSource] extends [From] ? unknown : Fits<M, From, 'throw'>;
 
 /**
@@ -114,7 +117,7 @@ export interface AcceptingMethod extends DecoratedMethod {
   readonly store: TokenOrigin | undefined;
   readonly required: boolean;
   readonly from: TokenSource | undefined;
-  /** Where Nest puts a {@link TokenHeader}: behind the method's own parameters. */
+  /** The position of the {@link TokenHeader} argument, after the method's own parameters. */
   readonly headerIndex: number;
 }
 
@@ -130,9 +133,9 @@ function acceptingMethod(
   const source = readMethodSource(decorated);
   const kind = resultKindOf(decorated, source);
   if (kind === 'async-iterable')
-    throw refusal(decorated, 'an async generator runs when it is read, not when it is called');
+    throw configError(decorated, 'an async generator runs when it is read, not when it is called');
   if (isStaticOwner(decorated.owner) && !from)
-    throw refusal(decorated, 'a static method is no handler. Write { from }');
+    throw configError(decorated, 'a static method is no handler. Write { from }');
   return {
     ...decorated,
     keyOf: keyOfMethod(key, { ...decorated, parameters: source?.parameters }),
@@ -144,7 +147,7 @@ function acceptingMethod(
   };
 }
 
-function refusal({ label }: DecoratedMethod, why: string): LockConfigInvalidError {
+function configError({ label }: DecoratedMethod, why: string): LockConfigInvalidError {
   return new LockConfigInvalidError(`@AcceptFencingToken on ${label}: ${why}.`);
 }
 
@@ -157,7 +160,7 @@ function accept(call: AcceptingCall): Promise<unknown> | Observable<unknown> {
   );
 }
 
-/** Checks the token with the fences, and runs the handler under it. */
+/** Checks the token against the fences, and runs the handler with it. */
 async function runWithToken(call: AcceptingCall): Promise<unknown> {
   const { method, self } = call;
   const locks = locksFor(method, self);
@@ -165,9 +168,9 @@ async function runWithToken(call: AcceptingCall): Promise<unknown> {
   if (!header && !method.from && isDirectTestCall()) return call.proceed(args);
   const token = tokenOf(method, args, header);
   if (token === undefined) return call.proceed(args);
-  const handedOver = { key: labelledKey(method.keyOf(args)).key, token };
-  await locks.acceptToken(handedOver, method.store);
-  return runWithReceivedTokens(beginReceivedTokens([handedOver]), () => call.proceed(args));
+  const received = { key: labelledKey(method.keyOf(args)).key, token };
+  await locks.acceptToken(received, method.store);
+  return runWithReceivedTokens(beginReceivedTokens([received]), () => call.proceed(args));
 }
 
 const isWaived = globalSlot<true>('tokenHeaderWaived');
@@ -181,7 +184,7 @@ function isDirectTestCall(): boolean {
   return isWaived.value === true && standaloneLocks() !== undefined && !currentExecutionContext();
 }
 
-/** Undefined when there is none, and none is needed. */
+/** Reads the token of a call. Undefined if there is none and it is optional. */
 function tokenOf(
   method: AcceptingMethod,
   args: readonly unknown[],
@@ -205,26 +208,26 @@ function valueOf(header: TokenHeader | undefined, label: string): unknown {
   );
 }
 
-/** If the handler returns an Observable, that runs under the token as well. */
-async function runWithReceivedTokens(handOver: OpenReceivedTokens, handler: () => unknown): Promise<unknown> {
+/** Runs the handler with the received tokens. If it returns an Observable, the subscription runs with them too. */
+async function runWithReceivedTokens(tokens: OpenReceivedTokens, handler: () => unknown): Promise<unknown> {
   try {
-    const result = await handOver.run(handler);
-    if (isObservable(result)) return observeWithReceivedTokens(handOver, result);
-    handOver.end();
+    const result = await tokens.run(handler);
+    if (isObservable(result)) return observeWithReceivedTokens(tokens, result);
+    tokens.end();
     return result;
   } catch (error) {
-    handOver.end();
+    tokens.end();
     throw error;
   }
 }
 
 function observeWithReceivedTokens(
-  handOver: OpenReceivedTokens,
+  tokens: OpenReceivedTokens,
   source: Observable<unknown>,
 ): Observable<unknown> {
   return new Observable((subscriber) => {
-    subscriber.add(() => handOver.end());
-    const inner = handOver.run(() =>
+    subscriber.add(() => tokens.end());
+    const inner = tokens.run(() =>
       source.subscribe({
         next: (value) => subscriber.next(value),
         error: (error: unknown) => subscriber.error(error),
@@ -251,17 +254,20 @@ function readToken(given: unknown, label: string): number {
   );
 }
 
-/** The header `Fencing-Token` of a request. Nest passes it behind the handler's own arguments, and the handler never sees it. */
+/**
+ * The `Fencing-Token` header of a request. Nest passes it after the handler's own arguments, and the handler never sees
+ * it.
+ */
 export class TokenHeader {
   constructor(
-    /** `http`, `rpc` or whatever else has called the handler. Only `http` has headers. */
+    /** The context type of the call, such as `http` or `rpc`. Only `http` has headers. */
     readonly transport: string,
     /** Undefined when the request has no such header. */
     readonly value: unknown,
   ) {}
 }
 
-/** Has Nest pass a {@link TokenHeader}. */
+/** Makes Nest pass a {@link TokenHeader}. */
 const TokenHeaderParameter = createParamDecorator((_data: unknown, context: ExecutionContext) => {
   const transport = context.getType<string>();
   if (transport !== 'http') return new TokenHeader(transport, undefined);
@@ -274,7 +280,7 @@ function splitHeader({ args, method }: AcceptingCall): [args: readonly unknown[]
   return last instanceof TokenHeader ? [args.filter((one) => one !== last), last] : [args];
 }
 
-/** A caller may send anything. No more than this gets into messages and logs. */
+/** A caller may send anything, so messages and logs show at most this many characters of it. */
 const LONGEST_SHOWN = 40;
 
 function describe(given: unknown): string {

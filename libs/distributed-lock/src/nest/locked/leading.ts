@@ -1,3 +1,6 @@
+// Defines the `@Leading` decorator, which applications put on the method that a leader runs. It only records the
+// method: boot/campaigns.ts starts the election.
+
 import 'reflect-metadata';
 
 import { readOptions, LockConfigInvalidError, type LeaderOptions, type Lease } from '../../core/index.js';
@@ -59,7 +62,7 @@ export interface LeadingMethod {
 
 const LEADING_METHODS = Symbol.for('nestjs-distributed-lock/leading-methods');
 
-/** Those of this prototype, without inherited ones. */
+/** The `@Leading` methods of this prototype, without inherited ones. */
 export function leadingMethodsOf(owner: object): readonly LeadingMethod[] {
   return (Reflect.getOwnMetadata(LEADING_METHODS, owner) as readonly LeadingMethod[] | undefined) ?? [];
 }

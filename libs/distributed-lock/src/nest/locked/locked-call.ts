@@ -1,3 +1,6 @@
+// Defines the options of `@Locked`, and runs one call under its lock, including `onBusy`. locked.ts and
+// locked-streams.ts call it.
+
 import { isObservable } from 'rxjs';
 
 import {
@@ -58,14 +61,14 @@ export type OnBusy = 'throw' | 'skip' | ((busy: BusyLock, ...args: any[]) => unk
 /** Identifies the busy lock. It is an error, so `onBusy` may throw it. */
 export type BusyLock = LockTimeoutError & { readonly key: string; readonly store: string };
 
-/** Finds a lease among the arguments of the method. If there is none, the call takes the lock. */
+/** Finds a lease among the arguments of the method. If there is none, the call acquires the lock. */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the arguments of whatever method is decorated
 export type LeaseSource = (...args: any[]) => Lease | undefined;
 
 /** A method with `@Locked`. */
 export interface LockedMethod extends DecoratedMethod {
   readonly keysOf: KeyOf<KeysInput>;
-  /** Of each key. Empty when a function makes them. */
+  /** The template of each key. Empty if a function computes the keys. */
   readonly templates: readonly KeyTemplate[];
   readonly kind: ResultKind;
   readonly options: LockOptions;
@@ -113,18 +116,18 @@ export function lockedPromise(call: LockedCall): Promise<unknown> {
     const value = rejectStream(await runMethod(call, lease), call.method.label);
     return call.pairedLock ? await call.pairedLock.beforeRelease(lease, value) : value;
   };
-  return underLock(call, work, (answer) => answer);
+  return underLock(call, work, (fallback) => fallback);
 }
 
 /**
  * Runs `work` under the lock of a call.
  *
- * @param resultOf makes the result of the call when the lock stayed busy, from what `onBusy` returned
+ * @param resultOf called if the lock stayed busy: converts the return value of `onBusy` into the result of the call
  */
 export async function underLock<T>(
   { method, self, args, isTick, pairedLock }: LockedCall,
   work: (lease: Lease) => Promise<T> | T,
-  resultOf: (answer: unknown) => T | Promise<T>,
+  resultOf: (fallback: unknown) => T | Promise<T>,
   signal?: AbortSignal,
 ): Promise<T> {
   const locks = locksFor(method, self);
@@ -142,13 +145,16 @@ export async function underLock<T>(
       return work(lease);
     });
   } catch (error) {
-    // With the lock in hand, the busy one is another lock that the method wanted.
+    // If this lock was acquired, the timeout comes from another lock that the method tried to acquire.
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
     return resultOf(busyResult(method, args, locks, keys, error as BusyLock));
   }
 }
 
-/** Only a real lease counts, because Nest, queues and schedulers may pass something else in its place. */
+/**
+ * The lease that the caller passed for a reentrant call. Only a real `Lease` counts, because Nest, queues and
+ * schedulers may pass something else in its place.
+ */
 export function passedLease(
   { leaseParameters, leaseOf }: LockedMethod,
   args: readonly unknown[],
@@ -182,7 +188,7 @@ export function runMethod(call: LockedCall, lease: Lease): unknown {
   return call.proceed(args);
 }
 
-/** Refuses a result whose work begins only when somebody reads it. The lock has been given back by then. */
+/** Rejects a result that does its work only when it is read, because the lock has been released by then. */
 function rejectStream(value: unknown, label: string): unknown {
   if (typeof value !== 'object' || value === null) return value;
   if (isObservable(value)) {

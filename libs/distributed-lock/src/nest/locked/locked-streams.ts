@@ -1,3 +1,6 @@
+// Runs a `@Locked` method that returns an Observable or an async iterable, and holds the lock as long as the stream
+// lasts. The decorator in locked.ts calls it.
+
 import { AsyncResource } from 'node:async_hooks';
 
 import { EMPTY, isObservable, Observable, of, Subject, type Subscriber } from 'rxjs';
@@ -6,10 +9,9 @@ import { takeUntil } from 'rxjs/operators';
 import { LockConfigInvalidError, type Lease } from '../../core/index.js';
 import { runMethod, underLock, type LockedCall } from './locked-call.js';
 
-/* `@Locked` methods that return a stream. The call holds the lock for as long as the stream lasts. */
 
 /**
- * An Observable that takes the lock for each subscription. The method runs only then.
+ * An Observable that acquires the lock for each subscription. The method runs only then.
  *
  * If the lease is lost, the stream ends with that error.
  */
@@ -28,7 +30,10 @@ export function lockedObservable(call: LockedCall): Observable<unknown> {
   });
 }
 
-/** Runs the method, and gives the values of its Observable to `subscriber`. Settles when it has ended, or when nobody listens any more. */
+/**
+ * Runs the method, and forwards the values of its Observable to `subscriber`. Settles when that ends, or when the
+ * subscriber unsubscribes.
+ */
 function forward(
   call: LockedCall,
   lease: Lease,
@@ -54,7 +59,7 @@ function forward(
       settle();
     };
     source.pipe(takeUntil(stop)).subscribe({
-      // lossError() reads the clocks. So after a pause of the process, nobody sees another value of a lost lock.
+      // lossError() reads the clocks. So after a pause of the process, no further value is emitted under a lost lock.
       next: (value) => {
         if (!lease.lossError()) subscriber.next(value);
       },
@@ -64,20 +69,21 @@ function forward(
   });
 }
 
-function observableOf(answer: unknown): Observable<unknown> {
-  if (isObservable(answer)) return answer;
-  return answer === undefined ? EMPTY : of(answer);
+function observableOf(fallback: unknown): Observable<unknown> {
+  if (isObservable(fallback)) return fallback;
+  return fallback === undefined ? EMPTY : of(fallback);
 }
 
 /**
- * An async iterable that takes the lock at the first `next()`, and gives it back at the end, at `return()` or at `throw()`.
+ * An async iterable that acquires the lock at the first `next()`, and releases it at the end, at `return()` or at
+ * `throw()`.
  *
- * Between two steps it keeps the lock. If the consumer never comes back, the option `maxHoldMs` ends that.
+ * It holds the lock between two steps. If the consumer abandons the iteration, the option `maxHoldMs` ends the lease.
  */
 export async function* lockedIterable(call: LockedCall): AsyncGenerator<unknown, unknown, unknown> {
   const { opened, over } = openLock(call);
   const lock = await Promise.race([opened, over]);
-  if ('answer' in lock) return yield* iterate(lock.answer);
+  if ('fallback' in lock) return yield* iterate(lock.fallback);
   try {
     return (yield* new Steps(iteratorOf(call, lock), lock)) as unknown;
   } catch (cause) {
@@ -89,7 +95,7 @@ export async function* lockedIterable(call: LockedCall): AsyncGenerator<unknown,
   }
 }
 
-/** A lock that is held until somebody calls `end` or `fail`. */
+/** A lock that is held until the iteration calls `end` or `fail`. */
 interface OpenLock {
   readonly lease: Lease;
   /** Runs a step in the context of the lock. */
@@ -98,21 +104,21 @@ interface OpenLock {
   readonly fail: (cause: unknown) => void;
 }
 
-/** The lock has been given back, or was never taken: then `answer` is what `onBusy` said. */
-interface Over {
-  readonly answer: unknown;
+/** The lock has been released, or was never acquired. In that case `fallback` is the return value of `onBusy`. */
+interface LockEnd {
+  readonly fallback: unknown;
 }
 
-function openLock(call: LockedCall): { readonly opened: Promise<OpenLock>; readonly over: Promise<Over> } {
+function openLock(call: LockedCall): { readonly opened: Promise<OpenLock>; readonly over: Promise<LockEnd> } {
   let open!: (lock: OpenLock) => void;
   const opened = new Promise<OpenLock>((resolve) => (open = resolve));
-  const work = (lease: Lease): Promise<Over> =>
+  const work = (lease: Lease): Promise<LockEnd> =>
     new Promise((resolve, fail) => {
       const context = new AsyncResource('LockedIteration');
-      const end = (): void => resolve({ answer: undefined });
+      const end = (): void => resolve({ fallback: undefined });
       open({ lease, inside: (step) => context.runInAsyncScope(step), end, fail });
     });
-  const over = underLock(call, work, (answer): Over => ({ answer }));
+  const over = underLock(call, work, (fallback): LockEnd => ({ fallback }));
   over.catch(() => undefined); // The iteration awaits it later. Until then a rejection must not end the process.
   return { opened, over };
 }
@@ -148,29 +154,29 @@ class Steps implements AsyncIterableIterator<unknown> {
   }
 
   async #step(step: () => Promise<IteratorResult<unknown>> | undefined): Promise<IteratorResult<unknown>> {
-    await this.#refuseIfLost();
+    await this.#throwIfLost();
     const result = await this.lock.inside(step);
-    await this.#refuseIfLost();
+    await this.#throwIfLost();
     return result ?? { done: true, value: undefined };
   }
 
-  async #refuseIfLost(): Promise<void> {
+  async #throwIfLost(): Promise<void> {
     const loss = this.lock.lease.lossError();
     if (!loss) return;
-    await this.return().catch(() => undefined); // Lets the method clean up. If that fails, the loss is still the error that counts.
+    await this.return().catch(() => undefined); // Lets the method clean up. If that fails, the lease loss is still the error to throw.
     throw loss;
   }
 }
 
-async function* iterate(answer: unknown): AsyncGenerator<unknown, unknown, unknown> {
-  return isAsyncIterable(answer) ? ((yield* answer) as unknown) : answer;
+async function* iterate(fallback: unknown): AsyncGenerator<unknown, unknown, unknown> {
+  return isAsyncIterable(fallback) ? ((yield* fallback) as unknown) : fallback;
 }
 
 function isAsyncIterable(value: unknown): value is AsyncIterable<unknown> {
   return typeof value === 'object' && value !== null && Symbol.asyncIterator in value;
 }
 
-/** The method returned something else than its return type, or the option `returns`, says. */
+/** The error for a method whose result contradicts its return type or the option `returns`. */
 function wrongKind({ method }: LockedCall, value: unknown): LockConfigInvalidError {
   const shown = value instanceof Promise ? 'a promise' : `a value of type ${typeof value}`;
   return new LockConfigInvalidError(

@@ -1,3 +1,6 @@
+// Defines the `@Locked` decorator, which applications put on methods, and validates its options. locked-call.ts and
+// locked-streams.ts run each call.
+
 import { LOCK_RULES, readOptions, type OptionRules, LockConfigInvalidError } from '../../core/index.js';
 import type { KeysSource } from '../methods/method-key.js';
 import type { DecoratedMethod, Method } from '../methods/method-source.js';
@@ -22,8 +25,8 @@ export type LockedDecorator<K, Busy extends OnBusy> = <M extends Method>(
 ) => void;
 
 /*
- * In an @example, write a space behind the @ of a decorator. Otherwise editors take `@Locked` for a tag, as `@param` is one, and cut the
- * example off.
+ * In an @example, write a space after the @ of a decorator. Otherwise editors read `@Locked` as a tag, like `@param`,
+ * and cut the example off.
  */
 
 /**
@@ -52,9 +55,9 @@ export type LockedDecorator<K, Busy extends OnBusy> = <M extends Method>(
  * A call without a value for the key is rejected. The default value of a parameter does not count.
  * @param options how long to wait, what to do when the lock stays busy, and so on
  * @throws {LockTimeoutError} from a call: the lock was busy for all of `waitMs`. The method did not run; see `onBusy`
- * @throws {StoreUnavailableError | ShuttingDownError} from a call: no lock can be taken at the moment. The method did not run
+ * @throws {StoreUnavailableError | ShuttingDownError} from a call: no lock can be acquired now. The method did not run
  * @throws {LockKeyInvalidError} from a call: a value in the key is undefined, null, '', NaN or an object. The method did not run
- * @throws {LeaseLostError} from a call: the lock was lost while the method ran, so another call may have run beside it
+ * @throws {LeaseLostError} from a call: the lock was lost while the method ran, so another call may have run concurrently
  * @throws {LockConfigInvalidError} when the class is loaded: the key names no parameter, or this is no method. From a call: its object was
  * made outside Nest
  */

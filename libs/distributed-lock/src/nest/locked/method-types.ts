@@ -1,13 +1,15 @@
+// Types that check a decorated method at compile time, for the signatures of `@Locked`, `@Idempotent` and
+// `@AcceptFencingToken`.
+//
+// `unknown` allows the decorator. An object type rejects it, and the compiler then shows the key of that type as a
+// sentence: "Property 'the key function has to take the parameters of the method' is missing".
+
 import type { Observable } from 'rxjs';
 
 import type { KeyTemplate } from '../../core/index.js';
 import type { Method } from '../methods/method-source.js';
 import type { OnBusy } from './locked-call.js';
 
-/*
- * These types check a decorated method while it is compiled. `unknown` allows the decorator. An object type refuses it, and the compiler
- * then shows the key of that type as a sentence: "Property 'the key function has to take the parameters of the method' is missing".
- */
 
 /** Whether the method fits the key and the option `onBusy`. */
 export type Fits<M extends Method, K, Busy extends OnBusy> = FitsKey<M, K> &
@@ -46,10 +48,13 @@ interface NotAsync {
   readonly '@Locked needs a method that returns a Promise, an Observable or an AsyncIterable': never;
 }
 
-/** The caller gets a promise, an Observable or a generator that we made. So a method must not promise a subclass of these. */
+/**
+ * The caller gets a promise, an Observable or a generator that the library created. So a method must not declare a
+ * subclass of these.
+ */
 type Accepts<R, Given> = [Given] extends [R] ? unknown : NotAsync;
 
-/** Without the option `onBusy`, the compiler takes all of {@link OnBusy} for its type. */
+/** Without the option `onBusy`, the compiler infers the whole {@link OnBusy} type, and nothing is checked. */
 type FitsBusy<M extends Method, Busy extends OnBusy> = [OnBusy] extends [Busy]
   ? unknown
   : Busy extends 'skip'
@@ -82,13 +87,14 @@ type FitsResultOfBusy<R, OfBusy> =
       : { readonly 'onBusy has to return what the method returns': never };
 
 /**
- * `Refusal` if the condition is `never`; `unknown`, which allows everything, if it is `true`.
+ * `Rejection` if the condition is `never`; `unknown`, which allows everything, if it is `true`.
  *
- * In a generic class the compiler may not be able to decide the condition. A plain conditional type would then refuse the method. The box
- * around the condition makes it allow the method. `Given` keeps the compiler from deciding before it knows the method.
+ * In a generic class the compiler may not be able to decide the condition. A plain conditional type would then reject
+ * the method. Boxing the condition makes it allow the method. `Given` keeps the compiler from deciding before it knows
+ * the method.
  */
-type Unless<Given, Condition, Refusal> = [Given, Boxed<Condition>] extends [unknown, Boxed<never>]
-  ? Refusal
+type Unless<Given, Condition, Rejection> = [Given, Boxed<Condition>] extends [unknown, Boxed<never>]
+  ? Rejection
   : unknown;
 
 interface Boxed<T> {

@@ -1,3 +1,10 @@
+// Finds the `LockService` and the `IdempotencyService` of the application that a decorated method belongs to, since a
+// process may run several. The decorators call it for each call, and open-stores.ts to create the `IdempotencyService`.
+//
+// The `LockService` is a property of each object, and the `IdempotencyService` is looked up by it. Nest injects the
+// property into every object whose class has one of our decorators. It injects nothing into a `useValue` or a class
+// with static methods, so there the module sets the property at boot.
+
 import 'reflect-metadata';
 
 import { Inject } from '@nestjs/common';
@@ -23,15 +30,10 @@ import {
 import { EscapingLogger } from '../framework/escaping-logger.js';
 import { isStaticOwner, type DecoratedMethod } from './method-source.js';
 
-/*
- * A decorated method has to find the `LockService` and the `IdempotencyService` of its application. A process may run several.
- *
- * So the `LockService` is a property of each object, and the `IdempotencyService` is found by that. Nest injects the property into every
- * object whose class has one of our decorators. Nest injects nothing into a `useValue` or a class with static methods. There the module
- * sets the property at boot.
- */
 
-/** The name by which Nest injects the `LockService`. Nest prints it if no module provides one, so it says what to write. */
+/**
+ * The injection token of the `LockService`. Nest prints it if no module provides one, so its text contains the fix.
+ */
 export const LOCKS = Symbol.for(
   'the LockService of @Locked: add DistributedLockModule.forRoot({ store }) to the imports of your root module, ' +
     'or LockTesting.module() to those of a test',
@@ -53,7 +55,10 @@ const standalone = globalSlot<LockService>('standaloneLocks');
 /** Services of applications that have stopped. */
 const retired = new WeakSet<LockService>();
 
-/** Has Nest inject the service into all objects of a class, like any other dependency. So the boot fails if there is none. */
+/**
+ * Makes Nest inject the service into all instances of a class, like any other dependency. So the boot fails if there is
+ * none.
+ */
 export function injectLocks(prototype: object): void {
   // The setter hides the property: it does not show when an object is printed or compared.
   Object.defineProperty(prototype, LOCKS_PROPERTY, {
@@ -88,7 +93,7 @@ export function retireLocks(locks: LockService): void {
   retired.add(locks.self);
 }
 
-/** For `LockTesting`: the service of all objects that Nest did not make. Undefined: they have none. */
+/** For `LockTesting`: sets the service of all objects that Nest did not create. Undefined removes it. */
 export function serveStandalone(locks: LockService | undefined): void {
   standalone.value = locks;
 }
@@ -131,7 +136,7 @@ function putLocks(target: object, value: LockService | SharedBetween): void {
   Object.defineProperty(target, LOCKS_PROPERTY, { value, configurable: true, writable: true });
 }
 
-/** Without those that `target` inherits. */
+/** The services that are bound to `target` itself, without inherited ones. */
 function servicesOf(target: object): readonly LockService[] {
   const locks = Object.getOwnPropertyDescriptor(target, LOCKS_PROPERTY)
     ?.value as WithLocks[typeof LOCKS_PROPERTY];
@@ -198,7 +203,7 @@ interface IdempotencySetting {
   readonly clock?: Clock;
 }
 
-/** What an application has for its `@Idempotent` methods. */
+/** The services and options that the `@Idempotent` methods of one application use. */
 export interface AppIdempotency {
   readonly service: IdempotencyService;
   readonly answers: FinalResults;
@@ -210,7 +215,10 @@ export interface AppIdempotency {
 const logger = new EscapingLogger('DistributedLock');
 const HOUR_MS = 60 * 60 * 1_000;
 
-/** By the `LockService` of the application. */
+/**
+ * Keyed by the `LockService` of the application. Copies of this package share the map, so the fields of its values must
+ * keep their names.
+ */
 const idempotencies = (globalSlot<WeakMap<LockService, AppIdempotency>>('idempotency').value ??=
   new WeakMap());
 
@@ -220,9 +228,9 @@ export function idempotencyOf(locks: LockService): AppIdempotency | undefined {
 }
 
 /**
- * Opens the store of the option `idempotency`, and plans its purges. Without the option it does nothing.
+ * Opens the store of the option `idempotency`, and schedules its purges. Without the option it does nothing.
  *
- * @throws {LockConfigInvalidError} an option makes no sense
+ * @throws {LockConfigInvalidError} an option is invalid
  */
 export async function openIdempotency(locks: LockService, setting: IdempotencySetting): Promise<void> {
   if (!setting.idempotency) return;
@@ -236,15 +244,15 @@ export async function openIdempotency(locks: LockService, setting: IdempotencySe
   service.purgeEvery(purgeEveryMs, locks);
 }
 
-/** Makes the service, and does not open its store. `LockTesting` uses it as well. */
+/** Creates the service without opening its store. `LockTesting` uses it as well. */
 export function provideIdempotency(
   locks: LockService,
   { namespace, tenant, scope, clock }: IdempotencySetting,
   { store, defaults, encryption, caller, onEvent }: IdempotencyModuleOptions,
 ): IdempotencyService {
-  const keeping = { store: storeOf(store), defaults, encryption, clock };
+  const storage = { store: storeOf(store), defaults, encryption, clock };
   const service = new IdempotencyService({
-    ...keeping,
+    ...storage,
     fences: locks.fences,
     locks,
     onEvent,
@@ -252,21 +260,21 @@ export function provideIdempotency(
     tenant,
     scope,
   });
-  service.subscribe(warnOfUnkept);
+  service.subscribe(warnOfOmittedResult);
   service.subscribe(({ type, label }) => type === 'replayed' && locks.noteRepeat(label));
   service.subscribe((event) => reportRecordLoss(event, locks));
-  idempotencies.set(locks, { service, answers: new FinalResults(keeping), caller });
+  idempotencies.set(locks, { service, answers: new FinalResults(storage), caller });
   return service;
 }
 
-/** For log lines about a call whose answer is not kept. */
-export const UNKEPT = 'A retry runs nothing, and gets IDEMPOTENCY_RESULT_OMITTED.';
+/** Ends a log line about a call whose result is not stored. */
+export const OMITTED_RESULT_NOTE = 'A retry runs nothing, and gets IDEMPOTENCY_RESULT_OMITTED.';
 
-/** Warns at the first call, and not only at the first repetition. */
-function warnOfUnkept(event: IdempotencyEvent): void {
+/** Warns at the first call, so that the problem shows before a retry fails. */
+function warnOfOmittedResult(event: IdempotencyEvent): void {
   if (event.type !== 'result-omitted') return;
   const why = event.cause instanceof Error ? event.cause.message : String(event.cause);
-  logger.warn(`${event.label} is done, and its result cannot be kept: ${why} ${UNKEPT}`);
+  logger.warn(`${event.label} is done, and its result cannot be kept: ${why} ${OMITTED_RESULT_NOTE}`);
 }
 
 function reportRecordLoss(event: IdempotencyEvent, locks: LockService): void {

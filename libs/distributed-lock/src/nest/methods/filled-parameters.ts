@@ -1,3 +1,6 @@
+// Defines the parameter decorators `@CurrentLease()`, `@IdempotencyKey()` and `@CurrentManager()`, and records their
+// positions. `@Locked` and `@Idempotent` read the positions to fill the parameters.
+
 import 'reflect-metadata';
 
 import { LockConfigInvalidError } from '../../core/index.js';
@@ -68,7 +71,7 @@ export function CurrentManager(): ParameterDecorator {
 /** What the library puts into a parameter, by the name of the decorator. */
 export type Filling = '@CurrentLease' | '@IdempotencyKey' | '@CurrentManager';
 
-/** The decorator that the method needs for it. */
+/** The method decorator that each parameter decorator requires. */
 export const FILLED_BY = {
   '@CurrentLease': '@Locked',
   '@IdempotencyKey': '@Idempotent',
@@ -96,7 +99,10 @@ function filledWith(filling: Filling): ParameterDecorator {
   };
 }
 
-/** By method. They are known when the decorators of the method run, since those of parameters run first. */
+/**
+ * The filled parameters of each method. They are known when the method's decorators run, because parameter decorators
+ * run first.
+ */
 export function filledParametersOf(owner: object): ReadonlyMap<string | symbol, readonly FilledParameter[]> {
   return (
     (Reflect.getOwnMetadata(FILLED_PARAMETERS, owner) as
@@ -104,7 +110,7 @@ export function filledParametersOf(owner: object): ReadonlyMap<string | symbol, 
   );
 }
 
-/** The positions of one kind in one method. */
+/** The positions of one parameter decorator in one method. */
 export function positionsOf(owner: object, name: string | symbol, filling: Filling): readonly number[] {
   return (filledParametersOf(owner).get(name) ?? [])
     .filter((parameter) => parameter.filling === filling)

@@ -1,4 +1,5 @@
-/* Runs one call of a decorated method along its `MethodPlan`. The wrappers that `wrapMethod()` installs call `enter()`. */
+// Runs one call of a decorated method along its `MethodPlan`. The wrappers that `wrapMethod()` installs call `enter()`.
+
 import { LockConfigInvalidError } from '../../core/index.js';
 import type { Attempt } from '../../idempotency/index.js';
 import type { Claim, MethodPlan, Step } from './method-plan.js';

@@ -1,3 +1,6 @@
+// Turns the key of a decorator into a function that computes the key of a call from its arguments. `@Locked`,
+// `@Idempotent` and `@AcceptFencingToken` call it when a class is loaded.
+
 import {
   isList,
   isLockKey,
@@ -27,13 +30,13 @@ export type KeysSource =
   | readonly (string | { readonly template: KeyTemplate })[]
   | ((...args: never[]) => readonly (string | LabelledKey)[]);
 
-/** Makes the key of a call from the arguments of the method. */
+/** Computes the key of a call from the arguments of the method. */
 export type KeyFunction = (...args: never[]) => string | LabelledKey;
 
-/** Makes the key of a call. `'verbatim'` does not normalize the values of a template. */
+/** Computes the key of a call. `'verbatim'` does not normalize the values of a template. */
 export interface KeyOf<Keys extends KeysInput = KeyInput> {
   (args: readonly unknown[], spelling?: 'verbatim'): Keys;
-  /** Absent if a function or a list makes the key. */
+  /** Absent if the key is given as a function or a list. */
   readonly parsedTemplate?: KeyTemplate;
 }
 
@@ -82,7 +85,10 @@ function valueAt(
   );
 }
 
-/** The path with names that differ only in case or underscores corrected, and with `id` appended if it leads to an entity. */
+/**
+ * Guesses the path that was meant: it corrects names that differ only in case or underscores, and appends `id` if the
+ * path leads to an entity.
+ */
 function likelyPath(argument: unknown, [head = '', ...names]: readonly string[]): string | undefined {
   const simplified = (name: string): string => name.replaceAll('_', '').toLowerCase();
   const path = [head];
@@ -147,19 +153,19 @@ function parseFor({ decorator, label }: KeyedMethod, text: string): KeyTemplate 
 function argumentIndex({ path, source }: Placeholder, template: KeyTemplate, method: KeyedMethod): number {
   const [head = ''] = path;
   const { parameters } = method;
-  const refuse = (why: string): never => {
+  const reject = (why: string): never => {
     throw new LockConfigInvalidError(
       `${method.decorator} on ${method.label}: "${template.text}" names <${source}>, ${why}`,
     );
   };
   const index = /^\d+$/.test(head) ? Number(head) : (parameters ?? []).findIndex(({ name }) => name === head);
-  if (index < 0) return refuse(unknownName(head, parameters));
+  if (index < 0) return reject(unknownName(head, parameters));
   if (!parameters) return index;
   const rest = parameters.at(-1)?.rest === true;
   if (parameters[index]?.rest && head === parameters[index].name)
-    return refuse('which collects several arguments. Write <0>, <1> … for one of them, or a function.');
+    return reject('which collects several arguments. Write <0>, <1> … for one of them, or a function.');
   if (!rest && index >= parameters.length)
-    return refuse(`but the method has ${parameters.length} parameters. The first one is <0>.`);
+    return reject(`but the method has ${parameters.length} parameters. The first one is <0>.`);
   return index;
 }
 

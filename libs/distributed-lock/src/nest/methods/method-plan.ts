@@ -1,16 +1,15 @@
-/*
- * Decides once what every call of a decorated method does, and in which order. `wrapMethod()` asks for the plan at the first call, when all
- * decorators have been applied. `invoke()` follows it.
- *
- *   @AcceptFencingToken('invoice:<id>')   1. checks the token
- *   @Locked('invoice:<id>')               3. acquires the lock
- *   @Traced()                             4. a foreign decorator
- *   @Idempotent('invoice:<id>')           2. claims the record
- *   async pay(id: string) { … }           5. the body
- *
- * Only `@Idempotent` changes its place: it runs before every lock. So a retry is replayed while a lock is busy, and a busy lock leaves the
- * record free.
- */
+// Decides once what every call of a decorated method does, and in which order. `wrapMethod()` requests the plan at the
+// first call, when all decorators have been applied, and `invoke()` executes it.
+//
+// @AcceptFencingToken('invoice:<id>')   1. checks the token
+// @Locked('invoice:<id>')               3. acquires the lock
+// @Traced()                             4. a foreign decorator
+// @Idempotent('invoice:<id>')           2. claims the record
+// async pay(id: string) { … }           5. the body
+//
+// Only `@Idempotent` changes its place: it runs before every lock. So a retry is replayed while a lock is busy, and a
+// busy lock leaves the record free.
+
 import type { Attempt, PairedLock } from '../../idempotency/index.js';
 import { positionsOf } from './filled-parameters.js';
 import type { DecoratedMethod, Method } from './method-source.js';
@@ -22,14 +21,14 @@ export interface MethodCall<M extends DecoratedMethod = DecoratedMethod> {
   /** The object that the method was called on. */
   readonly self: unknown;
   readonly args: readonly unknown[];
-  /** A schedule has made the call. It waits for its lock for as long as it takes. */
+  /** Whether a schedule has made the call. Then it waits for its lock without a timeout. */
   readonly isTick: boolean;
   readonly pairedLock: PairedLock | undefined;
   /** Runs the remaining steps. Only `@Idempotent` passes a claim. */
   proceed(args?: readonly unknown[], claim?: Claim): unknown;
 }
 
-/** What `@Idempotent` hands to the later steps of a call. */
+/** What `@Idempotent` passes to the later steps of a call. */
 export interface Claim {
   /** Called with every lock held. It runs the body, as an attempt if the call has a record. */
   runBody(body: (attempt?: Attempt) => unknown): unknown;
@@ -62,9 +61,9 @@ export interface MethodPlan {
   readonly managerParameters: readonly number[];
 }
 
-/** @param decorators ours on one method, from the bottom up; at least one */
+/** @param decorators our decorators on one method, from the bottom up; at least one */
 export function planOf(decorators: readonly DecoratedMethod[]): MethodPlan {
-  // Those of an older copy of the package have no `run`, and count as foreign.
+  // The decorators of an older copy of the package have no `run`, and count as foreign.
   const fromBottom = decorators.filter((method): method is AppliedDecorator => 'run' in method);
   const { owner, name, method: body } = fromBottom[0] as AppliedDecorator;
   const idempotent = fromBottom.find(({ decorator }) => decorator === '@Idempotent');

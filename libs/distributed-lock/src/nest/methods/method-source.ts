@@ -1,3 +1,6 @@
+// Describes a decorated method, and parses its source for its parameter names and its kind of result. The decorators
+// call it when a class is loaded, and the diagnostics at boot.
+
 import {
   parse,
   type AnyNode,
@@ -10,7 +13,7 @@ import {
 
 import { LockConfigInvalidError } from '../../core/index.js';
 
-/** A method of a class, and where it stands. */
+/** A method, and the prototype or class that declares it. */
 export interface MethodPlace {
   /** The prototype, or the class itself for a static method. */
   readonly owner: object;
@@ -38,7 +41,7 @@ export interface MethodSource {
   readonly parameters: readonly Parameter[];
   readonly async: boolean;
   readonly generator: boolean;
-  /** What stands between its braces, as acorn parsed it. */
+  /** The syntax tree of its body, from acorn. */
   readonly body: AnyNode;
 }
 
@@ -48,7 +51,10 @@ export interface Parameter {
   readonly rest: boolean;
 }
 
-/** Any method. A decorator with a narrower type would refuse some methods, since the type parameter of a descriptor is invariant. */
+/**
+ * Any method. A decorator with a narrower type would reject some methods, since the type parameter of a descriptor is
+ * invariant.
+ */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the one place: the decorator has to accept every method
 export type Method = (...args: any[]) => unknown;
 
@@ -88,10 +94,11 @@ export function declaredSourceOf(place: MethodPlace): string | undefined {
 }
 
 /**
- * What a method returns. This has to be known before it runs, because an Observable must not be made before the lock is held.
+ * Determines the kind of result. It must be known before the method runs, because an Observable must not be created
+ * before the lock is held.
  *
- * `async` and `async *` say it. For any other method the return type in the metadata of TypeScript does. Without one it counts as a
- * promise, and a wrong result is refused when the method has run.
+ * `async` and `async *` determine it. For any other method, the return type in TypeScript's metadata does. Without one,
+ * the method is assumed to return a promise, and a wrong result is rejected after it has run.
  *
  * @throws {LockConfigInvalidError} it is a generator that is not async
  */
@@ -114,7 +121,7 @@ function tagOf(method: MethodPlace['method']): Pick<MethodSource, 'async' | 'gen
   return { async: tag.includes('Async'), generator: tag.includes('Generator') };
 }
 
-/** Looks at its methods, because an application may have two copies of RxJS. */
+/** Checks for the methods of an Observable, because an application may have two copies of RxJS. */
 function isObservableClass(type: unknown): boolean {
   const prototype = typeof type === 'function' ? (type.prototype as unknown) : undefined;
   return (
@@ -130,14 +137,14 @@ export function classOf(owner: object): ClassConstructor {
   return isStaticOwner(owner) ? owner : (owner.constructor as ClassConstructor);
 }
 
-/** An object and the prototypes or classes that it inherits from. Those of every object or function are left out. */
+/** An object or class and its prototype chain, without `Object.prototype` and `Function.prototype`. */
 export function chainOf(start: unknown): object[] {
   const chain: object[] = [];
   for (let link = start; isOwn(link); link = Object.getPrototypeOf(link)) chain.push(link);
   return chain;
 }
 
-/** False for what every object or function inherits from. */
+/** Whether `link` is an object or a function other than `Object.prototype` and `Function.prototype`. */
 export function isOwn(link: unknown): link is object {
   return (
     ((typeof link === 'object' && link !== null) || typeof link === 'function') &&
@@ -171,7 +178,10 @@ function isNamed({ key, computed }: MethodDefinition, name: string | symbol): bo
   return !computed && key.type === 'Identifier' && key.name === name;
 }
 
-/** `settle(id) {}` is how a method prints itself; `function (id) {}` and `(id) => {}` are expressions. */
+/**
+ * Parses the function's own text. A method prints as `settle(id) {}`, which needs a class around it. `function (id) {}`
+ * and `(id) => {}` are expressions.
+ */
 function ownSource(method: MethodPlace['method']): FunctionParts | undefined {
   const text = Function.prototype.toString.call(method);
   const member = parseExpression(`class { ${text} }`);
@@ -191,7 +201,7 @@ function parseExpression(text: string): Expression | undefined {
       const { body } = parse(`(${text}\n)`, { ecmaVersion: 'latest', sourceType, checkPrivateFields: false });
       return body[0]?.type === 'ExpressionStatement' ? body[0].expression : undefined;
     } catch {
-      // Not this kind of source, or native code, which has none.
+      // The text is of the other source type, or is native code, which has no source.
     }
   }
   return undefined;

@@ -1,6 +1,9 @@
+// Holds the name under which a provider's method appears in records and ticks. stored-names.ts sets it at boot, and
+// call-identity.ts and schedules.ts read it.
+
 import type { DecoratedMethod } from './method-source.js';
 
-/** A property, so that it is also found through a proxy of the provider, and by another copy of the package. */
+/** The names are a property of the provider, so that a proxy of it and another copy of the package find them too. */
 const STORED_NAMES = Symbol.for('nestjs-distributed-lock/stored-names');
 
 interface WithStoredNames {

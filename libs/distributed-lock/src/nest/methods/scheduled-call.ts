@@ -1,3 +1,6 @@
+// Defines the hidden argument that marks a call as a tick of a schedule. boot/schedules.ts appends it, and invoke.ts
+// removes it.
+
 /** A run that a schedule has planned. */
 export interface PlannedRun {
   readonly plannedAt: Date;
@@ -5,17 +8,18 @@ export interface PlannedRun {
   readonly everyMs: number;
 }
 
-type RunTick = (args: readonly unknown[], goOn: (args: readonly unknown[]) => unknown) => Promise<unknown>;
+type RunTick = (args: readonly unknown[], proceed: (args: readonly unknown[]) => unknown) => Promise<unknown>;
 
 const BRAND = Symbol.for('nestjs-distributed-lock/scheduled-call');
 
 /**
  * The last argument of a `@Locked` method that a schedule has called. A direct call has none, and always runs.
  *
- * The tick is decided where this arrives, because decorators above `@Locked` may set the tenant or the arguments of the key.
+ * The tick is claimed only when this argument reaches our wrapper, because decorators above `@Locked` may set the
+ * tenant or the arguments of the key.
  */
 export class ScheduledCall {
-  /** True for those of another copy of the package as well. */
+  /** Also true for instances from another copy of the package. */
   static [Symbol.hasInstance](value: unknown): boolean {
     return typeof value === 'object' && value !== null && BRAND in value;
   }
@@ -33,7 +37,7 @@ export class ScheduledCall {
     return this.#hasArrived;
   }
 
-  /** Lets the call go on in one process. */
+  /** Continues the call on one replica only. */
   run(...call: Parameters<RunTick>): Promise<unknown> {
     this.#hasArrived = true;
     return this.runTick(...call);

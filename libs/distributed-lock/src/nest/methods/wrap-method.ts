@@ -1,3 +1,6 @@
+// Replaces a method with a wrapper, and adds it to the class's list of decorated methods. `@Locked`, `@Idempotent` and
+// `@AcceptFencingToken` each call it, and the outermost wrapper then runs them all: see method-plan.ts.
+
 import 'reflect-metadata';
 
 import { LockConfigInvalidError } from '../../core/index.js';
@@ -6,17 +9,13 @@ import { enter } from './invoke.js';
 import { planOf, type MethodCall, type MethodPlan } from './method-plan.js';
 import { classOf, isStaticOwner, type DecoratedMethod, type Method } from './method-source.js';
 
-/*
- * What `@Locked`, `@Idempotent` and `@AcceptFencingToken` have in common. Each of them puts a wrapper in the method's place, and adds itself
- * to the class's list of decorated methods. The outermost wrapper then runs them all: see method-plan.ts.
- */
 
 /**
- * Puts a function of ours in the place of the method.
+ * Replaces the method in `descriptor` with a wrapper that runs the method's plan.
  *
  * @param describe adds what the decorator knows about the method
  * @param run the decorator's step in each call
- * @throws {LockConfigInvalidError} the decorator stands on something that is no method
+ * @throws {LockConfigInvalidError} the decorated member is not a method
  */
 export function wrapMethod<M extends DecoratedMethod>(
   decorator: DecoratedMethod['decorator'],
@@ -59,7 +58,7 @@ export function labelOf(owner: object, name: string | symbol): string {
   return `${classOf(owner).name}.${String(name)}`;
 }
 
-/** Name, length, and what other decorators have noted on the method. */
+/** Copies the method's name and length, and the properties and metadata that other decorators have set on it. */
 function copyProperties(method: Method, wrapper: Method): void {
   for (const key of Reflect.ownKeys(method)) {
     if (BELONGS_TO_ONE_FUNCTION.has(key)) continue;

@@ -1,3 +1,6 @@
+// Defines `LockContext` and `fencingHeaders()`, with which application code reads the lease and the fencing token of
+// the current call.
+
 import { Injectable } from '@nestjs/common';
 
 import {
@@ -19,12 +22,11 @@ import { attemptForAccessor } from '../../idempotency/index.js';
  * The lock that this code runs under: its fencing token, its signal and whether it is still held. With
  * several locks it is the innermost one.
  *
- * Inject it anywhere. It follows the call and not the object, so it is right in singletons and in concurrent
- * calls. Outside of a lock it reports "not held".
+ * Inject it anywhere. Its state belongs to the call and not to the object, so it is correct in singletons and in
+ * concurrent calls. Outside of a lock it reports "not held".
  *
- * All members throw `LEASE_LOST` if the lock was lost, and `LEASE_UNCERTAIN` if that is not known at the
- * moment. They read the clocks each time, so this also stops work that resumes after a long pause of the
- * process.
+ * All members throw `LEASE_LOST` if the lock was lost, and `LEASE_UNCERTAIN` if that is currently unknown. They read
+ * the clocks each time, so this also stops work that resumes after a long pause of the process.
  *
  * A function that a queue, a socket or an event emitter starts may run in the context of another call. There
  * take the lease as a parameter, `@CurrentLease()`, or wrap the queue with `keepContext()`.
@@ -109,7 +111,7 @@ export class LockContext {
   }
 }
 
-/** The header with a fencing token: the number and nothing else. The receiver knows which key it is for. */
+/** The header that carries a fencing token. It has only the number, because the receiver knows which key it is for. */
 export const FENCING_TOKEN_HEADER = 'Fencing-Token';
 
 /**

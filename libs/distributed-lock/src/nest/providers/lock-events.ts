@@ -1,3 +1,5 @@
+// Defines `LockEvents`, the Observable that applications inject to receive lock and idempotency events.
+
 import { Injectable, Logger } from '@nestjs/common';
 import { Observable, Subject, Subscriber, type Observer, type Operator, type Subscription } from 'rxjs';
 
@@ -17,7 +19,7 @@ type OnComplete = (() => void) | null;
 /**
  * An Observable that logs what its subscribers throw, also behind `pipe()`.
  *
- * RxJS throws it again from a timer, and that would end the process.
+ * RxJS would rethrow the error from a timer, which would end the process.
  */
 class SafeObservable<T> extends Observable<T> {
   /** Operators call it to make the Observable that they return. */
@@ -35,7 +37,7 @@ class SafeObservable<T> extends Observable<T> {
     error?: OnError,
     complete?: OnComplete,
   ): Subscription {
-    // This is an operator. It passes errors on to the last subscriber.
+    // This subscriber belongs to an operator, which passes errors on to the final subscriber.
     if (first instanceof Subscriber) return super.subscribe(first);
     const given = typeof first === 'object' && first !== null ? first : { next: first, error, complete };
     return super.subscribe({
@@ -46,9 +48,9 @@ class SafeObservable<T> extends Observable<T> {
   }
 }
 
-function safely(tell: () => void): void {
+function safely(notify: () => void): void {
   try {
-    tell();
+    notify();
   } catch (error) {
     logger.error('A subscriber threw. Locks are not affected.', error);
   }
@@ -86,7 +88,7 @@ export class LockEvents extends SafeObservable<ApplicationEvent> {
 
   constructor(hub: LockEventHub, idempotency?: Pick<IdempotencyService, 'subscribe' | 'storeKind'>) {
     const end = new Subject<never>();
-    // Each subscriber listens for itself. As long as there is none, no lock makes events.
+    // Each subscriber has its own subscription to the hub. So without subscribers, locks create no events.
     super((subscriber) => {
       subscriber.add(hub.subscribe((event) => subscriber.next(event)));
       if (idempotency) {

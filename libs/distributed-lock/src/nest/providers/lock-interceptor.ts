@@ -1,3 +1,6 @@
+// Defines `LockInterceptor`, which applications use instead of `@Locked` when the lock must also enclose other
+// interceptors.
+
 import {
   type CallHandler,
   type ExecutionContext,

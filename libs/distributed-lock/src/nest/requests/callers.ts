@@ -1,3 +1,6 @@
+// Identifies the sender of a request on any transport, so that one user never gets another's stored result. The files
+// in idempotent/ call it.
+
 import { AsyncResource } from 'node:async_hooks';
 
 import { LockConfigInvalidError } from '../../core/index.js';
@@ -5,20 +8,22 @@ import type { AppIdempotency, CallerOfRequest } from '../methods/app-services.js
 import type { CallerRequest } from '../transports/transport.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-/* Who sent a request, on any transport. */
 
 /** The module's `caller`, or else the user's id. Undefined if neither identifies the sender. */
 export function senderOf({ caller }: AppIdempotency, request: CallerRequest): string | undefined {
   if (!caller) return userIdOf(request);
   const name = tryCaller(caller, request);
   if (name === undefined || request.user) return name;
-  // A fallback, as in `user?.id ?? 'guest'`, names no one. The function may read an async context, so it is probed outside of any.
+  // A fallback, as in `user?.id ?? 'guest'`, identifies no sender. To detect one, the function is called with an empty
+  // request, outside any async context that it might read.
   return name === outsideRequests.runInAsyncScope(() => tryCaller(caller, { headers: {} }))
     ? undefined
     : name;
 }
 
-/** It keeps its empty context after `emitDestroy()`, and Jest does not report it as an open handle. */
+/**
+ * An empty async context. It stays usable after `emitDestroy()`, which keeps Jest from reporting it as an open handle.
+ */
 const outsideRequests = new AsyncResource('anonymous-caller').emitDestroy();
 
 function tryCaller(caller: CallerOfRequest, request: CallerRequest): string | undefined {
@@ -47,7 +52,8 @@ export function requireSender(
  * Who reads this HTTP response. A business key shares the result, but interceptors and filters may show one user more than another. So the
  * bytes that were sent to one reader are not sent to another.
  *
- * `''` for anonymous requests, and where the record has one caller anyway. Undefined for credentials that identify no one.
+ * `''` for anonymous requests, and where the record has one caller anyway. Undefined for credentials that identify no
+ * user.
  */
 export function readerOf(
   method: IdempotentMethod,
@@ -69,14 +75,20 @@ export function userIdOf({ user }: CallerRequest): string | undefined {
   return nameFrom(id ?? sub);
 }
 
-/** Also `userId`, as in Nest's guide to Passport. {@link userIdOf} cannot accept it, because stored fingerprints depend on its result. */
+/**
+ * As {@link userIdOf}, but also accepts `userId`, as in Nest's guide to Passport. `userIdOf` cannot, because stored
+ * fingerprints depend on its result.
+ */
 export function anyUserIdOf(request: CallerRequest): string | undefined {
   return userIdOf(request) ?? nameFrom((Object(request.user) as { readonly userId?: unknown }).userId);
 }
 
 const CREDENTIAL_HEADERS = ['authorization', 'cookie', 'x-api-key'];
 
-/** What distinguishes senders that have no name. Null for an anonymous request. Only a hash of it may be stored. */
+/**
+ * The credentials that distinguish unidentified senders. Null for an anonymous request. Only a hash of them may be
+ * stored.
+ */
 export function credentialsOf({ user, headers = {} }: CallerRequest): readonly unknown[] | null {
   const values = CREDENTIAL_HEADERS.map((name) => headers[name]);
   if (!user) return values.some((value) => value !== undefined) ? values : null;

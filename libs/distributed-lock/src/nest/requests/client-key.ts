@@ -1,8 +1,10 @@
+// Reads and validates the idempotency key that a client sends, for call-identity.ts. The IETF draft defines
+// `Idempotency-Key` as a quoted string (RFC 8941), but most clients send it without quotes.
+
 import { IdempotencyKeyInvalidError } from '../../idempotency/index.js';
 import type { IncomingCall } from '../transports/transport.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-/* The IETF draft defines Idempotency-Key as a structured field (RFC 8941): a quoted string. Most clients send it without quotes. */
 
 const STRING_CONTENT = String.raw`(?:[ !#-[\]-~]|\\["\\])*`;
 /** The draft defines no parameters, so they are ignored. */

@@ -1,8 +1,9 @@
+// Lists the other fingerprints under which the same call may have been stored, for call-identity.ts.
+
 import { withRespelledIds } from '../../idempotency/index.js';
 import type { HttpRequest } from './http-request.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-/* The other fingerprints under which the same call may have been stored, for call-identity.ts. */
 
 /** What a fingerprint is computed from. */
 export interface CallData {

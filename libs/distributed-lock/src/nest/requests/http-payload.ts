@@ -1,3 +1,6 @@
+// Computes the fingerprint of an HTTP request from its parameters, query, body and uploads, as the client sent them,
+// for call-identity.ts. Headers do not count, because a redelivered webhook has a new signature.
+
 import { createHash } from 'node:crypto';
 import { createReadStream } from 'node:fs';
 
@@ -8,7 +11,6 @@ import { userIdOf } from './callers.js';
 import type { HttpRequest } from './http-request.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-/* The data of an HTTP request, as the client sent it. Headers do not count: a redelivered webhook has a new signature. */
 
 /** A file of multer. It has a buffer, or a destination and a path, or was sent to other storage. */
 interface UploadedFile {
@@ -49,7 +51,10 @@ function isReachable(
   return nestParameters.hasCustomDecorator || args.includes(request) || hasScopedProviders(request);
 }
 
-/** With a client key, requests with and without files have fingerprints of different versions. A store would take them for equal. */
+/**
+ * Whether requests to this route may have files. With a client key, requests with and without files have fingerprints
+ * of different versions, which a store would otherwise treat as equal.
+ */
 export function mayHaveUploads(
   method: IdempotentMethod,
   request: HttpRequest,
@@ -104,7 +109,7 @@ function filesOf({ file, files }: HttpRequest): readonly UploadedFile[] {
   return [file, ...Object.values<unknown>({ ...files }).flat()].filter(Boolean) as UploadedFile[];
 }
 
-/** Express's objects have no prototype, or one of their own. */
+/** Copies into a plain object, because Express's objects have no prototype, or one of their own. */
 function plain(values: unknown): unknown {
   return typeof values === 'object' && values !== null ? { ...values } : values;
 }

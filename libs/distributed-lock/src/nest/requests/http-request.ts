@@ -1,8 +1,10 @@
+// Gives `@Idempotent` the request and the response of a route, as two hidden parameters. The boot check adds them, and
+// `IdempotentMethodCall` removes them from each call.
+
 import { Req, Res } from '@nestjs/common';
 
 import type { IdempotentMethod } from './idempotent-method.js';
 
-/* How `@Idempotent` gets the request and the response of a route. */
 
 /** The part of a request of Express or Fastify that is used here. */
 export interface HttpRequest {
@@ -37,14 +39,14 @@ export interface HttpResponse {
   send(body?: unknown): unknown;
 }
 
-/** A request and its response. Nest passes them behind the handler's own arguments, and the handler never sees them. */
+/** A request and its response. Nest passes them after the handler's own arguments, and the handler never sees them. */
 export interface HttpExchange {
   readonly request: HttpRequest;
   readonly response: HttpResponse;
 }
 
 /**
- * Has Nest pass the request and the response to the method, behind its own arguments.
+ * Makes Nest pass the request and the response to the method, after its own arguments.
  *
  * It uses the decorators of Nest itself. On a parameter with any other decorator, Nest would run the pipes of the handler.
  */

@@ -1,3 +1,6 @@
+// Defines the options of `@Idempotent`, and collects what each call needs to know about its method. The decorator calls
+// it when a class is loaded.
+
 import { LockConfigInvalidError, startsWithOneCall, warnDeprecated } from '../../core/index.js';
 import type { RunOnceOptions } from '../../idempotency/index.js';
 import { isHttpHandler, nestParametersOf, type NestParameters } from '../framework/nest-internals.js';
@@ -60,13 +63,15 @@ export interface IdempotentOptions extends Omit<
 
 /** A method with `@Idempotent`. */
 export interface IdempotentMethod extends DecoratedMethod {
-  /** Undefined when no key is written. Then it comes in a header, or is made of the arguments. */
+  /** Undefined without a business key. Then the key comes in a header, or is computed from the arguments. */
   readonly keyOf: KeyOf | undefined;
   readonly options: IdempotentOptions;
   /** Positions of the parameters that this library fills. They do not count when calls are compared. */
   readonly filledParameters: readonly number[];
   readonly nestParameters: NestParameters;
-  /** Where Nest puts the request: behind the method's own parameters, and behind the header of a fencing token. */
+  /**
+   * The position of the request argument: after the method's own parameters, and after the header of a fencing token.
+   */
   readonly requestIndex: number;
   /** Whether the method, as its class declares it, begins with one call and nothing else. Other decorators do not change this. */
   readonly startsWithOneCall: boolean;

@@ -1,7 +1,8 @@
-/*
- * A request body that no parser has read is missing from the fingerprint. That is harmless if the route ignores it. If the route reads it, a
- * request with other content would get the stored response. `IdempotentMethodCall` therefore fails such a route at its first read.
- */
+// Fails an `@Idempotent` route when it reads a request body that no parser has read. `IdempotentMethodCall` calls it.
+//
+// Such a body is missing from the fingerprint. That is harmless if the route ignores it. If the route reads it, a
+// request with other content would get the stored response.
+
 import type { IncomingMessage } from 'node:http';
 
 import type { LockConfigInvalidError } from '../../core/index.js';

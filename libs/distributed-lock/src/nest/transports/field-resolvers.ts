@@ -1,3 +1,6 @@
+// Wraps GraphQL field resolvers, so that they get a request context and their lock errors are redacted.
+// `DecoratedProviders` calls it at bootstrap.
+
 import type { ExecutionContext } from '@nestjs/common';
 import type { ModulesContainer } from '@nestjs/core';
 
@@ -17,8 +20,7 @@ interface Field {
 }
 
 /**
- * Gives GraphQL field resolvers a request context, and redacts their lock errors. Nest applies no interceptors or filters to them by
- * default, so this wraps them in the finished schema.
+ * Nest applies no interceptors or filters to field resolvers by default, so this wraps them in the finished schema.
  */
 export function wrapFieldResolvers(modules: ModulesContainer, owners: Iterable<object>): void {
   const resolvers = [...owners].flatMap(fieldResolversOf);

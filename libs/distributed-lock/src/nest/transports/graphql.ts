@@ -1,3 +1,6 @@
+// The `Transport` for GraphQL resolvers, which select-transport.ts selects. It also lists the schema's object types, so
+// that `IdempotentMethodCall` can store their instances.
+
 import type { ModulesContainer } from '@nestjs/core';
 
 import type { LockError } from '../../core/index.js';

@@ -1,3 +1,6 @@
+// The `Transport` for gRPC handlers, which select-transport.ts selects. It reads headers from the metadata, and sends
+// errors as a status with trailers.
+
 import { throwError } from 'rxjs';
 
 import { ERROR_TRAILERS, type LockError } from '../../core/index.js';
@@ -49,7 +52,7 @@ function grpcStatusOf(error: LockError): number {
   return status === 400 ? STATUS.INVALID_ARGUMENT : STATUS.FAILED_PRECONDITION;
 }
 
-/** protobufjs encodes `{ low, high, unsigned }` like the `Long` itself. */
+/** Replaces each `Long` with a storable `{ low, high, unsigned }`, which protobufjs encodes like the `Long` itself. */
 function withPlainLongs(value: unknown, enclosing: readonly unknown[] = []): unknown {
   if (typeof value !== 'object' || value === null || enclosing.includes(value)) return value;
   if (isLong(value)) return { ...value };

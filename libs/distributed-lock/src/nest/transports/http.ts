@@ -1,3 +1,5 @@
+// The `Transport` for Express and Fastify, which select-transport.ts selects. It sends errors as problem details.
+
 import { toHttpException } from '../errors/lock-problem.js';
 import type { CallerRequest, IncomingCall, Transport } from './transport.js';
 
@@ -5,7 +7,6 @@ export function incomingHttpCall(request: CallerRequest & { readonly body?: unkn
   return { request, payload: request.body, transportObjects: [] };
 }
 
-/** Express and Fastify. */
 export const http: Transport = {
   read: (host) => incomingHttpCall(host.switchToHttp().getRequest<CallerRequest | undefined>() ?? {}),
 

@@ -1,3 +1,5 @@
+// The `Transport` for the message handlers of `@nestjs/microservices`, except gRPC. select-transport.ts selects it.
+
 import { throwError } from 'rxjs';
 
 import { toMessageProblem } from '../errors/lock-problem.js';

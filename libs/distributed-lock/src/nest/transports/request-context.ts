@@ -1,3 +1,6 @@
+// Runs each handler in a request context. `@Idempotent` reads the request from it, and it corrects the outcome of a
+// lock error once the request has had effects. `DecoratedProviders` installs it at boot.
+
 import { types } from 'node:util';
 
 import type { ExecutionContext } from '@nestjs/common';
@@ -67,7 +70,10 @@ function finish(request: NestRequest): void {
   request.untrack?.();
 }
 
-/** A message whose effects are all idempotent keeps `not-started`: its redelivery is safe, and the remaining work depends on it. */
+/**
+ * Whether a lock error may no longer report `not-started`. A message whose effects are all idempotent keeps that
+ * outcome: its redelivery is safe, and the remaining work depends on it.
+ */
 function hasStarted({ effects, pending, context }: NestRequest): boolean {
   if (effects === 'unprotected' || pending.unprotected > 0) return true;
   return (effects === 'idempotent' || pending.idempotent > 0) && context.getType() !== 'rpc';

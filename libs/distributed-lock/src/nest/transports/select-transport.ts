@@ -1,3 +1,5 @@
+// Selects the `Transport` for an execution context. The exception filters and call-identity.ts call it.
+
 import type { ArgumentsHost } from '@nestjs/common';
 
 import { graphQl } from './graphql.js';

@@ -1,3 +1,6 @@
+// Defines the interface that each transport adapter in this folder implements, and their shared helpers. `@Idempotent`
+// reads calls through it, and the exception filters send errors.
+
 import { inspect } from 'node:util';
 
 import type { ArgumentsHost } from '@nestjs/common';

@@ -1,3 +1,5 @@
+// The `Transport` for WebSocket gateways, with socket.io or `ws`. select-transport.ts selects it.
+
 import { toMessageProblem } from '../errors/lock-problem.js';
 import { userIn, type CallerRequest, type Transport } from './transport.js';
 
@@ -25,7 +27,7 @@ export const webSocket: Transport = {
     };
   },
 
-  /** As Nest's own filter does. Throwing here would end the process. */
+  /** Emits an `exception` event, as Nest's own filter does. Throwing here would end the process. */
   sendError(error, host) {
     const socket = host.switchToWs().getClient<Socket>();
     const problem = toMessageProblem(error);
