@@ -89,7 +89,7 @@ describe('at boot', () => {
 });
 
 describe('at boot, the source of locked methods', () => {
-  it('is refused where one calls another on the same key and passes no lease', async () => {
+  it('is rejected where one calls another on the same key and passes no lease', async () => {
     @Injectable()
     class Billing {
       @Locked('invoice:<id>')
@@ -135,7 +135,7 @@ describe('at boot, the source of locked methods', () => {
 });
 
 describe('at boot, @CurrentLease', () => {
-  it('on a method without @Locked is refused, and on one with it is not', async () => {
+  it('on a method without @Locked is rejected, and on one with it is not', async () => {
     @Injectable()
     class Empty {
       async run(@CurrentLease() lease?: Lease): Promise<Lease | undefined> {

@@ -36,7 +36,7 @@ describeWithServers(['redis'], 'A module whose stores are made once, as the READ
       expect(await first.get(Billing).pay(`${round}`)).toBe(1);
       await first.close();
       expect(await second.get(Billing).pay(`${round}`)).toBe(1);
-      expect(second.get(Billing).runs).toBe(0); // the answer of the first
+      expect(second.get(Billing).runs).toBe(0); // it replayed the result of the first
       await second.close();
     }
   });

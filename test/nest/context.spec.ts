@@ -86,17 +86,17 @@ describe('the context of a lock', () => {
   it('is that of the own request in 200 parallel ones, in callbacks, timers and event handlers too', async () => {
     await app.listen(0, '127.0.0.1');
     const ids = Array.from({ length: 200 }, (_, i) => String(i));
-    const answers = await Promise.all(
+    const responses = await Promise.all(
       ids.map(async (id) => {
         const { body } = await request(app.getHttpServer() as Server).get(`/invoices/${id}`);
         return body as { id: string; seen: string[]; token: number };
       }),
     );
-    for (const { id, seen, token } of answers) {
+    for (const { id, seen, token } of responses) {
       expect(seen).toEqual([`invoice:${id}`]);
       expect(token).toBe(LockTesting.tokenOf(InvoiceKey({ id })));
     }
-    expect(new Set(answers.map(({ token }) => token)).size).toBe(200);
+    expect(new Set(responses.map(({ token }) => token)).size).toBe(200);
     await request(app.getHttpServer() as Server)
       .get('/outside')
       .expect(200, { lease: null });
@@ -183,7 +183,7 @@ describe('LockContext', () => {
     await expect(call).rejects.toMatchObject({ code: 'LEASE_LOST', value: 'late' });
   });
 
-  it('says nothing of a lost lock around the innermost one: who holds that one is told when it ends', async () => {
+  it('does not report a lost outer lock, whose own call rejects when it ends', async () => {
     const seen: string[] = [];
     const call = locks.withLock('outer', () =>
       locks.withLock('inner', async () => {

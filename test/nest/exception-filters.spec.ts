@@ -92,7 +92,7 @@ describe('an application with a filter of its own', () => {
     }
   }
 
-  it('answers by itself with filter: false, and may ask what the answer would be', async () => {
+  it('sends its own response with filter: false, and can get ours from toHttpException()', async () => {
     await boot(LockTesting.module({ filter: false }), new CatchAll());
     const release = await LockTesting.holdElsewhere('invoice:42');
     await post('42/pay')
@@ -104,7 +104,7 @@ describe('an application with a filter of its own', () => {
     await release();
   });
 
-  it.each(['invoice', 'payout'])('is asked before the one for locks: /%ss', async (name) => {
+  it.each(['invoice', 'payout'])('takes precedence over the lock filter: /%ss', async (name) => {
     await boot(LockTesting.module(), new CatchAll());
     const release = await LockTesting.holdElsewhere(`${name}:42`);
     await request(server())
@@ -114,7 +114,7 @@ describe('an application with a filter of its own', () => {
     await release();
   });
 
-  it('is told 500 by Nest for errors of locks without any filter', async () => {
+  it('responds to lock errors with Nest’s 500 without any filter', async () => {
     await boot(LockTesting.module({ filter: false }));
     const release = await LockTesting.holdElsewhere('invoice:42');
     await post('42/pay').expect(500);
@@ -123,7 +123,7 @@ describe('an application with a filter of its own', () => {
 });
 
 describe('what the filter logs', () => {
-  it('is what the client is not told: the message of errors that are the application’s affair', async () => {
+  it('is what the client does not see: the messages of errors that concern the application', async () => {
     const logged = jest.spyOn(Logger.prototype, 'error').mockImplementation(() => undefined);
     await boot(LockTesting.module());
     await post('42/late').expect(503);

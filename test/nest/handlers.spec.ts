@@ -80,8 +80,8 @@ describe('an event handler whose key is busy', () => {
 
   it('an event handler that outlives its emitter takes the lock anew', async () => {
     const order: string[] = [];
-    let tellEnded!: () => void;
-    const ended = new Promise<void>((resolve) => (tellEnded = resolve));
+    let signalEnded!: () => void;
+    const ended = new Promise<void>((resolve) => (signalEnded = resolve));
     @Injectable()
     class Outliving {
       constructor(private readonly emitter: EventEmitter2) {}
@@ -112,7 +112,7 @@ describe('an event handler whose key is busy', () => {
     await module.init();
     await module.get(Outliving).settle();
     LockTesting.expectIdle();
-    tellEnded();
+    signalEnded();
     while (order.length < 2) await sleep(5);
     expect(order).toEqual(['settled', 'followed with a new token']);
     await module.close();
@@ -120,7 +120,7 @@ describe('an event handler whose key is busy', () => {
 });
 
 describe('a scheduled job', () => {
-  it('locks also when it is added at run time, and is refused when it is added without its object', async () => {
+  it('locks also when it is added at run time, and is rejected when it is added without its object', async () => {
     @Injectable()
     class Dynamic {
       readonly keys: (string | undefined)[] = [];

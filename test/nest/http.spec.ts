@@ -103,12 +103,12 @@ describe('a request that locks', () => {
     LockTesting.expectIdle();
   });
 
-  it('may be answered by an Observable, which runs under the lock', async () => {
+  it('may get its response from an Observable, which runs under the lock', async () => {
     await get('42/lines').expect(200, { key: 'invoice:42' });
     LockTesting.expectIdle();
   });
 
-  it('is answered 423 when the key is busy, as a problem document, to come back in a second: work is shorter than a ttl', async () => {
+  it('gets 423 as a problem document when the key is busy, with a Retry-After of one second, since work is shorter than a TTL', async () => {
     const release = await LockTesting.holdElsewhere('invoice:42');
     const { status, headers, body } = await post('42/pay');
     expect(status).toBe(423);
@@ -126,7 +126,7 @@ describe('a request that locks', () => {
     await post('42/pay').expect(201);
   });
 
-  it('is answered 503 when the store is away, and does not run', async () => {
+  it('gets 503 when the store is unavailable, and does not run', async () => {
     const { status, body, headers } = await LockTesting.unavailable(() => post('42/pay'));
     expect({ status, body }).toMatchObject({
       status: 503,
@@ -136,14 +136,14 @@ describe('a request that locks', () => {
     await post('42/pay').expect(201);
   });
 
-  it('is answered 503, and never 4xx, when it is unknown what it did', async () => {
+  it('gets 503, and never 4xx, when it is unknown what it did', async () => {
     await post('42/late')
       .expect(503)
       .expect(({ body }) => {
         expect(body).toMatchObject({ code: 'LEASE_LOST', outcome: 'unknown' });
       });
     const release = await LockTesting.holdElsewhere('ledger');
-    // The inner lock was busy; what the body did before that, nobody knows.
+    // The inner lock was busy, and what the body did before that is unknown.
     await post('42/book')
       .expect(503)
       .expect(({ body }) => {
@@ -152,7 +152,7 @@ describe('a request that locks', () => {
     await release();
   });
 
-  it('is answered 400 when the key cannot be made', async () => {
+  it('gets 400 when the key cannot be made', async () => {
     await post('order')
       .expect(400)
       .expect(({ body }) => {
@@ -161,7 +161,7 @@ describe('a request that locks', () => {
     LockTesting.expectIdle();
   });
 
-  it('tells nobody outside which keys and methods there are', async () => {
+  it('discloses no keys or method names to the client', async () => {
     const release = await LockTesting.holdElsewhere('invoice:42');
     const { text } = await post('42/pay');
     expect(text).not.toContain('invoice:42');
@@ -172,7 +172,7 @@ describe('a request that locks', () => {
 describe('a request that does not lock', () => {
   beforeEach(() => boot(LockTesting.module()));
 
-  it('is answered as if the module were not there, also when it fails', async () => {
+  it('gets the same response as without the module, also when it fails', async () => {
     await get('7').expect(200, { id: 7, lease: null });
     await get('x').expect(400, {
       statusCode: 400,

@@ -55,7 +55,7 @@ function traced<T>(instance: T): T {
 }
 
 describe('an application whose providers are behind proxies, as nest new makes it', () => {
-  it('locks, answers repeated calls, guards its tables, and counts', async () => {
+  it('locks, replays repeated calls, guards its tables, and counts', async () => {
     const database = await databases.sqlite.start();
     const { options } = database.source({ entities, synchronize: true });
     const registry = new Registry();
@@ -79,9 +79,9 @@ describe('an application whose providers are behind proxies, as nest new makes i
     const seen: string[] = [];
     app.get(LockEvents).subscribe(({ type }) => void seen.push(type));
 
-    const answer = { key: 'payment:42', isSame: true };
-    expect(await app.get(Billing).pay('42')).toEqual(answer);
-    expect(await app.get(Billing).pay('42')).toEqual(answer);
+    const result = { key: 'payment:42', isSame: true };
+    expect(await app.get(Billing).pay('42')).toEqual(result);
+    expect(await app.get(Billing).pay('42')).toEqual(result);
     expect(seen).toEqual(expect.arrayContaining(['acquired', 'released', 'idempotency-replayed']));
 
     const invoices = app.get<Repository<Invoice>>(getRepositoryToken(Invoice));

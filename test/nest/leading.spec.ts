@@ -44,7 +44,7 @@ describe('a method with @Leading', () => {
     LockTesting.expectIdle();
   });
 
-  it('does not run in a test or a script that does not ask for it, unless it is called', async () => {
+  it('does not run in a test or a script that does not campaign, unless it is called', async () => {
     const module = await boot();
     expect(module.get(LeaderElection).roles).toEqual([]);
     const prices = module.get(Prices);
@@ -56,7 +56,7 @@ describe('a method with @Leading', () => {
     await module.close();
   });
 
-  it('is refused at boot in an object that is made for each request', async () => {
+  it('is rejected at boot in an object that is made for each request', async () => {
     @Injectable({ scope: Scope.REQUEST })
     class PerRequest {
       @Leading('nobody')

@@ -93,7 +93,7 @@ function addedSince(before: readonly string[]): string[] {
 }
 
 /** True once the application takes no new locks. */
-async function refuses(app: INestApplication): Promise<boolean> {
+async function rejectsCalls(app: INestApplication): Promise<boolean> {
   const lease = await app
     .get(LockService)
     .tryAcquire('probe')
@@ -103,7 +103,7 @@ async function refuses(app: INestApplication): Promise<boolean> {
 }
 
 describe('an application that closes', () => {
-  it('lets running work finish, takes no new locks, gives everything back and closes its stores', async () => {
+  it('lets running work finish, acquires no new locks, releases all locks and closes its stores', async () => {
     const { app, closed } = await boot();
     const work = app.get(Work);
     let letItEnd!: () => void;
@@ -112,7 +112,7 @@ describe('an application that closes', () => {
     const running = work.run();
     await begun;
     const closing = app.close();
-    while (!(await refuses(app))) await sleep(1);
+    while (!(await rejectsCalls(app))) await sleep(1);
     expect(closed).not.toHaveBeenCalled();
     letItEnd();
     await expect(work.run()).rejects.toMatchObject({ code: 'SHUTTING_DOWN', outcome: 'not-started' });
@@ -123,19 +123,19 @@ describe('an application that closes', () => {
     expect(closed).toHaveBeenCalledTimes(1);
   });
 
-  it('gives up what is still held after the grace time, and tells its holder', async () => {
+  it('releases what is still held after the grace period, and notifies its holder', async () => {
     const { app, store } = await boot(20);
     const work = app.get(Work);
     let letItEnd!: () => void;
     work.mayEnd = new Promise<void>((resolve) => (letItEnd = resolve));
     const endless = work.endless();
-    const told = expect(endless).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'session-ended' });
+    const rejected = expect(endless).rejects.toMatchObject({ code: 'LEASE_LOST', reason: 'session-ended' });
     while (!app.get(LockService).busy) await sleep(1);
     await app.close();
     const claim = { key: 'endless', ownerId: 'next', ttlMs: 100 };
     await expect(store.tryAcquire(claim, 100)).resolves.toMatchObject({ kind: 'granted' });
     letItEnd();
-    await told;
+    await rejected;
   });
 
   it.each([false, true])(
@@ -185,14 +185,14 @@ describe('an application that closes', () => {
     expect(addedSince(before)).toEqual([]);
   });
 
-  it('answers 1 000 calls of one locked method on one key in turn, and leaves no timer and no listener', async () => {
+  it('runs 1 000 calls of one locked method on one key in turn, and leaves no timer and no listener', async () => {
     const before = process.getActiveResourcesInfo();
     const added = jest.spyOn(AbortSignal.prototype, 'addEventListener');
     const removed = jest.spyOn(AbortSignal.prototype, 'removeEventListener');
     const { app } = await boot();
     const work = app.get(Work);
-    const answers = await Promise.all(Array.from({ length: 1_000 }, () => work.countUp()));
-    expect(answers).toEqual(Array.from({ length: 1_000 }, (_, i) => i + 1));
+    const results = await Promise.all(Array.from({ length: 1_000 }, () => work.countUp()));
+    expect(results).toEqual(Array.from({ length: 1_000 }, (_, i) => i + 1));
     expect(app.get(LockService).busy).toBe(false);
     expect(addedSince(before)).toEqual([]);
     expect(added).toHaveBeenCalled();
@@ -203,7 +203,7 @@ describe('an application that closes', () => {
     jest.restoreAllMocks();
   });
 
-  it('is kept alive by a lock that it holds, and by nothing of ours once the lock is given back', async () => {
+  it('is kept alive by a lock that it holds, and by nothing of ours once the lock is released', async () => {
     const { app } = await boot();
     const before = process.getActiveResourcesInfo();
     const lease = await app.get(LockService).acquire('held');
@@ -217,7 +217,7 @@ describe('an application that closes', () => {
 describe('an application that nothing closes at a deploy', () => {
   const LATER_MS = 10_000;
 
-  /** What it warns of when it takes a lock at once, and two of them later. */
+  /** The warnings of an application that acquires one lock at once, and two more later. */
   async function warningsOf(
     boot: (imports: DynamicModule[]) => Promise<INestApplicationContext>,
   ): Promise<unknown[]> {
@@ -242,14 +242,14 @@ describe('an application that nothing closes at a deploy', () => {
     return NestFactory.createApplicationContext(App, { logger: false });
   }
 
-  it('says once which line is missing, when it takes a lock', async () => {
+  it('warns once of the missing enableShutdownHooks(), when it acquires a lock', async () => {
     expect(process.listenerCount('SIGTERM')).toBe(0);
     expect(await warningsOf(create)).toEqual([
       expect.stringMatching(/a deploy cuts off.*Call app\.enableShutdownHooks\(\)/),
     ]);
   });
 
-  it('says nothing with that line, where it is closed by hand, and in tests', async () => {
+  it('does not warn with shutdown hooks, with a signal listener of its own, or in tests', async () => {
     expect(await warningsOf(async (imports) => (await create(imports)).enableShutdownHooks())).toEqual([]);
     const byHand = (): void => undefined;
     process.on('SIGTERM', byHand);

@@ -34,7 +34,7 @@ describe('The log of a process that has lost a lock while its work hangs', () =>
     await eventually(() => expect(warned).toHaveBeenCalledWith(expect.stringMatching(line)));
   });
 
-  it('says what may have happened if nobody has given a reason', async () => {
+  it('names the possible causes if no operator has given a reason', async () => {
     await loses('invoice:43', async () => {
       const { ownerId = '' } = (await store.look?.('invoice:43', 1_000)) ?? {};
       await store.release({ key: 'invoice:43', ownerId, keepForMs: 0 }, 1_000);
@@ -43,7 +43,7 @@ describe('The log of a process that has lost a lock while its work hangs', () =>
     await eventually(() => expect(warned).toHaveBeenCalledWith(expect.stringMatching(line)));
   });
 
-  it('says that its time is over, although nobody else wants it', async () => {
+  it('says that its time is over, although no other owner wants it', async () => {
     await application.get(LockService).acquire('invoice:44', { maxHoldMs: 100 });
     const line = /^Lock "invoice:44" was lost after \d+ ms\. It exceeded maxHoldMs\./;
     await eventually(() => expect(warned).toHaveBeenCalledWith(expect.stringMatching(line)));

@@ -92,7 +92,7 @@ class Invoices {
 
 const NAMES = ['above', 'below', 'within'] as const;
 
-/** Everything that hangs on the function, and on the class under its name. */
+/** All metadata on the function, and on the class under the method's name. */
 function metadataOf(name: (typeof NAMES)[number] | 'without'): Record<string, unknown> {
   const method = Invoices.prototype[name];
   const parts: [string, object, string | undefined][] = [

@@ -49,7 +49,7 @@ describe('minified code', () => {
     await release();
   });
 
-  it('is refused while it is loaded when a template names a parameter that was renamed', () => {
+  it('is rejected while it is loaded when a template names a parameter that was renamed', () => {
     expect(() => minified('BillingService', 'invoice:<invoiceId>')).toThrow(
       /<invoiceId>, which is no parameter of it.*a position such as <0>.*minifier/s,
     );

@@ -16,7 +16,7 @@ import { Invoice, InvoiceLine, Label } from '../support/invoices.js';
 const entities = [Invoice, InvoiceLine, Label];
 
 describe('an application that gets another lock store while it is developed', () => {
-  it('goes on with the rows that it has: nobody has to clean up its database', async () => {
+  it('continues with its existing rows, without a cleanup of its database', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'other-store-'));
     const database = await databases.sqlite.start();
     const pay = async (store: string, paid: number): Promise<number | undefined> => {

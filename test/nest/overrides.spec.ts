@@ -11,7 +11,7 @@ import {
 import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-/** Nobody listens there: an application that asks it does not boot. */
+/** No server listens there, so an application that connects to it does not boot. */
 const url = 'redis://127.0.0.1:1';
 
 @Injectable()
@@ -39,9 +39,9 @@ describe('An end-to-end test of an application whose Redis is not there', () => 
   async function paysOnce(module: TestingModule): Promise<void> {
     const app = await module.createNestApplication().init();
     const billing = app.get(Billing);
-    const answer = await billing.pay('1');
-    expect(answer).toEqual({ run: 1, token: LockTesting.tokenOf('invoice:1') });
-    expect(await billing.pay('1')).toEqual(answer);
+    const result = await billing.pay('1');
+    expect(result).toEqual({ run: 1, token: LockTesting.tokenOf('invoice:1') });
+    expect(await billing.pay('1')).toEqual(result);
     const release = await LockTesting.holdElsewhere('invoice:2');
     expect(await app.get(LockService).tryAcquire('invoice:2')).toBeNull();
     await release();
@@ -60,7 +60,7 @@ describe('An end-to-end test of an application whose Redis is not there', () => 
     await paysOnce(await builder.overrideModule(locks).useModule(LockTesting.module()).compile());
   });
 
-  it('is told what to write when it overrides the class of the module, which replaces nothing', async () => {
+  it('gets an error with the fix when it overrides the class of the module, which replaces nothing', async () => {
     const builder = Test.createTestingModule({ imports: [AppModule] });
     const overridden = builder.overrideModule(DistributedLockModule).useModule(LockTesting.module());
     await expect(overridden.compile()).rejects.toThrow(

@@ -86,7 +86,7 @@ describe('a locked method of a provider that Nest made', () => {
     await expect(billing.settle('1')).resolves.toBe(SETTLED);
   });
 
-  it('locks in a frozen object of a class, and refuses a frozen value at boot', async () => {
+  it('locks in a frozen object of a class, and rejects a frozen value at boot', async () => {
     const frozen = Object.freeze(new Billing());
     await expect(bootWith({ provide: Billing, useValue: frozen })).rejects.toThrow(
       /Billing\.settle.*frozen.*useClass/s,
@@ -160,7 +160,7 @@ describe('a locked static method', () => {
     await module.close();
   });
 
-  it('is refused while two running applications have its class, and belongs to the other when one closed', async () => {
+  it('is rejected while two running applications have its class, and belongs to the other when one closed', async () => {
     const first = await Test.createTestingModule({ imports: [FirstModule] }).compile();
     const second = await Test.createTestingModule({ imports: [SecondModule] }).compile();
     await expect(Jobs.run('a')).rejects.toThrow(/Jobs\.run belongs to 2 running applications/);
@@ -170,7 +170,7 @@ describe('a locked static method', () => {
     await expect(Jobs.run('a')).rejects.toMatchObject({ code: 'SHUTTING_DOWN' });
   });
 
-  it('is refused when its class is no provider, and without its class', async () => {
+  it('is rejected when its class is no provider, and without its class', async () => {
     class Nowhere {
       @Locked('job:<0>')
       static async run(_name: string): Promise<void> {}

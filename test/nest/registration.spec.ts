@@ -121,7 +121,7 @@ describe.each(REGISTRATIONS)('an application registered by %s', (_, registration
     await app.close();
   });
 
-  it('answers a busy key with 423, after the default waiting time', async () => {
+  it('responds to a busy key with 423, after the default waiting time', async () => {
     const module = await appWith(BillingModule, registration());
     const app = await module.createNestApplication({ logger: false }).init();
     const lease = await app.get(LockService).acquire('invoice:42');

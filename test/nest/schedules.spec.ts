@@ -6,7 +6,7 @@ import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { eventually } from '../support/eventually.js';
 
-/** A decorator of somebody else, such as `@SentryCron()`. */
+/** A third-party decorator, such as `@SentryCron()`. */
 function Monitored(handsOnArguments = true): MethodDecorator {
   return (_target, _name, descriptor) => {
     const { value: original } = descriptor as { value?: (...args: unknown[]) => unknown };

@@ -45,7 +45,7 @@ async function boot(
   return app.init();
 }
 
-/** One more process of the same application: the answer of the first one is enough for both. */
+/** One more process of the same application, which replays the result of the first. */
 async function expectShared(store: string): Promise<void> {
   const [one, two] = [await boot({ store }, Billing), await boot({ store }, Billing)];
   expect(await one.get(Billing).charge('7')).toBe('charged 7');
@@ -100,13 +100,13 @@ describeWithServers(['redis', 'etcd'], 'the address of a server', () => {
 
   afterAll(() => Promise.all([redis.stop(), etcd.stop()]));
 
-  it('gives locks and answers that all processes share, and each application has connections of its own', async () => {
+  it('provides locks and records that all processes share, and each application has connections of its own', async () => {
     await expectShared(redis.url);
     await apps.shift()?.close();
     expect(await apps[0]?.get(Billing).settle('8')).toBe('settled 8');
   });
 
-  it('needs a store for answers where other options of them are given', async () => {
+  it('needs an idempotency store if other idempotency options are given', async () => {
     const idempotency = { defaults: { waitMs: 0 } };
     await expect(boot({ store: `etcd:${etcd.url}`, idempotency })).rejects.toThrow(
       /idempotency\.store is no idempotency store/,
@@ -115,7 +115,7 @@ describeWithServers(['redis', 'etcd'], 'the address of a server', () => {
     expect(await app.get(Billing).charge('9')).toBe('charged 9');
   });
 
-  it('may stand under "stores" as well', async () => {
+  it('may be listed under "stores" as well', async () => {
     const app = await boot({ store: 'memory:', stores: { shared: redis.url } });
     await app.get(LockService).withLock('report', { store: 'shared' }, (lease) => {
       expect(lease.storeId).toBe('redis:shared');
@@ -146,7 +146,7 @@ describe.each(['sqlite', 'postgres', 'mariadb', 'mysql'] as const)('the address 
 
     afterEach(() => database.stop());
 
-    it('gives locks and answers, and makes its tables while you develop', async () => {
+    it('provides locks and records, and creates its tables in development', async () => {
       await expectShared(address);
     });
 

@@ -29,11 +29,11 @@ describe('two applications in one process', () => {
     const second = await Test.createTestingModule({ imports: [AppModule] }).compile();
     expect(first.get(LockService)).not.toBe(second.get(LockService));
 
-    const heard: string[] = [];
-    second.get(LockEvents).subscribe(({ key }) => heard.push(key));
+    const received: string[] = [];
+    second.get(LockEvents).subscribe(({ key }) => received.push(key));
     const held = await first.get(LockService).acquire('invoice:1');
     await expect(first.get(Billing).settle('1')).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
-    expect(heard).toEqual([]);
+    expect(received).toEqual([]);
     await expect(second.get(Billing).settle('1')).resolves.toBe('1 under same:invoice:1');
     await held.release();
 

@@ -23,7 +23,7 @@ function appWith(...imports: NonNullable<DynamicModule['imports']>): Promise<Tes
   return Test.createTestingModule({ imports }).compile();
 }
 
-describe('a registration that is wrong fails at boot and says what to write', () => {
+describe('a registration that is wrong fails at boot and names the fix', () => {
   it.each([
     ['nothing but the bare module', [DistributedLockModule], /registered nowhere.*forRoot\(\{ store \}\)/s],
     [

@@ -1,4 +1,4 @@
-/* Checked by the compiler (npm run typecheck), never run: what @AcceptFencingToken accepts, and what it refuses. */
+/* Checked by the compiler (npm run typecheck), never run: what @AcceptFencingToken accepts, and what it rejects. */
 import { Controller, Param, Post } from '@nestjs/common';
 import { AcceptFencingToken, lockKey } from 'nestjs-distributed-lock';
 import type { Observable } from 'rxjs';
@@ -34,7 +34,7 @@ export class Accepted {
   }
 }
 
-export class Refused {
+export class Rejected {
   // @ts-expect-error the key takes other parameters than the method
   @AcceptFencingToken((job: Job) => job.data.id)
   async otherKey(id: string): Promise<string> {
@@ -53,7 +53,7 @@ export class Refused {
     return Promise.resolve(id);
   }
 
-  // @ts-expect-error the databases are asked before the method runs, so its result cannot be there at once
+  // @ts-expect-error the databases are queried before the method runs, so its result cannot be there at once
   @AcceptFencingToken('invoice:<id>')
   atOnce(id: string): string {
     return id;

@@ -1,5 +1,5 @@
 /*
- * Checked by the compiler (npm run typecheck), never run: what @Locked accepts, and what it refuses. An unused
+ * Checked by the compiler (npm run typecheck), never run: what @Locked accepts, and what it rejects. An unused
  * "@ts-expect-error" is itself an error, so each line below stands for one that does not compile.
  */
 import type { Readable } from 'node:stream';
@@ -152,7 +152,7 @@ export class Handlers {
   }
 }
 
-export class RefusedKeys {
+export class RejectedKeys {
   // @ts-expect-error -- the key function takes a string, the method a number
   @Locked((id: string) => id)
   async otherType(_id: number): Promise<void> {}
@@ -169,7 +169,7 @@ export class RefusedKeys {
   @Locked((id: number) => id)
   async numeric(_id: number): Promise<void> {}
 
-  // @ts-expect-error -- one answer has one key
+  // @ts-expect-error -- one result has one key
   @Idempotent(['a', 'b'])
   async listed(): Promise<void> {}
 }
@@ -182,7 +182,7 @@ export class SeveralKeys {
   async listed(_id: string): Promise<void> {}
 }
 
-export class RefusedResults {
+export class RejectedResults {
   // @ts-expect-error -- no promise
   @Locked('x')
   nothing(): void {}
@@ -205,7 +205,7 @@ export class RefusedResults {
     return undefined;
   }
 
-  // @ts-expect-error -- nobody knows what
+  // @ts-expect-error -- the result type is unknown
   @Locked('x')
   unknown(): unknown {
     return something();
@@ -248,7 +248,7 @@ export class RefusedResults {
   }
 }
 
-export class RefusedOptions {
+export class RejectedOptions {
   // @ts-expect-error -- the result may not be undefined
   @Locked('x', { onBusy: 'skip' })
   async skipped(): Promise<string> {

@@ -62,7 +62,7 @@ describe.each(['above', 'below'] as const)('a GraphQL resolver, with its own dec
   );
 });
 
-describe('a GraphQL resolver with a written key', () => {
+describe('a GraphQL resolver with a business key', () => {
   it.each(KINDS)('is one effect for each key: %s', async (kind) => {
     let runs = 0;
 

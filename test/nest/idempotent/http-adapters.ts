@@ -24,7 +24,7 @@ export interface AnyResponse {
   send(body: string): AnyResponse;
 }
 
-/** How often handlers have run; they wait at the gate, and fail if told to. */
+/** How often handlers have run; they wait at the gate, and fail on demand. */
 @Injectable()
 export class Calls {
   count = 0;
@@ -60,7 +60,7 @@ export interface AppParts {
   readonly configure?: (app: INestApplication) => void;
 }
 
-export interface Answer {
+export interface TestResponse {
   readonly status: number;
   readonly headers: IncomingHttpHeaders;
   readonly bytes: Buffer;
@@ -102,7 +102,7 @@ export class HttpApp {
     return this.nest.get(Calls);
   }
 
-  send(path: string, sent: Sent = {}): Promise<Answer> {
+  send(path: string, sent: Sent = {}): Promise<TestResponse> {
     const { method = 'POST', key, headers = {}, body, signal } = sent;
     const json = body === undefined ? undefined : JSON.stringify(body);
     return exchange(
@@ -124,11 +124,11 @@ export class HttpApp {
   }
 
   /** The same request twice, one after the other. */
-  async twice(path: string, sent: Sent = {}): Promise<readonly [first: Answer, second: Answer]> {
+  async twice(path: string, sent: Sent = {}): Promise<readonly [first: TestResponse, second: TestResponse]> {
     return [await this.send(path, sent), await this.send(path, sent)];
   }
 
-  /** For what no client would send. Latin-1, as it stands. */
+  /** Sends raw Latin-1 text, for requests that no client library would send. */
   async sendRaw(lines: readonly string[]): Promise<string> {
     const socket = connect(this.#port, '127.0.0.1');
     socket.end(Buffer.from(`${lines.join('\r\n')}\r\n\r\n`, 'latin1'));
@@ -144,7 +144,7 @@ export class HttpApp {
   }
 }
 
-function exchange(options: Parameters<typeof send>[1] & object, body?: string): Promise<Answer> {
+function exchange(options: Parameters<typeof send>[1] & object, body?: string): Promise<TestResponse> {
   return new Promise((resolve, reject) => {
     const request = send(options as Parameters<typeof send>[0], (response) => {
       const { statusCode = 0, headers } = response;
@@ -174,17 +174,17 @@ export function describeOnEachAdapter(
   });
 }
 
-export function expectReplay({ headers }: Answer): void {
+export function expectReplay({ headers }: TestResponse): void {
   expect(headers).toMatchObject({ 'idempotent-replayed': 'true', 'idempotency-status': 'replayed' });
 }
 
-export function problemOf({ status, headers, text: body }: Answer): Record<string, unknown> {
+export function problemOf({ status, headers, text: body }: TestResponse): Record<string, unknown> {
   expect(headers['content-type']).toBe('application/problem+json; charset=utf-8');
   return { sent: status, ...(JSON.parse(body) as object) };
 }
 
-/** Why an application does not boot; one that does is closed again. */
-export async function refusalAtBoot(adapter: Adapter, parts: AppParts): Promise<unknown> {
+/** Returns the boot error of an application. If it boots, it is closed again. */
+export async function bootErrorOf(adapter: Adapter, parts: AppParts): Promise<unknown> {
   const app = await HttpApp.start(adapter, parts).catch((error: unknown) => error);
   if (!(app instanceof HttpApp)) return app;
   await app.close();

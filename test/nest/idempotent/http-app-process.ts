@@ -10,21 +10,21 @@ import { DistributedLockModule, Idempotent, memoryStore } from 'nestjs-distribut
 
 import { idempotencyStoreAt } from '../../support/store-places.js';
 
-/** What the application tells its parent. */
+/** What the application reports to its parent. */
 export type AppNews =
   | { readonly type: 'listening'; readonly port: number }
   | { readonly type: 'ran'; readonly id: string }
-  /** All that was told before has been sent. */
+  /** All earlier reports have been sent. */
   | { readonly type: 'heard' };
 
-/** Wide enough for the others to come in between. */
+/** Long enough for concurrent requests to arrive meanwhile. */
 const TURNS_OF_WORK = 20;
 
 @Controller('payments')
 class Payments {
   @Post('refuse/:id')
   @Idempotent()
-  async refuse(@Param('id') id: string): Promise<object> {
+  async failFast(@Param('id') id: string): Promise<object> {
     return this.#pay(id);
   }
 

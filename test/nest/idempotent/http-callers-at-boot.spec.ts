@@ -2,7 +2,7 @@ import { Controller, Get, Injectable, Param, Post, UseGuards, type CanActivate }
 import { APP_GUARD } from '@nestjs/core';
 import { Idempotent, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 
-import { refusalAtBoot, type AppParts } from './http-adapters.js';
+import { bootErrorOf, type AppParts } from './http-adapters.js';
 
 @Injectable()
 class SignedIn implements CanActivate {
@@ -58,22 +58,22 @@ describe.each(['Express', 'Fastify'] as const)('at boot on %s, a handler with @I
   it.each<[string, AppParts, RegExp]>([
     ['a guard', { controllers: [Guarded] }, /Guarded\.run: it has guards.*caller: \(request/],
     ['a guard of its controller', { controllers: [AllGuarded] }, /AllGuarded\.run: it has guards/],
-  ])('is refused behind %s, unless something says who a caller is', async (_what, parts, why) => {
-    const refusal = { message: expect.stringMatching(why) };
-    expect(await refusalAtBoot(adapter, parts)).toMatchObject(refusal);
-    expect(await refusalAtBoot(adapter, { ...parts, idempotency: knowsCallers })).toBeUndefined();
+  ])('is rejected behind %s, unless something identifies the caller', async (_what, parts, why) => {
+    const rejection = { message: expect.stringMatching(why) };
+    expect(await bootErrorOf(adapter, parts)).toMatchObject(rejection);
+    expect(await bootErrorOf(adapter, { ...parts, idempotency: knowsCallers })).toBeUndefined();
   });
 
   it.each<[string, AppParts]>([
     ['no guard', { controllers: [Open] }],
     ['a guard and a scope, or a written key', { controllers: [Scoped] }],
-    // These may be a throttler's. A request that comes from somebody is refused when it comes.
+    // These may be a throttler's. A request from an unidentified user is rejected at run time.
     ['a guard of the application', { controllers: [Open], providers: [guardOfAll] }],
     [
       'a guard that the application is given',
       { controllers: [Open], configure: (app) => app.useGlobalGuards(new SignedIn()) },
     ],
-  ])('is let through with %s', async (_what, parts) => {
-    expect(await refusalAtBoot(adapter, parts)).toBeUndefined();
+  ])('is accepted with %s', async (_what, parts) => {
+    expect(await bootErrorOf(adapter, parts)).toBeUndefined();
   });
 });

@@ -16,14 +16,14 @@ import type { FastifyInstance } from 'fastify';
 import { Idempotent, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 import { map, type Observable } from 'rxjs';
 
-import { Calls, describeOnEachAdapter, expectReplay, type Answer } from './http-adapters.js';
+import { Calls, describeOnEachAdapter, expectReplay, type TestResponse } from './http-adapters.js';
 
 interface Message {
   readonly headers: Readonly<Record<string, string>>;
   user?: unknown;
 }
 
-/** As a guard of passport leaves it: `X-User` is what stands in the token. */
+/** Sets the user as a Passport guard does. `X-User` has the claims of the token. */
 @Injectable()
 class SignedIn implements CanActivate {
   canActivate(context: ExecutionContext): boolean {
@@ -34,7 +34,7 @@ class SignedIn implements CanActivate {
   }
 }
 
-/** For all handlers that say nothing themselves. */
+/** The module's `caller`, for handlers that have none of their own. */
 const caller = ({ user }: { user?: { name?: string } }): string | undefined => user?.name;
 
 class Sale {
@@ -87,7 +87,7 @@ class Payments {
   }
 }
 
-/** Their keys are written, and nothing says who may see an answer. */
+/** These routes have business keys, and no `caller` option. */
 @Controller('sales')
 @UseInterceptors(MarginForBoss)
 class Sales {
@@ -117,7 +117,7 @@ describeOnEachAdapter(
     idempotency: { store: () => memoryIdempotencyStore(), caller: caller },
   },
   (app) => {
-    it('never get the answer of each other', async () => {
+    it('never get each other’s response', async () => {
       const first = await app().send('/payments', { key, ...asUser({ name: 'a' }) });
       const other = await app().send('/payments', { key, ...asUser({ name: 'b' }) });
       expect(other).toMatchObject({ status: 201, text: '{"run":2,"user":{"name":"b"}}' });
@@ -127,8 +127,8 @@ describeOnEachAdapter(
       expectReplay(again);
     });
 
-    it('are kept apart by what the handler itself says', async () => {
-      const sendAs = (tenant: string): Promise<Answer> =>
+    it('are separated by the caller option of the handler', async () => {
+      const sendAs = (tenant: string): Promise<TestResponse> =>
         app().send('/payments/own', { key, headers: { 'X-Tenant': tenant } });
       expect([(await sendAs('a')).text, (await sendAs('b')).text, (await sendAs('a')).text]).toEqual([
         '{"run":1}',
@@ -138,11 +138,11 @@ describeOnEachAdapter(
     });
 
     it.each([
-      ['nobody', '/payments', {}],
-      ['somebody without a name', '/payments', asUser({ name: '' })],
-      ['nobody, by the handler', '/payments/own', {}],
+      ['anonymous', '/payments', {}],
+      ['a user without a name', '/payments', asUser({ name: '' })],
+      ['anonymous to the handler', '/payments/own', {}],
       ['what is no number', '/payments/number', {}],
-    ])('are refused when they are %s: what they share is no name', async (_what, path, sent) => {
+    ])('are rejected when they are %s, which identifies no caller', async (_what, path, sent) => {
       expect(await app().send(path, { key, ...sent })).toMatchObject({
         status: 500,
         text: expect.stringContaining('LOCK_CONFIG_INVALID'),
@@ -150,12 +150,12 @@ describeOnEachAdapter(
       expect(app().calls.count).toBe(0);
     });
 
-    it('share one answer where the handler says so', async () => {
+    it('share one response where the handler says so', async () => {
       await app().send('/payments/everybody', { key, ...asUser({ name: 'a' }) });
       expectReplay(await app().send('/payments/everybody', { key, ...asUser({ name: 'b' }) }));
     });
 
-    it('share one answer where the key is written, and needs no header', async () => {
+    it('share one response under a business key, which needs no header', async () => {
       await app().send('/payments/named/1', asUser({ name: 'a' }));
       expectReplay(await app().send('/payments/named/1', asUser({ name: 'b' })));
       expect(await app().send('/payments/named/2')).toMatchObject({ text: '{"run":2}' });
@@ -176,8 +176,8 @@ describeOnEachAdapter(
   },
 );
 
-describeOnEachAdapter('a caller whom nothing names', { controllers: [Payments] }, (app) => {
-  it('may use a key where nobody signs in', async () => {
+describeOnEachAdapter('an unidentified caller', { controllers: [Payments] }, (app) => {
+  it('may use a key in an application without authentication', async () => {
     expectReplay((await app().twice('/payments', { key }))[1]);
   });
 });
@@ -212,7 +212,7 @@ describeOnEachAdapter(
     });
 
     it.each([[{}], [{ id: '' }], [{ id: null }], [{ id: {} }], ['a']])(
-      'is refused as %j, which names nobody',
+      'is rejected as %j, which identifies no user',
       async (user) => {
         expect(await app().send('/payments', { key, ...asUser(user) })).toMatchObject({ status: 500 });
         expect(app().calls.count).toBe(0);

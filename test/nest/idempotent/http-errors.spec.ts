@@ -29,7 +29,7 @@ class Declined extends HttpException {
   }
 }
 
-class Refused extends HttpException {
+class PaymentRequired extends HttpException {
   constructor(readonly reason: string) {
     super({ error: 'declined' }, 402);
   }
@@ -37,22 +37,22 @@ class Refused extends HttpException {
 
 class NoSuchInvoice extends NotFoundException {}
 
-function answer(host: ArgumentsHost, status: number, body: object): void {
+function respond(host: ArgumentsHost, status: number, body: object): void {
   const response = host.switchToHttp().getResponse<AnyResponse>();
   response.status(status).header('Content-Type', 'application/json').send(JSON.stringify(body));
 }
 
 @Catch(Declined)
-class TellsReason implements ExceptionFilter<Declined> {
+class SendsReason implements ExceptionFilter<Declined> {
   catch(declined: Declined, host: ArgumentsHost): void {
-    answer(host, declined.getStatus(), { reason: declined.reason });
+    respond(host, declined.getStatus(), { reason: declined.reason });
   }
 }
 
 @Catch(NotFoundException)
-class TellsNothing implements ExceptionFilter {
+class SendsNotFound implements ExceptionFilter {
   catch(error: NotFoundException, host: ArgumentsHost): void {
-    answer(host, 404, { found: false, message: error.message });
+    respond(host, 404, { found: false, message: error.message });
   }
 }
 
@@ -68,7 +68,7 @@ class Payments {
   }
 
   @Post('filtered')
-  @UseFilters(TellsReason, TellsNothing)
+  @UseFilters(SendsReason, SendsNotFound)
   @Idempotent()
   async filtered(): Promise<object> {
     return this.calls.run((run) => ({ run }));
@@ -112,7 +112,7 @@ function webhooks() {
   return Webhooks;
 }
 
-describe.each(['Express', 'Fastify'] as const)('an error under a written key, on %s', (adapter) => {
+describe.each(['Express', 'Fastify'] as const)('an error under a business key, on %s', (adapter) => {
   let app: HttpApp;
   let warnings: string[];
   beforeEach(async () => {
@@ -184,10 +184,10 @@ describeOnEachAdapter('a handler that throws', { controllers: [Payments] }, (app
     ['409', new ConflictException({ code: 'PAID' })],
     ['410', new GoneException()],
     ['422', new UnprocessableEntityException(['amount', 'currency'])],
-    ['402 of a class of its own', new Refused('no money')],
+    ['402 of a class of its own', new PaymentRequired('no money')],
     ['402 with a text', new HttpException('declined', 402)],
     ['404 made of another error', new NotFoundException(new Error('secret'))],
-  ])('%s is a decision, and given again with its marks', async (_what, error) => {
+  ])('%s is final, and is replayed with the replay headers', async (_what, error) => {
     const [first, second] = await fail(error);
     expect(first).toMatchObject({ status: error.getStatus(), headers: { 'idempotency-status': 'created' } });
     expect(second).toMatchObject({ status: first.status, text: first.text });
@@ -211,7 +211,7 @@ describeOnEachAdapter('a handler that throws', { controllers: [Payments] }, (app
     ['502', new HttpException('', 502)],
     ['a mistake', new TypeError('a mistake')],
     ['409 of what is at work elsewhere', toHttpException(inProgress) as HttpException],
-  ])('%s decides nothing, and the next request runs', async (_what, error) => {
+  ])('%s is not final, and the next request runs', async (_what, error) => {
     const [first, second] = await fail(error);
     expect(first.headers).not.toHaveProperty('idempotency-status');
     expect(second).toMatchObject({ status: 201, text: '{"run":2}' });
@@ -222,7 +222,7 @@ describeOnEachAdapter('a handler that throws', { controllers: [Payments] }, (app
     ['a class of its own, with what it holds', new Declined('no money'), 402, '{"reason":"no money"}'],
     ['Nest itself', new NotFoundException('gone'), 404, '{"found":false,"message":"gone"}'],
     ['a class that extends one of Nest', new NoSuchInvoice('7'), 404, '{"found":false,"message":"7"}'],
-  ])('gives again what filters made of an exception of %s', async (_what, error, status, text) => {
+  ])('replays what filters made of an exception of %s', async (_what, error, status, text) => {
     const [first, second] = await fail(error, '/payments/filtered');
     expect(first).toMatchObject({ status, text });
     expect(second).toMatchObject({ status, text });
@@ -230,7 +230,7 @@ describeOnEachAdapter('a handler that throws', { controllers: [Payments] }, (app
     expect(app().calls.count).toBe(1);
   });
 
-  it('is asked which errors are decisions, where "finalErrors" is written', async () => {
+  it('lets "finalErrors" choose which errors are final', async () => {
     const [first, second] = await fail(new Error('timed out'), '/payments/every');
     expect(first).toMatchObject({ status: 500 });
     expect(second).toMatchObject({ status: 418, text: '{"kept":"timed out"}' });

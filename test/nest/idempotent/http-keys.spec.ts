@@ -1,7 +1,7 @@
 import { Controller, Post } from '@nestjs/common';
 import { Idempotent } from 'nestjs-distributed-lock';
 
-import { Calls, describeOnEachAdapter, expectReplay, problemOf, type Answer } from './http-adapters.js';
+import { Calls, describeOnEachAdapter, expectReplay, problemOf, type TestResponse } from './http-adapters.js';
 
 @Controller('payments')
 class Payments {
@@ -15,7 +15,7 @@ class Payments {
 }
 
 describeOnEachAdapter('the header Idempotency-Key', { controllers: [Payments] }, (app) => {
-  const pay = (key?: string | string[]): Promise<Answer> => app().send('/payments', { key });
+  const pay = (key?: string | string[]): Promise<TestResponse> => app().send('/payments', { key });
 
   it.each([
     ['with and without quotes', 'k1', '"k1"'],
@@ -69,7 +69,7 @@ describeOnEachAdapter('the header Idempotency-Key', { controllers: [Payments] },
     ['two headers', ['a', 'b']],
     ['two headers that are equal', ['a', 'a']],
     ['two headers, one of them empty', ['', 'a']],
-  ])('is answered 400 with a sentence for %s, and nothing runs', async (_what, key) => {
+  ])('gets 400 with an explanation for %s, and nothing runs', async (_what, key) => {
     expect(problemOf(await pay(key))).toEqual({
       sent: 400,
       type: 'about:blank',
@@ -86,9 +86,9 @@ describeOnEachAdapter('the header Idempotency-Key', { controllers: [Payments] },
     ['two spellings of the name', ['Idempotency-Key: a', 'idempotency-key: a']],
     ['bytes of UTF-8', ['Idempotency-Key: schl\u00c3\u00bcssel']],
     ['a lone high byte', ['Idempotency-Key: \u00ff']],
-  ])('is answered 400 with a sentence for %s on the wire', async (_what, lines) => {
-    const answer = await app().sendRaw(requestWith(lines));
-    expect(answer).toMatch(/^HTTP\/1\.1 400 [^]*application\/problem\+json[^]*IDEMPOTENCY_KEY_INVALID/);
+  ])('gets 400 with an explanation for %s on the wire', async (_what, lines) => {
+    const response = await app().sendRaw(requestWith(lines));
+    expect(response).toMatch(/^HTTP\/1\.1 400 [^]*application\/problem\+json[^]*IDEMPOTENCY_KEY_INVALID/);
     expect(app().calls.count).toBe(0);
   });
 

@@ -19,12 +19,12 @@ import { mergeMap, type Observable } from 'rxjs';
 
 import { idempotencyStoreAt } from '../../support/store-places.js';
 
-/** What the application tells its parent. */
+/** What the application reports to its parent. */
 export type KilledAppNews =
   | { readonly type: 'listening'; readonly port: number }
   | { readonly type: 'ran' | 'stopped'; readonly path: string };
 
-function tell(news: KilledAppNews): void {
+function report(news: KilledAppNews): void {
   process.send?.(news);
 }
 
@@ -42,7 +42,7 @@ class StopsBehind implements NestInterceptor {
     const { url } = context.switchToHttp().getRequest<Requested>();
     const stop = async (value: unknown): Promise<unknown> => {
       if (!stops || url.endsWith('kept')) return value;
-      tell({ type: 'stopped', path: url });
+      report({ type: 'stopped', path: url });
       return never;
     };
     return next.handle().pipe(mergeMap(stop));
@@ -58,33 +58,33 @@ class Customer {
 
 @Controller()
 @UseInterceptors(StopsBehind)
-class Answers {
+class Responses {
   @Post('plain')
   @Idempotent()
   async plain(): Promise<object> {
-    tell({ type: 'ran', path: '/plain' });
+    report({ type: 'ran', path: '/plain' });
     return Promise.resolve({ by: process.pid });
   }
 
   @Post('file')
   @Idempotent()
   async file(): Promise<StreamableFile> {
-    tell({ type: 'ran', path: '/file' });
+    report({ type: 'ran', path: '/file' });
     return Promise.resolve(new StreamableFile(Buffer.from(`file of ${process.pid}`), { type: 'text/csv' }));
   }
 
   @Post('entity')
   @Idempotent()
   async entity(): Promise<Customer> {
-    tell({ type: 'ran', path: '/entity' });
+    report({ type: 'ran', path: '/entity' });
     return Promise.resolve(new Customer(process.pid));
   }
 
-  /** Stops when its answer is kept, and before a byte of it has gone out. */
+  /** Stops when its response is stored, and before a byte of it has been sent. */
   @Post('kept')
   @Idempotent()
   async kept(): Promise<Customer> {
-    tell({ type: 'ran', path: '/kept' });
+    report({ type: 'ran', path: '/kept' });
     return Promise.resolve(new Customer(process.pid));
   }
 }
@@ -94,14 +94,14 @@ const locks = DistributedLockModule.forRoot({
   idempotency: { store: idempotencyStoreAt(place) },
 });
 class App {}
-Module({ imports: [locks], controllers: [Answers] })(App);
+Module({ imports: [locks], controllers: [Responses] })(App);
 const app = await NestFactory.create(App, { logger: ['error'] });
 app.use((request: Requested, response: { end: unknown }, next: () => void) => {
   if (stops && request.url.endsWith('kept'))
-    response.end = () => tell({ type: 'stopped', path: request.url });
+    response.end = () => report({ type: 'stopped', path: request.url });
   next();
 });
 await app.listen(0, '127.0.0.1');
 const { port } = (app.getHttpServer() as Server).address() as AddressInfo;
 process.once('disconnect', () => process.exit(0));
-tell({ type: 'listening', port });
+report({ type: 'listening', port });

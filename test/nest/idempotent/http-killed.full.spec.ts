@@ -49,7 +49,7 @@ class AppProcess {
 
 const PATHS = ['entity', 'file', 'kept', 'plain'];
 
-describe('a process that was killed between the work and its answer', () => {
+describe('a process that was killed between the work and its response', () => {
   let records: TestDatabase;
   let killed: AppProcess;
   let next: AppProcess;
@@ -75,11 +75,11 @@ describe('a process that was killed between the work and its answer', () => {
     ['plain', 'is made of what the handler returned', (pid: number) => `{"by":${pid}}`],
     ['file', 'is the file that was read', (pid: number) => `file of ${pid}`],
     ['kept', 'is the one that was about to go out', (pid: number) => `{"id":${pid}}`],
-  ])('has done it: the answer to a repetition (%s) %s', async (path, _what, text) => {
+  ])('has completed the work: the response to a retry (%s) %s', async (path, _what, text) => {
     expect(await next.post(path)).toEqual({ status: 201, replayed: 'true', text: text(killed.pid ?? 0) });
   });
 
-  it('has done it, and an instance is not shown past a serializer that nobody ran', async () => {
+  it('has completed the work, and an instance that no serializer has seen is not replayed', async () => {
     const { status, text } = await next.post('entity');
     expect({ status, ...(JSON.parse(text) as object) }).toMatchObject({
       status: 500,

@@ -20,7 +20,7 @@ import { map, mergeMap, of, throwError, type Observable } from 'rxjs';
 
 import { Calls, describeOnEachAdapter, expectReplay, type AnyResponse } from './http-adapters.js';
 
-/** What stands around the handlers, and how it behaves in this test. */
+/** The enhancers around the handlers, and how they behave in this test. */
 @Injectable()
 class Around {
   letsIn = true;
@@ -97,7 +97,7 @@ class Payments {
 
 const parts = { controllers: [Payments], providers: [Around, Door, Envelope] };
 
-describeOnEachAdapter('what stands around a handler with @Idempotent()', parts, (app) => {
+describeOnEachAdapter('guards, pipes and interceptors of a handler with @Idempotent()', parts, (app) => {
   const around = (): Around => app().nest.get(Around);
   const key = 'k1';
   const record = (path: string): Promise<RecordView | null> =>
@@ -105,7 +105,7 @@ describeOnEachAdapter('what stands around a handler with @Idempotent()', parts, 
       .nest.get(IdempotencyService)
       .inspect({ key, operation: `POST /payments/${path}` });
 
-  it('keeps nothing of a request that a guard refuses', async () => {
+  it('stores nothing of a request that a guard rejects', async () => {
     around().letsIn = false;
     expect(await app().send('/payments/guarded', { key })).toMatchObject({ status: 403 });
     await expect(record('guarded')).resolves.toBeNull();
@@ -114,16 +114,16 @@ describeOnEachAdapter('what stands around a handler with @Idempotent()', parts, 
     await expect(record('guarded')).resolves.toMatchObject({ attempt: 1 });
   });
 
-  it('has the guard decide before anything is given again', async () => {
+  it('runs the guard before anything is replayed', async () => {
     await app().send('/payments/guarded', { key });
     around().letsIn = false;
-    const refused = await app().send('/payments/guarded', { key });
-    expect(refused).toMatchObject({ status: 403 });
-    expect(refused.headers).not.toHaveProperty('idempotent-replayed');
+    const rejected = await app().send('/payments/guarded', { key });
+    expect(rejected).toMatchObject({ status: 403 });
+    expect(rejected.headers).not.toHaveProperty('idempotent-replayed');
     expect(app().calls.count).toBe(1);
   });
 
-  it('keeps nothing of a request that a pipe refuses', async () => {
+  it('stores nothing of a request that a pipe rejects', async () => {
     expect(await app().send('/payments/number/x', { key })).toMatchObject({ status: 400 });
     await expect(record('number/:nr')).resolves.toBeNull();
     expect(await app().send('/payments/number/7', { key })).toMatchObject({ status: 201, text: '{"nr":7}' });
@@ -143,7 +143,7 @@ describeOnEachAdapter('what stands around a handler with @Idempotent()', parts, 
     });
   });
 
-  it('runs interceptors for both answers, and sends what they made of the first one', async () => {
+  it('runs interceptors for both responses, and sends what they made of the first one', async () => {
     const [first, second] = await app().twice('/payments/enveloped', { key });
     expect(first).toMatchObject({ text: '{"data":{"run":1},"turn":1}', headers: { 'x-turn': '1' } });
     expect(second).toMatchObject({
@@ -154,7 +154,7 @@ describeOnEachAdapter('what stands around a handler with @Idempotent()', parts, 
     expect(app().calls.count).toBe(1);
   });
 
-  it('keeps nothing of a request that an interceptor answers', async () => {
+  it('stores nothing of a request to which an interceptor responds', async () => {
     around().sendsOwnResponse = true;
     expect(await app().send('/payments/enveloped', { key })).toMatchObject({
       text: '{"from":"interceptor"}',
@@ -162,7 +162,7 @@ describeOnEachAdapter('what stands around a handler with @Idempotent()', parts, 
     await expect(record('enveloped')).resolves.toBeNull();
   });
 
-  it('gives the answer of the handler again after an interceptor has failed behind it', async () => {
+  it('replays the result of the handler after an interceptor has failed on it', async () => {
     around().failsAfterwards = true;
     expect(await app().send('/payments/enveloped', { key })).toMatchObject({ status: 400 });
     around().failsAfterwards = false;

@@ -7,7 +7,7 @@ import {
   describeOnEachAdapter,
   expectReplay,
   problemOf,
-  type Answer,
+  type TestResponse,
   type HttpApp,
 } from './http-adapters.js';
 
@@ -42,7 +42,7 @@ class Invoices {
   }
 }
 
-/** Answers until it is told to go away. */
+/** Responds until the test makes it unavailable. */
 class MovingStore {
   isAway = false;
   readonly store: IdempotencyStore;
@@ -82,7 +82,7 @@ const timeless = {
 
 const key = 'client-key-1';
 
-async function whileRunning(app: HttpApp, path: string, work: () => Promise<void>): Promise<Answer> {
+async function whileRunning(app: HttpApp, path: string, work: () => Promise<void>): Promise<TestResponse> {
   const open = app.calls.close();
   const first = app.send(path, { key });
   try {
@@ -96,7 +96,7 @@ async function whileRunning(app: HttpApp, path: string, work: () => Promise<void
 
 describeOnEachAdapter('a request that comes while no time passes', timeless, (app) => {
   it.each(['pay', 'pay-soon'])(
-    '%s is answered 409 while the first one runs, to come back in a second',
+    '%s gets 409 while the first one runs, to come back in a second',
     async (path) => {
       const first = await whileRunning(app(), `/invoices/1/${path}`, async () => {
         const second = await app().send(`/invoices/1/${path}`, { key });
@@ -120,19 +120,19 @@ describeOnEachAdapter('a request that comes while no time passes', timeless, (ap
 });
 
 describeOnEachAdapter('a request that is not carried out', parts, (app) => {
-  it('is not answered until the first one is done where it may wait, and then like that one', async () => {
-    let second: Promise<Answer> | undefined;
+  it('waits for the first one where it may, and then gets the same response', async () => {
+    let second: Promise<TestResponse> | undefined;
     const first = await whileRunning(app(), '/invoices/1/wait', async () => {
       second = app().send('/invoices/1/wait', { key });
       await Promise.resolve();
     });
-    const again = (await second) as Answer;
+    const again = (await second) as TestResponse;
     expect(again).toMatchObject({ status: 201, text: first.text });
     expectReplay(again);
     expect(app().calls.count).toBe(1);
   });
 
-  it('is answered like the first one, whose client went away before its answer came', async () => {
+  it('gets the response of the first one, whose client disconnected before it arrived', async () => {
     const client = new AbortController();
     const open = app().calls.close();
     const first = app().send('/invoices/1/wait', { key, signal: client.signal });
@@ -146,7 +146,7 @@ describeOnEachAdapter('a request that is not carried out', parts, (app) => {
     expect(app().calls.count).toBe(1);
   });
 
-  it('is answered 422 for other data, also while the first one runs', async () => {
+  it('gets 422 for other data, also while the first one runs', async () => {
     await whileRunning(app(), '/invoices/1/pay', async () => {
       expect(await app().send('/invoices/1/pay', { key, body: { amount: 6 } })).toMatchObject({
         status: 422,
@@ -159,7 +159,7 @@ describeOnEachAdapter('a request that is not carried out', parts, (app) => {
     ['no body', '/invoices/1/pay?a=1&b=2', undefined],
     ['another route parameter', '/invoices/2/pay?a=1&b=2', { amount: 5 }],
     ['another query', '/invoices/1/pay?a=1&b=3', { amount: 5 }],
-  ])('is answered 422 when the key came with %s', async (_what, path, body) => {
+  ])('gets 422 when the key came with %s', async (_what, path, body) => {
     await app().send('/invoices/1/pay?a=1&b=2', { key, body: { amount: 5 } });
     const second = await app().send(path, { key, body });
     expect(problemOf(second)).toEqual({
@@ -175,23 +175,27 @@ describeOnEachAdapter('a request that is not carried out', parts, (app) => {
     expect(app().calls.count).toBe(1);
   });
 
-  it('is not taken for another one because its data are in another order', async () => {
+  it('is not mistaken for another one because its fields are in another order', async () => {
     await app().send('/invoices/1/pay?a=1&b=2', { key, body: { amount: 5, currency: 'EUR' } });
     const second = await app().send('/invoices/1/pay?b=2&a=1', { key, body: { currency: 'EUR', amount: 5 } });
     expectReplay(second);
   });
 
-  it('is answered 503 when the store is away, and nothing is done', async () => {
+  it('gets 503 when the store is unavailable, and nothing is done', async () => {
     (places.at(-1) as MovingStore).isAway = true;
-    const answer = await app().send('/invoices/1/pay', { key });
-    expect(problemOf(answer)).toMatchObject({ sent: 503, code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
-    expect(answer.headers).toMatchObject({ 'retry-after': '2' });
+    const response = await app().send('/invoices/1/pay', { key });
+    expect(problemOf(response)).toMatchObject({
+      sent: 503,
+      code: 'STORE_UNAVAILABLE',
+      outcome: 'not-started',
+    });
+    expect(response.headers).toMatchObject({ 'retry-after': '2' });
     expect(app().calls.count).toBe(0);
     (places.at(-1) as MovingStore).isAway = false;
     expect(await app().send('/invoices/1/pay', { key })).toMatchObject({ status: 201 });
   });
 
-  it('gets its answer although the store goes away while the handler runs', async () => {
+  it('gets its response although the store becomes unavailable while the handler runs', async () => {
     const first = await whileRunning(app(), '/invoices/1/pay-soon', async () => {
       (places.at(-1) as MovingStore).isAway = true;
       await Promise.resolve();
@@ -199,7 +203,7 @@ describeOnEachAdapter('a request that is not carried out', parts, (app) => {
     expect(first).toMatchObject({ status: 201, text: '{"id":"1","run":1}' });
   });
 
-  it('is answered 503 where an earlier attempt was lost and must not be repeated', async () => {
+  it('gets 503 where an earlier attempt was lost and must not be repeated', async () => {
     const lost = await app().send('/invoices/1/lose', { key });
     expect(problemOf(lost)).toMatchObject({ sent: 503, code: 'LEASE_LOST', outcome: 'unknown' });
     const second = await app().send('/invoices/1/lose', { key });
@@ -213,7 +217,7 @@ describeOnEachAdapter('a request that is not carried out', parts, (app) => {
     expect(app().calls.count).toBe(1);
   });
 
-  it('is told neither the key nor what keeps it', async () => {
+  it('is shown neither the key nor the store', async () => {
     await app().send('/invoices/1/pay', { key });
     const reused = await app().send('/invoices/1/pay', { key, body: { amount: 6 } });
     (places.at(-1) as MovingStore).isAway = true;

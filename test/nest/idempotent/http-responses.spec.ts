@@ -4,7 +4,7 @@ import { Idempotent } from 'nestjs-distributed-lock';
 import { Calls, describeOnEachAdapter, expectReplay, type AnyResponse } from './http-adapters.js';
 
 @Controller('answers')
-class Answers {
+class Responses {
   constructor(private readonly calls: Calls) {}
 
   @Post('object')
@@ -126,7 +126,7 @@ class Answers {
 
 const key = 'k1';
 
-describeOnEachAdapter('the answer that is given again', { controllers: [Answers] }, (app, adapter) => {
+describeOnEachAdapter('the response that is replayed', { controllers: [Responses] }, (app, adapter) => {
   it.each([
     ['object', 201, '{"run":1,"none":null,"list":[1,{"a":null}]}'],
     ['text', 201, 'run 1: schön'],
@@ -203,14 +203,14 @@ describeOnEachAdapter('the answer that is given again', { controllers: [Answers]
       expect(headers).not.toHaveProperty(name);
   });
 
-  it('is for no cache, unless the handler has said how long it holds', async () => {
+  it('is not cacheable, unless the handler has set Cache-Control', async () => {
     const [, plain] = await app().twice('/answers/ok', { key });
     expect(plain.headers['cache-control']).toBe('no-store');
     const [, csv] = await app().twice('/answers/csv', { key });
     expect(csv.headers['cache-control']).toBe('private, max-age=60');
   });
 
-  it('is told by the server alone: what a client sends in its place changes nothing', async () => {
+  it('is marked by the server alone: replay headers from a client change nothing', async () => {
     const forged = { 'Idempotent-Replayed': 'true', 'Idempotency-Status': 'replayed', 'X-Hit': '1' };
     const first = await app().send('/answers/ok', { key, headers: forged });
     expect(first).toMatchObject({ status: 200, headers: { 'idempotency-status': 'created' } });

@@ -16,7 +16,7 @@ import {
 import { REQUEST } from '@nestjs/core';
 import { Idempotent, IdempotencyService, type RecordView } from 'nestjs-distributed-lock';
 
-import { Calls, describeOnEachAdapter, expectReplay, type Answer } from './http-adapters.js';
+import { Calls, describeOnEachAdapter, expectReplay, type TestResponse } from './http-adapters.js';
 
 @Controller('invoices')
 class Invoices {
@@ -114,11 +114,11 @@ class Versioned {
 const key = 'k1';
 
 describeOnEachAdapter('one key on several routes', { controllers: [Invoices, ScopedInvoices] }, (app) => {
-  const runOf = ({ text }: Answer): unknown => (JSON.parse(text) as { run: number }).run;
+  const runOf = ({ text }: TestResponse): unknown => (JSON.parse(text) as { run: number }).run;
   const recordOf = (operation: string): Promise<RecordView | null> =>
     app().nest.get(IdempotencyService).inspect({ key, operation });
 
-  it('is one operation for each route: none gets the answer of another', async () => {
+  it('is one operation for each route: none gets the response of another', async () => {
     expect(runOf(await app().send('/invoices/1/pay', { key }))).toBe(1);
     expect(runOf(await app().send('/invoices/1/refund', { key }))).toBe(2);
     expect(runOf(await app().send('/invoices', { key }))).toBe(3);
@@ -126,7 +126,7 @@ describeOnEachAdapter('one key on several routes', { controllers: [Invoices, Sco
     expect(runOf(await app().send('/invoices/1/refund', { key }))).toBe(2);
   });
 
-  it.each(['PUT', 'PATCH', 'DELETE', 'GET'])('is given again for %s', async (method) => {
+  it.each(['PUT', 'PATCH', 'DELETE', 'GET'])('is replayed for %s', async (method) => {
     const [first, second] = await app().twice('/invoices/1', { method, key });
     expect(first).toMatchObject({ status: 200, text: '{"run":1}' });
     expect(second).toMatchObject({ status: 200, text: '{"run":1}' });
@@ -143,7 +143,7 @@ describeOnEachAdapter('one key on several routes', { controllers: [Invoices, Sco
     expect(runOf(await app().send('/invoices/1/any', { method: 'PUT', key }))).toBe(7);
   });
 
-  it('is given again for HEAD, which has no body', async () => {
+  it('is replayed for HEAD, which has no body', async () => {
     const [first, second] = await app().twice('/invoices/1', { method: 'HEAD', key });
     expect(first).toMatchObject({ status: 200, text: '' });
     expect(second).toMatchObject({ status: 200, text: '' });
@@ -159,7 +159,7 @@ describeOnEachAdapter('one key on several routes', { controllers: [Invoices, Sco
     await expect(recordOf('invoices.named')).resolves.toMatchObject({ attempt: 1 });
   });
 
-  it('is given again by controllers that are made for each request', async () => {
+  it('is replayed by controllers that are made for each request', async () => {
     const first = await app().send('/scoped', { key, headers: { 'X-Trace': 'a' } });
     const second = await app().send('/scoped', { key, headers: { 'X-Trace': 'b' } });
     expect([first.text, second.text]).toEqual(['{"run":1,"trace":"a"}', '{"run":1,"trace":"a"}']);
@@ -199,8 +199,8 @@ describeOnEachAdapter(
       app.enableVersioning({ type: VersioningType.HEADER, header: 'X-Version' }),
   },
   (app) => {
-    it('is one operation, which another version does not carry out once more', async () => {
-      const send = (version: string): Promise<Answer> =>
+    it('is one operation, which another version does not run again', async () => {
+      const send = (version: string): Promise<TestResponse> =>
         app().send('/versioned', { key, headers: { 'X-Version': version } });
       expect((await send('1')).text).toBe('{"run":1,"version":1}');
       const second = await send('2');

@@ -39,7 +39,7 @@ import {
   Calls,
   describeOnEachAdapter,
   expectReplay,
-  type Answer,
+  type TestResponse,
   type AnyResponse,
   type AppParts,
 } from './http-adapters.js';
@@ -77,7 +77,7 @@ const CUSTOMER =
   '{"id":1,"first":"Zoë","last":"Lee","createdAt":"2023-11-14T22:13:20.123Z","name":"Zoë Lee"}';
 
 @Controller('answers')
-class Answers {
+class Responses {
   constructor(private readonly calls: Calls) {}
 
   @Post('entity')
@@ -172,7 +172,7 @@ class Gone {
   }
 }
 
-/** Its answers are new each time, and it knows what handlers return. */
+/** Its responses differ each time, and it knows what handlers return. */
 @Injectable()
 class Stamp implements NestInterceptor {
   turns = 0;
@@ -204,7 +204,7 @@ class StampedErrors implements ExceptionFilter {
 
 const store = memoryIdempotencyStore();
 const parts: AppParts = {
-  controllers: [Answers],
+  controllers: [Responses],
   idempotency: { store: () => store },
   configure: (nest) => nest.useGlobalInterceptors(new ClassSerializerInterceptor(nest.get(Reflector))),
 };
@@ -213,7 +213,7 @@ let key = '';
 beforeEach(() => (key = `k${(tests += 1)}`));
 
 /** Status, bytes, and what describes them. */
-function expectSame(first: Answer, second: Answer): void {
+function expectSame(first: TestResponse, second: TestResponse): void {
   expectReplay(second);
   expect(second.status).toBe(first.status);
   expect(second.bytes).toEqual(first.bytes);
@@ -231,7 +231,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     ['web-response', 202, 'content'],
     ['observable', 201, CUSTOMER],
     ['empty', 204, ''],
-  ])('is given again, byte for byte: %s', async (path, status, text) => {
+  ])('is replayed, byte for byte: %s', async (path, status, text) => {
     const [first, second] = await app().twice(`/answers/${path}`, { key });
     expect(first).toMatchObject({ status, ...(text !== undefined && { text }) });
     if (path === 'file') expect(first.bytes).toEqual(Buffer.from([0, 255, 128, 101, 110, 100]));
@@ -242,7 +242,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
   it.each([
     ['HEAD', 'head'],
     ['GET', 'get'],
-  ])('is given again to %s', async (method, path) => {
+  ])('is replayed to %s', async (method, path) => {
     const [first, second] = await app().twice(`/answers/${path}`, { method, key });
     expect(first).toMatchObject({ status: 200, text: method === 'HEAD' ? '' : CUSTOMER });
     expectSame(first, second);
@@ -258,7 +258,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     expect(written).not.toContain('s3cret');
   });
 
-  it.each(['entity', 'file'])('waits for a client that has gone away: %s', async (path) => {
+  it.each(['entity', 'file'])('is stored for a client that has disconnected: %s', async (path) => {
     const open = app().calls.close();
     const gone = new AbortController();
     const first = app().send(`/answers/${path}`, { key, signal: gone.signal });
@@ -280,18 +280,18 @@ describeOnEachAdapter('what the client got', parts, (app) => {
   it.each([
     [{ status: 'PAID', value: 1 }, '{"status":"PAID","value":1}'],
     [undefined, ''],
-  ])('is what an operator has found out, where a call was lost: %j', async (found, text) => {
+  ])('is the result that an operator has set for a lost call: %j', async (found, text) => {
     app().calls.failWith = new LeaseLostError('frozen', { key: 'invoice:1', reason: 'expired' });
     expect(await app().send('/answers/entity', { key })).toMatchObject({ status: 503 });
     const call = { key, operation: 'POST /answers/entity' };
     const settled = app().nest.get(IdempotencyService).resolve(call, found);
     await expect(settled).resolves.toBe('resolved');
-    const answer = await app().send('/answers/entity', { key });
-    expect(answer).toMatchObject({ status: 201, text });
-    expectReplay(answer);
+    const response = await app().send('/answers/entity', { key });
+    expect(response).toMatchObject({ status: 201, text });
+    expectReplay(response);
   });
 
-  it('is what a request gets that came meanwhile', async () => {
+  it('is also sent to a request that arrived meanwhile', async () => {
     const open = app().calls.close();
     const both = [1, 2].map(() => app().send('/answers/accepted', { key }));
     await app().calls.arrival();
@@ -308,8 +308,8 @@ interface Sending extends AnyResponse {
   readonly raw?: { readonly headersSent: boolean };
 }
 
-/** Does not wait for the handler, when it is told so. */
-class Impatient implements NestInterceptor {
+/** Stops waiting for the handler on demand. */
+class ManualTimeout implements NestInterceptor {
   #response!: Sending;
   #timer = new Subject<never>();
 
@@ -324,26 +324,26 @@ class Impatient implements NestInterceptor {
     this.#timer.error(new RequestTimeoutException());
   }
 
-  /** As a timer of middleware, which looks whether an answer has gone out. */
-  answerUnlessSent(): void {
+  /** Acts as the timer of a middleware, which checks whether a response has been sent. */
+  respondUnlessSent(): void {
     const { headersSent } = this.#response.raw ?? this.#response;
     if (!headersSent) this.#response.status(504).send('too late');
   }
 }
 
-const impatient = new Impatient();
+const manualTimeout = new ManualTimeout();
 const withTimeouts: AppParts = {
   ...parts,
   configure: (nest) =>
-    nest.useGlobalInterceptors(new ClassSerializerInterceptor(nest.get(Reflector)), impatient),
+    nest.useGlobalInterceptors(new ClassSerializerInterceptor(nest.get(Reflector)), manualTimeout),
 };
 
-describeOnEachAdapter('an answer that somebody did not wait for', withTimeouts, (app) => {
-  it('is there for the repetition', async () => {
+describeOnEachAdapter('a response that came after a timeout', withTimeouts, (app) => {
+  it('is stored for the retry', async () => {
     const open = app().calls.close();
     const first = app().send('/answers/plain', { key });
     await app().calls.arrival();
-    impatient.giveUp();
+    manualTimeout.giveUp();
     expect(await first).toMatchObject({ status: 408 });
     open();
     const call = { key, operation: 'POST /answers/plain' };
@@ -356,10 +356,10 @@ describeOnEachAdapter('an answer that somebody did not wait for', withTimeouts, 
     expect(app().calls.count).toBe(1);
   });
 
-  it('goes out whole, when a timer answers while it is being kept', async () => {
+  it('is sent whole when a timer responds while it is being stored', async () => {
     const settle = store.settle.bind(store);
     const slow = jest.spyOn(store, 'settle').mockImplementation((...given) => {
-      if (given[2].kind === 'answered') impatient.answerUnlessSent();
+      if (given[2].kind === 'answered') manualTimeout.respondUnlessSent();
       return settle(...given);
     });
     const [first, second] = await app().twice('/answers/entity', { key });
@@ -371,15 +371,15 @@ describeOnEachAdapter('an answer that somebody did not wait for', withTimeouts, 
 
 const stamped: AppParts = {
   ...parts,
-  controllers: [Answers, Gone],
+  controllers: [Responses, Gone],
   configure: (nest) => {
     nest.useGlobalInterceptors(new ClassSerializerInterceptor(nest.get(Reflector)), new Stamp());
     nest.useGlobalFilters(new StampedErrors());
   },
 };
 
-describeOnEachAdapter('what interceptors and filters made of an answer', stamped, (app) => {
-  it('is given again, past them', async () => {
+describeOnEachAdapter('what interceptors and filters made of a response', stamped, (app) => {
+  it('is replayed without being changed by them again', async () => {
     const [first, second] = await app().twice('/answers/entity', { key });
     expect(first).toMatchObject({ text: expect.stringContaining('Lee 1'), headers: { etag: '"1"' } });
     expectSame(first, second);
@@ -388,7 +388,7 @@ describeOnEachAdapter('what interceptors and filters made of an answer', stamped
   it.each([
     ['an error', '/answers/missing', 404, '{"message":"no such customer","turn":1}'],
     ['made of an error', '/gone', 200, '{"message":"no longer","turn":1}'],
-  ])('is given again where it is %s', async (_what, path, status, text) => {
+  ])('is replayed where it is %s', async (_what, path, status, text) => {
     const [first, second] = await app().twice(path, { key });
     expect(first).toMatchObject({ status, text });
     expectSame(first, second);
@@ -396,7 +396,7 @@ describeOnEachAdapter('what interceptors and filters made of an answer', stamped
   });
 });
 
-/** As middleware and plugins do it: behind everything else, for clients that ask for it. */
+/** Compresses as middleware and plugins do: after everything else, for clients that accept it. */
 function compress(nest: INestApplication): void {
   parts.configure?.(nest);
   const isWanted = ({ headers }: Incoming): boolean => headers['accept-encoding'] === 'gzip';
@@ -430,8 +430,8 @@ interface Outgoing {
   removeHeader(name: string): void;
 }
 
-describeOnEachAdapter('a compressed answer', { ...parts, configure: compress }, (app) => {
-  it('is compressed for whoever asks for it', async () => {
+describeOnEachAdapter('a compressed response', { ...parts, configure: compress }, (app) => {
+  it('is compressed for each client that accepts it', async () => {
     const zipped = { key, headers: { 'Accept-Encoding': 'gzip' } };
     const [first, second] = await app().twice('/answers/entity', zipped);
     expect(first.headers['content-encoding']).toBe('gzip');

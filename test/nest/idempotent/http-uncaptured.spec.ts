@@ -17,7 +17,7 @@ import {
 import { Idempotent } from 'nestjs-distributed-lock';
 import { map, type Observable } from 'rxjs';
 
-import { Calls, describeOnEachAdapter, problemOf, refusalAtBoot, type AnyResponse } from './http-adapters.js';
+import { Calls, describeOnEachAdapter, problemOf, bootErrorOf, type AnyResponse } from './http-adapters.js';
 
 interface BareResponse extends AnyResponse {
   /** Node's own response; with Express, the response is one itself. */
@@ -34,7 +34,7 @@ async function* brokenOff(): AsyncGenerator<Buffer> {
 
 const breakingFile = (): StreamableFile => new StreamableFile(Readable.from(brokenOff()));
 
-/** Makes a file of an answer, where nobody reads it ahead. */
+/** Turns a result into a file in an interceptor, where the library does not read it ahead. */
 class Breaking implements NestInterceptor {
   intercept(_context: ExecutionContext, next: CallHandler): Observable<unknown> {
     return next.handle().pipe(map(breakingFile));
@@ -42,7 +42,7 @@ class Breaking implements NestInterceptor {
 }
 
 @Controller('answers')
-class Answers {
+class Responses {
   constructor(private readonly calls: Calls) {}
 
   @Post('large')
@@ -114,7 +114,7 @@ async function* generated(): AsyncGenerator<string> {
 
 const key = 'k1';
 
-describeOnEachAdapter('an answer that cannot be kept', { controllers: [Answers] }, (app) => {
+describeOnEachAdapter('a response that cannot be stored', { controllers: [Responses] }, (app) => {
   it.each([
     ['large', 201, 'content'],
     ['large-file', 201, 'content'],
@@ -122,28 +122,31 @@ describeOnEachAdapter('an answer that cannot be kept', { controllers: [Answers] 
     ['past-nest', 201, 'content'],
     ['by-response', 202, 'content'],
     ['failing-file', undefined, ''],
-  ])('is sent once, and a repetition is told that it was done: %s', async (path, status, text) => {
-    const [first, second] = await app().twice(`/answers/${path}`, { key });
-    expect(first.text).toContain(text);
-    if (status) expect(first.status).toBe(status);
-    else expect(first.status).toBeGreaterThanOrEqual(400); // each adapter has a status of its own
-    if (path.startsWith('large')) expect(first.text).toContain('content'.repeat(200));
-    expect(problemOf(second)).toEqual({
-      sent: 500,
-      type: 'about:blank',
-      title: 'Internal Server Error',
-      status: 500,
-      detail: expect.stringMatching(
-        /done by an earlier request .*response was not stored\. Nothing was repeated/,
-      ),
-      code: 'IDEMPOTENCY_RESULT_OMITTED',
-      outcome: 'committed',
-    });
-    expect(app().calls.count).toBe(1);
-  });
+  ])(
+    'is sent once, and a retry gets an error that says the work was done: %s',
+    async (path, status, text) => {
+      const [first, second] = await app().twice(`/answers/${path}`, { key });
+      expect(first.text).toContain(text);
+      if (status) expect(first.status).toBe(status);
+      else expect(first.status).toBeGreaterThanOrEqual(400); // each adapter has a status of its own
+      if (path.startsWith('large')) expect(first.text).toContain('content'.repeat(200));
+      expect(problemOf(second)).toEqual({
+        sent: 500,
+        type: 'about:blank',
+        title: 'Internal Server Error',
+        status: 500,
+        detail: expect.stringMatching(
+          /done by an earlier request .*response was not stored\. Nothing was repeated/,
+        ),
+        code: 'IDEMPOTENCY_RESULT_OMITTED',
+        outcome: 'committed',
+      });
+      expect(app().calls.count).toBe(1);
+    },
+  );
 
   it.each(['breaking-file', 'breaking-behind'])(
-    'breaks off with its source, and no other answer is sent behind its beginning: %s',
+    'breaks off with its source, and no other response is sent behind its beginning: %s',
     async (path) => {
       const first = await app()
         .send(`/answers/${path}`, { key })
@@ -152,7 +155,7 @@ describeOnEachAdapter('an answer that cannot be kept', { controllers: [Answers] 
     },
   );
 
-  it('is not taken for a whole one when its source broke off', async () => {
+  it('is not mistaken for a complete one when its source failed', async () => {
     await app()
       .send('/answers/breaking-file', { key })
       .catch(() => undefined);
@@ -161,10 +164,14 @@ describeOnEachAdapter('an answer that cannot be kept', { controllers: [Answers] 
     expect(app().calls.count).toBe(1);
   });
 
-  it('is refused when it has yet to happen, and the handler does not run again', async () => {
-    for (const answer of await app().twice('/answers/generator', { key })) {
-      expect(problemOf(answer)).toMatchObject({ sent: 500, code: 'LOCK_CONFIG_INVALID', outcome: 'unknown' });
-      expect(answer.text).not.toContain('content');
+  it('is rejected when it is a lazy stream, and the handler does not run again', async () => {
+    for (const response of await app().twice('/answers/generator', { key })) {
+      expect(problemOf(response)).toMatchObject({
+        sent: 500,
+        code: 'LOCK_CONFIG_INVALID',
+        outcome: 'unknown',
+      });
+      expect(response.text).not.toContain('content');
     }
     expect(app().calls.count).toBe(1);
   });
@@ -198,9 +205,9 @@ describe.each(['Express', 'Fastify'] as const)('at boot on %s, @Idempotent()', (
     ['@Res()', WithResponse, /WithResponse\.run: .*passthrough: true/],
     ['@Next()', WithNext, /WithNext\.run: .*Return it/],
     ['@Sse()', Events, /Events\.run: a stream of events/],
-  ])('is refused with %s, each time', async (_what, controller, why) => {
+  ])('is rejected with %s, each time', async (_what, controller, why) => {
     for (let turn = 0; turn < 2; turn += 1)
-      expect(await refusalAtBoot(adapter, { controllers: [controller] })).toMatchObject({
+      expect(await bootErrorOf(adapter, { controllers: [controller] })).toMatchObject({
         message: expect.stringMatching(why),
       });
   });

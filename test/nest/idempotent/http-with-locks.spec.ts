@@ -53,7 +53,7 @@ function recordOf(app: HttpApp, route: string): Promise<RecordView | null> {
 const orders = ['idempotent-first', 'locked-first', 'route-between'];
 
 describeOnEachAdapter('@Idempotent() with @Locked, in either order', { controllers: [Invoices] }, (app) => {
-  it.each(orders)('%s: runs under the lock, and is answered again without it', async (path) => {
+  it.each(orders)('%s: runs under the lock, and is replayed without it', async (path) => {
     const text = '{"id":"1","run":1,"lock":"invoice:1","hasKey":true}';
     expect(await app().send(`/invoices/1/${path}`, { key })).toMatchObject({ status: 201, text });
     const release = await LockTesting.holdElsewhere('invoice:1');
@@ -63,7 +63,7 @@ describeOnEachAdapter('@Idempotent() with @Locked, in either order', { controlle
     await release();
   });
 
-  it.each(orders)('%s: is answered 423 when the lock is busy, and no attempt counts', async (path) => {
+  it.each(orders)('%s: gets 423 when the lock is busy, and no attempt counts', async (path) => {
     const release = await LockTesting.holdElsewhere('invoice:1');
     const busy = await app().send(`/invoices/1/${path}`, { key });
     expect(problemOf(busy)).toMatchObject({ sent: 423, code: 'LOCK_TIMEOUT', outcome: 'not-started' });
@@ -126,7 +126,7 @@ describeOnEachAdapter(
         headers: token === undefined ? {} : { 'Fencing-Token': token },
       });
 
-    it.each(tokenOrders)('%s: runs with the token, and gives the answer again', async (path) => {
+    it.each(tokenOrders)('%s: runs with the token, and replays the response', async (path) => {
       const text = '{"id":"7","by":"me","run":1,"Fencing-Token":"42"}';
       expect(await ship(path, '42')).toMatchObject({ status: 201, text });
       const again = await ship(path, '43');
@@ -136,7 +136,7 @@ describeOnEachAdapter(
     });
 
     it.each(['idempotent-first', 'token-first', 'under-lock'])(
-      '%s: has done nothing without a token, keeps nothing of it, and counts no attempt',
+      '%s: has done nothing without a token, stores nothing of it, and counts no attempt',
       async (path) => {
         expect(problemOf(await ship(path))).toMatchObject({ sent: 428, outcome: 'not-started' });
         expect(problemOf(await ship(path, 'x'))).toMatchObject({ sent: 400, outcome: 'not-started' });
@@ -146,14 +146,14 @@ describeOnEachAdapter(
       },
     );
 
-    it('is answered 503 without a token that is asked for under a lock: whatever fails there is in doubt', async () => {
+    it('gets 503 without a token that is required under a lock, since any failure there has an unknown outcome', async () => {
       expect(problemOf(await ship('over-lock'))).toMatchObject({ sent: 503, outcome: 'unknown' });
       expect(await ship('over-lock', '42')).toMatchObject({ status: 201 });
       await expect(recordOf(app(), '/orders/:id/over-lock')).resolves.toMatchObject({ attempt: 1 });
       expect(app().calls.count).toBe(1);
     });
 
-    it('asks for the token before a known answer only where @AcceptFencingToken stands first', async () => {
+    it('requires the token before a replay only if @AcceptFencingToken is above @Idempotent', async () => {
       for (const path of tokenOrders) await ship(path, '42');
       expectReplay(await ship('idempotent-first'));
       expect(await ship('token-first')).toMatchObject({ status: 428 });

@@ -302,7 +302,7 @@ describe('providers with a method of the same name', () => {
       ['as anonymous subclasses', { providers: [1, 2].map(() => class extends Sender {}) }],
       ['in modules of one name', { imports: [moduleOf(named()), moduleOf(named())], providers: [] }],
       ['with a schedule', { providers: [scheduled(), scheduled()] }],
-    ])('fail the boot %s, and the error asks for a name', async (_, metadata) => {
+    ])('fail the boot %s, and the error recommends a name', async (_, metadata) => {
       await expect(boot(metadata)).rejects.toThrow('@Idempotent({ name:');
       close = () => Promise.resolve();
     });
@@ -340,7 +340,7 @@ describe('providers with a method of the same name', () => {
     });
   });
 
-  it('get a warning if they inherit a written key', async () => {
+  it('get a warning if they inherit a business key', async () => {
     class Refunds extends Billing {}
     await boot({ providers: [Billing, Refunds] });
     expect(warnings).toContainEqual(expect.stringMatching(/Billing.pay .*Refunds.*its own key/));

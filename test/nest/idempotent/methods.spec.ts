@@ -136,17 +136,17 @@ class Payouts {
 
 let app: INestApplicationContext;
 let payouts: Payouts;
-/** By which attempts the answers were given that are kept. */
-let answeredBy: number[];
+/** The numbers of the attempts whose results were stored. */
+let completedAttempts: number[];
 
 beforeEach(async () => {
   const locks = LockTesting.module();
   const module = await Test.createTestingModule({ imports: [locks], providers: [Payouts] }).compile();
   app = await module.init();
   payouts = app.get(Payouts);
-  answeredBy = [];
+  completedAttempts = [];
   app.get(LockEvents).subscribe((event) => {
-    if (event.type === 'idempotency-completed') answeredBy.push(event.attempt);
+    if (event.type === 'idempotency-completed') completedAttempts.push(event.attempt);
   });
 });
 
@@ -158,7 +158,7 @@ afterEach(async () => {
 const ORDERS = ['lockedAbove', 'lockedBelow', 'lockedFarAbove', 'lockedTwice'] as const;
 
 describe('a method with @Idempotent', () => {
-  it('runs once, and every further call gets the same answer, with its types', async () => {
+  it('runs once, and every further call gets the same result, with its types', async () => {
     const first = await payouts.plain('42');
     await expect(payouts.plain('42')).resolves.toEqual(first);
     expect(first).toMatchObject({ run: 1, at: new Date(0), key: 'payout:42' });
@@ -166,25 +166,25 @@ describe('a method with @Idempotent', () => {
   });
 
   it('runs once for parallel calls, which wait for it', async () => {
-    const answers = await Promise.all(Array.from({ length: 50 }, () => payouts.plain('42')));
-    expect(answers.every(({ run }) => run === 1)).toBe(true);
+    const results = await Promise.all(Array.from({ length: 50 }, () => payouts.plain('42')));
+    expect(results.every(({ run }) => run === 1)).toBe(true);
     expect(payouts.runs).toBe(1);
   });
 
-  it('refuses other arguments under a known key', async () => {
+  it('rejects other arguments under a known key', async () => {
     await payouts.plain('42', 10);
     await expect(payouts.plain('42', 11)).rejects.toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
     expect(payouts.runs).toBe(1);
   });
 
-  it('runs again after a failure, as the next attempt under the same key for others', async () => {
+  it('runs again after a failure, as the next attempt with the same downstream key', async () => {
     payouts.failures = 1;
     await expect(payouts.plain('42')).rejects.toThrow('the gateway is away');
     await expect(payouts.plain('42')).resolves.toMatchObject({ run: 2, key: 'payout:42' });
-    expect(answeredBy).toEqual([2]);
+    expect(completedAttempts).toEqual([2]);
   });
 
-  it('takes calls as the same when their arguments are, without a key', async () => {
+  it('treats calls with equal arguments as the same, without a key', async () => {
     await payouts.byArguments({ customer: 'a', lines: [1, 2] });
     await payouts.byArguments({ lines: [1, 2], customer: 'a' }, undefined);
     expect(payouts.runs).toBe(1);
@@ -192,7 +192,7 @@ describe('a method with @Idempotent', () => {
     expect(payouts.runs).toBe(2);
   });
 
-  it('takes what is no plain data only with a function that says what identifies the call', async () => {
+  it('accepts arguments that are not plain data only with a function that identifies the call', async () => {
     await expect(payouts.unreadable({ done: () => undefined })).rejects.toMatchObject({
       code: 'IDEMPOTENCY_KEY_INVALID',
       message: expect.stringContaining('fingerprint: (job) => job.data'),
@@ -202,7 +202,7 @@ describe('a method with @Idempotent', () => {
     expect(payouts.runs).toBe(1);
   });
 
-  it('never gives one caller the answer of another when scope says who they are', async () => {
+  it('never gives one caller the result of another when scope identifies them', async () => {
     await expect(payouts.perUser('1', 'a')).resolves.toBe('1 for a');
     await expect(payouts.perUser('1', 'b')).resolves.toBe('1 for b');
   });
@@ -223,7 +223,7 @@ describe.each(ORDERS)('with @Locked, in the order %s', (method) => {
     LockTesting.expectIdle();
   });
 
-  it('gives the stored answer while the lock is busy: the record comes first', async () => {
+  it('replays the stored result while the lock is busy: the record comes first', async () => {
     const first = await payouts[method]('42');
     const release = await LockTesting.holdElsewhere('invoice:42');
     await expect(payouts[method]('42')).resolves.toEqual(first);
@@ -235,14 +235,14 @@ describe.each(ORDERS)('with @Locked, in the order %s', (method) => {
     await expect(payouts[method]('42')).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
     await release();
     await expect(payouts[method]('42')).resolves.toMatchObject({ run: 1 });
-    expect(answeredBy).toEqual([1]);
+    expect(completedAttempts).toEqual([1]);
   });
 
   it('counts a failed attempt', async () => {
     payouts.failures = 1;
     await expect(payouts[method]('42')).rejects.toThrow('the gateway is away');
     await expect(payouts[method]('42')).resolves.toMatchObject({ run: 2 });
-    expect(answeredBy).toEqual([2]);
+    expect(completedAttempts).toEqual([2]);
   });
 });
 
@@ -254,7 +254,7 @@ describe('with @Locked', () => {
       await expect(payouts[method]('42')).resolves.toBeUndefined();
       await release();
       await expect(payouts[method]('42')).resolves.toMatchObject({ run: 1 });
-      expect(answeredBy).toEqual([1]);
+      expect(completedAttempts).toEqual([1]);
     },
   );
 
@@ -291,19 +291,19 @@ function providerWith(options: IdempotentOptions): new () => object {
 }
 
 describe('at boot', () => {
-  it('says what to write when there is no place for records', async () => {
+  it('names the fix when there is no idempotency store', async () => {
     await expect(bootWith(providerWith({}), false)).rejects.toThrow(
       /Provider\.run .*forRoot\(\{ store: 'redis:.*idempotency: \{ store: redisIdempotencyStore/,
     );
   });
 
-  it('refuses options that cannot work', async () => {
+  it('rejects options that cannot work', async () => {
     await expect(bootWith(providerWith({ leaseMs: 0 }))).rejects.toThrow(
       /@Idempotent on Provider\.run: leaseMs/,
     );
   });
 
-  it('refuses a key that names no parameter, and a stream, when the class is loaded', () => {
+  it('rejects a key that names no parameter, and a stream, when the class is loaded', () => {
     expect(() => {
       class Wrong {
         @Idempotent('x:<nr>')
@@ -315,7 +315,7 @@ describe('at boot', () => {
     }).toThrow(/@Idempotent on Wrong\.run: "x:<nr>"/);
     expect(() => {
       class Streaming {
-        // @ts-expect-error -- the compiler refuses it as well
+        // @ts-expect-error -- the compiler rejects it as well
         @Idempotent('x:<id>')
         async *run(id: string): AsyncGenerator<string> {
           yield Promise.resolve(id);

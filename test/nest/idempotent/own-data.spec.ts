@@ -96,7 +96,7 @@ describeOnEachAdapter(
       ['another body', '/webhooks/a?x=1', { ...event, amount: 6 }],
       ['another query', '/webhooks/a?x=2', event],
       ['another route parameter', '/webhooks/b?x=1', event],
-    ])('is refused with %s', async (_what, path, body) => {
+    ])('is rejected with %s', async (_what, path, body) => {
       await app().send('/webhooks/a?x=1', first);
       expect(await app().send(path, { ...first, body })).toMatchObject({
         status: 422,
@@ -108,7 +108,7 @@ describeOnEachAdapter(
 );
 
 describe('a handler that takes a value of a decorator such as @CurrentUser()', () => {
-  it('never takes the orders of two users for one, and those of one user with a new token for two', async () => {
+  it('never confuses the orders of two users, and recognizes one user with a new token', async () => {
     const app = await HttpApp.start('Express', { controllers: [Webhooks], configure: signIn });
     const send = (user: object): ReturnType<HttpApp['send']> =>
       app.send('/webhooks/top-up/of-user', {
@@ -142,7 +142,7 @@ class Imports {
 }
 
 describe('an uploaded file', () => {
-  it.each(['keyed', 'written'])('is a part of what was asked for (%s)', async (path) => {
+  it.each(['keyed', 'written'])('is a part of the fingerprint (%s)', async (path) => {
     const app = await HttpApp.start('Express', { controllers: [Imports] });
     const { port } = (app.nest.getHttpServer() as { address(): AddressInfo }).address();
     const upload = async (content: string): Promise<number> => {
@@ -157,7 +157,7 @@ describe('an uploaded file', () => {
   });
 });
 
-/** What it is worth does not show. */
+/** Its amount is not visible in its properties. */
 class Money {
   readonly currency = 'EUR';
   readonly #cents: number;
@@ -230,7 +230,7 @@ describe('a consumer of messages', () => {
   const send = (pattern: string, id = '42'): Promise<unknown> => lastValueFrom(client.send(pattern, { id }));
 
   it.each(['decorated', 'by payload'])(
-    'is asked for the same by the same payload, whatever its context (%s)',
+    'treats the same payload as the same call, whatever its context (%s)',
     async (pattern) => {
       expect([await send(pattern), await send(pattern), await send(pattern, '43')]).toEqual([
         '42, run 1',
@@ -240,7 +240,7 @@ describe('a consumer of messages', () => {
     },
   );
 
-  it('is refused where nothing but the context tells its calls apart', async () => {
+  it('is rejected where nothing but the context tells its calls apart', async () => {
     await expect(send('by nothing')).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
     const direct = app.get(Consumers).byNothing(new ExecutionContextHost([]) as never);
     await expect(direct).rejects.toThrow(/gets nothing but a context of Nest.*fingerprint:/);
@@ -257,7 +257,7 @@ describe('a consumer of messages', () => {
     });
   });
 
-  it('never takes two payments for one when their amounts do not show: it is refused, or told how to see them', async () => {
+  it('never confuses two payments whose amounts are hidden: the call is rejected, unless it is configured to read them', async () => {
     const consumers = app.get(Consumers);
     await expect(consumers.pay('a', new Money(1_000))).rejects.toMatchObject({
       code: 'IDEMPOTENCY_KEY_INVALID',

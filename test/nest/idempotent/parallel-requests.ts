@@ -30,7 +30,7 @@ class AppProcess {
     });
   }
 
-  async post(path: string, key: string): Promise<Answer> {
+  async post(path: string, key: string): Promise<TestResponse> {
     await this.#listening;
     const url = `http://127.0.0.1:${this.#port}/payments/${path}`;
     const response = await fetch(url, { method: 'POST', headers: { 'Idempotency-Key': key } });
@@ -39,9 +39,9 @@ class AppProcess {
     return { status, text: await response.text(), replayed, retryAfter: headers.get('retry-after') };
   }
 
-  /** Resolves when everything that it told before has arrived here, which answers to requests may overtake. */
-  async allTold(): Promise<void> {
-    const heard = new Promise<void>((resolve) => {
+  /** Resolves when all its earlier reports have arrived here. HTTP responses may overtake them. */
+  async allReported(): Promise<void> {
+    const received = new Promise<void>((resolve) => {
       const listen = (news: AppNews): void => {
         if (news.type !== 'heard') return;
         this.#child.off('message', listen);
@@ -50,7 +50,7 @@ class AppProcess {
       this.#child.on('message', listen);
     });
     this.#child.send('tell');
-    await heard;
+    await received;
   }
 
   async stop(): Promise<void> {
@@ -61,7 +61,7 @@ class AppProcess {
   }
 }
 
-interface Answer {
+interface TestResponse {
   readonly status: number;
   readonly text: string;
   readonly replayed: boolean;
@@ -69,7 +69,7 @@ interface Answer {
 }
 
 /** Two applications on one store, in processes of their own, and 50 requests with one key at once. */
-export function parallelRequestsGetOneAnswer(start: () => Promise<RecordPlace>): void {
+export function parallelRequestsGetOneResponse(start: () => Promise<RecordPlace>): void {
   let place: RecordPlace;
   let apps: AppProcess[] = [];
 
@@ -84,13 +84,13 @@ export function parallelRequestsGetOneAnswer(start: () => Promise<RecordPlace>):
     await place.stop();
   });
 
-  const storm = async (path: string): Promise<Answer[]> => {
+  const storm = async (path: string): Promise<TestResponse[]> => {
     const requests = Array.from({ length: REQUESTS }, (_, turn) =>
       (apps[turn % 2] as AppProcess).post(path, `key of ${path}`),
     );
-    const answers = await Promise.all(requests);
-    await Promise.all(apps.map((app) => app.allTold()));
-    return answers;
+    const responses = await Promise.all(requests);
+    await Promise.all(apps.map((app) => app.allReported()));
+    return responses;
   };
   const runsOf = (id: string): number => apps.flatMap(({ ran }) => ran).filter((ran) => ran === id).length;
 
@@ -102,22 +102,24 @@ export function parallelRequestsGetOneAnswer(start: () => Promise<RecordPlace>):
   it.each(Array.from({ length: KEYS }, (_, nr) => `w${nr}`))(
     'run once, and give 49 equal replays when they wait (%s)',
     async (id) => {
-      const answers = await storm(`wait/${id}`);
+      const responses = await storm(`wait/${id}`);
       expect(runsOf(id)).toBe(1);
-      expect(new Set(answers.map(({ status, text }) => `${status} ${text}`)).size).toBe(1);
-      expect(answers[0]?.status).toBe(201);
-      expect(answers.filter(({ replayed }) => replayed)).toHaveLength(REQUESTS - 1);
+      expect(new Set(responses.map(({ status, text }) => `${status} ${text}`)).size).toBe(1);
+      expect(responses[0]?.status).toBe(201);
+      expect(responses.filter(({ replayed }) => replayed)).toHaveLength(REQUESTS - 1);
     },
   );
 
   it.each(Array.from({ length: KEYS }, (_, nr) => `r${nr}`))(
     'run once, and give equal replays or 409 with Retry-After, and nothing else (%s)',
     async (id) => {
-      const answers = await storm(`refuse/${id}`);
+      const responses = await storm(`refuse/${id}`);
       expect(runsOf(id)).toBe(1);
-      const done = answers.filter(({ status }) => status === 201);
-      const refused = answers.filter(({ status, retryAfter }) => status === 409 && Number(retryAfter) >= 1);
-      expect(done.length + refused.length).toBe(REQUESTS);
+      const done = responses.filter(({ status }) => status === 201);
+      const rejected = responses.filter(
+        ({ status, retryAfter }) => status === 409 && Number(retryAfter) >= 1,
+      );
+      expect(done.length + rejected.length).toBe(REQUESTS);
       expect(new Set(done.map(({ text }) => text)).size).toBe(1);
       expect(done.filter(({ replayed }) => !replayed)).toHaveLength(1);
     },

@@ -52,7 +52,7 @@ describe('what a repeated call of a method returns', () => {
     await LockTesting.reset();
   });
 
-  it('is never a plain object in the place of an instance: the first call warns, and a repetition is refused', async () => {
+  it('is never a plain object in the place of an instance: the first call warns, and a retry is rejected', async () => {
     expect((await payouts.unregistered('1')).isLarge()).toBe(false);
     expect(warned.mock.calls.flat().join()).toMatch(
       /unregistered:<id> is done, and .* classes: \{ Payout: \{ type: Payout \} \}.* IDEMPOTENCY_RESULT_OMITTED/,
@@ -72,7 +72,7 @@ describe('what a repeated call of a method returns', () => {
     expect(warned).not.toHaveBeenCalled();
   });
 
-  it('is the same refusal for a stream behind Promise<unknown>, and the method does not run again', async () => {
+  it('is the same rejection for a stream behind Promise<unknown>, and the method does not run again', async () => {
     for (let turn = 0; turn < 2; turn += 1)
       await expect(payouts.stream('1')).rejects.toMatchObject({
         code: 'LOCK_CONFIG_INVALID',

@@ -92,7 +92,7 @@ class Billing {
     await this.labels.insert({ name });
   }
 
-  /** Says nothing of the manager, so this would be a transaction of its own. */
+  /** Does not use the manager, so this would be a separate transaction. */
   @Idempotent('pay:<id>', { transactional })
   @Locked('invoice:<id>', settings)
   async inAnotherTransaction(id: string, @CurrentManager() _manager?: EntityManager): Promise<void> {
@@ -230,7 +230,7 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
   });
 
   it.each(['besides', 'besidesUnderLock'] as const)(
-    'refuses what an injected repository writes beside the transaction (%s)',
+    'rejects what an injected repository writes beside the transaction (%s)',
     async (method) => {
       const beside = billing[method](method);
       if (owners.database.dialect === 'sqlite') return expect(await beside).toBeUndefined(); // one connection for all
@@ -242,7 +242,7 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
     },
   );
 
-  it('refuses what another transaction writes under the lock of the call', async () => {
+  it('rejects what another transaction writes under the lock of the call', async () => {
     const beside = billing.inAnotherTransaction('beside');
     if (owners.database.dialect === 'sqlite') return expect(await beside).toBeUndefined();
     await expect(beside).rejects.toMatchObject({
@@ -252,7 +252,7 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
     expect(await statusOf('beside')).toBeUndefined();
   });
 
-  it('gives a repeated request the answer that was committed with the effect', async () => {
+  it('gives a repeated request the response that was committed with the effect', async () => {
     const post = () => request(app.getHttpServer()).post('/labels/green').set('Idempotency-Key', 'k1');
     const [first, second] = [await post(), await post()];
     expect([first.status, second.status]).toEqual([201, 201]);
@@ -272,14 +272,14 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
         const { status, text } = await request(app.getHttpServer()).post(path).set('Idempotency-Key', 'k1');
         return `${status} ${text}`;
       };
-      const answers = [...(await Promise.all([post(), post(), post()])), await post()];
-      expect(answers).toEqual(Array(4).fill(`201 {"name":"${claim}","greeting":"Dear ${claim}"}`));
+      const responses = [...(await Promise.all([post(), post(), post()])), await post()];
+      expect(responses).toEqual(Array(4).fill(`201 {"name":"${claim}","greeting":"Dear ${claim}"}`));
       expect(await dataSource.getRepository(Customer).countBy({ name: claim })).toBe(1);
     },
   );
 });
 
-it('@Idempotent({ transactional }) does not boot on a store that lies elsewhere, and says what to write', async () => {
+it('@Idempotent({ transactional }) does not boot on a store outside the database, and names the fix', async () => {
   const module = Test.createTestingModule({
     imports: [
       DistributedLockModule.forRoot({

@@ -3,12 +3,12 @@
 //
 // 1. Before any `onModuleDestroy` of the application: leaders stop, and give up their roles.
 // 2. In `beforeApplicationShutdown`: new calls are rejected. Running work gets `shutdownGraceMs` to finish, while the
-// transports can respond.
-// 3. Locks that are still held after that time are released.
+//    transports can respond.
+// 3. Locks that are still held after that time count as lost, and are released.
 // 4. Calls are admitted again, for the application's other hooks and for work that closing the transports starts, such
-// as `handleDisconnect`.
+//    as `handleDisconnect`.
 // 5. Before any `onApplicationShutdown` of the application, where clients and data sources close: steps 2 and 3 run
-// again, with the grace period that is left. Calls stay rejected from then on.
+//    again, with the grace period that is left. Calls stay rejected from then on.
 // 6. The lock stores and the idempotency store close, and `LockEvents` completes.
 
 import {

@@ -14,7 +14,6 @@ import { ScheduledCall, type PlannedRun } from '../methods/scheduled-call.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { Job, type JobIdentity } from './job.js';
 
-
 const logger = new Logger('DistributedLock');
 
 type Place = Pick<LockedMethod, 'owner' | 'name' | 'method'>;

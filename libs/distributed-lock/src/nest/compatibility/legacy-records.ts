@@ -9,7 +9,6 @@ import { TokenHeader } from '../locked/accept-fencing-token.js';
 import { ifComparable, type CallData } from '../requests/equivalent-calls.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 
-
 /** What `CallIdentity` has determined about a call under the current rules. */
 export interface CallFacts {
   readonly method: IdempotentMethod;

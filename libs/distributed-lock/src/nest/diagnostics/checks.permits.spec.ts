@@ -30,7 +30,7 @@ async function boot(providers: readonly Type[], store: LockStore = memoryStore()
 }
 
 describe('methods with permits', () => {
-  it('run, and say in the audit that their key must protect no rows', async () => {
+  it('run, and the audit warns if their key protects rows', async () => {
     const app = await boot([Jobs]);
     expect(await app.get(Jobs).run('7')).toBe('7');
     const warnings = (): unknown => app.get(DecoratedProviders).audit.flatMap((method) => method.warnings);
@@ -41,17 +41,17 @@ describe('methods with permits', () => {
     expect(warnings()).toEqual([
       expect.stringMatching(/^Jobs\.run: it has permits, and the key "tenant:<id>" protects Tenant/),
     ]);
-    expect(await app.get(Jobs).run('7')).toBe('7'); // no fence is told of it
+    expect(await app.get(Jobs).run('7')).toBe('7'); // no fence is raised
     await app.close();
   });
 
-  it('are refused at boot where the store has no permits', async () => {
+  it('are rejected at boot where the store has no permits', async () => {
     await expect(boot([Jobs], new ScriptedStore(systemClock))).rejects.toThrow(
       '@Locked on Jobs.run: A scripted store has no permits: it allows one call at a time.',
     );
   });
 
-  it('are refused at boot when two of them share a key, and not the number', async () => {
+  it('are rejected at boot when two of them share a key with different numbers of permits', async () => {
     await expect(boot([Jobs, OtherJobs])).rejects.toThrow(
       "@Locked on OtherJobs.run has 4 permits, and on Jobs.run 5, for the same key 'tenant:<tenant>'.",
     );

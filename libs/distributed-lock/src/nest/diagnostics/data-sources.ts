@@ -6,7 +6,6 @@ import type { ModulesContainer } from '@nestjs/core';
 import type { EntitySource, NamedSource } from '../../idempotency/index.js';
 import { providersOf } from '../framework/nest-internals.js';
 
-
 /** TypeORM marks its objects, so that they are recognised across copies of the package. */
 const DATA_SOURCE = Symbol.for('DataSource');
 

@@ -7,7 +7,6 @@ import { isLocked } from '../locked/locked-call.js';
 import { chainOf, type DecoratedMethod, type MethodSource } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 
-
 /** The methods of a TypeORM repository that write. */
 export const REPOSITORY_WRITES = new Set([
   'save',

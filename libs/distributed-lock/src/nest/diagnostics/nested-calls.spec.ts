@@ -24,7 +24,7 @@ class Books {
   async log(_text: unknown): Promise<void> {}
 }
 
-function refusalOf(type: { readonly prototype: object }): string | undefined {
+function rejectionOf(type: { readonly prototype: object }): string | undefined {
   try {
     rejectNestedCalls(type.prototype);
     return undefined;
@@ -35,20 +35,20 @@ function refusalOf(type: { readonly prototype: object }): string | undefined {
 }
 
 describe('a locked method that calls another one on the same key', () => {
-  it('is refused, and reads which line to write', () => {
+  it('is rejected, and the error shows the corrected call', () => {
     class Billing extends Books {
       @Locked('invoice:<id>')
       async settle(id: string, @CurrentLease() _lease?: Lease): Promise<void> {
         await this.book(id);
       }
     }
-    expect(refusalOf(Billing)).toBe(
+    expect(rejectionOf(Billing)).toBe(
       'Billing.settle holds "invoice:<id>" and calls this.book(id), which takes the same lock. It would wait for itself. ' +
         'Pass the lease on: this.book(id, _lease).',
     );
   });
 
-  it('reads which parameters are missing', () => {
+  it('is rejected with the names of the missing parameters', () => {
     class Billing {
       @Locked('invoice:<id>')
       async settle(id: string): Promise<void> {
@@ -60,23 +60,23 @@ describe('a locked method that calls another one on the same key', () => {
         return Promise.resolve(invoiceId);
       }
     }
-    expect(refusalOf(Billing)).toMatch(
+    expect(rejectionOf(Billing)).toMatch(
       /It would always find it busy\. Pass the lease on: this\.cancel\(id, undefined, lease\)\. Add the parameter "@CurrentLease\(\) lease\?: Lease" to Billing\.settle and Billing\.cancel\.$/,
     );
   });
 
-  it('is refused each time, also in the next application of the process', () => {
+  it('is rejected each time, also in the next application of the process', () => {
     class Billing extends Books {
       @Locked('invoice:<id>')
       async settle(id: string): Promise<void> {
         return this.book(id);
       }
     }
-    expect(refusalOf(Billing)).toBeDefined();
-    expect(refusalOf(Billing)).toBeDefined();
+    expect(rejectionOf(Billing)).toBeDefined();
+    expect(rejectionOf(Billing)).toBeDefined();
   });
 
-  it('is refused behind return, Promise.all, a condition and a variable', () => {
+  it('is rejected behind return, Promise.all, a condition and a variable', () => {
     class Returned extends Books {
       @Locked('invoice:<id>')
       settle(id: string): Promise<void> {
@@ -103,10 +103,10 @@ describe('a locked method that calls another one on the same key', () => {
         await Promise.all([booking, logging]);
       }
     }
-    expect([Returned, Together, Perhaps, Later].map(refusalOf)).not.toContain(undefined);
+    expect([Returned, Together, Perhaps, Later].map(rejectionOf)).not.toContain(undefined);
   });
 
-  it('is refused in functions that run within the call', () => {
+  it('is rejected in functions that run within the call', () => {
     class Mapped extends Books {
       @Locked('invoice:<id>')
       async settle(id: string, rows: readonly string[]): Promise<void> {
@@ -137,10 +137,10 @@ describe('a locked method that calls another one on the same key', () => {
         });
       }
     }
-    expect([Mapped, Each, Reduced, Chained].map(refusalOf)).not.toContain(undefined);
+    expect([Mapped, Each, Reduced, Chained].map(rejectionOf)).not.toContain(undefined);
   });
 
-  it('is refused through super, and for what the parent calls on the same object', () => {
+  it('is rejected through super, and for what the parent calls on the same object', () => {
     class Override extends Books {
       @Locked('invoice:<id>')
       override async book(id: string, @CurrentLease() _lease?: Lease): Promise<void> {
@@ -159,13 +159,13 @@ describe('a locked method that calls another one on the same key', () => {
         await super.settle(id, lease);
       }
     }
-    expect(refusalOf(Override)).toMatch(
+    expect(rejectionOf(Override)).toMatch(
       /Override\.book .* calls super\.book\(id\).* super\.book\(id, _lease\)\.$/,
     );
-    expect(refusalOf(Child)).toMatch(/Parent\.settle .* calls this\.book\(id\)/);
+    expect(rejectionOf(Child)).toMatch(/Parent\.settle .* calls this\.book\(id\)/);
   });
 
-  it('is refused in static methods', () => {
+  it('is rejected in static methods', () => {
     class Nightly {
       @Locked('nightly')
       static async run(): Promise<void> {
@@ -218,10 +218,10 @@ describe('a locked method that calls another one on the same key', () => {
         await this.book(id);
       }
     }
-    expect([Positions, Members, Whole, Literals, Shared].map(refusalOf)).not.toContain(undefined);
+    expect([Positions, Members, Whole, Literals, Shared].map(rejectionOf)).not.toContain(undefined);
   });
 
-  it('is refused when undefined or null stands for the lease', () => {
+  it('is rejected when undefined or null stands for the lease', () => {
     class Undefined extends Books {
       @Locked('invoice:<id>')
       async settle(id: string): Promise<void> {
@@ -234,7 +234,7 @@ describe('a locked method that calls another one on the same key', () => {
         await this.book(id, null as never);
       }
     }
-    expect([Undefined, Null].map(refusalOf)).not.toContain(undefined);
+    expect([Undefined, Null].map(rejectionOf)).not.toContain(undefined);
   });
 });
 
@@ -256,7 +256,7 @@ describe('a call between locked methods is accepted', () => {
       @Locked('nightly')
       async clean(_reason?: string, @CurrentLease() _lease?: Lease): Promise<void> {}
     }
-    expect([Billing, Spread].map(refusalOf)).toEqual([undefined, undefined]);
+    expect([Billing, Spread].map(rejectionOf)).toEqual([undefined, undefined]);
   });
 
   it('when an option of the called method finds the lease', () => {
@@ -269,7 +269,7 @@ describe('a call between locked methods is accepted', () => {
       @Locked('invoice:<0.id>', { lease: (command: { lease?: Lease }) => command.lease })
       async book(_command: Invoice & { lease?: Lease }): Promise<void> {}
     }
-    expect(refusalOf(Billing)).toBeUndefined();
+    expect(rejectionOf(Billing)).toBeUndefined();
   });
 
   it('on another key: debit(a, b) may call credit(b)', () => {
@@ -288,7 +288,7 @@ describe('a call between locked methods is accepted', () => {
       @Locked('audit:<0>')
       async audit(_id: string): Promise<void> {}
     }
-    expect(refusalOf(Accounts)).toBeUndefined();
+    expect(rejectionOf(Accounts)).toBeUndefined();
   });
 
   it('in another store or tenant', () => {
@@ -305,7 +305,7 @@ describe('a call between locked methods is accepted', () => {
       @Locked('invoice:<0>', { tenant: null })
       async forAll(_id: string): Promise<void> {}
     }
-    expect(refusalOf(Billing)).toBeUndefined();
+    expect(rejectionOf(Billing)).toBeUndefined();
   });
 
   it('when the parameter gets another value, or its name another meaning', () => {
@@ -344,7 +344,7 @@ describe('a call between locked methods is accepted', () => {
         await this.log(id);
       }
     }
-    expect([Assigned, Destructured, Changed, InLoop, InCallback].map(refusalOf)).toEqual(
+    expect([Assigned, Destructured, Changed, InLoop, InCallback].map(rejectionOf)).toEqual(
       Array(5).fill(undefined),
     );
   });
@@ -374,7 +374,7 @@ describe('a call between locked methods is accepted', () => {
         await this.settle(id);
       }
     }
-    expect([Argument, Name, KeyFunctions].map(refusalOf)).toEqual([undefined, undefined, undefined]);
+    expect([Argument, Name, KeyFunctions].map(rejectionOf)).toEqual([undefined, undefined, undefined]);
   });
 
   it('in functions that may run after the method', () => {
@@ -394,10 +394,10 @@ describe('a call between locked methods is accepted', () => {
         });
       }
     }
-    expect(refusalOf(Billing)).toBeUndefined();
+    expect(rejectionOf(Billing)).toBeUndefined();
   });
 
-  it('when nobody waits for it, so that it gets the lock after the method', () => {
+  it('when the method does not await it, so that it gets the lock after the method', () => {
     class Billing extends Books {
       @Locked('invoice:<id>')
       async settle(id: string, rows: readonly string[]): Promise<void> {
@@ -420,10 +420,10 @@ describe('a call between locked methods is accepted', () => {
         await this.log(id);
       }
     }
-    expect(refusalOf(Billing)).toBeUndefined();
+    expect(rejectionOf(Billing)).toBeUndefined();
   });
 
-  it('when the method gives its lock back itself', () => {
+  it('when the method releases its lock itself', () => {
     class Billing extends Books {
       @Locked('invoice:<id>')
       async settle(id: string, @CurrentLease() held?: Lease): Promise<void> {
@@ -431,7 +431,7 @@ describe('a call between locked methods is accepted', () => {
         await this.book(id);
       }
     }
-    expect(refusalOf(Billing)).toBeUndefined();
+    expect(rejectionOf(Billing)).toBeUndefined();
   });
 
   it('on another object, or by withLock()', () => {
@@ -446,7 +446,7 @@ describe('a call between locked methods is accepted', () => {
         await this.locks.withLock('invoice:1', () => this.book(id));
       }
     }
-    expect(refusalOf(Billing)).toBeUndefined();
+    expect(rejectionOf(Billing)).toBeUndefined();
   });
 
   it('when a subclass has replaced the called method, or the calling one', () => {
@@ -467,7 +467,7 @@ describe('a call between locked methods is accepted', () => {
         await this.book(id, lease);
       }
     }
-    expect([OtherCallee, OtherCaller].map(refusalOf)).toEqual([undefined, undefined]);
+    expect([OtherCallee, OtherCaller].map(rejectionOf)).toEqual([undefined, undefined]);
   });
 
   it('when another decorator has taken the place of the called method', () => {
@@ -487,7 +487,7 @@ describe('a call between locked methods is accepted', () => {
       @Locked('invoice:<0>')
       async book(_id: string): Promise<void> {}
     }
-    expect(refusalOf(Billing)).toBeUndefined();
+    expect(rejectionOf(Billing)).toBeUndefined();
   });
 
   it('when the source of a method cannot be read', () => {
@@ -503,7 +503,7 @@ describe('a call between locked methods is accepted', () => {
       Locked('nightly')(Native.prototype, name, descriptor);
       Object.defineProperty(Native.prototype, name, descriptor);
     }
-    expect(refusalOf(Native)).toBeUndefined();
+    expect(rejectionOf(Native)).toBeUndefined();
     expect(queuedFunctions(new Native(), nothingKept)).toEqual([]);
   });
 });
@@ -533,8 +533,8 @@ class Services {
   readonly files = { save: (_file: unknown): void => {} };
 }
 
-describe('a function that a decorated method hands to a queue', () => {
-  it('is warned about when it writes with a repository, and the warning reads what to write', () => {
+describe('a function that a decorated method passes to a queue', () => {
+  it('gets a warning that names the fix when it writes with a repository', () => {
     class Billing extends Services {
       @Locked('invoice:<id>')
       async settle(id: string, @CurrentLease() _held?: Lease): Promise<void> {
@@ -612,7 +612,7 @@ describe('a function that a decorated method hands to a queue', () => {
   });
 });
 
-describe('nothing is said about a function for a queue', () => {
+describe('no warning is given for a queued function', () => {
   function warningsOf(type: new () => object, kept: Partial<KeptContexts> = {}): readonly string[] {
     return queuedFunctions(new type(), { ...nothingKept, ...kept });
   }
@@ -645,7 +645,7 @@ describe('nothing is said about a function for a queue', () => {
     expect(warningsOf(Billing, { contextWasKept: () => true })).toHaveLength(1);
   });
 
-  it('that cannot be looked at, once any queue keeps the context', () => {
+  it('that cannot be inspected, once any queue keeps the context', () => {
     class Billing extends Services {
       @Locked('invoice:<id>')
       async settle(id: string): Promise<void> {

@@ -84,7 +84,12 @@ function usesOfContext(node: AnyNode, instance: object): readonly string[] {
   return uses;
 }
 
-function isHarmless(queue: AnyNode, { body }: MethodSource, instance: object, contexts: KeptContexts): boolean {
+function isHarmless(
+  queue: AnyNode,
+  { body }: MethodSource,
+  instance: object,
+  contexts: KeptContexts,
+): boolean {
   const path = pathOf(queue) ?? [];
   const [root = '', ...more] = path;
   // `this.add()` is a method of the object, not of a queue.

@@ -12,7 +12,6 @@ import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { unlessItThrows } from './method-syntax.js';
 
-
 const logger = new Logger('DistributedLock');
 
 /** A decorated method on one provider. */

@@ -140,7 +140,8 @@ function explainDoubleAck(channel: RmqChannel): void {
   if (explained.has(channel)) return;
   explained.add(channel);
   channel.once('error', (error) => {
-    if (error.message.includes('unknown delivery tag')) logger.error(`${error.message}. ${ACKNOWLEDGED_TWICE}`);
+    if (error.message.includes('unknown delivery tag'))
+      logger.error(`${error.message}. ${ACKNOWLEDGED_TWICE}`);
     throw error; // Without this listener it would be thrown, too. Then the client connects again.
   });
 }

@@ -20,7 +20,7 @@ async function boot(types: (new () => object)[], filter = true): Promise<void> {
 }
 
 describe('a message handler, which Nest may give no filters of the application', () => {
-  it('gets the one for errors of locks, behind those of its class and its own; routes beside it do not', async () => {
+  it('gets the lock filter, with lower precedence than its own and those of its class; routes of the same class do not', async () => {
     const [ofClass, ofMethod] = [{ ...OWN }, { ...OWN }];
 
     @Controller()
@@ -50,7 +50,7 @@ describe('a message handler, which Nest may give no filters of the application',
 });
 
 describe('a gateway, which Nest gives no filters of the application', () => {
-  it('gets the one for errors of locks, behind its own, and one however often an application boots', async () => {
+  it('gets the lock filter once, however often an application boots, with lower precedence than its own', async () => {
     @gateway
     @Reflect.metadata('__exceptionFilters__', [OWN])
     @Injectable()
@@ -61,11 +61,11 @@ describe('a gateway, which Nest gives no filters of the application', () => {
 
     await boot([Payments, Service]);
     await boot([Payments, Service]);
-    expect(filtersOf(Payments)).toEqual([expect.any(LockExceptionFilter), OWN]); // Nest asks the last one first
+    expect(filtersOf(Payments)).toEqual([expect.any(LockExceptionFilter), OWN]); // Nest tries the last one first
     expect(filtersOf(Service)).toBeUndefined();
   });
 
-  it('is left alone where the application does without', async () => {
+  it('is left alone if the application disables the filter', async () => {
     @gateway
     @Injectable()
     class Payments {}

@@ -26,7 +26,6 @@ import { transportOf } from '../transports/select-transport.js';
 import { errorForFilter } from './catch-all-filters.js';
 import { LockExceptionFilter } from './lock-exception.filter.js';
 
-
 /**
  * The module's global filter. It sends the response, and also reports 5xx errors to the application's filter that would
  * have caught them.

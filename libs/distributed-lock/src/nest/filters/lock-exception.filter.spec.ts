@@ -49,7 +49,7 @@ describe('toHttpException', () => {
     ['a store that is away', new StoreUnavailableError('away', {}), 503],
     ['shutdown', new ShuttingDownError('stop', {}), 503],
     ['a loss', new LeaseLostError('lost', { reason: 'expired' }), 503],
-    ['a refused write', new FencedOutError('fenced', {}), 503],
+    ['a rejected write', new FencedOutError('fenced', {}), 503],
     ['wrong wiring', new LockConfigInvalidError('config'), 500],
     [
       'busy behind a body that had begun',
@@ -76,7 +76,7 @@ describe('toHttpException', () => {
     [999, '1'],
     [1_001, '2'],
     [60_000, '60'],
-  ])('says when to come back: after %s ms in whole seconds', (retryAfterMs, seconds) => {
+  ])('sets Retry-After for %s ms, in whole seconds', (retryAfterMs, seconds) => {
     expect(toHttpException(busy(retryAfterMs))?.headers['Retry-After']).toBe(seconds);
   });
 
@@ -84,16 +84,16 @@ describe('toHttpException', () => {
     ['a store that is away', new StoreUnavailableError('away', {}), '2'],
     ['shutdown: another replica may do it', new ShuttingDownError('stop', {}), '2'],
     [
-      'a store that fell silent afterwards',
+      'a store that became unresponsive afterwards',
       new StoreUnavailableError('away', { outcome: 'unknown' }),
       undefined,
     ],
     ['wrong wiring', new LockConfigInvalidError('config'), undefined],
-  ])('asks to come back only where nothing was done and that may change: %s', (_, error, seconds) => {
+  ])('sets Retry-After only if nothing was done and a retry may succeed: %s', (_, error, seconds) => {
     expect(toHttpException(error)?.headers['Retry-After']).toBe(seconds);
   });
 
-  it('speaks of the header to a client that sent no key, and not where a programmer has to look', () => {
+  it('names the header to a client that sent no key, but not for a mistake in the code', () => {
     const detailOf = (cause?: Error): string | undefined =>
       toHttpException(new IdempotencyKeyInvalidError('m', { cause }))?.problem.detail;
     expect(detailOf()).toContain('Idempotency-Key');
@@ -138,7 +138,7 @@ describe('LockExceptionFilter', () => {
     expect(new Error('x') instanceof type).toBe(false);
   });
 
-  it('answers through the adapter, so that Express and Fastify both work', () => {
+  it('responds through the adapter, so that Express and Fastify both work', () => {
     const response = {};
     lockFilter.catch(busy(2_000), hostOf('http', { response }));
     expect(adapter.setHeader).toHaveBeenCalledWith(response, 'Retry-After', '2');
@@ -154,7 +154,7 @@ describe('LockExceptionFilter', () => {
     );
   });
 
-  it('names in the log who holds a lock for long, once a minute, and never in the answer', () => {
+  it('logs the holder of a long-held lock once a minute, and never names it in the response', () => {
     const heldFor = (key: string, heldMs: number) =>
       new LockTimeoutError(`Lock "${key}": billing-1 has it.`, {
         ...{ key, retryAfterMs: 1 },
@@ -179,7 +179,7 @@ describe('LockExceptionFilter', () => {
     expect(JSON.stringify(adapter.reply.mock.calls)).not.toContain('billing-1');
   });
 
-  it('only ends an answer that has begun', () => {
+  it('only ends a response that has begun', () => {
     adapter.isHeadersSent.mockReturnValue(true);
     const response = {};
     lockFilter.catch(busy(1), hostOf('http', { response }));
@@ -192,29 +192,29 @@ describe('LockExceptionFilter', () => {
     expect(() => lockFilter.catch(error, hostOf('http'))).toThrow(error);
   });
 
-  const told = {
+  const problemFields = {
     message: 'Another request is using the same resource. Nothing was done. Retry later.',
     code: 'LOCK_TIMEOUT',
     outcome: 'not-started',
     retryAfterMs: 1,
   };
 
-  it('tells a client of GraphQL in the place where its servers look', () => {
-    const { message, ...extensions } = told;
+  it('reports to a GraphQL client in the extensions of the error', () => {
+    const { message, ...extensions } = problemFields;
     const thrown = caughtFrom(() => lockFilter.catch(busy(1), hostOf('graphql')));
     expect(thrown).toMatchObject({ message, extensions });
   });
 
-  it('tells the caller of a message handler, and the log, since an event has no caller', async () => {
-    const answer = lockFilter.catch(busy(1), hostOf('rpc')) as Observable<never>;
-    await expect(firstValueFrom(answer)).rejects.toEqual({ status: 'error', ...told });
+  it('reports to the caller of a message handler, and logs too, since an event has no caller', async () => {
+    const response = lockFilter.catch(busy(1), hostOf('rpc')) as Observable<never>;
+    await expect(firstValueFrom(response)).rejects.toEqual({ status: 'error', ...problemFields });
     expect(Logger.prototype.warn).toHaveBeenCalledWith('busy');
   });
 
-  it('tells the client of a socket, since nobody would catch what is thrown there', () => {
+  it('emits the error to the client of a socket, since Nest would not catch a thrown one', () => {
     const emit = jest.fn();
     lockFilter.catch(busy(1), hostOf('ws', { client: { emit } }));
-    expect(emit).toHaveBeenCalledWith('exception', { status: 'error', ...told });
+    expect(emit).toHaveBeenCalledWith('exception', { status: 'error', ...problemFields });
     const send = jest.fn();
     lockFilter.catch(busy(1), hostOf('ws', { client: { readyState: 1, send, emit } }));
     expect(JSON.parse(send.mock.calls[0][0] as string)).toMatchObject({ event: 'exception' });

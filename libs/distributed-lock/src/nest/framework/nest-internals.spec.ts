@@ -96,7 +96,7 @@ describe('what is known of Nest beyond its public API', () => {
     expect([intervalMsOf(at('often')), intervalMsOf(at('nightly'))]).toEqual([5_000, undefined]);
   });
 
-  it('tells what Nest puts into parameters', () => {
+  it('recognizes what Nest puts into parameters', () => {
     expect(nestParametersOf(at('plain'), 3)).toEqual({
       besideData: [1],
       hasCustomDecorator: true,

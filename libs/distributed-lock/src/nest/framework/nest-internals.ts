@@ -7,7 +7,6 @@ import 'reflect-metadata';
 import { HttpStatus, RequestMethod, type ExecutionContext } from '@nestjs/common';
 import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
-
 /* The metadata keys that Nest's decorators set on a class or a method. */
 
 /** `@Get()`, `@Post()` and so on. */

@@ -70,7 +70,7 @@ export class IdempotentMethodCall {
     );
     if (isBoundToCredentials) warnOfUnnamedCaller(method);
     const pairedLock = pairedLockOf(this.call, this.#args, locksFor(method, self), app.service);
-    // Object.assign(), because V8 is several times slower at a spread that further properties follow.
+    // Uses Object.assign(), because V8 is several times slower at a spread with further properties after it.
     const optionsWith = (classes: Options['classes'], finalErrors: FinalErrors): Options =>
       Object.assign<Options, object, Options>({}, method.options, {
         classes,
@@ -174,7 +174,10 @@ function warnOfUnnamedCaller(method: IdempotentMethod): void {
 const MAX_PENDING_WAIT_MS = 2_000;
 const POLL_INTERVAL_MS = 50;
 
-async function pollWhilePending(runOnce: () => Promise<unknown>, recorder: ResponseRecorder): Promise<unknown> {
+async function pollWhilePending(
+  runOnce: () => Promise<unknown>,
+  recorder: ResponseRecorder,
+): Promise<unknown> {
   for (let waitedMs = 0; ; waitedMs += POLL_INTERVAL_MS) {
     const result = await runOnce();
     if (!recorder.isPending(result) || waitedMs >= MAX_PENDING_WAIT_MS) return result;
@@ -232,7 +235,9 @@ const STREAM_ERROR_FIELD = 'returnedStream';
 function withRejectedStreams(others: FinalErrors | undefined): FinalErrors {
   return {
     describe: (error) =>
-      error instanceof StreamRejectedError ? { [STREAM_ERROR_FIELD]: error.message } : others?.describe(error),
+      error instanceof StreamRejectedError
+        ? { [STREAM_ERROR_FIELD]: error.message }
+        : others?.describe(error),
     revive: (stored) =>
       typeof stored === 'object' && stored !== null && STREAM_ERROR_FIELD in stored
         ? new StreamRejectedError(String(stored[STREAM_ERROR_FIELD]))

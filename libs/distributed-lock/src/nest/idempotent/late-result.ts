@@ -16,7 +16,6 @@ import {
   type ResultClasses,
 } from '../../idempotency/index.js';
 
-
 const CIPHER = 'aes-256-gcm';
 const NONCE_BYTES = 12;
 const TAG_BYTES = 16;

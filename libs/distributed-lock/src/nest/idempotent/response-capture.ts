@@ -6,7 +6,6 @@
 import { brotliDecompressSync, gunzipSync, inflateSync } from 'node:zlib';
 import type { HttpResponse } from '../requests/http-request.js';
 
-
 /** Whether sending the response has begun. */
 export function isSent({ headersSent, sent, raw }: HttpResponse): boolean {
   return headersSent === true || sent === true || raw?.headersSent === true;

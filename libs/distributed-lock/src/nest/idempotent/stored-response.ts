@@ -281,7 +281,9 @@ export class ResponseRecorder {
   }
 
   #warnOfOmitted(why: string): void {
-    logger.warn(`${this.method.label} is done, and its response cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`);
+    logger.warn(
+      `${this.method.label} is done, and its response cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`,
+    );
   }
 
   async #putResponse(result: StoredResponse, sent?: CapturedResponse): Promise<void> {

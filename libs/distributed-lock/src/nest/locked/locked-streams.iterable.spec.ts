@@ -61,9 +61,9 @@ afterEach(async () => {
 /** As the store sees it. */
 async function isTaken(): Promise<boolean> {
   const claim = { key: 'feed:1', ownerId: 'somebody else', ttlMs: 1_000 };
-  const answer = await store.tryAcquire(claim, 100);
-  if (answer.kind === 'granted') await store.release({ ...claim, keepForMs: 0 }, 100);
-  return answer.kind === 'busy';
+  const response = await store.tryAcquire(claim, 100);
+  if (response.kind === 'granted') await store.release({ ...claim, keepForMs: 0 }, 100);
+  return response.kind === 'busy';
 }
 
 describe('@Locked on a method that returns an async iterable', () => {
@@ -89,7 +89,7 @@ describe('@Locked on a method that returns an async iterable', () => {
     expect(seen).toEqual([token]);
   });
 
-  it('gives the lock back when the consumer breaks off, and lets the method clean up', async () => {
+  it('releases the lock when the consumer breaks off, and lets the method clean up', async () => {
     for await (const key of feed.pages('1', 100)) if (key) break;
     expect(feed.closed).toEqual(['1']);
     expect(locks.busy).toBe(false);
@@ -104,7 +104,7 @@ describe('@Locked on a method that returns an async iterable', () => {
     await expect(feed.pages('2', 0).next()).resolves.toEqual({ done: true, value: '2 read' });
   });
 
-  it('takes nothing when it is returned from before the first step', async () => {
+  it('acquires no lock when return() is called before the first step', async () => {
     const pages = feed.pages('1', 3);
     await pages.return('nothing');
     await expect(pages.next()).resolves.toEqual({ done: true, value: undefined });

@@ -60,7 +60,7 @@ afterEach(async () => {
   await locks.close(0);
 });
 
-/** Until nothing is held, given back or waited for. */
+/** Waits until no lock is held, being released or waited for. */
 async function idle(): Promise<void> {
   while (locks.busy) await sleep(1);
 }
@@ -68,13 +68,13 @@ async function idle(): Promise<void> {
 /** As the store sees it. */
 async function isTaken(): Promise<boolean> {
   const claim = { key: 'feed:1', ownerId: 'somebody else', ttlMs: 1_000 };
-  const answer = await store.tryAcquire(claim, 100);
-  if (answer.kind === 'granted') await store.release({ ...claim, keepForMs: 0 }, 100);
-  return answer.kind === 'busy';
+  const response = await store.tryAcquire(claim, 100);
+  if (response.kind === 'granted') await store.release({ ...claim, keepForMs: 0 }, 100);
+  return response.kind === 'busy';
 }
 
 describe('@Locked on a method that returns an Observable', () => {
-  it('takes nothing before somebody subscribes', async () => {
+  it('acquires no lock before a subscription', async () => {
     feed.watch('1', of(1));
     await sleep(2);
     expect(feed.subscribed).toBe(0);
@@ -105,7 +105,7 @@ describe('@Locked on a method that returns an Observable', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('gives the lock back on error, and passes the error on', async () => {
+  it('releases the lock on error, and passes the error on', async () => {
     const failing = concat(
       of(1),
       defer(() => {
@@ -116,7 +116,7 @@ describe('@Locked on a method that returns an Observable', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('gives the lock back on unsubscribe, also in the middle of a synchronous source', async () => {
+  it('releases the lock on unsubscribe, also in the middle of a synchronous source', async () => {
     await expect(firstValueFrom(feed.watch('1', concat(of(1, 2), NEVER)))).resolves.toBe(1);
     await idle();
     const subscription = feed.watch('1', NEVER).subscribe();
@@ -128,7 +128,7 @@ describe('@Locked on a method that returns an Observable', () => {
 
   it('a subscription that ends while it waits leaves nothing behind and runs nothing', async () => {
     const held = await locks.acquire('feed:1');
-    class Patient {
+    class Waiting {
       ran = false;
       @Locked('feed:<0>')
       watch(_id: string): Observable<number> {
@@ -136,13 +136,13 @@ describe('@Locked on a method that returns an Observable', () => {
         return of(1);
       }
     }
-    const patient = new Patient();
-    const subscription = patient.watch('1').subscribe();
+    const waiting = new Waiting();
+    const subscription = waiting.watch('1').subscribe();
     await sleep(2);
     subscription.unsubscribe();
     await held.release();
     await idle();
-    expect(patient.ran).toBe(false);
+    expect(waiting.ran).toBe(false);
   });
 
   it('gives each subscription a lock of its own', async () => {

@@ -9,7 +9,6 @@ import { takeUntil } from 'rxjs/operators';
 import { LockConfigInvalidError, type Lease } from '../../core/index.js';
 import { runMethod, underLock, type LockedCall } from './locked-call.js';
 
-
 /**
  * An Observable that acquires the lock for each subscription. The method runs only then.
  *

@@ -87,7 +87,7 @@ describe('a locked method that is passed the lease of its caller', () => {
     expect([most, count('acquired')]).toEqual([1, 1]);
   });
 
-  it('does not run when the lease opens another key, or has been released', async () => {
+  it('does not run when the lease is for another key, or has been released', async () => {
     const parent = new Parent();
     const lease = await locks.acquire('invoice:1');
     await expect(parent.pay('2', lease)).rejects.toMatchObject({
@@ -115,7 +115,7 @@ describe('a locked method that waits for the lock of its own caller', () => {
     async book(_id: string): Promise<void> {}
   }
 
-  it('ends with LOCK_TIMEOUT, and the text says what to write', async () => {
+  it('ends with LOCK_TIMEOUT, and the text names the fix', async () => {
     await expect(new Forgetful().settle('1')).rejects.toMatchObject({
       code: 'LOCK_TIMEOUT',
       message: expect.stringMatching(/@CurrentLease\(\) lease\?: Lease.*keepContext\(queue\)/),
@@ -171,7 +171,7 @@ describe('the option "lease"', () => {
     expect(count('acquired')).toBe(1);
   });
 
-  it('refuses what is no lease any more, such as a command that went through JSON', async () => {
+  it('rejects a value that is no longer a lease, such as in a command that went through JSON', async () => {
     const sent = locks.withLock('invoice:1', ({ key, token }) =>
       handler.execute(JSON.parse(JSON.stringify({ id: '1', lease: { key, token } })) as Settle),
     );
@@ -204,7 +204,7 @@ describe('two @Locked on one method', () => {
     expect(count('acquired')).toBe(2);
   });
 
-  it('are refused with the same key when the class is loaded: the inner one would wait for the outer one', () => {
+  it('are rejected with the same key when the class is loaded: the inner one would wait for the outer one', () => {
     const declare = (): unknown => {
       class Same {
         @Locked('invoice:<id>')

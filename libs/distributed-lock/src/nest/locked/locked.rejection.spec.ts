@@ -28,7 +28,7 @@ afterEach(async () => {
 });
 
 describe('@Locked on what cannot be locked', () => {
-  it('an unbound call is refused and says what to write', async () => {
+  it('an unbound call is rejected and names the fix', async () => {
     const billing = new Billing();
     const { settle } = billing;
     await expect(settle('42')).rejects.toMatchObject({
@@ -41,7 +41,7 @@ describe('@Locked on what cannot be locked', () => {
     expect(billing.ran).toEqual([]);
   });
 
-  it('an object made with "new" outside Nest is refused, and LockTesting is named', async () => {
+  it('an object made with "new" outside Nest is rejected, and LockTesting is named', async () => {
     serveStandalone(undefined);
     const billing = new Billing();
     await expect(billing.settle('42')).rejects.toMatchObject({
@@ -80,7 +80,7 @@ describe('@Locked on what cannot be locked', () => {
     expect(declare).toThrow(/Minified\.settle: "invoice:<id>".*There are: <a>/);
   });
 
-  it('a method that comes to a stream without saying so is refused, and the stream never runs', async () => {
+  it('a method that returns an undeclared stream is rejected, and the stream never runs', async () => {
     let started = false;
     class Streams {
       @Locked('invoice:<0>')
@@ -103,10 +103,10 @@ describe('@Locked on what cannot be locked', () => {
     expect(locks.busy).toBe(false);
   });
 
-  it('a promise of a StreamableFile is refused, since it is read after the release', async () => {
+  it('a promise of a StreamableFile is rejected, since it is read after the release', async () => {
     class Files {
       @Locked('file:<0>')
-      // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the compiler would refuse it
+      // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the compiler would reject it
       async download(_id: string): Promise<any> {
         return Promise.resolve(new StreamableFile(Buffer.from('x')));
       }
@@ -129,7 +129,7 @@ describe('@Locked on what cannot be locked', () => {
     await expect(result).resolves.toBe('invoice:1');
   });
 
-  it('a synchronous generator is refused while the class is loaded', () => {
+  it('a synchronous generator is rejected while the class is loaded', () => {
     const declare = (): unknown => {
       class Generators {
         // @ts-expect-error -- a generator is neither a promise nor a stream

@@ -84,7 +84,7 @@ describe('@Locked with several keys', () => {
     expect(await new Bank().transferUnlessBusy('1', '2')).toBe('1 to 2');
   });
 
-  it('is refused at boot when a method asks for a key twice', () => {
+  it('is rejected at boot when a method lists a key twice', () => {
     expect(() => {
       class Twice {
         @Locked('account:<from>')

@@ -124,7 +124,7 @@ describe('@Locked', () => {
     await expect(new Cancellation().cancel('42')).resolves.toBe('42');
   });
 
-  it('passes the error of the method on, and gives the lock back', async () => {
+  it('passes the error of the method on, and releases the lock', async () => {
     const billing = new Billing();
     await expect(billing.fail('42')).rejects.toThrow(new TypeError('no such invoice'));
     expect(locks.busy).toBe(false);
@@ -153,7 +153,7 @@ describe('@Locked on a busy key', () => {
     release = () => lease.release();
   });
 
-  it("skips without waiting, resolves with undefined, and tells by an event, with onBusy: 'skip'", async () => {
+  it("skips without waiting, resolves with undefined, and emits an event, with onBusy: 'skip'", async () => {
     await expect(new Billing().settleUnlessBusy('42')).resolves.toBeUndefined();
     const skipped = events.filter(({ type }) => type === 'skipped');
     expect(skipped).toEqual([
@@ -194,7 +194,7 @@ describe('@Locked on a busy key', () => {
     await expect(new Billing().settleOrSay('42')).resolves.toBe('42 under invoice:42');
   });
 
-  it('does not take a busy key inside the body for its own', async () => {
+  it('does not mistake a busy key inside the body for its own', async () => {
     await expect(new Billing().batch('42')).rejects.toMatchObject({
       code: 'LOCK_TIMEOUT',
       key: 'invoice:42',

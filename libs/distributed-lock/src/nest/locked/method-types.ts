@@ -10,7 +10,6 @@ import type { KeyTemplate } from '../../core/index.js';
 import type { Method } from '../methods/method-source.js';
 import type { OnBusy } from './locked-call.js';
 
-
 /** Whether the method fits the key and the option `onBusy`. */
 export type Fits<M extends Method, K, Busy extends OnBusy> = FitsKey<M, K> &
   FitsResult<ReturnType<M>> &

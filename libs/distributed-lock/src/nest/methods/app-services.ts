@@ -30,7 +30,6 @@ import {
 import { EscapingLogger } from '../framework/escaping-logger.js';
 import { isStaticOwner, type DecoratedMethod } from './method-source.js';
 
-
 /**
  * The injection token of the `LockService`. Nest prints it if no module provides one, so its text contains the fix.
  */

@@ -57,7 +57,7 @@ describe('@CurrentLease()', () => {
     await expect(new Payouts().pay('1')).resolves.toBe(1);
   });
 
-  it('refuses to stand on a constructor', () => {
+  it('is rejected on a constructor', () => {
     const declare = (): unknown => {
       class Wrong {
         constructor(@CurrentLease() readonly lease: Lease) {}
@@ -167,7 +167,7 @@ describe('@IdempotencyKey()', () => {
 });
 
 describe('at boot', () => {
-  const refusalOf = async (provider: Type): Promise<unknown> => {
+  const bootErrorOf = async (provider: Type): Promise<unknown> => {
     const records = { store: memoryIdempotencyStore() };
     const imports = [DistributedLockModule.forRoot({ store: memoryStore(), idempotency: records })];
     const booting = Test.createTestingModule({ imports, providers: [provider] }).compile();
@@ -175,7 +175,7 @@ describe('at boot', () => {
     return app instanceof Error ? app.message : app;
   };
 
-  it('refuses @IdempotencyKey() without @Idempotent', async () => {
+  it('rejects @IdempotencyKey() without @Idempotent', async () => {
     @Injectable()
     class Payouts {
       @Locked('invoice:<0>')
@@ -183,12 +183,12 @@ describe('at boot', () => {
         return Promise.resolve(key);
       }
     }
-    await expect(refusalOf(Payouts)).resolves.toBe(
+    await expect(bootErrorOf(Payouts)).resolves.toBe(
       'Payouts.pay has a @IdempotencyKey() parameter and no @Idempotent, so nothing would fill it. Add @Idempotent.',
     );
   });
 
-  it('refuses @CurrentManager() without a transaction', async () => {
+  it('rejects @CurrentManager() without a transaction', async () => {
     @Injectable()
     class Payouts {
       @Idempotent('payout:<0>')
@@ -196,7 +196,7 @@ describe('at boot', () => {
         return Promise.resolve(manager);
       }
     }
-    await expect(refusalOf(Payouts)).resolves.toMatch(
+    await expect(bootErrorOf(Payouts)).resolves.toMatch(
       /^@Idempotent on Payouts\.pay: .*Write \{ transactional: true \}\.$/,
     );
   });

@@ -32,14 +32,17 @@ describe('the key of a call', () => {
     expect(labelled).toEqual({ key: 'invoice:42', template: 'invoice:<id>' });
   });
 
-  it('is known from then on, so that another spelling by hand is told of', () => {
+  it('registers its template, so that a hand-written key in another spelling gets a warning', () => {
     const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     keyOfMethod('payout:<id>', { decorator: '@Idempotent', label: 'Payouts.pay', parameters });
     keyOf('user:<id>', ['a@b']);
     for (const key of ['payout:a@b', 'user:a@b']) labelledKey(key);
-    const told = (template: string) => [expect.stringContaining(`lockKey('${template}')`), expect.anything()];
-    expect(warn.mock.calls).toContainEqual(told('user:<id>'));
-    expect(warn.mock.calls).not.toContainEqual(told('payout:<id>')); // no lock has this template
+    const warningFor = (template: string) => [
+      expect.stringContaining(`lockKey('${template}')`),
+      expect.anything(),
+    ];
+    expect(warn.mock.calls).toContainEqual(warningFor('user:<id>'));
+    expect(warn.mock.calls).not.toContainEqual(warningFor('payout:<id>')); // no lock has this template
     warn.mockRestore();
   });
 
@@ -58,7 +61,7 @@ describe('the key of a call', () => {
     ['an object with toString', { toString: () => '1' }],
     ['an array', ['1']],
     ['a symbol', Symbol('x')],
-  ])('is refused for %s, with the template and the part', (_, value) => {
+  ])('is rejected for %s, with the template and the part', (_, value) => {
     expect(() => keyOf('invoice:<id>', [value])).toThrow(
       expect.objectContaining({
         code: 'LOCK_KEY_INVALID',
@@ -77,7 +80,7 @@ describe('the key of a call', () => {
     expect(keyOf('<id>', [value])).toBe(text);
   });
 
-  it('is refused when a property is missing on the way', () => {
+  it('is rejected when a property is missing on the way', () => {
     expect(() => keyOf('<invoice.customer.id>', ['', {}])).toThrow(/<invoice\.customer\.id>/);
   });
 
@@ -86,7 +89,7 @@ describe('the key of a call', () => {
     ['undefined', () => undefined],
     ['a number', () => 7],
     ['a promise', () => Promise.resolve('a')],
-  ])('is refused when its function returns %s', (_, source) => {
+  ])('is rejected when its function returns %s', (_, source) => {
     expect(() => keyOf(source as unknown as KeySource, [])).toThrow(
       expect.objectContaining({
         code: 'LOCK_KEY_INVALID',
@@ -103,19 +106,19 @@ describe('the key of a call', () => {
     );
   });
 
-  it('refuses to guess when the source cannot be read, and still takes positions', () => {
+  it('does not guess when the source cannot be read, and still accepts positions', () => {
     const unread = { decorator: '@Locked', label: 'Billing.settle', parameters: undefined } as const;
     expect(() => keyOfMethod('<id>', unread)).toThrow(/cannot be read.*<0>/);
     expect(keyOfMethod('<0>', unread)(['x'])).toEqual({ key: 'x', template: '<0>' });
   });
 
-  it('refuses a rest parameter and a position that is not there', () => {
+  it('rejects a rest parameter and a position that is not there', () => {
     expect(() => keyOf('<others>', [], [...parameters, rest])).toThrow(/collects several arguments.*<0>/);
     expect(() => keyOf('<3>', [])).toThrow(/has 3 parameters/);
     expect(keyOf('<4>', ['', '', '', '', 'x'], [...parameters, rest])).toBe('x');
   });
 
-  it('says where a template that cannot be read stands', () => {
+  it('names the method of a template that cannot be parsed', () => {
     expect(() => keyOf('invoice:{id}', [])).toThrow(/@Locked on Billing\.settle: .*"\{"/);
   });
 });

@@ -1,11 +1,11 @@
 // Decides once what every call of a decorated method does, and in which order. `wrapMethod()` requests the plan at the
 // first call, when all decorators have been applied, and `invoke()` executes it.
 //
-// @AcceptFencingToken('invoice:<id>')   1. checks the token
-// @Locked('invoice:<id>')               3. acquires the lock
-// @Traced()                             4. a foreign decorator
-// @Idempotent('invoice:<id>')           2. claims the record
-// async pay(id: string) { … }           5. the body
+//   @AcceptFencingToken('invoice:<id>')   1. checks the token
+//   @Locked('invoice:<id>')               3. acquires the lock
+//   @Traced()                             4. a foreign decorator
+//   @Idempotent('invoice:<id>')           2. claims the record
+//   async pay(id: string) { … }           5. the body
 //
 // Only `@Idempotent` changes its place: it runs before every lock. So a retry is replayed while a lock is busy, and a
 // busy lock leaves the record free.

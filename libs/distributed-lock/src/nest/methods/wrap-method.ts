@@ -9,7 +9,6 @@ import { enter } from './invoke.js';
 import { planOf, type MethodCall, type MethodPlan } from './method-plan.js';
 import { classOf, isStaticOwner, type DecoratedMethod, type Method } from './method-source.js';
 
-
 /**
  * Replaces the method in `descriptor` with a wrapper that runs the method's plan.
  *

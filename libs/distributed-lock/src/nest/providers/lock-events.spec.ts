@@ -28,7 +28,7 @@ describe('LockEvents', () => {
     logged.mockRestore();
   });
 
-  it('tells every subscriber what happens, until the end', async () => {
+  it('emits each event to every subscriber, until it completes', async () => {
     const all = firstValueFrom(events.pipe(toArray()));
     const unsubscribed: ApplicationEvent[] = [];
     const subscription = events.subscribe((one) => unsubscribed.push(one));

@@ -8,7 +8,6 @@ import type { AppIdempotency, CallerOfRequest } from '../methods/app-services.js
 import type { CallerRequest } from '../transports/transport.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-
 /** The module's `caller`, or else the user's id. Undefined if neither identifies the sender. */
 export function senderOf({ caller }: AppIdempotency, request: CallerRequest): string | undefined {
   if (!caller) return userIdOf(request);

@@ -5,7 +5,6 @@ import { IdempotencyKeyInvalidError } from '../../idempotency/index.js';
 import type { IncomingCall } from '../transports/transport.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-
 const STRING_CONTENT = String.raw`(?:[ !#-[\]-~]|\\["\\])*`;
 /** The draft defines no parameters, so they are ignored. */
 const PARAMETER = String.raw`; *[a-z*][a-z\d_.*-]*(?:=(?:"${STRING_CONTENT}"|[!#-+\--:<-[\]-~]+))?`;

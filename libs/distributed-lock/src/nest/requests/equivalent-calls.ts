@@ -4,7 +4,6 @@ import { withRespelledIds } from '../../idempotency/index.js';
 import type { HttpRequest } from './http-request.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-
 /** What a fingerprint is computed from. */
 export interface CallData {
   readonly args: readonly unknown[];

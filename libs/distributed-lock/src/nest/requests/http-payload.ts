@@ -11,7 +11,6 @@ import { userIdOf } from './callers.js';
 import type { HttpRequest } from './http-request.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-
 /** A file of multer. It has a buffer, or a destination and a path, or was sent to other storage. */
 interface UploadedFile {
   readonly fieldname?: string;

@@ -5,7 +5,6 @@ import { Req, Res } from '@nestjs/common';
 
 import type { IdempotentMethod } from './idempotent-method.js';
 
-
 /** The part of a request of Express or Fastify that is used here. */
 export interface HttpRequest {
   readonly method?: string;
