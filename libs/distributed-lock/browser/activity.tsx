@@ -1,7 +1,7 @@
 import type { JSX, RenderableProps } from 'preact';
 import { useState } from 'preact/hooks';
 
-import type { PageView } from '../src/dashboard/view.js';
+import type { DashboardView } from '../src/dashboard/view.js';
 import { printable } from '../src/core/runtime/printable.js';
 import { count, duration, processName, roughDuration } from './format.js';
 import { state } from './state.js';
@@ -10,7 +10,7 @@ import { KeyLink, latenessMs, Timeline } from './widgets.js';
 const ago = (agoMs: number): string => `${roughDuration(Date.now() - state.observedAtMs + agoMs)} ago`;
 
 /** The sidebar: what the locks prevented, and where callers wait. */
-export function Activity({ view }: { view: PageView }): JSX.Element {
+export function Activity({ view }: { view: DashboardView }): JSX.Element {
   const { violations, repeats, waits, taken, recordsLostAgoMs } = view;
   const longestMs = Math.max(1, ...waits.sums.map(([, ms]) => ms));
   return (
@@ -116,7 +116,7 @@ function violationItem([json, total]: readonly [string, number]): JSX.Element {
   );
 }
 
-function StaleWrites({ view: { lateWrites, refused, unguarded } }: { view: PageView }): JSX.Element {
+function StaleWrites({ view: { lateWrites, refused, unguarded } }: { view: DashboardView }): JSX.Element {
   const [limit, setLimit] = useState(3);
   return (
     <Section title="Stale writes rejected" total={refused.total}>

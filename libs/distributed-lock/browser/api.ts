@@ -1,5 +1,5 @@
 import type { ForcedReleaseAnswer, LockStatus } from '../src/core/activity/lock-views.js';
-import type { LockRow, PageQuery, PageView } from '../src/dashboard/view.js';
+import type { LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
 import { keyIn } from './format.js';
 import { PAGE_SIZE, state, update } from './state.js';
 
@@ -21,7 +21,7 @@ export function connect(): void {
   lastEventAtMs = performance.now();
   stream = new EventSource(urlOf(`live?${new URLSearchParams(parameters)}`));
   stream.onmessage = ({ data }: MessageEvent<string>): void => {
-    const view = JSON.parse(data) as PageView;
+    const view = JSON.parse(data) as DashboardView;
     lastEventAtMs = performance.now();
     update({ view, observedAtMs: Date.now() - view.ageMs, openId: query.open, disconnected: false });
   };
@@ -33,7 +33,7 @@ export function checkConnection(): void {
   update({ disconnected: true });
 }
 
-export function changeQuery(changes: Partial<PageQuery>): void {
+export function changeQuery(changes: Partial<DashboardQuery>): void {
   update({ query: { ...state.query, limit: PAGE_SIZE, ...changes }, paused: false });
   connect();
 }

@@ -1,7 +1,7 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
-import type { PageView } from '../src/dashboard/view.js';
+import type { DashboardView } from '../src/dashboard/view.js';
 import type { LockStatus } from '../src/core/activity/lock-views.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/runtime/printable.js';
@@ -11,7 +11,7 @@ import { Facts, HeldLock } from './held-lock.js';
 import { describeStaleWrite, Time, Timeline } from './widgets.js';
 
 /** The panel of one lock. Render it with `key={id}`, so that each lock gets a new one. */
-export function Detail({ view, id }: { view: PageView; id: string }): JSX.Element {
+export function Detail({ view, id }: { view: DashboardView; id: string }): JSX.Element {
   const lock = view.open;
   const heading = useRef<HTMLHeadingElement>(null);
   useLayoutEffect(() => heading.current?.focus({ preventScroll: true }), []);
@@ -58,7 +58,7 @@ function describeStatus({ holder, remainingMs }: LockStatus): ComponentChildren 
   return ['At the last lookup, ', <b>{processName(holder.name)}</b>, ` had held it${since}.`];
 }
 
-function History({ view, lockKey }: { view: PageView; lockKey: string }): JSX.Element | null {
+function History({ view, lockKey }: { view: DashboardView; lockKey: string }): JSX.Element | null {
   const writes = view.lateWrites.filter(({ key }) => readableKey(key) === readableKey(lockKey));
   const releases = view.taken.filter(({ key }) => readableKey(key) === readableKey(lockKey));
   const events: (readonly [agoMs: number, label: string, text: string])[] = [

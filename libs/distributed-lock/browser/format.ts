@@ -1,5 +1,5 @@
 import { printable } from '../src/core/runtime/printable.js';
-import type { LockRow, PageView } from '../src/dashboard/view.js';
+import type { LockRow, DashboardView } from '../src/dashboard/view.js';
 
 export const count = (value: number): string => value.toLocaleString('en');
 export const plural = (value: number, one: string, many = `${one}s`): string =>
@@ -44,7 +44,7 @@ const STORE_NAMES: Readonly<Record<string, string>> = {
   consul: 'Consul',
 };
 
-export const storeName = ({ store }: PageView): string => STORE_NAMES[store] ?? store;
+export const storeName = ({ store }: DashboardView): string => STORE_NAMES[store] ?? store;
 export const processName = (name: string | null): string =>
   name ? printable(name) : 'a process without a name';
 export const heldFor = ({ holder }: LockRow): string =>

@@ -1,7 +1,7 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
-import type { LockInFull, PageView } from '../src/dashboard/view.js';
+import type { LockDetails, DashboardView } from '../src/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { changeQuery } from './api.js';
 import {
@@ -102,7 +102,7 @@ const RECORDS_LOST: Status = {
   text: 'Completed calls may have run again. Check for duplicates.',
 };
 
-function healthy({ only, refused, repeats }: PageView): Status {
+function healthy({ only, refused, repeats }: DashboardView): Status {
   const writes = plural(refused.total, 'stale write was', 'stale writes were');
   const calls = plural(repeats.total, 'duplicate call');
   return {
@@ -116,7 +116,7 @@ function healthy({ only, refused, repeats }: PageView): Status {
 }
 
 /** The holder looks healthy, but callers are delayed or have timed out. */
-function contended({ open }: PageView, lock: LockInFull): Status {
+function contended({ open }: DashboardView, lock: LockDetails): Status {
   const callers = lock.waiting > 0 ? plural(lock.waiting, 'caller waits', 'callers wait') : undefined;
   const timeouts = `${plural(lock.failed, 'call')} timed out`;
   return {
@@ -132,10 +132,10 @@ function contended({ open }: PageView, lock: LockInFull): Status {
   };
 }
 
-function stuck({ troubled, open }: PageView, lock: LockInFull): Status {
+function stuck({ troubled, open }: DashboardView, lock: LockDetails): Status {
   const [holder, key] = [<b>{processName(lock.holder.name)}</b>, <b>{readableKey(lock.id)}</b>];
-  const isSilent = lock.condition === 'silent';
-  const text = isSilent
+  const isUnrenewed = lock.condition === 'silent';
+  const text = isUnrenewed
     ? `The lock expires in ${remainingSeconds(lock)} s. ${demand(lock)} ${resumeAdvice(lock.guards)}`
     : `It is alive and keeps the lock, but its work seems to hang. ${demand(lock)}${usualTime(lock)}`;
   const others = troubled > 1 && (
@@ -146,7 +146,7 @@ function stuck({ troubled, open }: PageView, lock: LockInFull): Status {
   return {
     id: `${lock.condition} ${lock.holder.token} ${lock.id}`,
     tone: 'look',
-    title: isSilent
+    title: isUnrenewed
       ? [holder, ' stopped renewing while holding ', key, '.']
       : [holder, ' has held ', key, ' for ', <b class="tick">{heldFor(lock)}</b>, '.'],
     text: [text, ' ', others],
@@ -154,7 +154,7 @@ function stuck({ troubled, open }: PageView, lock: LockInFull): Status {
   };
 }
 
-function demand({ waiting, failed }: LockInFull): string {
+function demand({ waiting, failed }: LockDetails): string {
   if (waiting > 0) return `${plural(waiting, 'caller waits', 'callers wait')} for it.`;
   return failed > 0 ? `${plural(failed, 'call')} timed out on it, and may retry.` : 'It has no waiters.';
 }

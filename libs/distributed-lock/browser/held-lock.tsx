@@ -1,6 +1,6 @@
 import type { JSX } from 'preact';
 
-import type { LockInFull, PageView } from '../src/dashboard/view.js';
+import type { LockDetails, DashboardView } from '../src/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import {
@@ -19,7 +19,7 @@ import { LeaseBar, Time } from './widgets.js';
 
 const MAX_WAITERS = 5;
 
-export function HeldLock({ view, lock }: { view: PageView; lock: LockInFull }): JSX.Element {
+export function HeldLock({ view, lock }: { view: DashboardView; lock: LockDetails }): JSX.Element {
   const { holder, condition, ttlMs } = lock;
   const isCurrent = !isOutdated();
   const [diagnosis, advice] = diagnose(lock);
@@ -62,7 +62,7 @@ export function HeldLock({ view, lock }: { view: PageView; lock: LockInFull }): 
   );
 }
 
-function diagnose(lock: LockInFull): [diagnosis: string, advice: string] {
+function diagnose(lock: LockDetails): [diagnosis: string, advice: string] {
   if (isOutdated())
     return [
       'This may be out of date.',
@@ -85,7 +85,7 @@ function diagnose(lock: LockInFull): [diagnosis: string, advice: string] {
   }
 }
 
-function Waiters({ lock }: { lock: LockInFull }): JSX.Element {
+function Waiters({ lock }: { lock: LockDetails }): JSX.Element {
   const more = lock.calls.length - MAX_WAITERS;
   return (
     <>
@@ -106,7 +106,7 @@ function Waiters({ lock }: { lock: LockInFull }): JSX.Element {
   );
 }
 
-export function Facts({ lock }: { lock: LockInFull }): JSX.Element {
+export function Facts({ lock }: { lock: LockDetails }): JSX.Element {
   const { holder, permits, template, methods, guards, others } = lock;
   const showOthers = (): void => {
     search(holder.name);
@@ -137,7 +137,7 @@ export function Facts({ lock }: { lock: LockInFull }): JSX.Element {
   );
 }
 
-function releaseCommand({ name, key, holder, guards }: LockInFull, namespace: string): string {
+function releaseCommand({ name, key, holder, guards }: LockDetails, namespace: string): string {
   const tenant = name === key ? '' : decodeURIComponent(name.slice(1, -key.length - 1));
   const command = shellCommand('release', key, {
     namespace,
@@ -148,7 +148,7 @@ function releaseCommand({ name, key, holder, guards }: LockInFull, namespace: st
   return guards.length > 0 ? `${command} --fence "$DATABASE_URL"` : command;
 }
 
-async function copySummary(lock: LockInFull): Promise<void> {
+async function copySummary(lock: LockDetails): Promise<void> {
   const { id, holder, waiting } = lock;
   const since = clockTime(new Date(state.observedAtMs - (holder.heldMs ?? 0)), 'short');
   const text =

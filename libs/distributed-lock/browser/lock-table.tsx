@@ -1,7 +1,7 @@
 import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
-import type { LockRow, PageQuery, PageView } from '../src/dashboard/view.js';
+import type { LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { changeQuery } from './api.js';
 import { classes, heldFor, keyIn, lockHash, plural, processName } from './format.js';
@@ -9,7 +9,7 @@ import { search, searchField } from './navigation.js';
 import { PAGE_SIZE, remainingSeconds, state } from './state.js';
 import { KeyLink, LeaseBar } from './widgets.js';
 
-type Column = PageQuery['sort'];
+type Column = DashboardQuery['sort'];
 type Row = LockRow & { readonly released?: boolean };
 
 export const COLUMNS: readonly (readonly [column: Column, label: string, className?: string])[] = [
@@ -40,7 +40,7 @@ function usePinnedRows(latest: readonly LockRow[]): [rows: readonly Row[], pin: 
 }
 
 /** The roles are explicit, because the narrow layout changes `display`, which drops table semantics. */
-export function LockTable({ view }: { view: PageView }): JSX.Element {
+export function LockTable({ view }: { view: DashboardView }): JSX.Element {
   const { sort, up } = state.query;
   const [rows, pin] = usePinnedRows(view.rows);
   const order = up ? 'ascending' : 'descending';
@@ -110,7 +110,7 @@ function TableRow({ lock, isOpen }: { lock: Row; isOpen: boolean }): JSX.Element
   );
 }
 
-function Footer({ view: { counts, rows, unlisted } }: { view: PageView }): JSX.Element {
+function Footer({ view: { counts, rows, unlisted } }: { view: DashboardView }): JSX.Element {
   const { only, limit } = state.query;
   const more = counts[only] - rows.length;
   return (

@@ -1,14 +1,14 @@
 import type { JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
-import type { LockInFull } from '../src/dashboard/view.js';
+import type { LockDetails } from '../src/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { forceRelease } from './api.js';
 import { plural, processName } from './format.js';
 import { isOutdated, showToast, state, update } from './state.js';
 
 /** Confirms a forced release. It sends the token of `lock`, so it never releases a later holder. */
-export function ReleaseDialog({ lock }: { lock: LockInFull }): JSX.Element {
+export function ReleaseDialog({ lock }: { lock: LockDetails }): JSX.Element {
   const dialog = useRef<HTMLDialogElement>(null);
   const [reason, setReason] = useState('');
   const [isSending, setSending] = useState(false);
@@ -68,7 +68,7 @@ export function ReleaseDialog({ lock }: { lock: LockInFull }): JSX.Element {
   );
 }
 
-function Consequences({ lock: { holder, guards, waiting } }: { lock: LockInFull }): JSX.Element {
+function Consequences({ lock: { holder, guards, waiting } }: { lock: LockDetails }): JSX.Element {
   const name = processName(holder.name);
   return (
     <>
@@ -98,7 +98,7 @@ function Consequences({ lock: { holder, guards, waiting } }: { lock: LockInFull 
   );
 }
 
-async function release(lock: LockInFull, reason: string): Promise<string> {
+async function release(lock: LockDetails, reason: string): Promise<string> {
   const result = await forceRelease(lock, reason);
   if (result instanceof Error) return result.message;
   const name = processName(lock.holder.name);

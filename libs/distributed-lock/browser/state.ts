@@ -1,13 +1,13 @@
-import type { LockInFull, LockRow, PageQuery, PageView } from '../src/dashboard/view.js';
+import type { LockDetails, LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
 
 export const PAGE_SIZE = innerWidth < 640 ? 12 : 200;
 const TOAST_MS = 8_000;
 
 interface State {
-  readonly query: PageQuery;
+  readonly query: DashboardQuery;
   readonly paused: boolean;
   /** The latest view from the server. */
-  readonly view?: PageView;
+  readonly view?: DashboardView;
   /** When `view` was true, by the browser's clock. */
   readonly observedAtMs: number;
   /** The lock in the detail panel. It follows `query.open` once the view for that has arrived. */
@@ -15,7 +15,7 @@ interface State {
   /** True while the application does not respond. */
   readonly disconnected: boolean;
   /** The lock in the release dialog, as it was when the dialog opened. */
-  readonly releasing?: LockInFull;
+  readonly releasing?: LockDetails;
   readonly toast?: string;
 }
 

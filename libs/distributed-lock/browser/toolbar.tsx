@@ -1,6 +1,6 @@
 import type { JSX } from 'preact';
 
-import type { PageQuery } from '../src/dashboard/view.js';
+import type { DashboardQuery } from '../src/dashboard/view.js';
 import { changeQuery } from './api.js';
 import { count, keyIn, lockHash } from './format.js';
 import { COLUMNS, sortBy } from './lock-table.js';
@@ -56,7 +56,7 @@ export function Toolbar(): JSX.Element {
         class="sorting"
         aria-label="Sort by"
         value={query.sort}
-        onChange={({ currentTarget }) => sortBy(currentTarget.value as PageQuery['sort'])}
+        onChange={({ currentTarget }) => sortBy(currentTarget.value as DashboardQuery['sort'])}
       >
         {COLUMNS.map(([column, label]) => (
           <option value={column}>{label}</option>

@@ -5,7 +5,7 @@ import { parseCliArgs } from './args.js';
 import { commands } from './commands.js';
 import type { OpenStore } from './open-store.js';
 
-describe('Whoever is on call, and has never seen this library', () => {
+describe('an on-call engineer who is new to this library', () => {
   const clock = new ManualClock();
   const store = memoryStore({ clock });
   const [hanging, other, terminal] = ['billing-1', 'billing-2', 'terminal'].map(
@@ -42,7 +42,7 @@ describe('Whoever is on call, and has never seen this library', () => {
     );
   });
 
-  it('is led on by the list', async () => {
+  it('finds the next command in the output of ls', async () => {
     await hanging.acquire('invoice:43');
     await clock.advance(2_000);
     expect((await run('npx nestjs-distributed-lock ls')).split('\n').at(-1)).toMatch(

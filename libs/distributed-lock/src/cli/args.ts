@@ -1,11 +1,12 @@
+// Parses and validates the command line. `run()` calls it before it dispatches a command.
+
 import { parseArgs } from 'node:util';
 
 import { fromPrintable } from '../core/index.js';
 
-/** The command line cannot be understood. The message says what to write. */
+/** The command line is invalid. The message says how to correct it. */
 export class UsageError extends Error {}
 
-/** The parsed command line. */
 export interface CliArgs {
   readonly command: string;
   /** The key, key prefix, file or dialect. */
@@ -15,7 +16,7 @@ export interface CliArgs {
   readonly tenant: string | undefined;
   readonly keyPrefix?: string;
   readonly tokenOffset?: number;
-  /** The address of the database that rejects stale writes. */
+  /** The URL of the database that rejects stale writes. */
   readonly fence: string | undefined;
   readonly token: number | undefined;
   readonly reason: string | undefined;
@@ -44,9 +45,9 @@ const OPTIONS = {
   help: { type: 'boolean', short: 'h' },
 } as const;
 
-/** @throws {UsageError} an option is unknown, or has no value that makes sense */
+/** @throws {UsageError} an option is unknown, or its value is invalid */
 export function parseCliArgs(argv: readonly string[]): CliArgs {
-  const { values, positionals } = parsed(argv);
+  const { values, positionals } = parseOptions(argv);
   const [command = '', key, ...others] = positionals;
   if (others.length > 0) {
     // They are not echoed: one may be a misplaced URL.
@@ -57,7 +58,7 @@ export function parseCliArgs(argv: readonly string[]): CliArgs {
   const { store = process.env['LOCK_STORE'], namespace, tenant, fence, reason, json, help } = values;
   return {
     command,
-    key: key && fromPrintable(keyIn(key)),
+    key: key && fromPrintable(extractKey(key)),
     store,
     namespace,
     tenant,
@@ -74,7 +75,7 @@ export function parseCliArgs(argv: readonly string[]): CliArgs {
   };
 }
 
-function parsed(argv: readonly string[]) {
+function parseOptions(argv: readonly string[]) {
   try {
     return parseArgs({ args: [...argv], options: OPTIONS, allowPositionals: true });
   } catch (error) {
@@ -82,8 +83,11 @@ function parsed(argv: readonly string[]) {
   }
 }
 
-/** Errors of this library begin with `Lock "invoice:42" …`, or with `No permit of "tenant:7" …`. In a log of JSON the quotes are escaped. */
-function keyIn(pasted: string): string {
+/**
+ * Extracts the key from a pasted log line, and returns any other text unchanged. Errors of this library begin with
+ * `Lock "invoice:42" …` or `No permit of "tenant:7" …`. In a JSON log, the quotes are escaped.
+ */
+function extractKey(pasted: string): string {
   return /(?<![\w:/])(?:Lock|permit of) \\?"(.+?)\\?"/.exec(pasted)?.[1] ?? pasted;
 }
 

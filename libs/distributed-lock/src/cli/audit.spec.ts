@@ -83,7 +83,7 @@ class Orders {
   }
 }
 
-/** Stands for a database that refuses late writes to invoices. */
+/** Simulates a database that rejects stale writes to invoices. */
 const invoices: Fence = {
   raise: async () => undefined,
   guards: ({ key }) => (key.startsWith('invoice:') ? ['Invoice'] : []),
@@ -97,7 +97,7 @@ const fencing = {
 };
 
 describe('the audit of an application', () => {
-  it('says nothing of methods that are right', async () => {
+  it('does not warn about correct methods', async () => {
     @Module({ imports: [locking()], providers: [Careful, fencing] })
     class Root {}
     const { text, data, isFine } = await reportOn(Root);

@@ -1,3 +1,5 @@
+// The `audit` command, which lists an application's locked methods and its boot warnings. `run()` calls it.
+
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
@@ -10,8 +12,8 @@ import { UsageError, type CliArgs } from './args.js';
 const MODULE_KEYS = ['imports', 'providers', 'controllers'];
 
 /**
- * Makes the application, and lists its locked methods. It is not started: no schedule runs, no leader campaigns, and nothing listens. But its
- * providers are made, so its databases have to be there.
+ * Creates the application and lists its locked methods. The application is not started: no schedule runs, no leader
+ * campaigns and no server listens. Its providers are instantiated, so its databases must be reachable.
  */
 export async function audit({ key: file }: CliArgs): Promise<CommandResult> {
   if (!file)
@@ -23,7 +25,9 @@ export async function audit({ key: file }: CliArgs): Promise<CommandResult> {
   return reportOn(root);
 }
 
-/** The exported module that no other exported one imports. The file may also export controllers and providers. */
+/**
+ * Finds the exported module that no other exported module imports. The file may also export controllers and providers.
+ */
 export function rootModuleIn(exported: Readonly<Record<string, unknown>>): (new () => object) | undefined {
   const classes = Object.values({ ...(exported['default'] as object), ...exported }).filter(isClass);
   const modules = classes.filter((each) => MODULE_KEYS.some((key) => Reflect.hasMetadata(key, each)));
@@ -40,9 +44,9 @@ export async function reportOn(root: new () => object): Promise<CommandResult> {
     const { audit: methods, applicationWarnings = [] } = app.get<LockAudit>(AUDIT, { strict: false });
     const warnings = [...applicationWarnings, ...methods.flatMap((method) => method.warnings)];
     const lines = methods.map(({ method, keys, store, guards, isIdempotent }) => {
-      const refused =
+      const protection =
         guards.length > 0 ? `stale writes to ${guards.join(', ')} are rejected` : 'no guarded table';
-      return `${method}\n  ${keys.join(', ') || 'a function makes its key'}; store ${store}; ${refused}; ${isIdempotent ? 'idempotent' : 'not idempotent'}`;
+      return `${method}\n  ${keys.join(', ') || 'a function makes its key'}; store ${store}; ${protection}; ${isIdempotent ? 'idempotent' : 'not idempotent'}`;
     });
     const found = warnings.length > 0 ? warnings.map((warning) => `- ${warning}`) : ['Nothing to warn of.'];
     return { text: [...lines, '', ...found].join('\n'), data: methods, isFine: warnings.length === 0 };

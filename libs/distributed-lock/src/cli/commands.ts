@@ -1,3 +1,6 @@
+// The commands that need a store (`ls`, `show`, `release` and `doctor`), and the help text. `run()` opens the store,
+// calls a command and prints its result.
+
 import { withoutPassword, type InspectionTerms, type StoresAt } from '../addresses/index.js';
 import {
   printable,
@@ -41,11 +44,11 @@ Write ids in KEY and PREFIX as they are: 'invoice:GTC/2025/0003'. KEY may also b
 
 Exit code: 0 fine; 1 something was found, not released, or did not respond; 2 usage error.`;
 
-/** What a command has to say. */
+/** The output of a command. */
 export interface CommandResult {
-  /** For people. */
+  /** Printed by default. */
   readonly text: string;
-  /** For programs. */
+  /** Printed with `--json`. */
   readonly data: unknown;
   readonly isFine: boolean;
 }
@@ -57,32 +60,32 @@ export const commands: Readonly<Record<string, Command>> = { ls: list, show, rel
 /** `null`: it is not known whether the holder still renews. */
 type IsAlive = boolean | null;
 
-/** The longest held, and the longest wait. */
-const MOST_ROWS = 100;
+/** `ls` shows at most this many held locks and this many waits, the longest first. */
+const MAX_ROWS = 100;
 
 async function list(args: CliArgs, store: OpenStore): Promise<CommandResult> {
-  const { key: beginning = '' } = args;
+  const { key: typedPrefix = '' } = args;
   const { at, address, prefix } = store;
   if (!at.locks.board) {
     throw new UsageError(
       `${address} keeps no list of its locks. Look up one key: npx nestjs-distributed-lock show KEY`,
     );
   }
-  const told = await store.locks.list({ store: address, limit: Infinity });
-  const isAsked = ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>): boolean =>
-    qualifiedKey.startsWith(prefix + beginning) ||
+  const reports = await store.locks.list({ store: address, limit: Infinity });
+  const matchesPrefix = ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>): boolean =>
+    qualifiedKey.startsWith(prefix + typedPrefix) ||
     (qualifiedKey.startsWith(prefix) &&
-      readableKey(qualifiedKey.slice(prefix.length)).startsWith(printable(beginning)));
-  /** The key as the other commands take it. */
-  const named = <Told extends Pick<HeldLock, 'qualifiedKey'>>(one: Told) => ({
+      readableKey(qualifiedKey.slice(prefix.length)).startsWith(printable(typedPrefix)));
+  /** Adds the key without its namespace and tenant, which is the form that the other commands accept. */
+  const named = <Entry extends Pick<HeldLock, 'qualifiedKey'>>(one: Entry) => ({
     ...one,
     key: one.qualifiedKey.slice(prefix.length),
   });
-  const held = told.held
-    .filter(isAsked)
-    .slice(0, MOST_ROWS)
+  const held = reports.held
+    .filter(matchesPrefix)
+    .slice(0, MAX_ROWS)
     .map((lock) => ({ ...named(lock), isAlive: !isSilent(lock.remainingMs, lock.ttlMs) }));
-  const waiting = told.waiting.filter(isAsked).slice(0, MOST_ROWS).map(named);
+  const waiting = reports.waiting.filter(matchesPrefix).slice(0, MAX_ROWS).map(named);
   const waitersFor = (key: string): string => {
     const calls = waiting.filter((each) => each.key === key);
     return calls[0] ? `${countOf(calls)}, up to ${describeDuration(calls[0].waitedMs)}` : '-';
@@ -105,7 +108,7 @@ async function list(args: CliArgs, store: OpenStore): Promise<CommandResult> {
   const text =
     rows.length > 0
       ? `${table([['HELD FOR', 'KEY', 'HOLDER', 'STATE', 'WAITING'], ...rows])}\n\n` +
-        `More about one of them, and how to free it: ${shellCommand('show', 'KEY', placeOf(args))}`
+        `More about one of them, and how to free it: ${shellCommand('show', 'KEY', locationOptions(args))}`
       : 'No lock has been held for more than a second.';
   return { text, data: { held, waiting }, isFine: true };
 }
@@ -123,7 +126,7 @@ async function show(args: CliArgs, store: OpenStore): Promise<CommandResult> {
 async function lookUp(args: CliArgs, store: OpenStore): Promise<readonly [LockStatus, ...LockStatus[]]> {
   const typed = requireKey(args);
   // Reports only widen the search. Without them, a lock can still be found and released.
-  const reported = await heldByReports(store).catch(() => []);
+  const reported = await reportedLocks(store).catch(() => []);
   const keys = reported.flatMap(({ qualifiedKey }) =>
     qualifiedKey.startsWith(store.prefix) ? qualifiedKey.slice(store.prefix.length) : [],
   );
@@ -132,19 +135,19 @@ async function lookUp(args: CliArgs, store: OpenStore): Promise<readonly [LockSt
 
 async function describe(args: CliArgs, status: LockStatus, store: OpenStore): Promise<CommandResult> {
   const { key, holder } = status;
-  if (!holder) return { ...(await nobody(key, status, store)), isFine: true };
-  if (status.permits !== undefined) return permitsIn(args, key, status);
+  if (!holder) return { ...(await describeUnheld(key, status, store)), isFine: true };
+  if (status.permits !== undefined) return describePermits(args, key, status);
   if (holder.token === null) {
     const text = `No work runs under "${readableKey(key)}". It was released, and stays taken for ${describeDuration(status.remainingMs ?? 0)} (minHoldMs).`;
     return { text, data: status, isFine: true };
   }
-  const lock = await toldOf(status, store);
+  const lock = await findReport(status, store);
   const isAlive = lock && status.remainingMs !== null ? !isSilent(status.remainingMs, lock.ttlMs) : null;
   const release = releaseCommand(args, key, holder.token);
   const text = [
-    [sentenceOf(key, holder), stateOf(status, isAlive)].join(' '),
-    ...(isAlive === false ? [] : workOf(holder, lock?.usualMs)),
-    store.at.locks.board ? waitersOf(status) : 'This store does not know who waits.',
+    [describeHolder(key, holder), describeLease(status, isAlive)].join(' '),
+    ...(isAlive === false ? [] : describeWork(holder, lock?.usualMs)),
+    store.at.locks.board ? describeWaiters(status) : 'This store does not know who waits.',
     isAlive === false
       ? `\nTo force-release it before that:\n  ${release}`
       : `\nCheck ${holder.name || 'its process'} first. If it cannot finish, force-release the lock:\n  ${release}`,
@@ -152,7 +155,7 @@ async function describe(args: CliArgs, status: LockStatus, store: OpenStore): Pr
   return { text: text.join('\n'), data: { ...status, isAlive, release }, isFine: true };
 }
 
-function permitsIn(args: CliArgs, key: string, status: LockStatus): CommandResult {
+function describePermits(args: CliArgs, key: string, status: LockStatus): CommandResult {
   const holders = [status.holder, ...status.others].flatMap((holder) => holder ?? []);
   const rows = holders.map(({ token, heldMs, name }) =>
     token === null
@@ -162,15 +165,18 @@ function permitsIn(args: CliArgs, key: string, status: LockStatus): CommandResul
   const text = [
     `${holders.length} of ${status.permits} permits of "${readableKey(key)}" are taken:`,
     table([['HELD FOR', 'HOLDER', 'TOKEN'], ...rows]),
-    waitersOf(status),
+    describeWaiters(status),
     `\nTo force-release one of them, with its token:\n  ${releaseCommand(args, key, holders[0]?.token ?? 0)}`,
   ];
   return { text: text.join('\n'), data: status, isFine: true };
 }
 
-/** Logs name the key alone. In the store, the namespace may stand before it. */
-async function nobody(key: string, status: LockStatus, store: OpenStore) {
-  const held = (await heldByReports(store)).filter((lock) => readableKey(lock.key) === readableKey(key));
+/**
+ * Describes a key that is not held. Logs omit the namespace and the tenant, so it also lists the held keys that differ
+ * only in those.
+ */
+async function describeUnheld(key: string, status: LockStatus, store: OpenStore) {
+  const held = (await reportedLocks(store)).filter((lock) => readableKey(lock.key) === readableKey(key));
   const namesakes = held.map(({ qualifiedKey }) => qualifiedKey);
   const others =
     namesakes.length > 0
@@ -180,20 +186,20 @@ async function nobody(key: string, status: LockStatus, store: OpenStore) {
   return { text: `No process holds "${readableKey(key)}".${others}`, data: { ...status, namesakes } };
 }
 
-/** What processes have told of their locks. Nothing where the store has no place for that. */
-async function heldByReports({ locks, at, address }: OpenStore): Promise<readonly HeldLock[]> {
+/** The locks that processes have reported as held. Empty if the store does not support reports. */
+async function reportedLocks({ locks, at, address }: OpenStore): Promise<readonly HeldLock[]> {
   return at.locks.board ? (await locks.list({ store: address, limit: Infinity })).held : [];
 }
 
-/** What the holder has told the others of its lock, if there is a place for that. */
-async function toldOf({ qualifiedKey, holder }: LockStatus, store: OpenStore): Promise<HeldLock | undefined> {
-  return (await heldByReports(store)).find(
+/** The holder's own report on this lock, if there is one. */
+async function findReport({ qualifiedKey, holder }: LockStatus, store: OpenStore): Promise<HeldLock | undefined> {
+  return (await reportedLocks(store)).find(
     (lock) => lock.qualifiedKey === qualifiedKey && lock.holder.token === holder?.token,
   );
 }
 
-/** Whether the work takes longer than it should. */
-function workOf({ heldMs }: LockHolder, usualMs: number | undefined): string[] {
+/** Compares the hold time with the usual duration of the work. */
+function describeWork({ heldMs }: LockHolder, usualMs: number | undefined): string[] {
   const isLong = (heldMs ?? 0) >= longHoldMs(usualMs);
   if (usualMs === undefined) return isLong ? ['Its work may hang: its usual duration is unknown.'] : [];
   const usual = `usually takes ${describeDuration(usualMs)}`;
@@ -212,34 +218,37 @@ async function release(args: CliArgs, store: OpenStore): Promise<CommandResult> 
   const hasToken = ({ holder, others }: LockStatus): boolean =>
     [holder, ...others].some((each) => each?.token === token);
   const { key, permits } = found.find(hasToken) ?? found[0];
-  const answer = await withFence(store, () =>
+  const result = await withFence(store, () =>
     store.locks.forceRelease(key, { store: store.address, token, reason }),
   );
-  const { released, holder } = answer;
-  const refusesLateWrites = released && fence !== undefined && permits === undefined;
-  const data = { key, ...answer, reason, refusesLateWrites };
+  const { released, holder } = result;
+  const rejectsStaleWrites = released && fence !== undefined && permits === undefined;
+  const data = { key, ...result, reason, refusesLateWrites: rejectsStaleWrites };
   if (!released) {
     const now = holder
-      ? `${sentenceOf(key, holder)} Its token is ${holder.token}.`
+      ? `${describeHolder(key, holder)} Its token is ${holder.token}.`
       : `No process holds "${readableKey(key)}".`;
     return { text: `Nothing was released: the holder with this token has gone. ${now}`, data, isFine: false };
   }
   const text = [
     `${permits === undefined ? '' : 'A permit of '}"${readableKey(key)}" is free. ${nameOf(holder)} has lost it, and learns of it at its next renewal.`,
-    refusesLateWrites
+    rejectsStaleWrites
       ? 'The database rejects its further writes to guarded tables.'
       : 'Its work continues, and can still write. Stop its process if you can.',
   ];
-  if (!refusesLateWrites && permits === undefined) text.push(GUARDED_ONLY);
+  if (!rejectsStaleWrites && permits === undefined) text.push(GUARDED_ONLY);
   return { text: text.join(' '), data, isFine: true };
 }
 
-/** From here, nobody can see whether the lock guards a table. */
+/** The CLI cannot see whether the lock guards a table, so this note states the condition. */
 const GUARDED_ONLY =
   'Only guarded tables reject stale writes: from the next owner on, or at once with --fence DATABASE_URL.';
 
-/** The tokens of most stores are times. Those that come with calls are refused when they are a minute ahead of the database. */
-const CLOCKS_DIFFER_MS = 5_000;
+/**
+ * `doctor` reports a clock skew from this size on. The tokens of most stores are timestamps, and a service rejects a
+ * received token that is a minute ahead of its database.
+ */
+const MAX_CLOCK_SKEW_MS = 5_000;
 
 async function doctor({ minReplicas, fence = '' }: CliArgs, store: OpenStore): Promise<CommandResult> {
   const findings: string[] = [];
@@ -258,16 +267,16 @@ async function doctor({ minReplicas, fence = '' }: CliArgs, store: OpenStore): P
   });
   findings.push(...inspected);
   if (database) findings.push(...(await findingsAt(database, { keeps: 'fences' })));
-  const looked = [address, ...(database ? [withoutPassword(fence)] : [])].join(' and ');
+  const inspectedAddresses = [address, ...(database ? [withoutPassword(fence)] : [])].join(' and ');
   const text =
-    findings.length > 0 ? findings.map((each) => `- ${each}`).join('\n') : `${looked}: all is well.`;
+    findings.length > 0 ? findings.map((each) => `- ${each}`).join('\n') : `${inspectedAddresses}: all is well.`;
   return { text, data: { findings }, isFine: findings.length === 0 };
 }
 
 async function findingsAt(at: StoresAt, terms: InspectionTerms): Promise<readonly string[]> {
   const reports = (await at.inspect?.(terms)) ?? [];
   return reports.flatMap(({ address, findings, clockAheadMs }) => {
-    if (Math.abs(clockAheadMs) < CLOCKS_DIFFER_MS) return findings;
+    if (Math.abs(clockAheadMs) < MAX_CLOCK_SKEW_MS) return findings;
     const side = clockAheadMs > 0 ? 'ahead of' : 'behind';
     return [
       ...findings,
@@ -286,14 +295,14 @@ function nameOf(holder: LockHolder | null): string {
   return holder?.name || 'A process without a name';
 }
 
-function sentenceOf(key: string, holder: LockHolder): string {
+function describeHolder(key: string, holder: LockHolder): string {
   const { heldMs } = holder;
   if (heldMs === null) return `${nameOf(holder)} holds "${readableKey(key)}".`;
   const since = new Date(systemClock.wallMs() - heldMs).toISOString().replace('T', ' ').slice(0, 19);
   return `${nameOf(holder)} has held "${readableKey(key)}" for ${describeDuration(heldMs)}, since ${since} UTC.`;
 }
 
-function stateOf({ remainingMs }: LockStatus, isAlive: IsAlive): string {
+function describeLease({ remainingMs }: LockStatus, isAlive: IsAlive): string {
   if (remainingMs === null) return 'The key is free when it is released, or when its session ends.';
   const end = `free in ${describeDuration(remainingMs)}`;
   if (isAlive === null) return `The key is ${end}, unless it renews the lock.`;
@@ -301,7 +310,7 @@ function stateOf({ remainingMs }: LockStatus, isAlive: IsAlive): string {
   return `It has missed a renewal. Without one, the key is ${end}.`;
 }
 
-function waitersOf({ waiting }: LockStatus): string {
+function describeWaiters({ waiting }: LockStatus): string {
   if (waiting.length === 0) return 'At this moment, no call has waited for it for more than a second.';
   const each = waiting.map(
     ({ name, calls, waitedMs }) => `${name} (${calls}, up to ${describeDuration(waitedMs)})`,
@@ -314,19 +323,19 @@ function countOf(waiting: readonly { readonly calls: number }[]): string {
   return calls === 1 ? '1 call waits' : `${calls} calls wait`;
 }
 
-/** Passwords are left out: this text is copied into chats. */
+/** Passwords are omitted, because operators paste this text into chats. */
 function releaseCommand(args: CliArgs, key: string, token: number): string {
   const fence = args.fence && withoutPassword(args.fence);
   return shellCommand('release', key, {
-    ...placeOf(args),
+    ...locationOptions(args),
     fence,
     token: String(token),
     reason: 'it hangs',
   });
 }
 
-/** The options that say where the locks are, for the next command. */
-function placeOf({ store, namespace, tenant, keyPrefix, tokenOffset }: CliArgs) {
+/** The options that locate the locks, for a suggested follow-up command. */
+function locationOptions({ store, namespace, tenant, keyPrefix, tokenOffset }: CliArgs) {
   const isFromEnvironment = store === process.env['LOCK_STORE'];
   return {
     store: isFromEnvironment ? undefined : withoutPassword(store ?? ''),

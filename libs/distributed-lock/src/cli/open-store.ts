@@ -1,3 +1,5 @@
+// Opens the store of `--store` and the database of `--fence`. `run()` calls it for each command that needs a store.
+
 import { existsSync } from 'node:fs';
 
 import {
@@ -15,20 +17,21 @@ import { type CliArgs, UsageError } from './args.js';
 export interface OpenStore {
   readonly locks: LockService;
   readonly at: StoresAt;
-  /** Without password. Also the name of the store in errors. */
+  /** The store's URL without its password. It is also the name of the store in errors. */
   readonly address: string;
   /** The database of `--fence`. */
   readonly database: StoresAt | undefined;
-  /** Before namespace and tenant, there is nothing. */
+  /** What the namespace and the tenant put before each key. Empty if neither is set. */
   readonly prefix: string;
   close(): Promise<void>;
 }
 
 /**
- * Connects at the first command.
+ * Creates the store's client, which connects on its first command.
  *
- * @throws {UsageError} there is no store that could be asked
- * @throws {LockConfigInvalidError} the address cannot be read
+ * @throws {UsageError} no store is named, it is not reachable from another process, its SQLite file is missing, or
+ * `--fence` is not a database
+ * @throws {LockConfigInvalidError} the URL is invalid
  */
 export async function openStore(args: CliArgs): Promise<OpenStore> {
   const { store, namespace, tenant, fence, keyPrefix, tokenOffset } = args;
@@ -58,7 +61,7 @@ export async function openStore(args: CliArgs): Promise<OpenStore> {
   };
 }
 
-/** SQLite would create a file that is not there. */
+/** Rejects a missing SQLite file, which the driver would otherwise create. */
 async function storesAtExisting(address: string, options?: StoreUrlOptions): Promise<StoresAt> {
   const place = parseStoreAddress(address);
   if (place.kind === 'sqlite' && !existsSync(place.file))
@@ -66,7 +69,10 @@ async function storesAtExisting(address: string, options?: StoreUrlOptions): Pro
   return storesAt(address, { ...options, migrationMs: 0 });
 }
 
-/** Runs `work` while the database of `--fence`, if there is one, rejects the writes of a force-released owner. */
+/**
+ * Runs `work` with the database of `--fence` registered, if there is one. A force-release in `work` then raises the
+ * fence, so the database rejects further writes of the former owner.
+ */
 export async function withFence<T>({ locks, database }: OpenStore, work: () => Promise<T>): Promise<T> {
   const fence: OwnFence | undefined = database?.fence?.();
   if (!fence) return work();

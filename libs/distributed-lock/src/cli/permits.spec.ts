@@ -6,27 +6,27 @@ import { commands } from './commands.js';
 import type { OpenStore } from './open-store.js';
 
 describe('the command line', () => {
-  it('lists each holder of a key with permits, and frees the one that is meant', async () => {
+  it('lists each holder of a key with permits, and releases the one with the given token', async () => {
     const clock = new ManualClock();
     const store = memoryStore({ clock });
     const [one, other, locks] = ['billing-1', 'billing-2', 'terminal'].map(
       (name) => new LockService({ name, stores: { default: store }, clock }),
     ) as [LockService, LockService, LockService];
     const place = { locks, at: { locks: store }, address: 'default', prefix: '' } as unknown as OpenStore;
-    const ask = async (...words: string[]): Promise<string | undefined> =>
+    const runCommand = async (...words: string[]): Promise<string | undefined> =>
       (await commands[words[0] ?? '']?.(parseCliArgs(words), place))?.text;
     for (const service of [one, other]) await service.acquire('tenant:7', { permits: 5 });
-    await clock.advance(2_200); // they tell each other what lasts longer than a second
+    await clock.advance(2_200); // holders report only the locks that they have held for more than a second
 
-    expect(await ask('ls')).toMatch(
+    expect(await runCommand('ls')).toMatch(
       /^HELD FOR +KEY +HOLDER .*\n\S+ m?s +tenant:7 +billing-1 +alive +-\n\S+ m?s +tenant:7 +billing-2 +alive +-\n/,
     );
-    const shown = await ask('show', 'No permit of "tenant:7" was free after 5003 ms');
+    const shown = await runCommand('show', 'No permit of "tenant:7" was free after 5003 ms');
     expect(shown).toMatch(
       /^2 of 5 permits of "tenant:7" are taken:\nHELD FOR +HOLDER +TOKEN\n.* billing-1 +\d+\n.* billing-2 +\d+\n/,
     );
     const token = /billing-2 +(\d+)/.exec(shown ?? '')?.[1] ?? '';
-    const released = await ask('release', 'tenant:7', '--token', token, '--reason', 'it hangs');
+    const released = await runCommand('release', 'tenant:7', '--token', token, '--reason', 'it hangs');
     expect(released).toMatch(/^A permit of "tenant:7" is free\. billing-2 has lost it/);
     expect(await locks.show('tenant:7')).toMatchObject({ holder: { name: 'billing-1' }, others: [] });
     await Promise.all([one.close(0), other.close(0)]);

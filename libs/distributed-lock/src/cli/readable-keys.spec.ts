@@ -5,7 +5,7 @@ import { parseCliArgs } from './args.js';
 import { commands } from './commands.js';
 import type { OpenStore } from './open-store.js';
 
-describe('ids as the business writes them', () => {
+describe('unencoded ids on the command line', () => {
   let clock: ManualClock;
   let holder: LockService;
   let place: OpenStore;
@@ -46,7 +46,7 @@ describe('ids as the business writes them', () => {
     expect(data).toMatchObject({ held: [{ key: 'invoice:GTC%2F2025%2F0003' }] });
   });
 
-  it('tells two keys that read alike apart by their tokens', async () => {
+  it('distinguishes two keys that print the same by their tokens', async () => {
     const literal = await holder.acquire('invoice:a/b');
     const rendered = await holder.acquire(lockKey('invoice:<id>')({ id: 'a/b' }));
     expect((await run('show', 'invoice:a/b')).text).toContain('invoice:a%2Fb');

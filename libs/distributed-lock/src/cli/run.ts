@@ -1,3 +1,5 @@
+// Dispatches a CLI command, and turns its result or error into output and an exit code. `main.ts` calls it.
+
 import { printable, hasCode, isLockError, rootCauseMessage } from '../core/index.js';
 import { parseCliArgs, UsageError, type CliArgs } from './args.js';
 import { audit } from './audit.js';
@@ -5,21 +7,21 @@ import { commands, HELP, type CommandResult } from './commands.js';
 import { openStore } from './open-store.js';
 import { schemaSql } from './schema.js';
 
-/** 0: all is well. 1: something was found, was not released, or did not answer. 2: the command makes no sense. */
+/** 0: success. 1: a problem was found, the lock was not released, or the store did not respond. 2: usage error. */
 export type ExitCode = 0 | 1 | 2;
 
-/** Where the command prints: a process, or a test. */
+/** The output streams: those of `process`, or a test's. */
 export interface Terminal {
   readonly stdout: { write(text: string): unknown };
   readonly stderr: { write(text: string): unknown };
 }
 
-/** Does what `npx nestjs-distributed-lock` was asked for. Errors are printed, in one line, and never thrown. */
+/** Runs the command in `argv`. Errors are printed on one line, and never thrown. */
 export async function run(argv: readonly string[], terminal: Terminal): Promise<ExitCode> {
   try {
     return await dispatch(argv, terminal);
   } catch (error) {
-    return explain(error, argv.includes('--json'), terminal);
+    return printError(error, argv.includes('--json'), terminal);
   }
 }
 
@@ -45,7 +47,7 @@ function print({ text, data, isFine }: CommandResult, { json }: CliArgs, { stdou
   return isFine ? 0 : 1;
 }
 
-function explain(error: unknown, json: boolean, { stdout, stderr }: Terminal): ExitCode {
+function printError(error: unknown, json: boolean, { stdout, stderr }: Terminal): ExitCode {
   const why = rootCauseMessage(error);
   const message = error instanceof Error ? error.message : String(error);
   const whole = isLockError(error) && !message.includes(why) ? `${message} (${why})` : message;

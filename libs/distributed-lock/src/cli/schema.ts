@@ -1,3 +1,5 @@
+// The `schema` command, which prints the DDL of the library's tables. `run()` calls it.
+
 import type { Dialect } from '../sql/index.js';
 import { createLockTablesSql, dropLockTablesSql } from '../stores/sql/setup/index.js';
 import { type CliArgs, UsageError } from './args.js';

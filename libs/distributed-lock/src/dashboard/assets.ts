@@ -1,2 +1,3 @@
-// The build replaces this file with the finished assets: see rollup.config.mjs.
+// The dashboard's HTML, script and styles, which `routes.ts` serves. The build replaces this file with the compiled
+// assets: see rollup.config.mjs.
 export { pageAssets } from '../../scripts/page-assets.mjs';

@@ -1,4 +1,4 @@
-/* The entry point `nestjs-distributed-lock/page`, with the dashboard's released names. */
+// The deprecated entry point `nestjs-distributed-lock/page`. It exports the dashboard under its released names.
 
 /** @deprecated Import `LockDashboardModule` from `nestjs-distributed-lock/dashboard`. */
 export { LockDashboardModule as LockPageModule } from './index.js';

@@ -1,56 +1,64 @@
+// Polls the store for a snapshot of all locks while a dashboard is open. The `live` route in `routes.ts` subscribes to
+// it.
+
 import { Inject, Injectable, Logger } from '@nestjs/common';
 import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
 import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot } from '../core/index.js';
-import { PAGE_OPTIONS, type LockDashboardOptions } from './options.js';
+import { DASHBOARD_OPTIONS, type LockDashboardOptions } from './options.js';
 
-/** What is known of all locks at one moment. */
+/** The state of all locks at one point in time. */
 export interface Snapshot extends ClusterSnapshot {
-  /** The name of this process, if only its own locks are known: the store keeps no list, or has never answered. */
+  /**
+   * The name of this process, if only its own locks are known: the store cannot list locks, or has never responded.
+   */
   readonly only: string | null;
-  /** How long the store took to answer. Null if it did not. */
+  /** The store's response time. Null if it did not respond. */
   readonly answerMs: number | null;
-  /** For how long it has not answered. Null while it answers. */
+  /** How long the store has been unavailable. Null while it responds. */
   readonly awayMs: number | null;
-  /** How long ago all this was true. */
+  /** The age of the data. It is above 0 only while the store is unavailable. */
   readonly ageMs: number;
 }
 
 const logger = new Logger('LockPage');
 
-const EVERY_MS = 1_000;
-/** After this time without an answer the store is away. */
+const POLL_INTERVAL_MS = 1_000;
+/** The store counts as unavailable after this time without a response. */
 const RESPONSE_TIMEOUT_MS = 2_000;
-/** Nobody locks this key. */
-const PROBE = 'distributed-lock:page';
+/** A key that is never locked. Looking it up tests whether the store responds. */
+const PROBE_KEY = 'distributed-lock:page';
 
-/** Asks the store once a second for all open pages together, and not at all while no page is open. */
+/** Polls the store once a second for all open dashboards together, and not at all while none is open. */
 @Injectable()
 export class LockFeed {
   readonly #closed = new ReplaySubject<void>(1);
-  /** The last answer, and when it came. */
-  #known: { readonly told: ClusterSnapshot & Pick<Snapshot, 'only'>; readonly atMs: number } | undefined;
-  #awaySinceMs: number | undefined;
+  /** The last response, and when it arrived. */
+  #last: { readonly snapshot: ClusterSnapshot & Pick<Snapshot, 'only'>; readonly atMs: number } | undefined;
+  #unavailableSinceMs: number | undefined;
   readonly #warned = new WarnOnce();
 
-  /** It goes on for a second after the last page has gone. So whoever searches or reloads asks the store no sooner. */
+  /**
+   * Polling continues for one interval after the last subscriber has left, so that a search or a reload causes no extra
+   * query.
+   */
   readonly snapshots: Observable<Snapshot> = defer(() => {
-    this.#known = undefined;
-    return timer(0, EVERY_MS);
+    this.#last = undefined;
+    return timer(0, POLL_INTERVAL_MS);
   }).pipe(
     exhaustMap(() => this.#read()),
     takeUntil(this.#closed),
     share({
       connector: () => new ReplaySubject(1),
       resetOnComplete: false,
-      resetOnRefCountZero: () => timer(EVERY_MS),
+      resetOnRefCountZero: () => timer(POLL_INTERVAL_MS),
     }),
   );
 
   constructor(
     @Inject(LockService) private readonly locks: LockService,
-    @Inject(PAGE_OPTIONS) private readonly options: LockDashboardOptions,
+    @Inject(DASHBOARD_OPTIONS) private readonly options: LockDashboardOptions,
   ) {}
 
   /** Ends all snapshots. */
@@ -62,38 +70,38 @@ export class LockFeed {
     const { clock } = this.locks;
     const sentAtMs = clock.monotonicMs();
     try {
-      const told = await withinTime(clock, RESPONSE_TIMEOUT_MS, () => this.#ask());
+      const snapshot = await withinTime(clock, RESPONSE_TIMEOUT_MS, () => this.#query());
       const atMs = clock.monotonicMs();
-      this.#known = { told, atMs };
-      this.#awaySinceMs = undefined;
-      return { ...told, answerMs: atMs - sentAtMs, awayMs: null, ageMs: 0 };
+      this.#last = { snapshot, atMs };
+      this.#unavailableSinceMs = undefined;
+      return { ...snapshot, answerMs: atMs - sentAtMs, awayMs: null, ageMs: 0 };
     } catch {
       const nowMs = clock.monotonicMs();
-      this.#awaySinceMs ??= sentAtMs;
-      const { told, atMs } = this.#known ?? { told: this.#toldHere(), atMs: nowMs };
-      return { ...told, answerMs: null, awayMs: nowMs - this.#awaySinceMs, ageMs: nowMs - atMs };
+      this.#unavailableSinceMs ??= sentAtMs;
+      const { snapshot, atMs } = this.#last ?? { snapshot: this.#localSnapshot(), atMs: nowMs };
+      return { ...snapshot, answerMs: null, awayMs: nowMs - this.#unavailableSinceMs, ageMs: nowMs - atMs };
     }
   }
 
-  async #ask(): Promise<ClusterSnapshot & Pick<Snapshot, 'only'>> {
+  async #query(): Promise<ClusterSnapshot & Pick<Snapshot, 'only'>> {
     const { store } = this.options;
-    const told = await this.locks.inspector.snapshot(store).catch((error: unknown) => {
+    const snapshot = await this.locks.inspector.snapshot(store).catch((error: unknown) => {
       if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
-      if (this.#warned.isFirst()) logger.warn((error as Error).message); // the table for it is missing
+      if (this.#warned.isFirst()) logger.warn((error as Error).message); // the table for reports is missing
       return null;
     });
-    if (told) return { ...told, only: null };
-    await this.locks.show(PROBE, { store, tenant: null }).catch((error: unknown) => {
-      if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error; // this kind of store cannot be asked
+    if (snapshot) return { ...snapshot, only: null };
+    await this.locks.show(PROBE_KEY, { store, tenant: null }).catch((error: unknown) => {
+      if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error; // this kind of store does not support lookups
     });
-    return this.#toldHere();
+    return this.#localSnapshot();
   }
 
-  #toldHere(): ClusterSnapshot & Pick<Snapshot, 'only'> {
+  #localSnapshot(): ClusterSnapshot & Pick<Snapshot, 'only'> {
     const { store = 'default' } = this.options;
     const { held, waiting } = this.locks.overview();
     return {
-      held: held.filter((lock) => lock.store === store && (lock.holder.heldMs ?? 0) >= EVERY_MS),
+      held: held.filter((lock) => lock.store === store && (lock.holder.heldMs ?? 0) >= POLL_INTERVAL_MS),
       waiting: waiting.filter((calls) => calls.store === store),
       unlisted: 0,
       past: this.locks.inspector.localActivity(store),

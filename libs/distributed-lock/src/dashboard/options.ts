@@ -1,3 +1,5 @@
+// The options of `LockDashboardModule.forRoot()`, and the token under which the routes and the feed inject them.
+
 import type { CanActivate, ModuleMetadata, Type } from '@nestjs/common';
 
 import type { StoreName } from '../core/index.js';
@@ -16,4 +18,4 @@ export interface LockDashboardOptions {
   readonly store?: StoreName;
 }
 
-export const PAGE_OPTIONS = Symbol.for('nestjs-distributed-lock/page');
+export const DASHBOARD_OPTIONS = Symbol.for('nestjs-distributed-lock/page');

@@ -1,3 +1,6 @@
+// The Nest module of the dashboard, which applications import. It mounts the routes at the configured path, behind the
+// configured guards.
+
 import {
   Controller,
   Inject,
@@ -11,8 +14,8 @@ import {
 
 import { readOptions, LockConfigInvalidError } from '../core/index.js';
 import { LockFeed } from './feed.js';
-import { PAGE_OPTIONS, type LockDashboardOptions } from './options.js';
-import { PageRoutes } from './routes.js';
+import { DASHBOARD_OPTIONS, type LockDashboardOptions } from './options.js';
+import { DashboardRoutes } from './routes.js';
 
 /**
  * A dashboard that shows who holds each lock, since when, and how to release it safely. Import it beside
@@ -45,20 +48,20 @@ export class LockDashboardModule implements OnModuleDestroy {
       );
     }
 
-    @Controller({ path, version: VERSION_NEUTRAL }) // a browser asks for no version
+    @Controller({ path, version: VERSION_NEUTRAL }) // a browser sends no API version
     @UseGuards(...guards)
     @SetMetadata('swagger/apiExcludeController', [true])
-    class LockPage extends PageRoutes {}
+    class LockPage extends DashboardRoutes {}
 
     return {
       module: LockDashboardModule,
       imports,
       controllers: [LockPage],
-      providers: [{ provide: PAGE_OPTIONS, useFactory: () => options }, LockFeed],
+      providers: [{ provide: DASHBOARD_OPTIONS, useFactory: () => options }, LockFeed],
     };
   }
 
-  /** Servers wait for open connections before they stop. */
+  /** Ends the event streams, because a server waits for open connections before it stops. */
   onModuleDestroy(): void {
     this.feed.close();
   }

@@ -1,3 +1,6 @@
+// The dashboard's HTTP routes: its assets, the event stream, lookup and force-release. `LockDashboardModule` derives
+// its controller from this class, and the code in `browser/` calls the routes.
+
 import type { ServerResponse } from 'node:http';
 
 import { Body, Get, Inject, Logger, Post, Query, Req, Res } from '@nestjs/common';
@@ -15,64 +18,64 @@ import {
 import { DecoratedProviders } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { LockFeed } from './feed.js';
-import { PAGE_OPTIONS, type LockDashboardOptions } from './options.js';
+import { DASHBOARD_OPTIONS, type LockDashboardOptions } from './options.js';
 import { readQuery, viewOf, type About } from './view.js';
 
-/** What requests and responses of Express and Fastify have in common. */
-interface PageRequest {
+/** The members that the requests and responses of Express and Fastify have in common. */
+interface HttpRequest {
   readonly url: string;
   readonly originalUrl?: string;
   readonly headers: Readonly<Record<string, string | string[] | undefined>>;
 }
-interface PageResponse {
+interface HttpResponse {
   header(name: string, value: string): unknown;
   status(code: number): unknown;
   send(body: string): unknown;
-  /** Fastify keeps the real one here. */
+  /** The underlying Node.js response, in Fastify. */
   readonly raw?: ServerResponse;
   hijack?(): void;
 }
 
-/** Nothing but the files of the page itself. Keys come from requests, so the page must not run what stands in them. */
-const POLICY =
+/** Allows only the dashboard's own files. Lock keys can contain user input, which the browser must never execute. */
+const CONTENT_SECURITY_POLICY =
   "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; " +
   "form-action 'none'; frame-ancestors 'self'";
-/** Then the browser connects again, and the guards look again at who it is. */
-const LONGEST_STREAM_MS = 600_000;
+/** The stream ends after this time. The browser then reconnects, so the guards authorize it again. */
+const MAX_STREAM_MS = 600_000;
 
 const logger = new Logger('LockPage');
 
-/** The page, its files, and what its script asks for. Answers are sent by hand, past interceptors that would change them. */
-export class PageRoutes {
+/** The routes write their responses directly, so that the application's interceptors cannot change them. */
+export class DashboardRoutes {
   constructor(
     @Inject(LockService) private readonly locks: LockService,
     @Inject(DecoratedProviders) private readonly providers: DecoratedProviders,
     @Inject(LockFeed) private readonly feed: LockFeed,
-    @Inject(PAGE_OPTIONS) private readonly options: LockDashboardOptions,
+    @Inject(DASHBOARD_OPTIONS) private readonly options: LockDashboardOptions,
   ) {}
 
   @Get()
-  page(@Req() request: PageRequest, @Res() response: PageResponse): void {
-    // The page may be behind a proxy that changes its path. So its files are found relative to it.
+  page(@Req() request: HttpRequest, @Res() response: HttpResponse): void {
+    // A proxy may rewrite the path, so the HTML refers to its assets by relative URLs.
     const [path = ''] = (request.originalUrl ?? request.url).split('?');
     const folder = /[\w.~%-]+$/.exec(path)?.[0];
-    response.header('Content-Security-Policy', POLICY);
+    response.header('Content-Security-Policy', CONTENT_SECURITY_POLICY);
     send(response, 'text/html', pageAssets.html.replaceAll('{files}', folder ? `${folder}/` : ''));
   }
 
   @Get('page.js')
-  script(@Res() response: PageResponse): void {
+  script(@Res() response: HttpResponse): void {
     send(response, 'text/javascript', pageAssets.js);
   }
 
   @Get('page.css')
-  style(@Res() response: PageResponse): void {
+  style(@Res() response: HttpResponse): void {
     send(response, 'text/css', pageAssets.css);
   }
 
-  /** Server-sent events: what the page shows, once a second. */
+  /** Sends the current view once a second, as server-sent events. */
   @Get('live')
-  live(@Query() given: Readonly<Record<string, unknown>>, @Res() response: PageResponse): void {
+  live(@Query() given: Readonly<Record<string, unknown>>, @Res() response: HttpResponse): void {
     const query = readQuery(given);
     response.hijack?.();
     const stream = response.raw ?? (response as unknown as ServerResponse);
@@ -81,23 +84,23 @@ export class PageRoutes {
       'Cache-Control': 'no-store, no-transform', // a proxy or middleware that compresses would hold the events back
       'X-Accel-Buffering': 'no',
     });
-    const about = this.#about();
+    const context = this.#viewContext();
     const views = this.feed.snapshots.pipe(
-      map((snapshot) => viewOf(snapshot, query, about)),
-      takeUntil(timer(LONGEST_STREAM_MS)),
+      map((snapshot) => viewOf(snapshot, query, context)),
+      takeUntil(timer(MAX_STREAM_MS)),
     );
-    const watching = views.subscribe({
+    const subscription = views.subscribe({
       next: (view) => void (stream.writableNeedDrain || stream.write(`data: ${JSON.stringify(view)}\n\n`)),
       complete: () => stream.end(),
     });
-    stream.on('close', () => watching.unsubscribe());
+    stream.on('close', () => subscription.unsubscribe());
   }
 
-  /** Asks the store about one lock. For keys that no process has told of. */
+  /** Looks up one lock in the store, for keys that no process has reported. */
   @Get('lock')
-  async lock(@Query('id') id: unknown, @Res() response: PageResponse): Promise<void> {
-    await this.#answer(response, async () => {
-      const { key, ...place } = this.#placeOf(id);
+  async lock(@Query('id') id: unknown, @Res() response: HttpResponse): Promise<void> {
+    await this.#respond(response, async () => {
+      const { key, ...place } = this.#parseLockName(id);
       const [status] = await findHeld(key, (stored) => this.locks.show(stored, place));
       return status;
     });
@@ -105,35 +108,35 @@ export class PageRoutes {
 
   @Post('release')
   async release(
-    @Req() { headers }: PageRequest,
+    @Req() { headers }: HttpRequest,
     @Body() given: unknown,
-    @Res() response: PageResponse,
+    @Res() response: HttpResponse,
   ): Promise<void> {
     const { id, token, reason } = (given ?? {}) as Readonly<Record<string, unknown>>;
-    const isFromHere = /^(?:same-origin|none)$/.test(String(headers['sec-fetch-site'] ?? 'none'));
-    if (!this.options.allowRelease || !isFromHere)
+    const isSameOrigin = /^(?:same-origin|none)$/.test(String(headers['sec-fetch-site'] ?? 'none'));
+    if (!this.options.allowRelease || !isSameOrigin)
       return sendJson(response, 403, { error: 'This page only reads. Nothing was released.' });
     if (typeof token !== 'number' || typeof reason !== 'string' || reason.trim() === '')
       return sendJson(response, 400, { error: 'The token or the reason is missing. Nothing was released.' });
-    await this.#answer(response, async () => {
-      const { key, ...place } = this.#placeOf(id);
-      const answer = await this.locks.forceRelease(key, { ...place, token, reason: reason.trim() });
-      if (answer.released)
-        logger.warn(printable(`"${key}" was force-released from ${answer.holder?.name}: ${reason.trim()}`));
-      return answer;
+    await this.#respond(response, async () => {
+      const { key, ...place } = this.#parseLockName(id);
+      const result = await this.locks.forceRelease(key, { ...place, token, reason: reason.trim() });
+      if (result.released)
+        logger.warn(printable(`"${key}" was force-released from ${result.holder?.name}: ${reason.trim()}`));
+      return result;
     });
   }
 
-  async #answer(response: PageResponse, question: () => Promise<unknown>): Promise<void> {
+  async #respond(response: HttpResponse, command: () => Promise<unknown>): Promise<void> {
     try {
-      sendJson(response, 200, await question());
+      sendJson(response, 200, await command());
     } catch (error) {
       if (!isLockError(error)) throw error;
       sendJson(response, error.statusCode, { error: error.message });
     }
   }
 
-  #about(): About {
+  #viewContext(): About {
     const { locks, options } = this;
     const prefix = locks.qualify('x', null).replace(/(?:~:)?x$/, '');
     const methods = this.providers.knownLocks;
@@ -148,8 +151,8 @@ export class PageRoutes {
     };
   }
 
-  /** See {@link LockRow.name}: `invoice:42`, or `~acme:invoice:42` in an application with tenants. */
-  #placeOf(id: unknown): LockLocation & { readonly key: string } {
+  /** Parses a {@link LockRow.name}: `invoice:42`, or `~acme:invoice:42` in an application with tenants. */
+  #parseLockName(id: unknown): LockLocation & { readonly key: string } {
     const { store } = this.options;
     const named = this.locks.hasTenants ? /^~([^:]*):(.*)$/s.exec(String(id)) : null;
     const [, tenant = '', key = String(id)] = named ?? [];
@@ -157,13 +160,13 @@ export class PageRoutes {
   }
 }
 
-function send(response: PageResponse, type: string, body: string): void {
+function send(response: HttpResponse, type: string, body: string): void {
   response.header('Content-Type', `${type}; charset=utf-8`);
-  response.header('Cache-Control', 'no-cache'); // the browser asks whether there is a newer one
+  response.header('Cache-Control', 'no-cache'); // the browser revalidates on each use
   response.send(body);
 }
 
-function sendJson(response: PageResponse, status: number, body: unknown): void {
+function sendJson(response: HttpResponse, status: number, body: unknown): void {
   response.status(status);
   send(response, 'application/json', JSON.stringify(body));
 }

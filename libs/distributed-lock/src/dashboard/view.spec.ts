@@ -1,6 +1,6 @@
 import type { HeldLock, RecentActivity, WaitingCalls } from '../core/index.js';
 import type { Snapshot } from './feed.js';
-import { readQuery, viewOf, type About, type PageView } from './view.js';
+import { readQuery, viewOf, type About, type DashboardView } from './view.js';
 
 const about: About = {
   namespace: 'shop',
@@ -35,21 +35,21 @@ function look(
   locks: readonly HeldLock[],
   query: Readonly<Record<string, string>> = {},
   { timeouts = none, ...more }: Partial<Snapshot> & Partial<Pick<RecentActivity, 'timeouts'>> = {},
-): PageView {
+): DashboardView {
   const sums = { refused: none, repeats: none, waits: none, timeouts, unguarded: none };
   const past = { lateWrites: [], taken: [], ...sums };
   const state = { only: null, answerMs: 1, awayMs: null, ageMs: 0, unlisted: 0 };
   return viewOf({ held: locks, waiting: [], past, ...state, ...more }, readQuery(query), about);
 }
-const keysIn = ({ rows }: PageView): string[] => rows.map(({ key }) => key);
+const keysIn = ({ rows }: DashboardView): string[] => rows.map(({ key }) => key);
 
-describe('What the page shows of the locks', () => {
-  it('calls a holder silent when it has missed its renewals', () => {
+describe('the locks that the dashboard shows', () => {
+  it('flags a holder that has missed its renewals', () => {
     const [row] = look([held('invoice:1', { remainingMs: 7_000 })]).rows;
     expect(row?.condition).toBe('silent');
   });
 
-  it('keeps the order of locks that were taken in the same second, whatever their processes tell a moment later', () => {
+  it('keeps the order of locks that were taken in the same second, whatever their processes report later', () => {
     const [first, next] = [held('invoice:1', { usualMs: 1 }), held('invoice:2', { usualMs: 1 })];
     const locksAt = (firstMs: number, nextMs: number): HeldLock[] => [
       { ...next, holder: { ...next.holder, heldMs: nextMs, token: 42 } },
@@ -69,7 +69,7 @@ describe('What the page shows of the locks', () => {
     expect(conditionOf({ heldMs: 500_000, usualMs: 60_000 })).toBe('fine');
   });
 
-  it('does not know how long new work may take, until somebody has to wait for it', () => {
+  it('flags work of unknown duration only when a call has to wait for it', () => {
     const lock = held('invoice:1', { heldMs: 60_000 });
     expect(look([lock]).troubled).toBe(0);
     const view = look([lock], {}, { waiting: [waiting('invoice:1', 6)] });
@@ -84,7 +84,7 @@ describe('What the page shows of the locks', () => {
     expect(look([successor], {}, { timeouts }).troubled).toBe(0);
   });
 
-  it('puts what hangs before what is silent, and whoever keeps most callers waiting first', () => {
+  it('ranks hanging locks before unrenewed ones, and then by the number of waiting calls', () => {
     const hangs = { heldMs: 60_000, usualMs: 10 };
     const locks = [held('a:1', { remainingMs: 1 }), held('b:1', hangs), held('c:1', hangs)];
     expect(look(locks, {}, { waiting: [waiting('c:1', 2)] }).worst?.id).toBe('c:1');
@@ -106,7 +106,7 @@ describe('What the page shows of the locks', () => {
     expect(look(locks, { find: 'nobody' })).toMatchObject({ rows: [], total: 3 });
   });
 
-  it('sorts as it is asked, and does not mind nonsense', () => {
+  it('sorts as requested, and ignores invalid parameters', () => {
     const locks = [held('b:1', { heldMs: 5_000 }), held('a:1', { heldMs: 1_000 })];
     expect(keysIn(look(locks))).toEqual(['b:1', 'a:1']);
     expect(keysIn(look(locks, { sort: 'key', up: '1' }))).toEqual(['a:1', 'b:1']);
@@ -114,7 +114,7 @@ describe('What the page shows of the locks', () => {
     expect(keysIn(look(locks, nonsense))).toEqual(['b:1']);
   });
 
-  it('has a row for each permit of a key, and opens the one that was meant', () => {
+  it('has a row for each permit of a key, and opens the selected one', () => {
     const permit = (token: number): HeldLock => {
       const lock = held('tenant:7');
       return { ...lock, permits: 5, holder: { ...lock.holder, token } };

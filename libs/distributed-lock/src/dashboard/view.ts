@@ -1,3 +1,6 @@
+// Turns a snapshot into the view that the `live` route sends and `browser/` renders. Search, filters and sorting run
+// here, so that the browser receives only the rows that it shows, even with thousands of locks.
+
 import {
   grantName,
   heldSeconds,
@@ -13,71 +16,70 @@ import {
 } from '../core/index.js';
 import type { Snapshot } from './feed.js';
 
-/*
- * What a page shows of a snapshot. Search, filters and sorting are done here, so that a page with thousands of locks gets only the rows that
- * it shows. browser/ renders these shapes, and decides nothing.
- */
 
 /**
- * - `silent`: the holder has missed its renewals. The lock frees itself soon.
+ * - `silent`: the holder has missed its renewals, so the lock expires soon.
  * - `long`: the holder renews its lock, but its work takes much longer than usual. It may hang.
  */
 export type LockCondition = 'fine' | 'silent' | 'long';
 
 export interface LockRow {
-  /** Names the lock in links: its {@link name}, and for a permit the end of its token. */
+  /** Identifies the row in links: the lock's {@link name}, and for a permit the last digits of its token. */
   readonly id: string;
-  /** The key, and its tenant before it if the application has tenants. */
+  /** The key, prefixed with its tenant if the application has tenants. */
   readonly name: string;
   readonly key: string;
   readonly template: string;
   readonly holder: LockHolder;
-  /** How many may hold the key at the same time. There is a row for each. */
+  /** How many owners may hold the key at the same time. Each has its own row. */
   readonly permits?: number | undefined;
   readonly ttlMs: number;
   readonly remainingMs: number;
   readonly usualMs?: number;
   /** Calls that wait for it. */
   readonly waiting: number;
-  /** Calls that have waited for it in vain in the last minutes. They may come again. */
+  /** Calls that timed out on it in the last few minutes. They may be retried. */
   readonly failed: number;
   readonly condition: LockCondition;
 }
 
-/** A lock that the page says more about. */
-export interface LockInFull extends LockRow {
+/** A row with the details that the dashboard shows for a highlighted or selected lock. */
+export interface LockDetails extends LockRow {
   readonly guards: readonly string[];
   readonly methods: readonly string[];
   readonly calls: readonly WaitingCalls[];
-  /** How many more locks its holder has. */
+  /** How many other locks its holder has. */
   readonly others: number;
 }
 
 export interface ShownStaleWrite extends StaleWrite {
-  /** How long the late owner had had the lock when it was taken over. Null where tokens are no times, or nobody had taken over. */
+  /**
+   * How long the stale owner had held the lock when it was taken over. Null if tokens are not timestamps, or if there
+   * was no successor.
+   */
   readonly takenOverAfterMs: number | null;
 }
 
-export interface PageView
+export interface DashboardView
   extends
     Omit<RecentActivity, 'lateWrites' | 'timeouts'>,
     Pick<Snapshot, 'only' | 'answerMs' | 'awayMs' | 'ageMs' | 'unlisted'>,
     Pick<About, 'namespace' | 'mayRelease' | 'store'> {
   readonly lateWrites: readonly ShownStaleWrite[];
-  /** Those that match the search, by filter. */
+  /** The number of locks that match the search, by filter. */
   readonly counts: Readonly<Record<Filter, number>>;
-  /** The first of them, as the page has asked. */
+  /** The matching locks, sorted and limited as the query says. Locks with waiting calls are exempt from the limit. */
   readonly rows: readonly LockRow[];
-  /** All locks, whatever somebody searches for. */
+  /** The number of all locks, regardless of the search. */
   readonly total: number;
-  /** How many of them need somebody. */
+  /** The number of locks that need an operator's attention. */
   readonly troubled: number;
-  /** The one that needs somebody most. */
-  readonly worst: LockInFull | null;
-  /** The one with the most calls that wait for it, or have timed out on it. Null if no lock has any. */
-  readonly contended: LockInFull | null;
-  /** The lock that is open on the page. Null: nobody has held it for more than a second. */
-  readonly open: LockInFull | null;
+  /** The most urgent of those locks. */
+  readonly worst: LockDetails | null;
+  /** The most urgent lock that calls wait for or have timed out on. Null if there is none. */
+  readonly contended: LockDetails | null;
+  /** The lock that the user has selected. Null if no process has held it for more than a second. */
+  readonly open: LockDetails | null;
 }
 
 const FILTERS = {
@@ -96,23 +98,23 @@ const COLUMNS = {
   token: ({ holder }: LockRow) => holder.token ?? 0,
 } as const;
 
-/** What a page is told beside the locks. */
+/** What a view needs to know about the application, in addition to the snapshot. */
 export interface About {
-  /** Of the application. Empty if it has none. */
+  /** The application's namespace. Empty if it has none. */
   readonly namespace: string;
   readonly mayRelease: boolean;
   /** The kind of store. */
   readonly store: string;
   /** See {@link LockRow.name}. */
   readonly nameOf: (lock: HeldLock) => string;
-  /** Entities whose late writes are refused under this lock. */
+  /** The entities for which the database rejects stale writes under this lock. */
   readonly guardsOf: (lock: HeldLock) => readonly string[];
   /** Methods that take this lock. */
   readonly methodsOf: (lock: HeldLock) => readonly string[];
 }
 
-/** What a page asks for. */
-export interface PageQuery {
+/** The search, filter, order and selection that the browser requests. */
+export interface DashboardQuery {
   readonly find: string;
   readonly only: Filter;
   readonly sort: keyof typeof COLUMNS;
@@ -121,32 +123,32 @@ export interface PageQuery {
   readonly open: string;
 }
 
-const MOST_ROWS = 2_000;
+const MAX_ROWS = 2_000;
 
-/** Everything in it comes from a request. What makes no sense becomes the usual. */
-export function readQuery(given: Readonly<Record<string, unknown>>): PageQuery {
+/** Parses untrusted query parameters. An invalid value is replaced by its default. */
+export function readQuery(given: Readonly<Record<string, unknown>>): DashboardQuery {
   const text = (name: string): string => (typeof given[name] === 'string' ? given[name] : '');
-  const oneOf = <K extends string>(name: string, known: Readonly<Record<K, unknown>>, usual: K): K =>
-    Object.hasOwn(known, text(name)) ? (text(name) as K) : usual;
+  const oneOf = <K extends string>(name: string, known: Readonly<Record<K, unknown>>, fallback: K): K =>
+    Object.hasOwn(known, text(name)) ? (text(name) as K) : fallback;
   return {
     find: text('find').trim().toLowerCase(),
     only: oneOf('only', FILTERS, 'all'),
     sort: oneOf('sort', COLUMNS, 'held'),
     up: text('up') === '1',
-    limit: Math.min(Math.max(Number(text('limit')) || 200, 1), MOST_ROWS),
+    limit: Math.min(Math.max(Number(text('limit')) || 200, 1), MAX_ROWS),
     open: text('open'),
   };
 }
 
 export function viewOf(
-  { held, waiting, unlisted, past: told, only, answerMs, awayMs, ageMs }: Snapshot,
-  query: PageQuery,
+  { held, waiting, unlisted, past: activity, only, answerMs, awayMs, ageMs }: Snapshot,
+  query: DashboardQuery,
   { nameOf, guardsOf, methodsOf, ...about }: About,
-): PageView {
+): DashboardView {
   const calls = new Map<string, WaitingCalls[]>();
   for (const one of waiting) calls.set(one.qualifiedKey, [...(calls.get(one.qualifiedKey) ?? []), one]);
   const callsFor = ({ qualifiedKey }: HeldLock): readonly WaitingCalls[] => calls.get(qualifiedKey) ?? [];
-  const { timeouts, ...past } = told;
+  const { timeouts, ...past } = activity;
   const failures = new Map(timeouts.sums);
 
   const locks = new Map(
@@ -161,7 +163,7 @@ export function viewOf(
   const found = all.filter(({ id, holder, template }) =>
     `${id} ${readableKey(id)} ${holder.name} ${template} ${holder.token}`.toLowerCase().includes(query.find),
   );
-  const inFull = (row: LockRow | undefined): LockInFull | null => {
+  const withDetails = (row: LockRow | undefined): LockDetails | null => {
     const lock = row && locks.get(row);
     if (!lock) return null;
     const others = all.filter(({ holder }) => holder.name === row.holder.name).length - 1;
@@ -171,7 +173,7 @@ export function viewOf(
     ...{ ...about, ...past, only, answerMs, awayMs, ageMs, unlisted },
     lateWrites: past.lateWrites.map((write) => ({
       ...write,
-      takenOverAfterMs: TOKENS_ARE_TIMES.test(about.store) ? betweenTokens(write) : null,
+      takenOverAfterMs: TIMESTAMP_TOKEN_STORES.test(about.store) ? msBetweenTokens(write) : null,
     })),
     counts: {
       all: found.length,
@@ -183,13 +185,13 @@ export function viewOf(
     ),
     total: all.length,
     troubled: troubled.length,
-    worst: inFull(troubled[0]),
-    contended: inFull(all.filter((row) => callsOf(row) > 0).sort(byUrgency)[0]),
-    open: inFull(rowNamed(query.open, all)),
+    worst: withDetails(troubled[0]),
+    contended: withDetails(all.filter((row) => callsOf(row) > 0).sort(byUrgency)[0]),
+    open: withDetails(rowNamed(query.open, all)),
   };
 }
 
-/** A log line has the key without its tenant, and an operator types ids without their encoding. */
+/** Also matches the bare and the decoded key: a log line omits the tenant, and an operator types ids unencoded. */
 function rowNamed(name: string, rows: readonly LockRow[]): LockRow | undefined {
   if (name === '') return undefined;
   return (
@@ -200,9 +202,9 @@ function rowNamed(name: string, rows: readonly LockRow[]): LockRow | undefined {
 }
 
 /** Stores whose tokens are the time of the grant, in microseconds. */
-const TOKENS_ARE_TIMES = /^(?:memory|redis|postgres|mysql|sqlite|postgres-advisory|mysql-named-lock)$/;
+const TIMESTAMP_TOKEN_STORES = /^(?:memory|redis|postgres|mysql|sqlite|postgres-advisory|mysql-named-lock)$/;
 
-function betweenTokens({ token, successor }: StaleWrite): number | null {
+function msBetweenTokens({ token, successor }: StaleWrite): number | null {
   return token !== null && successor ? (successor.token - token) / 1_000 : null;
 }
 
@@ -218,8 +220,8 @@ function rowOf(lock: HeldLock, demand: Demand, name: string): LockRow {
 }
 
 /**
- * If nobody knows how long the work usually takes, it is too long as soon as somebody has to wait for it. Whoever has waited in vain counts
- * as well: a client that tries again and again would otherwise be forgotten between two tries.
+ * If the usual duration of the work is unknown, a hold counts as long only if other calls need the lock. Calls that
+ * have timed out count too. Otherwise a client that keeps retrying would be missed between two attempts.
  */
 function conditionOf({ holder, ttlMs, remainingMs, usualMs }: HeldLock, demand: Demand): LockCondition {
   if (isSilent(remainingMs, ttlMs)) return 'silent';
@@ -229,7 +231,7 @@ function conditionOf({ holder, ttlMs, remainingMs, usualMs }: HeldLock, demand: 
 
 const callsOf = ({ waiting, failed }: Demand): number => waiting + failed;
 
-/** What hangs comes before what is silent, because that frees itself. */
+/** A lock that may hang comes before one that is not renewed, because the latter expires by itself. */
 function byUrgency(one: LockRow, next: LockRow): number {
   return (
     Number(next.condition === 'long') - Number(one.condition === 'long') ||
@@ -238,12 +240,12 @@ function byUrgency(one: LockRow, next: LockRow): number {
   );
 }
 
-function sorted(rows: readonly LockRow[], { sort, up }: PageQuery): LockRow[] {
+function sorted(rows: readonly LockRow[], { sort, up }: DashboardQuery): LockRow[] {
   const valueOf = COLUMNS[sort];
-  const turn = up ? 1 : -1;
+  const direction = up ? 1 : -1;
   return [...rows].sort((one, next) => {
     const [first, second] = [valueOf(one), valueOf(next)];
     if (first === second) return COLUMNS.token(one) - COLUMNS.token(next);
-    return first < second ? -turn : turn;
+    return first < second ? -direction : direction;
   });
 }

@@ -1,3 +1,5 @@
+// Reports the health of the lock store to `@nestjs/terminus`. The application's health controller calls it.
+
 import { Inject, Injectable } from '@nestjs/common';
 import { HealthIndicatorService, type HealthIndicatorResult } from '@nestjs/terminus';
 
@@ -32,16 +34,16 @@ export interface LockHealthOptions {
  */
 @Injectable()
 export class LockHealthIndicator {
-  /** Tokens of uncertain leases, with key and store. */
+  /** The store name of each uncertain lease, by the id from `leaseOf()`. */
   readonly #uncertain = new Map<string, string>();
-  /** Roles whose work has not ended in time, with their store. */
+  /** The store name of each role whose work has outlasted its term. */
   readonly #overdue = new Map<string, string>();
 
   constructor(
     @Inject(LockService) private readonly locks: LockService,
     @Inject(HealthIndicatorService) private readonly indicators: HealthIndicatorService,
   ) {
-    locks.events.subscribe((event) => this.#follow(event));
+    locks.events.subscribe((event) => this.#track(event));
   }
 
   /** @param name the name of this check in the response */
@@ -55,14 +57,14 @@ export class LockHealthIndicator {
     });
     const indicator = this.indicators.check(name);
     this.locks.kindOf(store); // throws for an unknown store name
-    const [ofStore, ofFences] = await Promise.allSettled([
+    const [storeProbe, fenceProbe] = await Promise.allSettled([
       withinTime(this.locks.clock, timeoutMs, () => this.locks.probe(store)),
       withinTime(this.locks.clock, timeoutMs, () => this.locks.fences.probe(timeoutMs)),
     ]);
     // The causes stay out of the response: health endpoints are often public.
-    if (ofStore.status === 'rejected')
+    if (storeProbe.status === 'rejected')
       return indicator.down({ message: `The lock store "${store}" cannot grant locks.` });
-    if (ofFences.status === 'rejected')
+    if (fenceProbe.status === 'rejected')
       return indicator.down({ message: 'A guarded database cannot record lock owners.' });
     const uncertainLeases = [...this.#uncertain.values()].filter((one) => one === store).length;
     const overdueRoles = [...this.#overdue].flatMap(([role, at]) => (at === store ? [role] : []));
@@ -71,11 +73,11 @@ export class LockHealthIndicator {
       ...(uncertainLeases > 0 && { uncertainLeases }),
       ...(overdueRoles.length > 0 && { overdueRoles }),
     };
-    const knowsDegraded: boolean = 'degraded' in indicator;
-    return knowsDegraded ? indicator.degraded(details) : indicator.up(details);
+    const supportsDegraded: boolean = 'degraded' in indicator;
+    return supportsDegraded ? indicator.degraded(details) : indicator.up(details);
   }
 
-  #follow(event: LockEvent): void {
+  #track(event: LockEvent): void {
     switch (event.type) {
       case 'lease-uncertain':
         return void this.#uncertain.set(leaseOf(event), event.store);

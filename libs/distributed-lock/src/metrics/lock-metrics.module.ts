@@ -1,3 +1,6 @@
+// The Nest module that applications import for metrics and traces. It selects the backend, and subscribes the recorder
+// to the library's events.
+
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
 import { readOptions, isTick, LeaderElection, LockConfigInvalidError, LockService } from '../core/index.js';
@@ -26,9 +29,10 @@ export interface LockMetricsOptions {
 const RECORDER = Symbol.for('nestjs-distributed-lock/metrics');
 
 /**
- * Counts and measures what happens to locks, guarded writes and idempotent calls. Import it once, beside `DistributedLockModule.forRoot()`.
+ * Records metrics for locks, guarded writes and idempotent calls. Import it once, beside
+ * `DistributedLockModule.forRoot()`.
  *
- * It serves no page of its own: the metrics are on the `/metrics` page that the application has already.
+ * It adds no route: the metrics appear on the application's existing `/metrics` endpoint.
  *
  * @example
  * // in the imports of the root module

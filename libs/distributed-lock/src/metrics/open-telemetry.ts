@@ -1,3 +1,5 @@
+// The OpenTelemetry metrics backend. `LockMetricsModule` selects it if the `meter` option is set.
+
 import type { MetricsBackend } from './recorder.js';
 import type { Labels } from './signals.js';
 

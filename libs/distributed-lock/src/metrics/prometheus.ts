@@ -1,3 +1,6 @@
+// The Prometheus metrics backend, which registers the metrics with `prom-client`. `LockMetricsModule` selects it by
+// default.
+
 import { joined, type Add, type MetricsBackend } from './recorder.js';
 import { prometheusName, type Labels, type Reading, type Signal, type StateSignal } from './signals.js';
 
@@ -11,7 +14,7 @@ export interface PrometheusRegistry {
 export async function prometheus(given?: PrometheusRegistry): Promise<MetricsBackend> {
   const registry = given ?? (await import('prom-client')).register;
 
-  /** Applications of one process may share a registry. Then they share its metrics, too. */
+  /** Applications in one process may share a registry, and then share its metrics too. */
   function metricOf(signal: Signal): SignalMetric {
     const known = registry.getSingleMetric(prometheusName(signal));
     if (known && typeof known === 'object' && 'readers' in known) return known as SignalMetric;
@@ -47,18 +50,19 @@ interface Sample {
 }
 
 /**
- * A metric as a registry of `prom-client` reads it.
+ * A metric with the interface that a `prom-client` registry reads.
  *
- * Its own classes sort and join the labels at each value. That would cost more than all the rest that we do for a metric.
+ * The metric classes of `prom-client` sort and join the labels for every value. That would cost more than all other
+ * work for the metric.
  */
 class SignalMetric {
   /** The registry changes it if it writes the OpenMetrics format. */
   name: string;
   readonly help: string;
   readonly type: Signal['kind'];
-  /** How `AggregatorRegistry` joins the processes of a cluster. */
+  /** How `AggregatorRegistry` combines the values of the processes of a cluster. */
   readonly aggregator: 'sum' | 'max';
-  /** Of a gauge: one for each application. */
+  /** For a gauge: one reader for each application. */
   readonly readers = new Set<() => readonly Required<Reading>[]>();
   readonly #series = new Map<string, Series>();
 

@@ -1,3 +1,6 @@
+// Turns events and the current lock state into the metrics of `signals.ts`, for either backend. `LockMetricsModule`
+// passes each event to it.
+
 import { Logger } from '@nestjs/common';
 
 import { WarnOnce } from '../core/index.js';
@@ -15,43 +18,46 @@ import {
 /** Adds one value to a counter or a histogram. */
 export type Add = (value: number) => void;
 
-/** Prometheus or OpenTelemetry, as far as signals need it. */
+/** What the recorder needs from Prometheus or OpenTelemetry. */
 export interface MetricsBackend {
-  /** Makes a counter or a histogram. The function that it returns is called once for each set of labels. */
+  /** Creates a counter or a histogram. The returned function is called once for each set of labels. */
   record(signal: EventSignal): (labels: Labels) => Add;
-  /** Reads the state whenever somebody wants to know. Returns the function that ends that. */
+  /** Registers a gauge that calls `read` on each collection. Returns a function that unregisters it. */
   observe(signal: StateSignal, read: () => readonly Required<Reading>[]): () => void;
 }
 
-/** One kind of event that adds to one signal. This runs several times for each lock, so it looks each set of labels up once. */
+/**
+ * Links one event type to one signal. It is used several times for each lock, so it caches the series of each set of
+ * labels.
+ */
 interface Recording {
   readonly read: (event: ApplicationEvent) => Reading;
   readonly seriesOf: (event: ApplicationEvent, own?: Labels) => Add;
-  /** By template, and by tenant where there are any. */
+  /** Indexed by template, and by tenant if there is one. */
   readonly series: Map<string, Series[]>;
 }
 
 interface Series {
   readonly store: string;
-  /** Those that belong to this signal only. */
+  /** The labels that are specific to this signal. */
   readonly own: Labels;
   readonly add: Add;
 }
 
 const logger = new Logger('LockMetrics');
 
-/** Turns events and the state of the locks into metrics. What a backend throws is logged once, and harms no lock. */
+/** If the backend throws, the first error is logged, and locks are not affected. */
 export class SignalRecorder {
   readonly #recordings = new Map<string, Recording[]>();
   readonly #stops: (() => void)[] = [];
-  readonly #templates = new FewValues();
-  readonly #tenants = new FewValues();
+  readonly #templates = new CardinalityLimit();
+  readonly #tenants = new CardinalityLimit();
   readonly #warned = new WarnOnce();
 
   constructor(
     private readonly backend: MetricsBackend,
     state: () => LockState,
-    /** Shown with 0 from the beginning, so that a dashboard does not say "no data". */
+    /** Their series start at 0 on boot, so that a dashboard does not show "no data". */
     private readonly known: readonly KnownLock[],
     hasTenants = false,
   ) {
@@ -66,7 +72,6 @@ export class SignalRecorder {
     }
   }
 
-  /** To be called with each event. */
   record(event: ApplicationEvent): void {
     for (const recording of this.#recordings.get(event.type) ?? []) {
       try {
@@ -82,7 +87,9 @@ export class SignalRecorder {
     for (const stop of this.#stops) stop();
   }
 
-  /** Strings are compared here, and none is made: that would cost more than all the rest. */
+  /**
+   * Finds the series by comparing labels. Building a string as a lookup key would cost more than all other work here.
+   */
   #seriesOf(recording: Recording, event: ApplicationEvent, own: Labels = {}): Series {
     const all = recording.series.get(subjectOf(event)) ?? this.#allSeriesOf(recording, event);
     for (const one of all) if (one.store === event.store && this.#isSame(one.own, own)) return one;
@@ -150,7 +157,7 @@ export class SignalRecorder {
 
   #limited(name: string, value = ''): string {
     if (name === 'tenant') return this.#tenants.limit(value);
-    return MADE_OF_KEYS.has(name) ? this.#templates.limit(value) : value;
+    return KEY_LABELS.has(name) ? this.#templates.limit(value) : value;
   }
 
   #warn(error: unknown): void {
@@ -162,13 +169,13 @@ function subjectOf({ template, tenant }: Pick<ApplicationEvent, 'template' | 'te
   return tenant ? `${tenant}\0${template}` : template;
 }
 
-/** Only events know the tenant. */
+/** Adds the `tenant` label to counters and histograms. Gauges get none, because only events carry the tenant. */
 function byTenant(signal: Signal): Signal {
-  const isTold = signal.kind !== 'gauge' && signal.labels.includes('template');
-  return isTold ? { ...signal, labels: [...signal.labels, 'tenant'] } : signal;
+  const hasTenant = signal.kind !== 'gauge' && signal.labels.includes('template');
+  return hasTenant ? { ...signal, labels: [...signal.labels, 'tenant'] } : signal;
 }
 
-/** Makes one value of those that have the same labels. */
+/** Aggregates the readings that have the same labels into one value. */
 export function joined(
   { joined: how, labels: names }: StateSignal,
   readings: readonly Required<Reading>[],
@@ -182,17 +189,20 @@ export function joined(
   return [...values.values()];
 }
 
-const MADE_OF_KEYS: ReadonlySet<string> = new Set(['template', 'held_template', 'role']);
-const MOST_VALUES = 200;
+const KEY_LABELS: ReadonlySet<string> = new Set(['template', 'held_template', 'role']);
+const MAX_LABEL_VALUES = 200;
 const OTHER = 'other';
 
-/** Keys without a template are a template each, and a metrics server keeps all values of a label for weeks. */
-class FewValues {
+/**
+ * Limits the cardinality of a label: values beyond the limit become `other`. A key without a template counts as its own
+ * template, and a metrics server retains every label value for weeks.
+ */
+class CardinalityLimit {
   readonly #seen = new Set<string>([OTHER]);
 
   limit(value: string): string {
     if (this.#seen.has(value)) return value;
-    if (this.#seen.size >= MOST_VALUES) return OTHER;
+    if (this.#seen.size >= MAX_LABEL_VALUES) return OTHER;
     this.#seen.add(value);
     return value;
   }

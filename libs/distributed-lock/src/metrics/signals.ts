@@ -1,24 +1,25 @@
+// Defines all metrics of this library. `SignalRecorder` records them, and scripts/metrics.mjs generates docs/metrics.md
+// and the Grafana dashboard from them, in this order. That script loads this file alone, so it may import only types.
+
 import type { LeaderStatus, LockOverview } from '../core/index.js';
 import type { ApplicationEvent } from '../nest/index.js';
 
-/*
- * All metrics of this library. Prometheus, OpenTelemetry, docs/metrics.md and the dashboard are made from this list, in this order.
- *
- * scripts/metrics.mjs runs this file alone, so it imports nothing but types.
- */
 
 export type Labels = Readonly<Record<string, string>>;
 
 /** One value. Durations are in seconds. */
 export interface Reading {
   readonly value: number;
-  /** Those that belong to this signal only. */
+  /** The labels that are specific to this signal. */
   readonly labels?: Labels;
 }
 
 type EventsByType = { readonly [T in ApplicationEvent['type']]: Extract<ApplicationEvent, { type: T }> };
 
-/** What this process holds and waits for now. The locks of roles and schedules are left out: they are held, or awaited, all the time. */
+/**
+ * What this process holds and waits for now. The locks of roles and schedules are omitted, because they are always held
+ * or awaited.
+ */
 export interface LockState extends LockOverview {
   readonly roles: readonly LeaderStatus[];
 }
@@ -27,39 +28,39 @@ export interface LockState extends LockOverview {
 export type Readers = { readonly [T in keyof EventsByType]?: (event: EventsByType[T]) => Reading };
 
 interface Described {
-  /** The name in OpenTelemetry. {@link prometheusName} makes the other one. */
+  /** The name in OpenTelemetry. {@link prometheusName} derives the name in Prometheus. */
   readonly name: string;
   readonly help: string;
   readonly labels: readonly string[];
   readonly unit?: 's';
 }
 
-/** Something that happens: a counter, or a histogram if it takes time. */
+/** A metric that events add to: a counter, or a histogram of durations. */
 export interface EventSignal extends Described {
   readonly kind: 'counter' | 'histogram';
   readonly from: Readers;
   /** Upper bounds in seconds, for a histogram. */
   readonly buckets?: readonly number[];
-  /** Values of the labels beside `store` and `template` that are there with 0 at boot, for each known lock. */
+  /** The label values, other than `store` and `template`, whose series start at 0 on boot for each known lock. */
   readonly known?: readonly Labels[];
 }
 
-/** Something that is so at this moment. It is looked up whenever somebody reads the metrics. */
+/** A gauge of the current state. It is computed whenever the metrics are collected. */
 export interface StateSignal extends Described {
   readonly kind: 'gauge';
-  /** One reading for each lock, for each crowd of waiting calls, or for each role. */
+  /** One reading for each lock, for each group of waiting calls, or for each role. */
   readonly now: (state: LockState) => readonly Required<Reading>[];
-  /** How readings with the same labels become one value. */
+  /** How readings with the same labels are aggregated. */
   readonly joined: 'sum' | 'max';
 }
 
 export type Signal = EventSignal | StateSignal;
 
 const LOCK = ['store', 'template'] as const;
-/** From a free lock to a long queue. */
-const WAITS = [0.001, 0.005, 0.02, 0.1, 0.5, 1, 2.5, 5, 10, 30];
-/** From one statement to a job of an hour. */
-const WORK = [0.005, 0.02, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3_600];
+/** Buckets for waits, from a free lock to a long queue. */
+const WAIT_BUCKETS = [0.001, 0.005, 0.02, 0.1, 0.5, 1, 2.5, 5, 10, 30];
+/** Buckets for work, from one statement to a job of an hour. */
+const WORK_BUCKETS = [0.005, 0.02, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3_600];
 
 const once = (labels?: Labels): Reading => ({ value: 1, labels });
 const lasted = (durationMs: number, labels?: Labels): Reading => ({ value: durationMs / 1_000, labels });
@@ -71,7 +72,7 @@ export const SIGNALS: readonly Signal[] = [
     unit: 's',
     labels: [...LOCK, 'outcome'],
     help: 'How long calls waited for a lock. The outcome is "acquired", "gave-up" (the caller has cancelled), or the code of the error.',
-    buckets: WAITS,
+    buckets: WAIT_BUCKETS,
     from: {
       acquired: ({ waitedMs }) => lasted(waitedMs, { outcome: 'acquired' }),
       refused: ({ waitedMs, code }) => lasted(waitedMs, { outcome: code }),
@@ -85,7 +86,7 @@ export const SIGNALS: readonly Signal[] = [
     unit: 's',
     labels: [...LOCK, 'ending'],
     help: 'How long locks were held. The ending is "released" or "lost".',
-    buckets: WORK,
+    buckets: WORK_BUCKETS,
     from: {
       released: ({ heldMs }) => lasted(heldMs, { ending: 'released' }),
       'lease-lost': ({ heldMs }) => lasted(heldMs, { ending: 'lost' }),
@@ -187,7 +188,7 @@ export const SIGNALS: readonly Signal[] = [
     unit: 's',
     labels: ['store'],
     help: 'Delay of lease renewals. It grows when the event loop is blocked.',
-    buckets: WAITS,
+    buckets: WAIT_BUCKETS,
     from: { renewed: ({ lateMs }) => lasted(lateMs) },
   },
   {
@@ -302,7 +303,7 @@ export const SIGNALS: readonly Signal[] = [
     unit: 's',
     labels: ['template'],
     help: 'How long the work of idempotent calls took, if it was completed.',
-    buckets: WORK,
+    buckets: WORK_BUCKETS,
     from: { 'idempotency-completed': ({ ranForMs }) => lasted(ranForMs) },
   },
   {
@@ -311,7 +312,7 @@ export const SIGNALS: readonly Signal[] = [
     unit: 's',
     labels: ['template', 'outcome'],
     help: 'How long retries waited for the first call. The outcome is "replayed" or "in-progress".',
-    buckets: WAITS,
+    buckets: WAIT_BUCKETS,
     from: {
       'idempotency-replayed': ({ waitedMs }) => lasted(waitedMs, { outcome: 'replayed' }),
       'idempotency-in-progress': ({ waitedMs }) => lasted(waitedMs, { outcome: 'in-progress' }),
@@ -354,7 +355,7 @@ export const SIGNALS: readonly Signal[] = [
   },
 ];
 
-/** `distributed_lock.acquire.duration` is `distributed_lock_acquire_duration_seconds` there. */
+/** For example, `distributed_lock.acquire.duration` becomes `distributed_lock_acquire_duration_seconds`. */
 export function prometheusName({ name, unit, kind }: Pick<Signal, 'name' | 'unit' | 'kind'>): string {
   return name.replaceAll('.', '_') + (unit ? '_seconds' : '') + (kind === 'counter' ? '_total' : '');
 }

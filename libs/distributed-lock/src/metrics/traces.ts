@@ -1,3 +1,5 @@
+// Turns lock events into OpenTelemetry spans. `LockMetricsModule` subscribes it if the `tracer` option is set.
+
 import { systemClock } from '../core/index.js';
 import type { ApplicationEvent } from '../nest/index.js';
 
@@ -24,24 +26,24 @@ export async function globalTracer(): Promise<OpenTelemetryTracer> {
   return trace.getTracer('nestjs-distributed-lock');
 }
 
-/** What an event says of the time before it. */
-interface Episode {
+/** A span that ends with an event. */
+interface FinishedSpan {
   readonly name: string;
   readonly lastedMs: number;
   readonly attributes?: Attributes;
-  /** Why it ended badly. */
+  /** The message of the error status, if the span failed. */
   readonly failure?: string;
 }
 
 /**
- * Makes a span of each wait for a lock, of the time that it was held, and of each refused late write. They are children of the span that was
- * active when the lock was asked for.
+ * Creates a span for each wait for a lock, each hold and each rejected stale write. They are children of the span that
+ * was active when the lock was requested.
  */
 export function traceWith(tracer: OpenTelemetryTracer): (event: ApplicationEvent) => void {
   return (event) => {
-    const episode = episodeOf(event);
-    if (!episode) return;
-    const { name, lastedMs, attributes, failure } = episode;
+    const finished = spanOf(event);
+    if (!finished) return;
+    const { name, lastedMs, attributes, failure } = finished;
     const { key, template, store, tenant } = event;
     const endTime = systemClock.wallMs();
     const span = tracer.startSpan(`${name} ${template}`, {
@@ -61,7 +63,7 @@ export function traceWith(tracer: OpenTelemetryTracer): (event: ApplicationEvent
 /** `SpanStatusCode.ERROR` */
 const FAILED = 2;
 
-function episodeOf(event: ApplicationEvent): Episode | undefined {
+function spanOf(event: ApplicationEvent): FinishedSpan | undefined {
   switch (event.type) {
     case 'acquired':
       return { name: 'lock.acquire', lastedMs: event.waitedMs, attributes: { 'lock.token': event.token } };

@@ -44,7 +44,7 @@ describe('LockTesting.install() and @Idempotent', () => {
   });
   afterEach(() => LockTesting.uninstall());
 
-  it('gives an object made with "new" the answer of its first call', async () => {
+  it('gives an object made with "new" the result of its first call', async () => {
     await expect(payouts.pay('1')).resolves.toBe('1 in run 1');
     await expect(payouts.pay('1')).resolves.toBe('1 in run 1');
     await expect(new Payouts().pay('2')).resolves.toBe('2 in run 1');
@@ -58,7 +58,7 @@ describe('LockTesting.install() and @Idempotent', () => {
     await expect(payouts.pay('1')).resolves.toBe('1 in run 1');
   });
 
-  it('forgets answers with reset(), and with the next install()', async () => {
+  it('forgets results with reset(), and with the next install()', async () => {
     await payouts.pay('1');
     await LockTesting.reset();
     await expect(payouts.pay('1')).resolves.toBe('1 in run 2');
@@ -66,7 +66,7 @@ describe('LockTesting.install() and @Idempotent', () => {
     await expect(payouts.pay('1')).resolves.toBe('1 in run 3');
   });
 
-  it('takes the store of records away as well, and the method does not run', async () => {
+  it('makes the idempotency store unavailable as well, and the method does not run', async () => {
     await LockTesting.unavailable(async () => {
       await expect(payouts.pay('1')).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
     });
@@ -89,24 +89,24 @@ describe('LockTesting.install() and @Idempotent', () => {
     const before = timers();
     let end!: () => void;
     payouts.work = () => new Promise((resolve) => (end = resolve));
-    const told = expect(payouts.pay('1')).rejects.toMatchObject({
+    const rejection = expect(payouts.pay('1')).rejects.toMatchObject({
       code: 'IDEMPOTENCY_LEASE_LOST',
     });
     while (!end as boolean) await new Promise(setImmediate);
     await LockTesting.uninstall();
     end();
-    await told;
+    await rejection;
     expect(timers()).toBeLessThanOrEqual(before);
     await expect(payouts.pay('2')).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
   });
 
   it('works with a store and options of your own', async () => {
-    const told: string[] = [];
+    const events: string[] = [];
     const store = memoryIdempotencyStore();
-    const idempotency: IdempotencyModuleOptions = { store, onEvent: ({ type }) => void told.push(type) };
+    const idempotency: IdempotencyModuleOptions = { store, onEvent: ({ type }) => void events.push(type) };
     LockTesting.install({ idempotency });
     await payouts.pay('1');
-    expect(told).toEqual(['claimed', 'completed']);
+    expect(events).toEqual(['claimed', 'completed']);
   });
 });
 

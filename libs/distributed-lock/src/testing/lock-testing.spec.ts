@@ -42,7 +42,7 @@ describe('LockTesting.install()', () => {
     await expect(new Billing().settle('1')).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
   });
 
-  it('holds a key elsewhere until told to stop, with growing tokens', async () => {
+  it('holds a key elsewhere until it is released, with increasing tokens', async () => {
     const release = await LockTesting.holdElsewhere(InvoiceKey({ id: '1' }));
     const elsewhere = LockTesting.tokenOf('invoice:1');
     await expect(new Billing().settle('1')).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
@@ -66,11 +66,11 @@ describe('LockTesting.install()', () => {
     },
   );
 
-  it('says what is held when it shall lose what is not', async () => {
+  it('names the held locks when lose() gets a key that is not held', async () => {
     await expect(LockTesting.lose('invoice:1')).rejects.toThrow(/"invoice:1" is not held.*Held: nothing/);
   });
 
-  it('takes the store away for a while, and the method does not run', async () => {
+  it('makes the store unavailable for a while, and the method does not run', async () => {
     const billing = new Billing();
     const ran = jest.spyOn(billing, 'pause');
     await LockTesting.unavailable(async () => {
@@ -85,14 +85,14 @@ describe('LockTesting.install()', () => {
     let finish!: () => void;
     billing.pause = () => new Promise((resolve) => (finish = resolve));
     const settling = billing.settle('1');
-    const told = expect(settling).rejects.toMatchObject({ code: 'LEASE_LOST' });
+    const rejection = expect(settling).rejects.toMatchObject({ code: 'LEASE_LOST' });
     while (!finish as boolean) await new Promise(setImmediate);
     expect(() => LockTesting.expectIdle()).toThrow(/still held\. Held: "invoice:1" \(for \d+ ms\)/);
     await LockTesting.holdElsewhere('invoice:2');
     await LockTesting.reset();
     LockTesting.expectIdle();
     finish();
-    await told;
+    await rejection;
     await expect(billing.report('2')).resolves.toBe('reports');
     await (
       await LockTesting.holdElsewhere('invoice:2')
@@ -115,7 +115,7 @@ describe('LockTesting.module()', () => {
   });
 });
 
-describe('LockTesting before anything was begun', () => {
+describe('LockTesting before it is installed', () => {
   it('says what to call', async () => {
     await jest.isolateModulesAsync(async () => {
       const fresh = await import('./lock-testing.js');
@@ -128,7 +128,7 @@ describe('LockTesting before anything was begun', () => {
 describe('time in tests', () => {
   afterEach(() => LockTesting.uninstall());
 
-  it('is the clock that was given: waiting, renewal and expiry follow it', async () => {
+  it('uses the given clock for waiting, renewal and expiry', async () => {
     const clock = new ManualClock();
     const locks = LockTesting.install({ clock });
     const lease = await locks.acquire('a', { ttlMs: 3_000 });
@@ -157,9 +157,9 @@ describe('time in tests', () => {
         await jest.advanceTimersByTimeAsync(60_000);
         held.assertHeld();
         const late = locks.withLock('invoice:1', { waitMs: 1_000 }, () => 'in');
-        const refused = expect(late).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
+        const rejection = expect(late).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
         await jest.advanceTimersByTimeAsync(1_500);
-        await refused;
+        await rejection;
         await held.release();
       }
       expect(locks.busy).toBe(false);

@@ -1,3 +1,6 @@
+// `LockTesting`, which applications call in their tests to get in-memory locks and to simulate contention, lost leases
+// and outages. Its state is in a `TestBench`.
+
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
 import {
@@ -44,17 +47,17 @@ class LockTestingModule implements OnApplicationShutdown {
     allowDirectCalls(locks);
   }
 
-  /** What is held elsewhere would go on being renewed. */
+  /** Releases the locks of `holdElsewhere()`, which would otherwise be renewed forever. */
   async onApplicationShutdown(): Promise<void> {
     await this.bench.reset();
   }
 }
 
 /**
- * Gives your tests locks in memory, and lets them decide what happens to these locks.
+ * Gives your tests in-memory locks, and lets them control what happens to these locks.
  *
- * `install()` begins a new set of stores, and so does every boot of an application with `module()`. Everything else here works on the set
- * that was begun last.
+ * `install()` creates a new set of stores, and so does every boot of an application with `module()`. All other methods
+ * act on the most recent set.
  *
  * @example
  * class Billing {
@@ -66,7 +69,7 @@ class LockTestingModule implements OnApplicationShutdown {
  * afterEach(() => LockTesting.reset());
  * afterAll(() => LockTesting.uninstall());
  *
- * it('does not settle an invoice that another process is at', async () => {
+ * it('does not settle an invoice that another process has locked', async () => {
  *   await LockTesting.holdElsewhere('invoice:42');
  *   await expect(new Billing().settle('42')).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
  * });
@@ -104,9 +107,9 @@ export class LockTesting {
   }
 
   /**
-   * Gives locks in memory to objects that a test makes with `new`, and to testing modules that do not register the lock module. The
-   * results of `@Idempotent` are kept in memory, too, unless the option `idempotency` says otherwise. A route or resolver that is called
-   * without a request runs every time.
+   * Gives in-memory locks to objects that a test creates with `new`, and to testing modules that do not register the
+   * lock module. The results of `@Idempotent` are stored in memory too, unless the option `idempotency` says otherwise.
+   * A route or resolver that is called without a request runs every time.
    *
    * @returns the service that these objects use
    */
@@ -132,7 +135,7 @@ export class LockTesting {
 
   /**
    * The lock module for an application under test, in place of `DistributedLockModule.forRoot()`. The results
-   * of `@Idempotent` are kept in memory, too, unless the option `idempotency` says otherwise. Methods with
+   * of `@Idempotent` are stored in memory too, unless the option `idempotency` says otherwise. Methods with
    * `@Leading` run only with `campaign: true`.
    */
   static module(options: TestModuleOptions = {}): DynamicModule {
@@ -159,7 +162,7 @@ export class LockTesting {
     return LockTesting.#current().holdElsewhere(key, options);
   }
 
-  /** Ends the lease that is held on `key`. Its holder learns of that, and the key is free for others. */
+  /** Ends the lease that is held on `key`. Its holder is notified, and other callers can acquire the key. */
   static async lose(
     key: KeyInput,
     reason: LossReason = 'taken-over',
@@ -192,7 +195,10 @@ export class LockTesting {
     return token;
   }
 
-  /** Throws an error that names the locks that are still held and the calls that still run. Those of {@link holdElsewhere} do not count. */
+  /**
+   * Throws if locks are still held or idempotent calls still run, and names them. Locks of {@link holdElsewhere} do not
+   * count.
+   */
   static expectIdle(): void {
     const bench = LockTesting.#current();
     if (bench.heldLeases().length > 0) throw new Error(`Locks are still held. ${bench.describeHeld()}`);

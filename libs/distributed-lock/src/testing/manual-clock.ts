@@ -1,3 +1,5 @@
+// A fake `Clock`, which tests advance explicitly. The entry point `/testing` exports it.
+
 import type { Clock, Timer } from '../core/index.js';
 
 interface Scheduled {
@@ -41,12 +43,12 @@ export class ManualClock implements Clock {
     return { cancel: () => void this.#scheduled.delete(scheduled) };
   }
 
-  /** How many timers are still to fire. 0 once everything has ended. */
+  /** The number of pending timers. It is 0 once everything has ended. */
   get armed(): number {
     return this.#scheduled.size;
   }
 
-  /** Moves both clocks on, and fires the timers that are due. Promises settle in between. */
+  /** Advances both clocks, and fires the timers that are due. Promises settle between timers. */
   async advance(ms: number): Promise<void> {
     const untilMs = this.#monotonicMs + ms;
     await settle();
@@ -59,7 +61,7 @@ export class ManualClock implements Clock {
     this.block(untilMs - this.#monotonicMs);
   }
 
-  /** Moves both clocks on without firing a timer, as if the process had been stopped or the event loop blocked. */
+  /** Advances both clocks without firing a timer, as if the process had been paused or the event loop blocked. */
   block(ms: number): void {
     this.#monotonicMs += ms;
     this.#wallMs += ms;
@@ -76,10 +78,10 @@ export class ManualClock implements Clock {
   }
 }
 
-/** Taken before anybody can put a fake in its place. */
+/** Captured at load time, before a test can install fake timers. */
 const nextTurn = globalThis.setImmediate;
 
-/** A turn of the event loop: long enough for chains of promises that wait for no timer. */
+/** Waits for one event-loop tick, which is enough for promise chains that need no timer. */
 function settle(): Promise<void> {
   return new Promise((resolve) => nextTurn(resolve));
 }

@@ -1,3 +1,5 @@
+// Polls a store until an expiry takes effect. Both conformance suites use it in `takeWithin()`.
+
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
 

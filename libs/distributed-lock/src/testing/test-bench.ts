@@ -1,3 +1,5 @@
+// The state behind `LockTesting`, which creates one bench for each installation or application.
+
 import {
   labelledKey,
   LockService,
@@ -26,12 +28,12 @@ export interface TestKeyOptions {
   readonly permits?: number;
 }
 
-/** The stores of one test, the services that lock in them, and somebody else who does. */
+/** The stores of one test, the services under test, and a simulated second process. */
 export class TestBench {
   readonly stores: Readonly<Record<string, TestStore>>;
-  /** Of idempotent calls. */
+  /** The idempotency store. */
   readonly records: TestRecordStore;
-  /** Stands for another process. */
+  /** Simulates another process. */
   readonly #elsewhere: LockService;
   readonly #heldElsewhere = new Set<Lease>();
   /** The services under test. */
@@ -45,7 +47,7 @@ export class TestBench {
     this.#elsewhere = new LockService({ ...options, stores: this.stores });
   }
 
-  /** Looks from now on at what `locks` holds, and at what `idempotency` has under way. */
+  /** Tracks the leases of `locks` and the running calls of `idempotency`. */
   watch(locks: LockService, idempotency: IdempotencyService | undefined): void {
     this.#idempotency = idempotency;
     this.#watched.add(locks);
@@ -71,7 +73,7 @@ export class TestBench {
     return leases.filter(({ state }) => state.kind !== 'released' && state.kind !== 'lease-lost');
   }
 
-  /** The keys of idempotent calls that are under way. */
+  /** The keys of the idempotent calls that are running. */
   runningCalls(): readonly string[] {
     return this.#idempotency?.runningKeys ?? [];
   }
@@ -85,7 +87,7 @@ export class TestBench {
     return this.stores[options.store ?? 'default']?.lastToken(this.#qualify(key, options));
   }
 
-  /** Nothing is held any more, here or elsewhere, and neither a token nor a record is remembered. */
+  /** Ends all leases, including those held elsewhere, and clears the remembered tokens and the records. */
   async reset(): Promise<void> {
     const elsewhere = [...this.#heldElsewhere];
     this.#heldElsewhere.clear();
@@ -95,7 +97,7 @@ export class TestBench {
     this.records.forgetAll();
   }
 
-  /** The holder learns at once, and the store gives the key to others. */
+  /** Notifies the holder at once, and releases the key in the store. */
   async lose(lease: Lease, reason: LossReason): Promise<void> {
     lease.lose(reason);
     const request = {

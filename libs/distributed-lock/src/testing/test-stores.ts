@@ -1,3 +1,5 @@
+// In-memory lock and idempotency stores that can simulate an outage. `TestBench` creates them.
+
 import type {
   Busy,
   Claim,
@@ -22,9 +24,9 @@ import type {
 } from '../idempotency/index.js';
 import { memoryIdempotencyStore, memoryStore } from '../stores/memory/index.js';
 
-const HEARS_NOTHING: KeyWatch = { hears: false, stop: () => undefined };
+const UNSUBSCRIBED: KeyWatch = { hears: false, stop: () => undefined };
 
-/** A memory store that can be made to fail, and remembers the tokens that it gave. */
+/** A memory store that can simulate an outage, and remembers the last token of each key. */
 export class TestStore implements LockStore {
   readonly kind = 'memory';
   readonly minTtlMs = 1;
@@ -38,7 +40,7 @@ export class TestStore implements LockStore {
     this.#store = memoryStore({ clock });
   }
 
-  /** By qualified key; undefined when the key was never granted. */
+  /** Undefined if the key was never granted. */
   lastToken(qualifiedKey: string): number | undefined {
     return this.#lastTokens.get(qualifiedKey);
   }
@@ -54,38 +56,38 @@ export class TestStore implements LockStore {
   }
 
   async tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
-    const answer = await this.#present.tryAcquire(claim, timeoutMs);
-    if (answer.kind === 'granted') this.#lastTokens.set(claim.key, answer.token);
-    return answer;
+    const response = await this.#available.tryAcquire(claim, timeoutMs);
+    if (response.kind === 'granted') this.#lastTokens.set(claim.key, response.token);
+    return response;
   }
 
   async renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
-    return this.#present.renew(claims, timeoutMs);
+    return this.#available.renew(claims, timeoutMs);
   }
 
   async release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
-    return this.#present.release(request, timeoutMs);
+    return this.#available.release(request, timeoutMs);
   }
 
   async look(key: string, timeoutMs: number): Promise<Holder | null> {
-    return (await this.#present.look?.(key, timeoutMs)) ?? null;
+    return (await this.#available.look?.(key, timeoutMs)) ?? null;
   }
 
   watch(key: string, wake: () => void): KeyWatch {
-    return this.#store.watch?.(key, wake) ?? HEARS_NOTHING;
+    return this.#store.watch?.(key, wake) ?? UNSUBSCRIBED;
   }
 
   close(): Promise<void> {
     return this.#store.close();
   }
 
-  get #present(): LockStore {
-    if (this.#outages > 0) throw isAway();
+  get #available(): LockStore {
+    if (this.#outages > 0) throw outageError();
     return this.#store;
   }
 }
 
-/** Records in memory that can be away for a while, and be forgotten all at once. */
+/** An in-memory idempotency store that can simulate an outage, and delete all its records at once. */
 export class TestRecordStore implements IdempotencyStore {
   readonly kind = 'memory';
   readonly minLeaseMs = 1;
@@ -103,17 +105,17 @@ export class TestRecordStore implements IdempotencyStore {
     return () => void (this.#outages -= 1);
   }
 
-  /** Calls that are under way find that their record is lost. */
+  /** Calls that are still running then find that their record is lost. */
   forgetAll(): void {
     this.#store = memoryIdempotencyStore({ clock: this.clock });
   }
 
   async claim(claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {
-    return this.#present.claim(claim, timeoutMs);
+    return this.#available.claim(claim, timeoutMs);
   }
 
   async renew(renewal: RecordRenewal, timeoutMs: number): Promise<'renewed' | 'lost'> {
-    return this.#present.renew(renewal, timeoutMs);
+    return this.#available.renew(renewal, timeoutMs);
   }
 
   async settle(
@@ -122,7 +124,7 @@ export class TestRecordStore implements IdempotencyStore {
     ending: RecordEnding | FinalAnswer,
     timeoutMs: number,
   ): Promise<'settled' | 'refused'> {
-    return this.#present.settle(id, ownerId, ending, timeoutMs);
+    return this.#available.settle(id, ownerId, ending, timeoutMs);
   }
 
   async resolve(
@@ -131,32 +133,32 @@ export class TestRecordStore implements IdempotencyStore {
     keepMs: number,
     timeoutMs: number,
   ): Promise<'resolved' | 'refused'> {
-    return this.#present.resolve(id, result, keepMs, timeoutMs);
+    return this.#available.resolve(id, result, keepMs, timeoutMs);
   }
 
   async forget(id: string, timeoutMs: number): Promise<'forgotten' | 'running' | 'absent'> {
-    return this.#present.forget(id, timeoutMs);
+    return this.#available.forget(id, timeoutMs);
   }
 
   async read(id: string, timeoutMs: number): Promise<StoredRecord | null> {
-    return this.#present.read(id, timeoutMs);
+    return this.#available.read(id, timeoutMs);
   }
 
   async purge(limit: number, timeoutMs: number): Promise<number> {
-    return this.#present.purge(limit, timeoutMs);
+    return this.#available.purge(limit, timeoutMs);
   }
 
   close(): Promise<void> {
     return this.#store.close();
   }
 
-  get #present(): IdempotencyStore {
-    if (this.#outages > 0) throw isAway();
+  get #available(): IdempotencyStore {
+    if (this.#outages > 0) throw outageError();
     return this.#store;
   }
 }
 
-function isAway(): Error {
+function outageError(): Error {
   // The outage lasts until the call fails, so retrying a claim would only delay the test.
   return Object.assign(new Error('LockTesting.unavailable() simulates an outage of the store'), {
     retryable: false,

@@ -1,7 +1,10 @@
+// The types of the lock store conformance suite. The author of a store implements the harness, and passes it to each
+// case.
+
 import type { LockStore } from '../../core/index.js';
 
 /**
- * What a conformance case needs of the store under test. One harness serves all cases, one after the other.
+ * Gives the conformance cases access to the store under test. One harness serves all cases, which run in sequence.
  *
  * @example
  * const harness: LockStoreHarness = {
@@ -13,27 +16,33 @@ import type { LockStore } from '../../core/index.js';
  * };
  */
 export interface LockStoreHarness {
-  /** A store on a connection of its own, as another process would have. Cases close what they connect. */
+  /** Creates a store with its own connection, as another process would. Cases close the stores that they create. */
   connect(): Promise<LockStore>;
-  /** Ends the grant of `key` behind its holder's back: deletes it, or takes it over. */
+  /** Ends the grant of `key` without notifying its holder, by deleting it or taking it over. */
   evict(key: string): Promise<void>;
   /** Restarts the server, with whatever data it persists. */
   restart(): Promise<void>;
-  /** What every new token exceeds: a little less than the present microsecond where tokens come from a clock, else 0. */
+  /**
+   * A lower bound for new tokens: slightly less than the current time in microseconds if tokens are timestamps,
+   * otherwise 0.
+   */
   tokenFloor(): number;
   /** False if a busy response does not include the remaining time. */
   readonly tellsRemainingTime: boolean;
-  /** How long after its ttl the store may end a grant, because it looks only now and then; at most 500 ms. Default 0. */
+  /**
+   * How long after its TTL a grant may still exist, if the store expires grants periodically. At most 500 ms. Default
+   * 0.
+   */
   readonly endsLateByMs?: number;
   /** Whether `key` is held, read directly from the server. Optional. */
   peek?(key: string): Promise<'taken' | 'free'>;
 }
 
-/** One promise that a store of locks has to keep. Any test runner can run it. */
+/** One requirement that a lock store must meet. Any test runner can run it. */
 export interface ConformanceCase {
   readonly name: string;
   /** @deprecated Never set. Use `name`. */
   readonly cases?: readonly string[];
-  /** @throws {AssertionError} the store breaks the promise */
+  /** @throws {AssertionError} the store does not meet the requirement */
   run(harness: LockStoreHarness): Promise<void>;
 }

@@ -1,3 +1,5 @@
+// Conformance cases for mutual exclusion and expiry. They are part of `lockStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { LockStore } from '../../core/index.js';
@@ -7,7 +9,7 @@ import {
   claimOn,
   findFree,
   findTaken,
-  giveBack,
+  release,
   LONG_MS,
   newKey,
   outlive,
@@ -53,7 +55,7 @@ export const exclusionCases: readonly ConformanceCase[] = [
         const contenders = stores.flatMap((store) => Array.from({ length: 5 }, () => store));
         const giveUpAtMs = performance.now() + TIMEOUT_MS;
         let grants = 0;
-        // Its place may look at what has ended only now and then: all ask together until the key is free.
+        // The server may expire keys only periodically, so all contenders retry together until the key is free.
         while (grants === 0) {
           assert.ok(performance.now() < giveUpAtMs, `"${key}" stays taken`);
           grants = await countGrants(contenders, key);
@@ -101,7 +103,7 @@ export const exclusionCases: readonly ConformanceCase[] = [
         const claims = Array.from({ length: 20 }, () => claimOn(newKey()));
         await Promise.all(claims.map((claim, i) => take(i % 2 ? one : other, claim)));
         const [first, ...others] = claims as [(typeof claims)[0], ...typeof claims];
-        assert.equal(await giveBack(one, first), 'released');
+        assert.equal(await release(one, first), 'released');
         await findFree(harness, other, first.key);
         for (const claim of others) assert.equal(await renewOne(one, claim), 'renewed');
       }),
@@ -117,8 +119,8 @@ export const exclusionCases: readonly ConformanceCase[] = [
   },
 ];
 
-/** Asks for the key with all of them at once, each for an owner of its own. */
+/** Sends one acquire for each contender, concurrently and with different owners, and counts the grants. */
 async function countGrants(contenders: readonly LockStore[], key: string): Promise<number> {
-  const answers = await Promise.all(contenders.map((store) => tryFor(store, claimOn(key))));
-  return answers.filter(({ kind }) => kind === 'granted').length;
+  const responses = await Promise.all(contenders.map((store) => tryFor(store, claimOn(key))));
+  return responses.filter(({ kind }) => kind === 'granted').length;
 }

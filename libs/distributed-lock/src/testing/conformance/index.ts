@@ -1,3 +1,5 @@
+// Collects the lock store conformance cases. The entry point `/testing` exports them for authors of stores.
+
 import type { ConformanceCase } from './conformance-case.js';
 import { exclusionCases } from './exclusion-cases.js';
 import { keyCases } from './key-cases.js';
@@ -10,7 +12,7 @@ import { tokenCases } from './token-cases.js';
 export type { ConformanceCase, LockStoreHarness } from './conformance-case.js';
 
 /**
- * Every promise of the `LockStore` port, for authors of stores. Run each on a real server.
+ * All requirements of the `LockStore` interface, for authors of stores. Run each case against a real server.
  *
  * @example
  * for (const { name, run } of lockStoreConformance) it(name, () => run(harness)); // harness: a LockStoreHarness

@@ -1,12 +1,14 @@
+// The conformance case for keys with unusual characters and lengths. It is part of `lockStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { ConformanceCase } from './conformance-case.js';
-import { claimOn, findTaken, giveBack, newKey, take, withStores } from './steps.js';
+import { claimOn, findTaken, release, newKey, take, withStores } from './steps.js';
 
-const THOUSAND_WIDE = '請'.repeat(950);
+const LONG_MULTIBYTE = '請'.repeat(950);
 
-/** Endings that a store must tell apart: each follows one and the same beginning. */
-const ENDINGS: readonly string[] = [
+/** Suffixes that a store must distinguish. Each is appended to the same prefix. */
+const SUFFIXES: readonly string[] = [
   'a',
   'A',
   'a ',
@@ -57,8 +59,8 @@ const ENDINGS: readonly string[] = [
   'null',
   `${'x'.repeat(950)}1`,
   `${'x'.repeat(950)}2`,
-  `${THOUSAND_WIDE}1`,
-  `${THOUSAND_WIDE}2`,
+  `${LONG_MULTIBYTE}1`,
+  `${LONG_MULTIBYTE}2`,
   `${'💶'.repeat(450)}1`,
   `${'💶'.repeat(450)}2`,
 ];
@@ -68,12 +70,12 @@ export const keyCases: readonly ConformanceCase[] = [
     name: 'distinguishes keys of any shape: quotes, braces, percent signs, spaces, case, alphabets, length',
     run: (harness) =>
       withStores(harness, 2, async (one, other) => {
-        const beginning = newKey();
-        const claims = ENDINGS.map((ending) => claimOn(beginning + ending));
+        const prefix = newKey();
+        const claims = SUFFIXES.map((suffix) => claimOn(prefix + suffix));
         for (const claim of claims) await take(one, claim);
         for (const { key } of claims) await findTaken(other, key);
         for (const claim of claims) {
-          assert.equal(await giveBack(one, claim), 'released', JSON.stringify(claim.key));
+          assert.equal(await release(one, claim), 'released', JSON.stringify(claim.key));
         }
       }),
   },

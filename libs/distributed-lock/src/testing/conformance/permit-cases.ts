@@ -1,3 +1,5 @@
+// Conformance cases for semaphore permits. They are part of `lockStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { Claim, LockStore } from '../../core/index.js';
@@ -5,7 +7,7 @@ import type { ConformanceCase, LockStoreHarness } from './conformance-case.js';
 import {
   claimOn,
   findFree,
-  giveBack,
+  release,
   LONG_MS,
   newKey,
   pauseBeyond,
@@ -17,7 +19,7 @@ import {
   withStores,
 } from './steps.js';
 
-/** For stores that offer permits. The others pass. */
+/** A store that does not offer permits passes all of these cases. */
 export const permitCases: readonly ConformanceCase[] = [
   {
     name: 'lets in as many owners as a key has permits, of 40 that come at once, and each has a token of its own',
@@ -25,8 +27,8 @@ export const permitCases: readonly ConformanceCase[] = [
       withPermits(harness, async (...stores) => {
         const key = newKey();
         const contenders = Array.from({ length: 40 }, (_, i) => stores[i % stores.length] as LockStore);
-        const answers = await Promise.all(contenders.map((store) => tryFor(store, permitOn(key, 5))));
-        const tokens = answers.flatMap((answer) => (answer.kind === 'granted' ? answer.token : []));
+        const responses = await Promise.all(contenders.map((store) => tryFor(store, permitOn(key, 5))));
+        const tokens = responses.flatMap((response) => (response.kind === 'granted' ? response.token : []));
         assert.equal(tokens.length, 5, 'owners of a key with 5 permits');
         assert.equal(new Set(tokens).size, 5, `tokens: ${tokens.join(', ')}`);
       }),
@@ -36,20 +38,20 @@ export const permitCases: readonly ConformanceCase[] = [
     run: (harness) =>
       withPermits(harness, async (one, other) => {
         const key = newKey();
-        const [silent, released, alive] = [
+        const [unrenewed, released, alive] = [
           permitOn(key, 3, shortTtlMs(one)),
           permitOn(key, 3),
           permitOn(key, 3),
         ];
-        for (const claim of [silent, released, alive]) await take(one, claim);
+        for (const claim of [unrenewed, released, alive]) await take(one, claim);
         assert.equal((await tryFor(other, permitOn(key, 3))).kind, 'busy');
-        assert.equal(await giveBack(other, released), 'released');
+        assert.equal(await release(other, released), 'released');
         await take(other, permitOn(key, 3));
         assert.equal((await tryFor(other, permitOn(key, 3))).kind, 'busy');
-        await pauseBeyond(harness, silent);
-        assert.equal(await renewOne(one, silent), 'lost');
+        await pauseBeyond(harness, unrenewed);
+        assert.equal(await renewOne(one, unrenewed), 'lost');
         await take(other, permitOn(key, 3));
-        assert.equal(await giveBack(one, silent), 'not-owner');
+        assert.equal(await release(one, unrenewed), 'not-owner');
         assert.equal((await tryFor(other, permitOn(key, 3))).kind, 'busy');
         assert.equal(await renewOne(other, alive), 'renewed');
       }),
@@ -72,10 +74,10 @@ export const permitCases: readonly ConformanceCase[] = [
       withPermits(harness, async (one, other) => {
         const claim = permitOn(newKey(), 1);
         await take(one, claim);
-        assert.equal(await giveBack(one, claim, LONG_MS), 'released');
+        assert.equal(await release(one, claim, LONG_MS), 'released');
         assert.equal((await tryFor(other, permitOn(claim.key, 1))).kind, 'busy');
         assert.equal(await renewOne(one, claim), 'lost');
-        assert.equal(await giveBack(one, claim), 'not-owner');
+        assert.equal(await release(one, claim), 'not-owner');
       }),
   },
   {
@@ -84,18 +86,18 @@ export const permitCases: readonly ConformanceCase[] = [
       withPermits(harness, async (one, other) => {
         const key = newKey();
         const [lock, permit] = [claimOn(key), permitOn(key, 5)];
-        const theirs = async (claim: Claim): Promise<unknown> => {
-          const answer = await tryFor(other, claim);
-          return answer.kind === 'busy' ? answer.permits : answer.kind;
+        const reportedLimit = async (claim: Claim): Promise<unknown> => {
+          const response = await tryFor(other, claim);
+          return response.kind === 'busy' ? response.permits : response.kind;
         };
         await take(one, permit);
-        assert.deepEqual([await theirs(lock), await theirs(permitOn(key, 4))], [5, 5]);
-        await giveBack(one, permit);
+        assert.deepEqual([await reportedLimit(lock), await reportedLimit(permitOn(key, 4))], [5, 5]);
+        await release(one, permit);
         await take(one, lock);
-        assert.equal(await theirs(permit), null);
+        assert.equal(await reportedLimit(permit), null);
         assert.equal(await renewOne(one, permit), 'lost');
-        assert.equal(await giveBack(one, permit), 'not-owner');
-        await giveBack(one, lock);
+        assert.equal(await release(one, permit), 'not-owner');
+        await release(one, lock);
         await findFree(harness, other, key);
       }),
   },

@@ -1,3 +1,5 @@
+// Conformance cases for releasing a key and for looking up its holder. They are part of `lockStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { ConformanceCase } from './conformance-case.js';
@@ -6,7 +8,7 @@ import {
   claimOn,
   findFree,
   findTaken,
-  giveBack,
+  release,
   LONG_MS,
   newKey,
   outlive,
@@ -32,9 +34,9 @@ export const releaseCases: readonly ConformanceCase[] = [
         assert.deepEqual([found?.ownerId, found?.token], [claim.ownerId, token]);
         assertRemaining(harness, found?.remainingMs ?? null, { moreThan: 0, atMost: LONG_MS });
         assert.ok((found?.heldMs ?? 0) <= TIMEOUT_MS, `held for ${found?.heldMs} ms`);
-        await giveBack(one, claim, one.keepsReleasedKeys ? LONG_MS : 0);
-        const kept = await other.look(claim.key, TIMEOUT_MS);
-        assert.deepEqual(kept && [kept.ownerId, kept.token], one.keepsReleasedKeys ? ['', null] : null);
+        await release(one, claim, one.keepsReleasedKeys ? LONG_MS : 0);
+        const afterRelease = await other.look(claim.key, TIMEOUT_MS);
+        assert.deepEqual(afterRelease && [afterRelease.ownerId, afterRelease.token], one.keepsReleasedKeys ? ['', null] : null);
       }),
   },
   {
@@ -43,7 +45,7 @@ export const releaseCases: readonly ConformanceCase[] = [
       withStores(harness, 2, async (one, other) => {
         const claim = claimOn(newKey());
         await take(one, claim);
-        assert.equal(await giveBack(one, claim), 'released');
+        assert.equal(await release(one, claim), 'released');
         await findFree(harness, other, claim.key);
       }),
   },
@@ -51,13 +53,13 @@ export const releaseCases: readonly ConformanceCase[] = [
     name: 'does not let a stale owner release its successor',
     run: (harness) =>
       withStores(harness, 2, async (one, other) => {
-        const late = claimOn(newKey());
-        await take(one, late);
-        await harness.evict(late.key);
-        const { claim: successor } = await takeWithin(other, late.key, SLACK_MS);
-        assert.equal(await giveBack(one, late), 'not-owner');
-        assert.equal(await giveBack(one, late, LONG_MS), 'not-owner');
-        await findTaken(one, late.key);
+        const stale = claimOn(newKey());
+        await take(one, stale);
+        await harness.evict(stale.key);
+        const { claim: successor } = await takeWithin(other, stale.key, SLACK_MS);
+        assert.equal(await release(one, stale), 'not-owner');
+        assert.equal(await release(one, stale, LONG_MS), 'not-owner');
+        await findTaken(one, stale.key);
         assert.equal(await renewOne(other, successor), 'renewed');
       }),
   },
@@ -66,10 +68,10 @@ export const releaseCases: readonly ConformanceCase[] = [
     run: (harness) =>
       withStores(harness, 2, async (one, other) => {
         const claim = claimOn(newKey());
-        assert.equal(await giveBack(one, claim), 'not-owner');
+        assert.equal(await release(one, claim), 'not-owner');
         await take(one, claim);
-        assert.equal(await giveBack(one, claim), 'released');
-        assert.equal(await giveBack(other, claim), 'not-owner');
+        assert.equal(await release(one, claim), 'released');
+        assert.equal(await release(other, claim), 'not-owner');
         await findFree(harness, other, claim.key);
       }),
   },
@@ -80,7 +82,7 @@ export const releaseCases: readonly ConformanceCase[] = [
         const claim = claimOn(newKey(), shortTtlMs(store));
         await take(store, claim);
         await outlive(harness, claim);
-        assert.equal(await giveBack(store, claim), 'not-owner');
+        assert.equal(await release(store, claim), 'not-owner');
         await takeWithin(store, claim.key, SLACK_MS);
       }),
   },
@@ -90,7 +92,7 @@ export const releaseCases: readonly ConformanceCase[] = [
       withStores(harness, 2, async (one, other) => {
         const claim = claimOn(newKey(), LONG_MS / 4);
         await take(one, claim);
-        assert.equal(await giveBack(one, claim, LONG_MS), 'released');
+        assert.equal(await release(one, claim, LONG_MS), 'released');
         if (!one.keepsReleasedKeys) return findFree(harness, other, claim.key);
         assertRemaining(harness, await findTaken(other, claim.key), {
           moreThan: LONG_MS / 2,
@@ -106,7 +108,7 @@ export const releaseCases: readonly ConformanceCase[] = [
         await take(one, claim);
         const keepForMs = 300;
         const sentAtMs = performance.now();
-        assert.equal(await giveBack(one, claim, keepForMs), 'released');
+        assert.equal(await release(one, claim, keepForMs), 'released');
         if (!one.keepsReleasedKeys) return findFree(harness, other, claim.key);
         await takeWithin(other, claim.key, keepForMs + SLACK_MS);
         const freeAfterMs = performance.now() - sentAtMs;
@@ -119,11 +121,11 @@ export const releaseCases: readonly ConformanceCase[] = [
       withStores(harness, 2, async (one, other) => {
         const claim = claimOn(newKey());
         await take(one, claim);
-        assert.equal(await giveBack(one, claim, LONG_MS / 4), 'released');
+        assert.equal(await release(one, claim, LONG_MS / 4), 'released');
         assert.equal(await renewOne(one, claim), 'lost');
         if (!one.keepsReleasedKeys) return findFree(harness, other, claim.key);
-        assert.equal(await giveBack(one, claim), 'not-owner');
-        assert.equal(await giveBack(one, claim, LONG_MS), 'not-owner');
+        assert.equal(await release(one, claim), 'not-owner');
+        assert.equal(await release(one, claim, LONG_MS), 'not-owner');
         assert.equal((await one.tryAcquire(claim, LONG_MS)).kind, 'busy');
         assertRemaining(harness, await findTaken(other, claim.key), { moreThan: 0, atMost: LONG_MS / 4 });
       }),

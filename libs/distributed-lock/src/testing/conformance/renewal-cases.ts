@@ -1,3 +1,5 @@
+// Conformance cases for lease renewal. They are part of `lockStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { Claim, LockStore } from '../../core/index.js';
@@ -7,7 +9,7 @@ import {
   claimOn,
   findFree,
   findTaken,
-  giveBack,
+  release,
   LONG_MS,
   newKey,
   TIMEOUT_MS,
@@ -40,14 +42,14 @@ export const renewalCases: readonly ConformanceCase[] = [
     name: 'does not let a stale owner renew the grant of its successor',
     run: (harness) =>
       withStores(harness, 2, async (one, other) => {
-        const late = claimOn(newKey());
-        await take(one, late);
-        await harness.evict(late.key);
-        const { claim: successor } = await takeWithin(other, late.key, SLACK_MS);
-        assert.equal(await renewOne(one, late), 'lost');
+        const stale = claimOn(newKey());
+        await take(one, stale);
+        await harness.evict(stale.key);
+        const { claim: successor } = await takeWithin(other, stale.key, SLACK_MS);
+        assert.equal(await renewOne(one, stale), 'lost');
         assert.equal(await renewOne(other, { ...successor, ttlMs: shortTtlMs(other) }), 'renewed');
-        assert.equal(await renewOne(one, late), 'lost');
-        await takeWithin(one, late.key, shortTtlMs(other) + SLACK_MS); // so the late renewal lengthened nothing
+        assert.equal(await renewOne(one, stale), 'lost');
+        await takeWithin(one, stale.key, shortTtlMs(other) + SLACK_MS); // so the stale renewal extended nothing
       }),
   },
   {
@@ -68,7 +70,7 @@ export const renewalCases: readonly ConformanceCase[] = [
         const claim = claimOn(newKey(), shortTtlMs(one));
         await take(one, claim);
         const { claim: successor } = await takeWithin(other, claim.key, claim.ttlMs + SLACK_MS);
-        await giveBack(other, successor);
+        await release(other, successor);
         assert.equal(await renewOne(one, claim), 'lost');
         await findFree(harness, other, claim.key);
       }),
@@ -91,7 +93,7 @@ export const renewalCases: readonly ConformanceCase[] = [
         for (let round = 0; round < 25; round += 1) {
           const claim = claimOn(key);
           await take(one, claim);
-          const [, released] = await Promise.all([renewOne(other, claim), giveBack(one, claim)]);
+          const [, released] = await Promise.all([renewOne(other, claim), release(one, claim)]);
           assert.equal(released, 'released');
           assert.equal(await renewOne(other, claim), 'lost');
           await findFree(harness, other, key);
@@ -105,7 +107,7 @@ export const renewalCases: readonly ConformanceCase[] = [
         const mine = Array.from({ length: 7 }, () => claimOn(newKey(), LONG_MS / 4));
         for (const claim of mine) await take(one, claim);
         const batch = mine.map((claim, i) => {
-          if (i % 3 === 1) return claimOn(claim.key); // somebody else's
+          if (i % 3 === 1) return claimOn(claim.key); // a different owner
           return i === 5 ? claimOn(newKey()) : { ...claim, ttlMs: LONG_MS - i * 10_000 };
         });
         const expected = batch.map((_, i) => (i % 3 === 1 || i === 5 ? 'lost' : 'renewed'));

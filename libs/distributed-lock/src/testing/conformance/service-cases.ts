@@ -1,3 +1,5 @@
+// Conformance cases that use the store through `LockService`. They are part of `lockStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import { hasCode, LockService, type LockStore } from '../../core/index.js';
@@ -78,18 +80,19 @@ export const serviceCases: readonly ConformanceCase[] = [
         withStores(harness, 1, (other) =>
           withRenewableTtl(store, async (ttlMs, timed) => {
             const key = newKey();
-            let toldInside = false;
+            let abortedDuringWork = false;
             const work = service.withLock(key, { ttlMs }, async ({ signal }) => {
               await timed(harness.evict(key));
               const endsAtMs = performance.now() + 2 * ttlMs;
               while (!signal.aborted && performance.now() < endsAtMs) {
                 await pause(ttlMs / 100);
               }
-              toldInside = signal.aborted;
+              abortedDuringWork = signal.aborted;
             });
-            // Not by its release, and not by the end of the lease, which would be another reason.
+            // The lease's own expiry would give another reason. The next assertion rules out that only the release
+            // noticed the loss.
             await assert.rejects(work, { code: 'LEASE_LOST', reason: 'taken-over' });
-            assert.ok(toldInside, 'a renewal should have reported the loss');
+            assert.ok(abortedDuringWork, 'a renewal should have reported the loss');
             await findFree(harness, other, key);
           }),
         ),
@@ -100,12 +103,12 @@ export const serviceCases: readonly ConformanceCase[] = [
     run: (harness) =>
       withStores(harness, 2, async (store, other) => {
         const key = newKey();
-        const service = new LockService({ stores: { default: unanswering(store) } });
+        const service = new LockService({ stores: { default: withLostAcquireResponses(store) } });
         const ttlMs = shortTtlMs(store) * 5;
-        const refusal = await service.acquire(key, { ttlMs, waitMs: 100 }).catch((error: unknown) => error);
+        const rejection = await service.acquire(key, { ttlMs, waitMs: 100 }).catch((error: unknown) => error);
         assert.ok(
-          hasCode(refusal, 'STORE_UNAVAILABLE'),
-          `expected STORE_UNAVAILABLE, got ${String(refusal)}`,
+          hasCode(rejection, 'STORE_UNAVAILABLE'),
+          `expected STORE_UNAVAILABLE, got ${String(rejection)}`,
         );
         await takeWithin(other, key, ttlMs + SLACK_MS);
         await service.close(0);
@@ -138,7 +141,7 @@ export const serviceCases: readonly ConformanceCase[] = [
   },
 ];
 
-/** Services of processes of their own; closed in the end, together with their stores. */
+/** Runs `work` with one service for each simulated process, and then closes the services and their stores. */
 async function withServices<Count extends 1 | 3>(
   harness: LockStoreHarness,
   count: Count,
@@ -160,8 +163,8 @@ async function withServices<Count extends 1 | 3>(
 
 type Many<T> = readonly [T, ...T[]];
 
-/** Does what an acquire asks for, and never says so. */
-function unanswering(store: LockStore): LockStore {
+/** Wraps a store so that it executes each acquire, but never responds to it. */
+function withLostAcquireResponses(store: LockStore): LockStore {
   return {
     kind: store.kind,
     minTtlMs: store.minTtlMs,

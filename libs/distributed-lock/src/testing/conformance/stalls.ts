@@ -1,4 +1,4 @@
-/* Lets the conformance cases that keep a lease alive tell a slow machine from a faulty store. */
+// Distinguishes a stalled machine from a faulty store. The cases in `service-cases.ts` that keep a lease alive use it.
 import type { LockStore } from '../../core/index.js';
 import { pause, shortTtlMs } from './steps.js';
 

@@ -1,3 +1,5 @@
+// The commands, assertions and time limits that the lock store conformance cases share.
+
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 
@@ -5,23 +7,23 @@ import type { Busy, Claim, Grant, LockStore } from '../../core/index.js';
 import { pollUntilDue } from '../poll.js';
 import type { LockStoreHarness } from './conformance-case.js';
 
-/** Longer than any case runs, and no longer than any place keeps a lease: what is taken for it is taken throughout. */
+/** A TTL that outlasts every case, and that every store supports. */
 export const LONG_MS = 120_000;
-/** How long a case listens for one answer. */
+/** The timeout of one store command. */
 export const TIMEOUT_MS = 30_000;
-/** How late a place may notice what is due. */
+/** How late a store may notice an expiry. */
 export const SLACK_MS = 1_000;
 
 export function newKey(): string {
   return `conformance:${randomBytes(8).toString('hex')}`;
 }
 
-/** A claim by an owner that nobody else is, with the longest name that an owner may have. */
+/** A claim with a new, unique owner id. The id includes an owner name of the maximum length. */
 export function claimOn(key: string, ttlMs = LONG_MS): Claim {
   return { key, ttlMs, ownerId: `${randomBytes(16).toString('hex')}conformance {"1"} 'billing'/1234` };
 }
 
-/** A ttl that a case can wait for. */
+/** A TTL that is short enough for a case to wait until it expires. */
 export function shortTtlMs(store: LockStore): number {
   return Math.max(store.minTtlMs * 2, 400);
 }
@@ -50,37 +52,37 @@ export function tryFor(store: LockStore, claim: Claim): Promise<Grant | Busy> {
   return store.tryAcquire(claim, TIMEOUT_MS);
 }
 
-/** Takes the key, which has to be free, and gives the token. */
+/** Acquires the key, which must be free, and returns the token. */
 export async function take(store: LockStore, claim: Claim): Promise<number> {
-  const answer = await tryFor(store, claim);
-  assert.equal(answer.kind, 'granted', `"${claim.key}" should be free`);
-  return answer.token;
+  const response = await tryFor(store, claim);
+  assert.equal(response.kind, 'granted', `"${claim.key}" should be free`);
+  return response.token;
 }
 
-/** Asks for the key, which has to be taken by somebody else, and gives the remaining time that the store tells. */
+/** Asserts that another owner holds the key, and returns the remaining time that the store reports. */
 export async function findTaken(store: LockStore, key: string): Promise<number | null> {
-  const answer = await tryFor(store, claimOn(key));
-  assert.equal(answer.kind, 'busy', `"${key}" should be taken`);
-  return answer.retryAfterMs;
+  const response = await tryFor(store, claimOn(key));
+  assert.equal(response.kind, 'busy', `"${key}" should be taken`);
+  return response.retryAfterMs;
 }
 
-/** The key is free for others: takes it and gives it back. */
+/** Asserts that the key is free, by acquiring and releasing it. */
 export async function findFree(harness: LockStoreHarness, store: LockStore, key: string): Promise<void> {
   if (harness.peek)
     assert.equal(await harness.peek(key), 'free', `"${key}" should be free in the store itself`);
   const claim = claimOn(key);
   await take(store, claim);
-  assert.equal(await giveBack(store, claim), 'released');
+  assert.equal(await release(store, claim), 'released');
 }
 
-export function giveBack(store: LockStore, { key, ownerId, permits }: Claim, keepForMs = 0): Promise<string> {
+export function release(store: LockStore, { key, ownerId, permits }: Claim, keepForMs = 0): Promise<string> {
   return store.release({ key, ownerId, keepForMs, permits }, TIMEOUT_MS);
 }
 
 export async function renewOne(store: LockStore, claim: Claim): Promise<string | undefined> {
-  const answers = await store.renew([claim], TIMEOUT_MS);
-  assert.equal(answers.length, 1);
-  return answers[0];
+  const responses = await store.renew([claim], TIMEOUT_MS);
+  assert.equal(responses.length, 1);
+  return responses[0];
 }
 
 /** Acquires a key that must become free within `limitMs`. */
@@ -96,12 +98,15 @@ export function takeWithin(
   });
 }
 
-/** Waits until the ttl of a grant has passed, and what its place may add to it. */
+/** Waits for the TTL of a grant, plus the delay with which the store may expire it. */
 export function pauseBeyond(harness: LockStoreHarness, { ttlMs }: Claim): Promise<void> {
   return pause(ttlMs + 50 + (harness.endsLateByMs ?? 0));
 }
 
-/** Waits until a grant that nobody renews has ended: where the place can be looked into, until it has ended there. */
+/**
+ * Waits until an unrenewed grant has expired. If the harness has `peek()`, it also waits until the server shows the key
+ * as free.
+ */
 export async function outlive(harness: LockStoreHarness, claim: Claim): Promise<void> {
   await pauseBeyond(harness, claim);
   const giveUpAtMs = performance.now() + TIMEOUT_MS;
@@ -120,7 +125,9 @@ export function assertRising(tokens: readonly number[]): void {
   assert.equal(fell, -1, `tokens should rise with each owner: ${tokens.join(', ')}`);
 }
 
-/** Checks the remaining time of a busy answer where the store tells one, and that it tells none where it cannot. */
+/**
+ * Asserts that the remaining time of a busy response is within `limits`, or is null if the store does not report it.
+ */
 export function assertRemaining(
   harness: LockStoreHarness,
   remainingMs: number | null,

@@ -1,3 +1,5 @@
+// Conformance cases for fencing tokens and repeated acquires. They are part of `lockStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import { systemClock } from '../../core/index.js';
@@ -7,7 +9,7 @@ import {
   assertRising,
   claimOn,
   findTaken,
-  giveBack,
+  release,
   LONG_MS,
   newKey,
   TIMEOUT_MS,
@@ -34,14 +36,14 @@ export const tokenCases: readonly ConformanceCase[] = [
         const tokens: number[] = [];
         const released = claimOn(key);
         tokens.push(await take(one, released));
-        await giveBack(one, released);
+        await release(one, released);
         tokens.push(await take(other, claimOn(key, ttlMs)));
         const afterExpiry = await takeWithin(one, key, ttlMs + SLACK_MS);
         tokens.push(afterExpiry.token);
         await harness.evict(key);
-        const kept = await takeWithin(other, key, SLACK_MS);
-        tokens.push(kept.token);
-        await giveBack(other, kept.claim, one.keepsReleasedKeys ? 50 : 0);
+        const afterEviction = await takeWithin(other, key, SLACK_MS);
+        tokens.push(afterEviction.token);
+        await release(other, afterEviction.claim, one.keepsReleasedKeys ? 50 : 0);
         tokens.push((await takeWithin(one, key, SLACK_MS)).token);
         assertRising(tokens);
       }),
@@ -55,7 +57,7 @@ export const tokenCases: readonly ConformanceCase[] = [
         for (const store of [one, other, one, other]) {
           const claim = claimOn(newKey());
           tokens.push(await take(store, claim));
-          await giveBack(store, claim);
+          await release(store, claim);
         }
         if (one.tokenOrder === 'log') return assertRising(tokens);
         const earliest = (systemClock.wallMs() - CLOCK_SKEW_MS) * 1_000;
@@ -74,7 +76,7 @@ export const tokenCases: readonly ConformanceCase[] = [
         await withStores(harness, 1, async (store) => {
           const claim = claimOn(key);
           tokens.push(await take(store, claim));
-          await giveBack(store, claim);
+          await release(store, claim);
         });
       }
       assertRising(tokens);
@@ -87,16 +89,16 @@ export const tokenCases: readonly ConformanceCase[] = [
         const key = newKey();
         const claim = claimOn(key);
         const tokens = [await take(before, claim)];
-        await giveBack(before, claim);
+        await release(before, claim);
         await take(survivor, claimOn(newKey()));
         await harness.restart();
         await withStores(harness, 1, async (after) => {
           const { claim: held, token } = await takeWithin(after, key, SLACK_MS);
           tokens.push(token);
-          await giveBack(after, held);
+          await release(after, held);
         });
         assertRising(tokens);
-        await answersAgain(() => tryFor(survivor, claimOn(newKey())));
+        await retryUntilReconnected(() => tryFor(survivor, claimOn(newKey())));
       }),
   },
   {
@@ -134,14 +136,14 @@ export const tokenCases: readonly ConformanceCase[] = [
   },
 ];
 
-async function answersAgain(command: () => Promise<unknown>): Promise<void> {
+async function retryUntilReconnected(command: () => Promise<unknown>): Promise<void> {
   const startedAtMs = performance.now();
   for (;;) {
     try {
       return void (await command());
     } catch (error) {
       if (performance.now() - startedAtMs > TIMEOUT_MS) throw error;
-      await pause(50); // the connection is still on its way back
+      await pause(50); // the client is still reconnecting
     }
   }
 }

@@ -1,9 +1,12 @@
+// Conformance cases for claiming a record: exclusion, takeover, attempts and fingerprints. They are part of
+// `idempotencyStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { IdempotencyConformanceCase } from './conformance-case.js';
 import {
   abandoned,
-  ask,
+  sendClaim,
   assertDone,
   claimOn,
   done,
@@ -29,14 +32,14 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
       withStores(harness, async (one, other) => {
         const id = newId();
         const stores = Array.from({ length: 50 }, (_, i) => (i % 2 ? one : other));
-        const answers = await Promise.all(stores.map((store) => ask(store, claimOn(id))));
-        const [first, ...more] = answers.filter(({ kind }) => kind === 'claimed');
+        const responses = await Promise.all(stores.map((store) => sendClaim(store, claimOn(id))));
+        const [first, ...more] = responses.filter(({ kind }) => kind === 'claimed');
         assert.equal(more.length, 0);
         assert.deepEqual({ ...first, fence: 0 }, { kind: 'claimed', fence: 0, attempt: 1, takenOver: false });
-        for (const answer of answers) {
-          if (answer === first) continue;
-          assert.equal(answer.kind, 'running');
-          const { retryAfterMs } = answer;
+        for (const response of responses) {
+          if (response === first) continue;
+          assert.equal(response.kind, 'running');
+          const { retryAfterMs } = response;
           assert.ok(
             retryAfterMs !== null && retryAfterMs > LONG_MS / 2 && retryAfterMs <= LONG_MS,
             String(retryAfterMs),
@@ -52,8 +55,8 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
         const { fence } = await take(one, claim);
         await settle(one, claim, lapsed(true));
         const stores = Array.from({ length: 50 }, (_, i) => (i % 2 ? one : other));
-        const answers = await Promise.all(stores.map((store) => ask(store, claimOn(claim.id))));
-        const [second, ...more] = answers.filter(({ kind }) => kind === 'claimed');
+        const responses = await Promise.all(stores.map((store) => sendClaim(store, claimOn(claim.id))));
+        const [second, ...more] = responses.filter(({ kind }) => kind === 'claimed');
         assert.equal(more.length, 0);
         assert.ok(second?.kind === 'claimed' && second.fence > fence);
         assert.deepEqual({ ...second, fence: 0 }, { kind: 'claimed', fence: 0, attempt: 2, takenOver: true });
@@ -66,7 +69,7 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
         const claim = claimOn(newId(), { leaseMs: LONG_MS / 4 });
         const first = await take(one, claim);
         assert.deepEqual(await take(other, { ...claim, leaseMs: LONG_MS }), first);
-        const busy = await ask(one, claimOn(claim.id));
+        const busy = await sendClaim(one, claimOn(claim.id));
         assert.ok(busy.kind === 'running' && (busy.retryAfterMs ?? 0) > LONG_MS / 2);
         await settle(one, claim, lapsed(true));
         const successor = claimOn(claim.id);
@@ -91,12 +94,12 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
     name: 'keeps a lapsed record for as long as asked, and no longer',
     run: (harness) =>
       withStores(harness, async (one, other) => {
-        const kept = claimOn(newId(), { leaseMs: 50, keepMs: LONG_MS });
+        const retained = claimOn(newId(), { leaseMs: 50, keepMs: LONG_MS });
         const brief = claimOn(newId(), { leaseMs: 50, keepMs: 50 });
-        await take(one, kept);
+        await take(one, retained);
         await take(one, brief);
         await pause(250);
-        assert.equal(await stateOf(other, kept.id), 'lapsed');
+        assert.equal(await stateOf(other, retained.id), 'lapsed');
         assert.equal(await read(other, brief.id), null);
         assert.equal((await take(other, claimOn(brief.id))).takenOver, false);
       }),
@@ -108,8 +111,8 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
         const claim = claimOn(newId());
         await take(one, claim);
         await settle(one, claim, lapsed(true));
-        assert.deepEqual(await ask(other, claimOn(claim.id, { takeOver: false })), { kind: 'abandoned' });
-        assert.deepEqual(await ask(one, claimOn(claim.id)), { kind: 'abandoned' });
+        assert.deepEqual(await sendClaim(other, claimOn(claim.id, { takeOver: false })), { kind: 'abandoned' });
+        assert.deepEqual(await sendClaim(one, claimOn(claim.id)), { kind: 'abandoned' });
         assert.equal(await stateOf(one, claim.id), 'abandoned');
       }),
   },
@@ -123,7 +126,7 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
           assert.equal((await take(one, claim)).attempt, attempt);
           await settle(one, claim, lapsed(true));
         }
-        assert.deepEqual(await ask(one, claimOn(id, { maxAttempts: 3 })), { kind: 'abandoned' });
+        assert.deepEqual(await sendClaim(one, claimOn(id, { maxAttempts: 3 })), { kind: 'abandoned' });
       }),
   },
   {
@@ -131,11 +134,11 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
     run: (harness) =>
       withStores(harness, async (one, other) => {
         const claim = claimOn(newId());
-        const strange = (): Promise<unknown> => ask(other, claimOn(claim.id, { fingerprint: '1:other' }));
+        const mismatched = (): Promise<unknown> => sendClaim(other, claimOn(claim.id, { fingerprint: '1:other' }));
         await take(one, claim);
-        assert.deepEqual(await strange(), { kind: 'mismatch' });
+        assert.deepEqual(await mismatched(), { kind: 'mismatch' });
         await settle(one, claim, done('1'));
-        assert.deepEqual(await strange(), { kind: 'mismatch' });
+        assert.deepEqual(await mismatched(), { kind: 'mismatch' });
         await assertDone(one, claim.id, '1');
       }),
   },
@@ -150,12 +153,12 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
         await take(one, crashed);
         await pause(150);
         for (const { id } of [givenUp, crashed]) {
-          const strange = claimOn(id, { fingerprint: '1:other' });
+          const mismatched = claimOn(id, { fingerprint: '1:other' });
           for (const store of [other, one])
-            assert.deepEqual({ ...(await take(store, strange)), fence: 0 }, changed);
+            assert.deepEqual({ ...(await take(store, mismatched)), fence: 0 }, changed);
           assert.equal((await read(one, id))?.fingerprint, '1:other');
-          assert.deepEqual(await ask(one, claimOn(id)), { kind: 'mismatch' });
-          await settle(one, strange, lapsed(true));
+          assert.deepEqual(await sendClaim(one, claimOn(id)), { kind: 'mismatch' });
+          await settle(one, mismatched, lapsed(true));
           const same = await take(one, claimOn(id, { fingerprint: '1:other' }));
           assert.deepEqual({ ...same, fence: 0 }, { kind: 'claimed', fence: 0, attempt: 3, takenOver: true });
         }
@@ -165,14 +168,14 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
     name: 'says of an abandoned record that it is abandoned, whatever the fingerprint',
     run: (harness) =>
       withStores(harness, async (one, other) => {
-        const [settled, refused] = [claimOn(newId()), claimOn(newId())];
+        const [settled, rejected] = [claimOn(newId()), claimOn(newId())];
         await take(one, settled);
         await settle(one, settled, abandoned);
-        await take(one, refused);
-        await settle(one, refused, lapsed(true));
-        for (const { id } of [settled, refused]) {
-          const strange = claimOn(id, { fingerprint: '1:other', takeOver: false });
-          assert.deepEqual(await ask(other, strange), { kind: 'abandoned' });
+        await take(one, rejected);
+        await settle(one, rejected, lapsed(true));
+        for (const { id } of [settled, rejected]) {
+          const mismatched = claimOn(id, { fingerprint: '1:other', takeOver: false });
+          assert.deepEqual(await sendClaim(other, mismatched), { kind: 'abandoned' });
           assert.equal((await read(one, id))?.fingerprint, '1:same');
         }
       }),
@@ -187,7 +190,7 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
           await take(one, claim);
           await settle(one, claim, done('1'));
           for (const other of fingerprints) {
-            const { kind } = await ask(one, claimOn(claim.id, { fingerprint: other }));
+            const { kind } = await sendClaim(one, claimOn(claim.id, { fingerprint: other }));
             assert.equal(kind, other === fingerprint ? 'done' : 'mismatch', `${fingerprint} and ${other}`);
           }
           assert.equal((await read(one, claim.id))?.fingerprint, fingerprint);
@@ -202,7 +205,7 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
         await take(one, claim);
         await settle(one, claim, done('1'));
         for (const fingerprint of ['', '2:other', '1:same']) {
-          assert.equal((await ask(one, claimOn(claim.id, { fingerprint }))).kind, 'done');
+          assert.equal((await sendClaim(one, claimOn(claim.id, { fingerprint }))).kind, 'done');
         }
       }),
   },

@@ -1,18 +1,21 @@
+// The types of the idempotency store conformance suite. The author of a store implements the harness, and passes it to
+// each case.
+
 import type { IdempotencyStore } from '../../idempotency/index.js';
 
-/** What a conformance case needs of the store under test. One harness serves all cases, one after the other. */
+/** Gives the conformance cases access to the store under test. One harness serves all cases, which run in sequence. */
 export interface IdempotencyStoreHarness {
-  /** A store on a connection of its own, as another process would have. Cases close what they connect. */
+  /** Creates a store with its own connection, as another process would. Cases close the stores that they create. */
   connect(): Promise<IdempotencyStore>;
   /** Whether expired records are deleted without a purge. */
   readonly purgesItself: boolean;
 }
 
-/** One promise that a store of idempotency records has to keep. Any test runner can run it. */
+/** One requirement that an idempotency store must meet. Any test runner can run it. */
 export interface IdempotencyConformanceCase {
   readonly name: string;
   /** @deprecated Never set. Use `name`. */
   readonly cases?: readonly string[];
-  /** @throws {AssertionError} the store breaks the promise */
+  /** @throws {AssertionError} the store does not meet the requirement */
   run(harness: IdempotencyStoreHarness): Promise<void>;
 }

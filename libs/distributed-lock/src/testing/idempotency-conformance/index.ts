@@ -1,3 +1,5 @@
+// Collects the idempotency store conformance cases. The entry point `/testing` exports them for authors of stores.
+
 import { claimCases } from './claim-cases.js';
 import type { IdempotencyConformanceCase } from './conformance-case.js';
 import { modelCases } from './model-cases.js';
@@ -7,7 +9,7 @@ import { ownerCases } from './owner-cases.js';
 export type { IdempotencyConformanceCase, IdempotencyStoreHarness } from './conformance-case.js';
 
 /**
- * Every promise of the `IdempotencyStore` port, for authors of stores. Run each on a real server.
+ * All requirements of the `IdempotencyStore` interface, for authors of stores. Run each case against a real server.
  *
  * @example
  * const harness: IdempotencyStoreHarness = { connect: async () => myRecords(server.url), purgesItself: false };

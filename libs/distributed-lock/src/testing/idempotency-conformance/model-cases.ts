@@ -1,3 +1,6 @@
+// A model-based conformance case: it sends random commands to the store and to the memory store, and compares the
+// responses. It is part of `idempotencyStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { IdempotencyStore } from '../../idempotency/index.js';
@@ -6,7 +9,7 @@ import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import type { IdempotencyConformanceCase } from './conformance-case.js';
 import {
   abandoned,
-  answered,
+  finalResponse,
   claimOn,
   done,
   freed,
@@ -21,7 +24,7 @@ import {
 const OWNERS = ['a', 'b', 'c'].map((owner) => owner.repeat(32));
 const STEPS = 400;
 
-/** One step on one record, the same on any store. */
+/** One command on one record, which can be sent to any store. */
 type Step = (store: IdempotencyStore, id: string) => Promise<unknown>;
 
 function seeded(seed: number): (below: number) => number {
@@ -38,7 +41,7 @@ function randomStep(below: (limit: number) => number): Step {
   const terms = { ownerId, fingerprint, takeOver: below(6) > 0, maxAttempts: 3 + below(3) };
   const endings = [
     done('"r"'),
-    answered('"sent"'),
+    finalResponse('"sent"'),
     freed(true),
     freed(false),
     lapsed(true),
@@ -61,11 +64,11 @@ function randomStep(below: (limit: number) => number): Step {
   return steps[below(steps.length)] as Step;
 }
 
-/** Answers without what is each store's own: its times and the height of its fences. */
-function comparable(answer: unknown): unknown {
-  if (typeof answer !== 'object' || answer === null) return answer;
+/** Masks the fields of a response that differ between stores: durations and fence values. */
+function comparable(response: unknown): unknown {
+  if (typeof response !== 'object' || response === null) return response;
   const hidden = ['fence', 'retryAfterMs', 'leaseRemainingMs', 'expiresInMs'];
-  const entries = Object.entries(answer).map(([name, value]: [string, unknown]) => [
+  const entries = Object.entries(response).map(([name, value]: [string, unknown]) => [
     name,
     hidden.includes(name) ? value !== null : value,
   ]);
@@ -86,11 +89,11 @@ export const modelCases: readonly IdempotencyConformanceCase[] = [
           if (below(12) === 0) [id, fence] = [newId(), 0];
           const step = randomStep(below);
           const expected = await step(model, id);
-          const answer = await step(below(2) ? one : other, id);
-          taken.push(`${JSON.stringify(comparable(answer))}`);
+          const response = await step(below(2) ? one : other, id);
+          taken.push(`${JSON.stringify(comparable(response))}`);
           const trace = `seed ${seed}, step ${i}, after ${taken.slice(-4).join(' ')}`;
-          assert.deepEqual(comparable(answer), comparable(expected), trace);
-          const claimed = answer as { kind?: string; fence?: number } | null;
+          assert.deepEqual(comparable(response), comparable(expected), trace);
+          const claimed = response as { kind?: string; fence?: number } | null;
           if (claimed?.kind !== 'claimed' || claimed.fence === undefined) continue;
           assert.ok(claimed.fence >= fence, `fences should not fall: ${trace}`);
           fence = claimed.fence;

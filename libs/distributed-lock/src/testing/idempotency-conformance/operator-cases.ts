@@ -1,9 +1,12 @@
+// Conformance cases for reading, resolving, forgetting and purging records. They are part of
+// `idempotencyStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { IdempotencyConformanceCase } from './conformance-case.js';
 import {
   abandoned,
-  ask,
+  sendClaim,
   assertDone,
   claimOn,
   done,
@@ -111,14 +114,14 @@ export const operatorCases: readonly IdempotencyConformanceCase[] = [
     name: 'takes an expired record for absent in every call, whether or not it is still stored',
     run: (harness) =>
       withStores(harness, async (one, other) => {
-        const [answered, given, failed] = [claimOn(newId()), claimOn(newId()), claimOn(newId())];
+        const [completed, givenUp, failed] = [claimOn(newId()), claimOn(newId()), claimOn(newId())];
         const fences: number[] = [];
-        for (const claim of [answered, given, failed]) fences.push((await take(one, claim)).fence);
-        await settle(one, answered, done('1', 30));
-        await settle(one, given, { kind: 'abandoned', keepMs: 30 });
+        for (const claim of [completed, givenUp, failed]) fences.push((await take(one, claim)).fence);
+        await settle(one, completed, done('1', 30));
+        await settle(one, givenUp, { kind: 'abandoned', keepMs: 30 });
         await settle(one, failed, { kind: 'freed', countsAttempt: true, keepMs: 30 });
         await pause(200);
-        for (const [i, { id }] of [answered, given, failed].entries()) {
+        for (const [i, { id }] of [completed, givenUp, failed].entries()) {
           assert.equal(await read(other, id), null);
           assert.equal(await other.forget(id, TIMEOUT_MS), 'absent');
           assert.equal(await other.resolve(id, resultOf('2'), LONG_MS, TIMEOUT_MS), 'refused');
@@ -148,11 +151,11 @@ export const operatorCases: readonly IdempotencyConformanceCase[] = [
         while (batches.at(-1) !== 0) batches.push(await one.purge(3, TIMEOUT_MS));
         assert.ok(Math.max(...batches) <= 3, `batches of ${batches.join(', ')}`);
         const deleted = batches.reduce((sum, count) => sum + count);
-        // Records of others in the same place may have expired meanwhile.
+        // Other records in the same store may have expired meanwhile.
         assert.ok(harness.purgesItself ? deleted === 0 : deleted >= expired.length, `${deleted} deleted`);
         const states = await Promise.all(alive.map(({ id }) => stateOf(one, id)));
         assert.deepEqual(states, ['running', 'done', 'abandoned', 'lapsed']);
-        assert.equal((await ask(one, claimOn(alive[0].id))).kind, 'running');
+        assert.equal((await sendClaim(one, claimOn(alive[0].id))).kind, 'running');
       }),
   },
 ];

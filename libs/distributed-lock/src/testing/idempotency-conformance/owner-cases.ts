@@ -1,11 +1,14 @@
+// Conformance cases for renewing and settling a record, by its owner and by stale owners. They are part of
+// `idempotencyStoreConformance`.
+
 import assert from 'node:assert/strict';
 
 import type { IdempotencyConformanceCase } from './conformance-case.js';
 import {
   allEndings,
-  answered,
+  finalResponse,
   assertDone,
-  ask,
+  sendClaim,
   claimOn,
   done,
   lapsed,
@@ -20,7 +23,7 @@ import {
   withStores,
 } from './steps.js';
 
-/** Of a lease, and again of what is kept beyond it: over soon, and not before a slow machine has renewed it. */
+/** A lease, and a retention after it, that a case can wait for, but that a slow machine can still renew in time. */
 const BRIEF_MS = 2_000;
 const bodies = [
   '',
@@ -54,7 +57,7 @@ export const ownerCases: readonly IdempotencyConformanceCase[] = [
             const result = { outcome, codec, body: '{}' };
             await take(one, claim);
             await settle(one, claim, { kind: 'done', result, keepMs: LONG_MS });
-            assert.deepEqual(await ask(one, claimOn(claim.id)), { kind: 'done', result });
+            assert.deepEqual(await sendClaim(one, claimOn(claim.id)), { kind: 'done', result });
             assert.deepEqual((await read(one, claim.id))?.result, result);
           }
         }
@@ -79,20 +82,20 @@ export const ownerCases: readonly IdempotencyConformanceCase[] = [
       withStores(harness, async (one, other) => {
         const claim = claimOn(newId());
         await take(one, claim);
-        assert.equal(await settle(one, claim, answered('early')), 'refused');
+        assert.equal(await settle(one, claim, finalResponse('early')), 'refused');
         const omitted = { outcome: 'omitted', codec: 'other/2', body: '' } as const;
         await settle(one, claim, { kind: 'done', result: omitted, keepMs: LONG_MS });
-        assert.equal(await settle(one, claimOn(claim.id), answered('a stranger')), 'refused');
+        assert.equal(await settle(one, claimOn(claim.id), finalResponse('a stranger')), 'refused');
         for (let turn = 0; turn < 2; turn += 1)
-          assert.equal(await settle(other, claim, answered('sent')), 'settled');
+          assert.equal(await settle(other, claim, finalResponse('sent')), 'settled');
         assert.equal(await settle(one, claim, done('late')), 'settled');
         await assertDone(one, claim.id, 'sent');
         const record = await read(other, claim.id);
         assert.ok((record?.expiresInMs ?? 0) > LONG_MS / 2, 'it should be kept for as long as before');
         assert.equal(await one.forget(claim.id, LONG_MS), 'forgotten');
-        assert.equal(await settle(one, claim, answered('too late')), 'refused');
+        assert.equal(await settle(one, claim, finalResponse('too late')), 'refused');
         await take(one, claimOn(claim.id));
-        assert.equal(await settle(one, claim, answered('too late')), 'refused');
+        assert.equal(await settle(one, claim, finalResponse('too late')), 'refused');
       }),
   },
   {
@@ -139,7 +142,7 @@ export const ownerCases: readonly IdempotencyConformanceCase[] = [
         await pause(150);
         assert.equal(await stateOf(other, claim.id), 'lapsed');
         assert.equal(await renew(one, claim, LONG_MS), 'renewed');
-        assert.equal((await ask(other, claimOn(claim.id))).kind, 'running');
+        assert.equal((await sendClaim(other, claimOn(claim.id))).kind, 'running');
         assert.equal(await settle(one, late, done('late')), 'settled');
         await assertDone(other, late.id, 'late');
       }),
@@ -152,7 +155,7 @@ export const ownerCases: readonly IdempotencyConformanceCase[] = [
         await take(one, claim);
         assert.equal(await renew(one, claim, LONG_MS), 'renewed');
         await pause(BRIEF_MS * 2 + 50);
-        assert.equal((await ask(other, claimOn(claim.id))).kind, 'running');
+        assert.equal((await sendClaim(other, claimOn(claim.id))).kind, 'running');
         assert.equal(await renew(one, { ...claim, keepMs: LONG_MS }, 50), 'renewed');
         await pause(150);
         assert.equal(await stateOf(other, claim.id), 'lapsed');

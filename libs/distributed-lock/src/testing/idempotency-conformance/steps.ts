@@ -1,3 +1,5 @@
+// The commands, assertions and time limits that the idempotency store conformance cases share.
+
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 
@@ -15,21 +17,21 @@ import type {
 import { pollUntilDue } from '../poll.js';
 import type { IdempotencyStoreHarness } from './conformance-case.js';
 
-/** Longer than runners let a case go on, however slow the machine: what is to last for this long lasts throughout. */
+/** A duration that outlasts every case: it exceeds the timeout of test runners, even on a slow machine. */
 export const LONG_MS = 600_000;
-/** A lease that a case can wait for. */
+/** A lease that is short enough for a case to wait until it expires. */
 export const SHORT_MS = 400;
-/** How long a case listens for one answer. */
+/** The timeout of one store command. */
 export const TIMEOUT_MS = 30_000;
-/** How late a store may notice what is due. */
+/** How late a store may notice an expiry. */
 export const SLACK_MS = 1_500;
 
-/** As the service makes them. */
+/** A record id in the format that `IdempotencyService` uses. */
 export function newId(): string {
   return randomBytes(32).toString('base64url');
 }
 
-/** A claim by an owner that nobody else is. */
+/** A claim with a new, unique owner id. */
 export function claimOn(id: string, terms: Partial<RecordClaim> = {}): RecordClaim {
   const ownerId = randomBytes(16).toString('hex');
   const lasting = { leaseMs: LONG_MS, keepMs: LONG_MS, takeOver: true, maxAttempts: 5 };
@@ -45,7 +47,7 @@ export const done = (body: string, keepMs = LONG_MS): RecordEnding => ({
   result: resultOf(body),
   keepMs,
 });
-export const answered = (body: string): FinalAnswer => ({ kind: 'answered', result: resultOf(body) });
+export const finalResponse = (body: string): FinalAnswer => ({ kind: 'answered', result: resultOf(body) });
 export const freed = (countsAttempt: boolean): RecordEnding => ({
   kind: 'freed',
   countsAttempt,
@@ -67,21 +69,21 @@ export async function withStores(
   }
 }
 
-export function ask(store: IdempotencyStore, claim: RecordClaim): Promise<ClaimAnswer> {
+export function sendClaim(store: IdempotencyStore, claim: RecordClaim): Promise<ClaimAnswer> {
   return store.claim(claim, TIMEOUT_MS);
 }
 
-/** Claims the record, which has to be possible. */
+/** Claims the record, and asserts that the claim succeeds. */
 export async function take(store: IdempotencyStore, claim: RecordClaim): Promise<Claimed> {
-  const answer = await ask(store, claim);
-  assert.equal(answer.kind, 'claimed', `the record should be free, and is ${answer.kind}`);
-  return answer;
+  const response = await sendClaim(store, claim);
+  assert.equal(response.kind, 'claimed', `the record should be free, and is ${response.kind}`);
+  return response;
 }
 
 /** Claims a record that must become free within `limitMs`. */
 export function takeWithin(store: IdempotencyStore, claim: RecordClaim, limitMs: number): Promise<Claimed> {
   return pollUntilDue(limitMs, 'the record should have been free by now', async () => {
-    const response = await ask(store, claim);
+    const response = await sendClaim(store, claim);
     if (response.kind === 'claimed') return response;
     assert.equal(response.kind, 'running');
     return undefined;
@@ -109,9 +111,9 @@ export async function stateOf(store: IdempotencyStore, id: string): Promise<stri
   return (await read(store, id))?.state;
 }
 
-/** The record is done, and everybody is told `body`. */
+/** Asserts that the record is done, and that a new claim receives `body`. */
 export async function assertDone(store: IdempotencyStore, id: string, body: string): Promise<void> {
-  assert.deepEqual(await ask(store, claimOn(id)), { kind: 'done', result: resultOf(body) });
+  assert.deepEqual(await sendClaim(store, claimOn(id)), { kind: 'done', result: resultOf(body) });
 }
 
 export function pause(durationMs: number): Promise<void> {
