@@ -12,7 +12,7 @@ const WAITERS_IN_EACH = [1, 10, 50];
 /** How long each waiter then holds the lock. */
 const WORK_MS = 5;
 
-/** What counts as constant for 50 times as many waiters. The last few have nobody left to tell, so small crowds need less. */
+/** What counts as constant for 50 times as many waiters. The last few have no waiter left to notify, so small crowds need less. */
 const CONSTANT = 1.5;
 
 /** One clock for all processes of the machine. */
@@ -50,7 +50,7 @@ export async function measure({ rounds, warmUpMs, peers }) {
   for (const team of teams) await warmUp(team, warmUpMs);
   const delays = await takeTurns(teams, rounds, (team) => handOffMs(team));
 
-  // Who asks rarely needs few commands, but leaves the lock idle. So only the fastest peers are compared.
+  // A library that polls rarely needs few commands, but leaves the lock idle. So only the fastest peers are compared.
   const fastest = bestFirst(delays, 'lowest')
     .filter(([name]) => PEERS.includes(name))
     .slice(0, 3);
@@ -94,7 +94,7 @@ async function warmUp(team, forMs) {
 async function handOffMs({ members: [holder, waiter] }, pauseMs = 50 + Math.random() * 100) {
   await holder.call('hold', 'invoice:42');
   const startedAtMs = waiter.call('waitFor', 'invoice:42');
-  await sleep(pauseMs); // usually a random one: those who ask again and again are met at any point of their own pause
+  await sleep(pauseMs); // usually a random one: libraries that poll are met at any point of their own pause
   const endedAtMs = await holder.call('letGo');
   return (await startedAtMs) - endedAtMs;
 }

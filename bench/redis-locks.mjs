@@ -1,4 +1,4 @@
-// How many locks a second one process takes and gives back on Redis. Each lock has a key of its own, so nobody waits.
+// How many locks a second one process acquires and releases on Redis. Each lock has a key of its own, so no call waits.
 import { AsyncLocalStorage } from 'node:async_hooks';
 
 import { BARE, connect, OURS, OURS_AROUND_WORK } from './setup/libraries.mjs';

@@ -1,4 +1,4 @@
-// How fast a stored answer of an idempotent call is given again, against a bare GET of as many bytes.
+// How fast a stored result of an idempotent call is replayed, against a bare GET of as many bytes.
 import { Redis } from 'ioredis';
 import { IdempotencyService } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore } from 'nestjs-distributed-lock/redis';
@@ -12,16 +12,16 @@ const GET = 'bare GET of 1 KB';
 const REPLAY = 'replay of 1 KB';
 
 /** As JSON, 1 KB. */
-const answer = { id: 'payment-42', status: 'SETTLED', lines: ['x'.repeat(480), 'y'.repeat(480)] };
+const result = { id: 'payment-42', status: 'SETTLED', lines: ['x'.repeat(480), 'y'.repeat(480)] };
 
 export async function contender(kind, port) {
   const client = new Redis(port);
   const service = new IdempotencyService({ store: redisIdempotencyStore({ client }) });
   const keys = Array.from({ length: 100 }, (_, nr) => `payment:${nr}`);
   let calls = 0;
-  const replay = () => service.runOnce(keys[(calls += 1) % keys.length], {}, () => answer);
-  await client.set('bare', JSON.stringify(answer));
-  await Promise.all(keys.map(replay)); // the first call with a key stores the answer
+  const replay = () => service.runOnce(keys[(calls += 1) % keys.length], {}, () => result);
+  await client.set('bare', JSON.stringify(result));
+  await Promise.all(keys.map(replay)); // the first call with a key stores the result
   const once = kind === GET ? () => client.get('bare') : replay;
   return { answersPerSecond: (forMs) => rateOf(once, 64, forMs) };
 }

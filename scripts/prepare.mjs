@@ -20,7 +20,7 @@ export function requireNode() {
   process.exit(1);
 }
 
-/** `npm ci`, unless node_modules holds what package-lock.json asks for. */
+/** `npm ci`, unless node_modules holds what package-lock.json requires. */
 export function installDependencies() {
   if (dependenciesInstalled()) return;
   alone('install', () => {
@@ -79,7 +79,7 @@ function build(name, sources, product, script) {
 }
 
 /**
- * Compares what is installed with what the lock asks for, rather than dates: a checkout renews those. Optional packages
+ * Compares what is installed with what the lock requires, rather than dates: a checkout renews those. Optional packages
  * may be missing: they are for other systems.
  */
 function dependenciesInstalled() {

@@ -12,7 +12,7 @@ const ONLY_NEEDED = ['recommends', 'suggests', 'conflicts', 'breaks', 'replaces'
   (kind) => `--no-${kind}`,
 );
 
-/** The keys of all releases of Debian that are still kept, where its package of keys puts them. */
+/** The keys of all releases of Debian that are still archived, where its package of keys puts them. */
 const DEBIAN_KEYS = '/usr/share/keyrings/debian-archive-keyring.gpg';
 
 /**
@@ -50,22 +50,22 @@ export function privateApt(workshop, sources) {
       return sourcesOf(apt('apt-get', filter), suite);
     },
     versioned: (name) => {
-      const answer = apt('apt-cache', ['depends', '--important', name]);
-      const behind = [...answer.matchAll(new RegExp(`Depends: (${name}-\\d+)$`, 'gm'))].map(
+      const output = apt('apt-cache', ['depends', '--important', name]);
+      const behind = [...output.matchAll(new RegExp(`Depends: (${name}-\\d+)$`, 'gm'))].map(
         (match) => match[1] ?? '',
       );
       return behind.length > 0 ? behind : [name];
     },
     missingLibraries: (packages) => {
-      const answer = apt('apt-get', ['--simulate', '--no-install-recommends', 'install', ...packages]);
-      const fresh = [...answer.matchAll(/^Inst (\S+) \(/gm)].map((match) => match[1] ?? '');
+      const output = apt('apt-get', ['--simulate', '--no-install-recommends', 'install', ...packages]);
+      const fresh = [...output.matchAll(/^Inst (\S+) \(/gm)].map((match) => match[1] ?? '');
       return fresh.filter(
         (name) => name.startsWith('lib') && !NOT_NEEDED.test(name) && !packages.includes(name),
       );
     },
     allLibraries: (packages) => {
-      const answer = apt('apt-cache', ['depends', '--recurse', ...ONLY_NEEDED, ...packages]);
-      const names = answer.split('\n').filter((name) => /^(lib|zlib)/.test(name) && !NOT_NEEDED.test(name));
+      const output = apt('apt-cache', ['depends', '--recurse', ...ONLY_NEEDED, ...packages]);
+      const names = output.split('\n').filter((name) => /^(lib|zlib)/.test(name) && !NOT_NEEDED.test(name));
       return [...new Set(names)];
     },
     download: (packages, folder) => void apt('apt-get', ['download', '-qq', ...packages], folder),

@@ -13,13 +13,13 @@ export interface Explored {
   stories: number;
   events: number;
   faults: number;
-  /** Writes that the database took, and late ones that it refused. */
+  /** Writes that the database accepted, and stale ones that it rejected. */
   readonly writes: { taken: number; refused: number };
-  /** How many different things have followed each other. */
+  /** How many distinct pairs of consecutive events have occurred. */
   readonly situations: number;
 }
 
-/** A moment of a story at which something rare happened. */
+/** A point in a story at which something rare happened. */
 interface Turn {
   readonly story: Story;
   readonly atMs: number;
@@ -33,7 +33,7 @@ const MOST_TURNS = 200;
 /**
  * Lives through one story after the other, until something is found or `isOver` says so.
  *
- * Half of the stories are new. The others are old ones up to a moment at which something rare happened, and go on differently from there.
+ * Half of the stories are new. The others are old ones up to a point at which something rare happened, and go on differently from there.
  */
 export function explore(
   world: LoadedWorld,

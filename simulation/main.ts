@@ -41,7 +41,7 @@ if (
 const isRedis = values.store === 'redis';
 const world = isRedis ? await loadRedisWorld() : loadWorld(await bundleWorld());
 if (values.story !== undefined) {
-  await tell(JSON.parse(values.story) as Story);
+  await printStory(JSON.parse(values.story) as Story);
   process.exit();
 }
 
@@ -61,19 +61,19 @@ console.log(lineOf(explored));
 if (finding) {
   const shortest = shrink(world, finding);
   console.log('');
-  await tell(shortest);
+  await printStory(shortest);
   console.log(
     `To see it here again: npm run simulate -- --story '${JSON.stringify(shortest)}'${isRedis ? ' --store redis' : ''}`,
   );
   process.exitCode = 1;
 }
 
-/** Ends with a link to a page that has the code of this moment, and shows the story. */
-async function tell(story: Story): Promise<void> {
+/** Ends with a link to a page that has the current code, and shows the story. */
+async function printStory(story: Story): Promise<void> {
   console.log(timelineOf(world, story));
   if (isRedis) return; // browsers have no Lua
   const version = await buildPage(PAGE);
-  const print = printOfNotes(world.live(story, { isTelling: true }).notes);
+  const print = printOfNotes(world.live(story, { takesNotes: true }).notes);
   const address = pathToFileURL(join(PAGE, 'index.html')).href;
   console.log(`\nTo look at it: ${address}#${linkToStory(story)}${seal(version, print)}`);
 }

@@ -21,7 +21,7 @@ const WORLDS = {
   redis: loadRedisWorld,
 };
 
-describe('the simulation sees when somebody breaks the rule that', () => {
+describe('the simulation detects a change that breaks the rule that', () => {
   let honest: Readonly<Record<keyof typeof WORLDS, LoadedWorld>>;
 
   beforeAll(async () => {

@@ -12,7 +12,7 @@ interface Frame {
   readonly rest: Frame | undefined;
 }
 
-/** Something to do once a promise has settled. It sets the context that it runs in: that in which it was asked for. */
+/** Something to do once a promise has settled. It sets the context that it runs in: that in which it was registered. */
 interface Job {
   run(settled: SimPromise): void;
 }
@@ -25,13 +25,13 @@ let context: Frame | undefined;
 /** What is to be done at this moment: each job is followed by its promise. Places are used again, so only the first {@link end} count. */
 const jobs: unknown[] = [];
 let end = 0;
-/** Rejected, and nobody has asked for it yet. */
+/** Rejected, and without a handler so far. */
 let unhandled: SimPromise[] = [];
 
 /**
  * Runs until nothing is left to do at this moment.
  *
- * @returns the reasons of rejections that nobody handles. Each of them would end a real process.
+ * @returns the reasons of unhandled rejections. Each of them would end a real process.
  */
 export function drain(): readonly unknown[] {
   for (let i = 0; i < end; i += 2) (jobs[i] as Job).run(jobs[i + 1] as SimPromise);
@@ -108,14 +108,14 @@ export class SimPromise {
     else this.waiting = [job];
   }
 
-  then(onKept?: Handler, onBroken?: Handler): SimPromise {
+  then(onFulfilled?: Handler, onRejected?: Handler): SimPromise {
     const next = new SimPromise();
-    this.await(new Reaction(onKept, onBroken, next, context));
+    this.await(new Reaction(onFulfilled, onRejected, next, context));
     return next;
   }
 
-  catch(onBroken: Handler): SimPromise {
-    return this.then(undefined, onBroken);
+  catch(onRejected: Handler): SimPromise {
+    return this.then(undefined, onRejected);
   }
 
   finally(run: () => unknown): SimPromise {
@@ -174,14 +174,14 @@ export class SimPromise {
 /** What `then()` was given. */
 class Reaction implements Job {
   constructor(
-    private readonly onKept: Handler,
-    private readonly onBroken: Handler,
+    private readonly onFulfilled: Handler,
+    private readonly onRejected: Handler,
     private readonly next: SimPromise,
     private readonly context: Frame | undefined,
   ) {}
 
   run({ state, value }: SimPromise): void {
-    const handler = state === 'kept' ? this.onKept : this.onBroken;
+    const handler = state === 'kept' ? this.onFulfilled : this.onRejected;
     if (typeof handler !== 'function') return settle(this.next, state, value);
     context = this.context;
     try {
@@ -243,7 +243,7 @@ class Routine implements Job {
 type Then = (...handlers: unknown[]) => unknown;
 
 /** A promise was resolved with another one, and takes its end over. */
-class Following implements Job {
+class ResolveThenableJob implements Job {
   constructor(
     private readonly other: object,
     private readonly then: Then,
@@ -292,7 +292,7 @@ function resolve(promise: SimPromise, value: unknown): void {
     return settle(promise, 'broken', cause);
   }
   if (typeof then !== 'function') return settle(promise, 'kept', value);
-  enqueue(new Following(value, then as Then, context), promise);
+  enqueue(new ResolveThenableJob(value, then as Then, context), promise);
 }
 
 /** Only the first of them that is called does anything. */

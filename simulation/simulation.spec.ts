@@ -23,19 +23,19 @@ describe('the simulated world', () => {
 
   it('lives through a story in the same way again, to the last event, also after twenty others', () => {
     const seeds = Array.from({ length: 4 }, (_, i) => i + 1);
-    const first = seeds.map((seed) => world.live(world.storyOf(seed), { isTelling: true }));
+    const first = seeds.map((seed) => world.live(world.storyOf(seed), { takesNotes: true }));
     for (let seed = 100; seed < 120; seed += 1) world.live(world.storyOf(seed));
     for (const [i, seed] of seeds.entries())
-      expect(world.live(world.storyOf(seed), { isTelling: true })).toEqual(first[i]);
+      expect(world.live(world.storyOf(seed), { takesNotes: true })).toEqual(first[i]);
     expect(new Set(first.map(({ trace }) => trace)).size).toBe(seeds.length);
   });
 
   it.each([
-    ['a late request is granted, and its owner has not heard of it yet', 1_000_001_320],
+    ['a late request is granted, and its owner has no response yet', 1_000_001_320],
     ['a replica has taken over, and confirms an old lock to its owner', 1_000_001_482],
-    ['a replica has taken over, and somebody asks twice', 2_000_004_985],
+    ['a replica has taken over, and a request is sent twice', 2_000_004_985],
     ['a claim arrives again after its lock was extended', 4_000_003_470],
-    ['a process was stopped when it was told that it had lost the lock', 20_063_583],
+    ['a process was stopped when it was notified that it had lost the lock', 20_063_583],
   ])('sees no broken promise where %s', (_, seed) => {
     expect(world.live(world.storyOf(seed)).broken).toBeUndefined();
   });

@@ -1,7 +1,7 @@
 import type { LoadedWorld } from './load-world.js';
 import type { Story } from './world/story.js';
 
-/** Nobody reads more than this. */
+/** More than this is too long to read. */
 const MOST_LINES = 120;
 
 /** What one has to know before one reads the story. */
@@ -12,7 +12,7 @@ export function headOf({ machines, users, ttlMs }: Story): string {
 
 /** The story as people read it: one line for each thing that happened. */
 export function timelineOf(world: LoadedWorld, story: Story): string {
-  const { notes, broken } = world.live(story, { isTelling: true });
+  const { notes, broken } = world.live(story, { takesNotes: true });
   const last = notes.slice(-MOST_LINES);
   const width = Math.max(...last.map(({ who }) => who.length), 3);
   const lines = last.map(

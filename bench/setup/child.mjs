@@ -1,8 +1,8 @@
-// A process that runs one contender of one measurement, and does what the benchmark asks it to.
+// A process that runs one contender of one measurement, and executes the benchmark's commands.
 const [file, args] = process.argv.slice(2);
 process.once('disconnect', () => process.exit());
 
-const answer = async (id, work) => {
+const respond = async (id, work) => {
   const message = await work().then(
     (result) => ({ id, result }),
     (error) => ({ id, error: error.stack }),
@@ -11,7 +11,7 @@ const answer = async (id, work) => {
 };
 
 let functions;
-await answer(1, async () => {
+await respond(1, async () => {
   functions = await (await import(file)).contender(...JSON.parse(args));
 });
-process.on('message', ({ id, name, given }) => void answer(id, async () => functions[name](...given)));
+process.on('message', ({ id, name, given }) => void respond(id, async () => functions[name](...given)));

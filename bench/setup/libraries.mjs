@@ -46,7 +46,7 @@ const CONNECT = {
     };
   },
 
-  // What `@Locked()` does. In addition, the work can ask for its lease and token from anywhere.
+  // What `@Locked()` does. In addition, the work can read its lease and token from anywhere.
   async [OURS_AROUND_WORK](port) {
     const locks = ourLocks(port);
     return (key, work) => locks.withLock(key, { ttlMs: TTL_MS, waitMs: FOR_EVER_MS }, work);
@@ -134,7 +134,7 @@ const CONNECT = {
     };
   },
 
-  // Opens its own connections. Its lease is 30 seconds unless told otherwise.
+  // Opens its own connections. Its lease is 30 seconds by default.
   async 'node-redisson'(port) {
     const { Redisson } = requirePeer('node-redisson');
     const redisson = new Redisson({ redis: { options: { host: '127.0.0.1', port } } });
@@ -157,7 +157,7 @@ export const connect = (name, port) => CONNECT[name](port);
 const ourLocks = (port) => new LockService({ stores: { default: redisStore({ client: new Redis(port) }) } });
 
 function throughRedlock(redlock) {
-  redlock.on('error', () => undefined); // as its documentation asks: a busy lock is reported here, too
+  redlock.on('error', () => undefined); // as its documentation requires: a busy lock is reported here, too
   return async (key, work) => {
     const lock = await redlock.acquire([key], TTL_MS);
     try {

@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { adviceFor, locate } from '../../test/support/servers/binaries.mjs';
 import { unprivileged } from './postgres-server.mjs';
 import { CPUS, spawnOn } from './processes.mjs';
-import { answering, freePort } from './redis-server.mjs';
+import { untilListening, freePort } from './redis-server.mjs';
 
 /** @returns {Promise<{ url: string, stop: () => Promise<void> }>} */
 export async function startMariaDb() {
@@ -33,7 +33,7 @@ export async function startMariaDb() {
   );
   const gone = once(server, 'exit');
   await Promise.race([
-    answering(port),
+    untilListening(port),
     gone.then(() => Promise.reject(new Error('mariadbd did not start.'))),
   ]);
   return {

@@ -30,7 +30,10 @@ export async function startPostgres() {
   const server = spawnOn(CPUS?.server ?? null, join(binaries.folder, 'postgres'), args, options);
   const gone = new Promise((resolve) => server.once('exit', resolve));
   const url = `postgres://postgres@127.0.0.1:${port}/postgres`;
-  await Promise.race([answering(url), gone.then(() => Promise.reject(new Error('postgres did not start.')))]);
+  await Promise.race([
+    untilResponding(url),
+    gone.then(() => Promise.reject(new Error('postgres did not start.'))),
+  ]);
   return {
     url,
     async stop() {
@@ -41,7 +44,7 @@ export async function startPostgres() {
   };
 }
 
-async function answering(url) {
+async function untilResponding(url) {
   for (;;) {
     const client = new pg.Client(url);
     const up = await client.connect().then(

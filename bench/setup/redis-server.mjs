@@ -19,7 +19,7 @@ export async function startRedis() {
       reject(new Error('redis-server was not found; install it, or put it on the PATH.')),
     );
   });
-  await Promise.race([answering(port), gone]);
+  await Promise.race([untilListening(port), gone]);
   return {
     port,
     async stop() {
@@ -49,7 +49,7 @@ export async function countCommands(port) {
   };
 }
 
-export async function answering(port) {
+export async function untilListening(port) {
   for (;;) {
     const open = await new Promise((resolve) => {
       const socket = connect(port, '127.0.0.1', () => resolve(true)).once('error', () => resolve(false));

@@ -8,7 +8,7 @@ import { bundleWorld, type SourceChange } from '../load-world.js';
 import { withoutProse, withoutUnused } from './smaller.js';
 
 const BROWSER = resolve(import.meta.dirname, 'browser');
-/** Where the page is unless somebody wants it elsewhere. */
+/** The default location of the page. */
 export const PAGE = resolve(import.meta.dirname, '../../dist/break-it-yourself');
 
 /**
@@ -38,7 +38,7 @@ async function bundle(entry: string, outfile: string, world: Plugin): Promise<vo
     format: 'iife',
     target: 'es2022',
     minify: true,
-    keepNames: entry === 'story.ts', // errors are told with their names
+    keepNames: entry === 'story.ts', // errors are shown with their names
     plugins: [world],
   });
   // What is small already gets smaller by a sixteenth.

@@ -36,7 +36,7 @@ describe('a minute on the page "Break it yourself"', () => {
   it(
     'loses none with a fence whatever is set, frozen, killed and cut off by hand',
     () => {
-      let [lostWithout, refused] = [0, 0];
+      let [lostWithout, rejected] = [0, 0];
       for (const seed of seeds) {
         const minute = anyMinute(seed);
         const { tape, broken } = live({ ...minute, lock: 'fenced' });
@@ -45,16 +45,16 @@ describe('a minute on the page "Break it yourself"', () => {
           lost: 0,
           broken: undefined,
         });
-        refused += tape.steps.filter(({ what }) => what === 'is refused').length;
+        rejected += tape.steps.filter(({ what }) => what === 'is refused').length;
         lostWithout += lostBy(live(minute).tape, MINUTE_MS);
       }
-      expect(refused).toBeGreaterThan(0);
+      expect(rejected).toBeGreaterThan(0);
       expect(lostWithout).toBeGreaterThan(0);
     },
     LIMIT_MS,
   );
 
-  it('loses less with a longer ttl, but never nothing, and everybody waits longer for the dead', () => {
+  it('loses less with a longer ttl, but never nothing, and workers wait longer for a dead holder', () => {
     const sumOf = (what: typeof lostBy, ttlMs: number): number =>
       seeds
         .slice(0, 10)

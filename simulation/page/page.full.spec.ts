@@ -84,14 +84,14 @@ describeWithServers(['chromium'], 'The page "Break it yourself"', () => {
     const other = await open(hash, PHONE);
     expect(await other.locator('#notice').innerText()).toBe('');
     expect(await other.evaluate('document.documentElement.scrollWidth')).toBe(390);
-    const told: string[] = [];
+    const texts: string[] = [];
     for (const each of [page, other]) {
       await each.locator('#time').fill('60000');
       await each.locator('summary').click();
-      told.push(await each.locator('#log').innerText());
+      texts.push(await each.locator('#log').innerText());
     }
-    expect(told[0]).toMatch(/writes \d+ \+ \d+ over \d+\. €\d+ is gone/);
-    expect(told[1]).toBe(told[0]);
+    expect(texts[0]).toMatch(/writes \d+ \+ \d+ over \d+\. €\d+ is gone/);
+    expect(texts[1]).toBe(texts[0]);
     expect(await lost(other)).toBe(await lost(page));
     await other.locator('label', { hasText: 'With a fence' }).tap();
     expect(await lost(other)).toBe('€0');
@@ -100,15 +100,15 @@ describeWithServers(['chromium'], 'The page "Break it yourself"', () => {
     expect(await older.locator('#notice').innerText()).toMatch(/^This link comes from version old\./);
   });
 
-  it('first tells how money is lost and what prevents it, and then hands over', async () => {
+  it('first shows how money is lost and what prevents it, and then lets the user take control', async () => {
     const page = await open();
-    const told: string[] = [];
+    const texts: string[] = [];
     await stepUntil(page, async () => {
-      told.push(`${await page.locator('#caption').innerText()} ${await lost(page)}`);
-      return told.at(-1)?.startsWith('Now you.') ? true : undefined;
+      texts.push(`${await page.locator('#caption').innerText()} ${await lost(page)}`);
+      return texts.at(-1)?.startsWith('Now you.') ? true : undefined;
     });
-    expect(told).toContainEqual(expect.stringMatching(/^It writes .* The €80 is gone\. .* €80$/));
-    expect(told).toContainEqual(expect.stringMatching(/ Rejected\. €0$/));
+    expect(texts).toContainEqual(expect.stringMatching(/^It writes .* The €80 is gone\. .* €80$/));
+    expect(texts).toContainEqual(expect.stringMatching(/ Rejected\. €0$/));
     expect(await page.getByRole('button', { name: 'Freeze' }).first().isEnabled()).toBe(true);
     await page.locator('#time').fill('60000');
     expect(await page.locator('#caption').innerText()).toMatch(/^One minute, and /);
@@ -122,7 +122,7 @@ describeWithServers(['chromium'], 'The page "Break it yourself"', () => {
     if (!finding) throw new Error('Nothing was found.');
     const place = join(folder, 'broken');
     const version = await buildPage(place, [mistake]);
-    const { notes } = world.live(finding.story, { isTelling: true });
+    const { notes } = world.live(finding.story, { takesNotes: true });
     const link = `#${linkToStory(finding.story)}${seal(version, printOfNotes(notes))}`;
     const page = await open(link, {}, place);
     await page.locator('.found').waitFor();
@@ -133,7 +133,7 @@ describeWithServers(['chromium'], 'The page "Break it yourself"', () => {
     expect(await mended.locator('.found').innerText()).toContain('This link comes from');
   });
 
-  it('loads less than 40 KB, asks nobody for anything, and makes the browser complain about nothing', async () => {
+  it('loads less than 40 KB, sends no network request, and makes the browser complain about nothing', async () => {
     const files = await Promise.all(
       ['index.html', 'page.css', 'page.js'].map((name) => readFile(join(folder, name))),
     );

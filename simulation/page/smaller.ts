@@ -36,7 +36,7 @@ export const withoutUnused: Plugin = {
   },
 };
 
-/** What is passed to these, or is in them, is only read by people, and here nobody reads it. */
+/** What is passed to these, or is in them, is only read by people, and the page never shows it. */
 const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT$|^PASS_(?:INNER_)?LEASE$/;
 
 /** Methods for operators, for several keys, for wait queues and for shutdown. A bundler removes no methods. */

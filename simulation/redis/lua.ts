@@ -1,6 +1,6 @@
 import { createRequire } from 'node:module';
 
-/** What a command of Redis answers, and a script. Null is `false` in Lua. */
+/** The response of a Redis command or script. Null is `false` in Lua. */
 export type Reply = string | number | null | Error | { readonly ok: string } | readonly Reply[];
 
 /** What this uses of Fengari, a Lua in JavaScript. Its functions are those of Lua's C library: they work on a stack. */

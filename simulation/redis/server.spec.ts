@@ -38,20 +38,20 @@ describeWithServers(['redis'], 'the simulated Redis', () => {
     await server.stop();
   });
 
-  it('answers as a real server does', async () => {
+  it('responds as a real server does', async () => {
     const simulated = new RedisServer(systemClock);
     const given = ['a', 'b', 'c', 'd', '60000', String(Math.floor(Date.now() / 1_000))];
     for (const script of SCRIPTS) {
       const real: unknown = await client.eval(script, 4, ...given).catch(beginningOf);
-      expect([script, answerOf(() => simulated.eval(script, 4, ...given))]).toEqual([script, real]);
+      expect([script, responseOf(() => simulated.eval(script, 4, ...given))]).toEqual([script, real]);
     }
-    expect(answerOf(() => simulated.evalsha('0'.repeat(40), 0))).toBe(
+    expect(responseOf(() => simulated.evalsha('0'.repeat(40), 0))).toBe(
       await client.evalsha('0'.repeat(40), 0).catch(beginningOf),
     );
   });
 });
 
-function answerOf(run: () => unknown): unknown {
+function responseOf(run: () => unknown): unknown {
   try {
     return run();
   } catch (error) {

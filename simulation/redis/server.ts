@@ -62,7 +62,7 @@ export class RedisServer {
         if (entry) entry.endsAtMs = this.#after(args[0]);
         return entry ? 1 : 0;
       case 'PUBLISH':
-        return 0; // the simulated network tells those who wait
+        return 0; // the simulated network notifies the waiters
       default:
         throw new Error(`ERR The simulated Redis does not know ${name}`);
     }

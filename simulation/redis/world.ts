@@ -21,13 +21,13 @@ export async function loadRedisWorld(changes: readonly SourceChange[] = []): Pro
   const newLockStore = (its: Clock): LockStore => {
     clock = its;
     const server = new RedisServer(its);
-    const answer = (run: () => unknown) =>
+    const respond = (run: () => unknown) =>
       new SimPromise((resolve) => resolve(run())) as unknown as Promise<unknown>;
     return redisStore({
       client: {
-        eval: (...command) => answer(() => server.eval(...command)),
-        evalsha: (...command) => answer(() => server.evalsha(...command)),
-        info: () => answer(() => '') as Promise<string>,
+        eval: (...command) => respond(() => server.eval(...command)),
+        evalsha: (...command) => respond(() => server.evalsha(...command)),
+        info: () => respond(() => '') as Promise<string>,
       },
     });
   };

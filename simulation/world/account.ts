@@ -9,10 +9,10 @@ const KEY = 'account:1';
 const FIRST_BALANCE = 100;
 /** To wait for a free connection, to build the statement, and to send it. */
 const SENDING_MS = 90;
-/** How long a program without this library waits for an answer of the lock server. */
+/** How long a program without this library waits for a response of the lock server. */
 const TIMEOUT_MS = 250;
 const RESTART_MS = 3_000;
-/** One booking in five freezes, and one in twelve kills its worker. That is far too many, so that nobody has to wait for a year. */
+/** One booking in five freezes, and one in twelve kills its worker. That is far too many, so that a viewer sees them within a minute. */
 const FREEZES = 5;
 const DEATHS = 12;
 
@@ -71,7 +71,7 @@ export class Account {
           if (this.plan.lock === 'bare') await this.#withBareLock(machine, payment);
           else await this.#withLock(machine, locks, payment);
         } catch {
-          await machine.sleep(60); // it was told that it has not worked, and begins again
+          await machine.sleep(60); // the attempt was reported as failed, so it retries
         }
         this.#now('end', 'waits', machine);
       }
@@ -134,16 +134,16 @@ export class Account {
     const { bank, lockServer, story } = this.around;
     const server = lockServer.for(machine);
     const claim = { key: KEY, ownerId: newOwnerId() + machine.name, ttlMs: story.ttlMs };
-    const orNothing = <T>(answer: Promise<T>): Promise<T | void> =>
+    const orNothing = <T>(response: Promise<T>): Promise<T | void> =>
       new Promise((resolve, reject) => {
-        answer.then(resolve, reject);
+        response.then(resolve, reject);
         void machine.sleep(TIMEOUT_MS).then(() => resolve());
       });
     for (;;) {
-      const answer = await orNothing(server.tryAcquire(claim, TIMEOUT_MS));
-      if (answer?.kind === 'granted') {
+      const response = await orNothing(server.tryAcquire(claim, TIMEOUT_MS));
+      if (response?.kind === 'granted') {
         const write = (_: number, change: Change): Promise<unknown> => bank.overwrite(machine, KEY, change);
-        await this.#book(machine, payment, answer.token, write);
+        await this.#book(machine, payment, response.token, write);
         await orNothing(server.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS));
         return;
       }
@@ -168,7 +168,7 @@ export class Account {
       this.#strike(machine, payment);
       const version = await this.around.bank.read(machine, KEY);
       const read = this.#balances[version] as number;
-      if (payment.isBooked) return; // the answer to the first try did not come
+      if (payment.isBooked) return; // the response to the first attempt was lost
       this.#note({ worker, what: 'reads', no, balance: read, amount });
       await machine.sleep(workMs);
       if (checked) this.#check(checked, worker, no);

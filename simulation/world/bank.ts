@@ -10,7 +10,7 @@ import type { Network, Server } from './network.js';
 import type { Witness } from './witness.js';
 
 interface Account {
-  /** Changes with each write, so a write over somebody else's can be seen. */
+  /** Changes with each write, so a lost update can be seen. */
   version: number;
   /** Who wrote last. */
   token: number;
@@ -19,16 +19,16 @@ interface Account {
   fenceOwner: string;
 }
 
-/** How long the driver of the database waits for an answer. */
+/** How long the driver of the database waits for a response. */
 const DRIVER_TIMEOUT_MS = 4_000;
 
 /**
- * The database. It knows the newest token of each key, and refuses the writes of all others: the same three conditions as in the SQL of the
+ * The database. It knows the newest token of each key, and rejects the writes of all others: the same three conditions as in the SQL of the
  * real guard, see docs/how-it-works.md.
  */
 export class Bank implements Server {
   readonly name = 'the database';
-  readonly hearsTwice = false;
+  readonly receivesDuplicates = false;
   awayUntilMs = 0;
   isSpared = false;
   refused = 0;
@@ -40,19 +40,19 @@ export class Bank implements Server {
     private readonly witness: Witness,
   ) {}
 
-  /** What the core tells of each new owner. */
+  /** The core calls it for each new owner. */
   fenceFor(machine: Machine): Fence {
     const details = { key: '', store: 'default' };
     return {
       raise: ({ qualifiedKey: key, token, ownerId }: Lease) =>
-        this.#ask(machine, 'raise the fence', () => {
+        this.#query(machine, 'raise the fence', () => {
           const account = this.#account(key);
           if (account.fence > token) throw new FencedOutError('A newer owner is there.', details);
           Object.assign(account, { fence: token, fenceOwner: ownerId });
           this.witness.note(this.name, () => `knows that ${nameIn(ownerId)} owns ${key} now`);
         }),
       accept: ({ qualifiedKey: key, token }) =>
-        this.#ask(machine, 'check a token', () => {
+        this.#query(machine, 'check a token', () => {
           const account = this.#account(key);
           if (account.fence > token) throw new StaleTokenError('A newer owner is there.', details);
           if (account.fence < token) Object.assign(account, { fence: token, fenceOwner: '' });
@@ -61,12 +61,12 @@ export class Bank implements Server {
   }
 
   read(machine: Machine, key: string): Promise<number> {
-    return this.#ask(machine, 'read', () => this.#account(key).version);
+    return this.#query(machine, 'read', () => this.#account(key).version);
   }
 
   /** A write without any guard, as programs do it that do not use this library. */
   overwrite(machine: Machine, key: string, change: () => void): Promise<number> {
-    return this.#ask(machine, 'write', () => {
+    return this.#query(machine, 'write', () => {
       change();
       return (this.#account(key).version += 1);
     });
@@ -82,7 +82,7 @@ export class Bank implements Server {
     version: number,
     change?: () => void,
   ): Promise<number> {
-    return this.#ask(machine, 'write', () => {
+    return this.#query(machine, 'write', () => {
       const account = this.#account(key);
       const who = nameIn(ownerId);
       if (account.fence !== token || account.fenceOwner !== ownerId || account.token > token) {
@@ -118,11 +118,11 @@ export class Bank implements Server {
     return account;
   }
 
-  #ask<T>(machine: Machine, what: string, work: () => T): Promise<T> {
+  #query<T>(machine: Machine, what: string, work: () => T): Promise<T> {
     return new Promise((resolve, reject) => {
       const limit = machine.clock.schedule(DRIVER_TIMEOUT_MS, () => reject(new BankSilent('no response')));
       this.network
-        .ask(machine, this, what, () => new Promise<T>((done) => done(work())))
+        .send(machine, this, what, () => new Promise<T>((done) => done(work())))
         .then(
           (value) => {
             limit.cancel();

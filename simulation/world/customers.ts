@@ -140,12 +140,12 @@ export class Customers {
   }
 
   async #givenUp(call: Call, key: string): Promise<void> {
-    const impatience = new AbortController();
+    const cancellation = new AbortController();
     const { dice, clock } = this.machine;
     const { latencyMs, ttlMs } = this.around.story;
-    const patienceMs = dice.chance(0.5) ? dice.between(0, latencyMs * 5) : dice.spread(1, ttlMs);
-    clock.schedule(patienceMs, () => impatience.abort(new Declined()));
-    await this.#locked(call, key, { waitMs: 10_000, signal: impatience.signal });
+    const timeoutMs = dice.chance(0.5) ? dice.between(0, latencyMs * 5) : dice.spread(1, ttlMs);
+    clock.schedule(timeoutMs, () => cancellation.abort(new Declined()));
+    await this.#locked(call, key, { waitMs: 10_000, signal: cancellation.signal });
   }
 
   async #freeByHand(key: string): Promise<void> {
@@ -177,7 +177,7 @@ export class Customers {
     }
   }
 
-  /** The moment at which the server may give the lock to somebody else is the one at which a wrong deadline shows. */
+  /** The moment at which the server may give the lock to another owner is the one at which a wrong deadline shows. */
   #lookAtTheEnd(lease: Lease): void {
     const { machine } = this;
     const { life } = machine;
@@ -196,7 +196,7 @@ export class Customers {
     });
   }
 
-  /** The server has forgotten the lock, or somebody has freed it by hand. */
+  /** The server has forgotten the lock, or an operator has force-released it. */
   #isExcused({ token }: Lease): boolean {
     const { failovers, freedByHand } = this.around.lockServer;
     return failovers > 0 || freedByHand.has(token);
@@ -208,10 +208,13 @@ export class Customers {
     lease.assertHeld();
     const isOurs = this.#isExcused(lease) || lockServer.belongsTo(lease.qualifiedKey, lease.ownerId);
     witness.expect(isOurs, 'an acquired lease is held in the store', () => lease.qualifiedKey);
-    const toldAtMs = Math.max(lockServer.toldOfLoss.get(lease.ownerId) ?? Infinity, this.machine.wokeAtMs);
-    const isNews = witness.world.nowMs - toldAtMs < story.latencyMs * 4;
+    const notifiedAtMs = Math.max(
+      lockServer.lossReportedAtMs.get(lease.ownerId) ?? Infinity,
+      this.machine.wokeAtMs,
+    );
+    const isNews = witness.world.nowMs - notifiedAtMs < story.latencyMs * 4;
     witness.expect(
-      isNews || toldAtMs === Infinity,
+      isNews || notifiedAtMs === Infinity,
       'who has lost the lock learns of it at the next renewal',
       () => lease.qualifiedKey,
     );

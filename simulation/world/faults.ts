@@ -8,7 +8,7 @@ export interface Fault {
   readonly id: string;
   readonly kind: FaultKind;
   readonly forMs: number;
-  /** When it strikes, as a share of the way of the message: 0 as it leaves, 1 as the answer arrives. */
+  /** When it strikes, as a share of the way of the message: 0 as it leaves, 1 as the response arrives. */
   readonly at: number;
 }
 

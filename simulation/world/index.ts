@@ -24,40 +24,40 @@ export interface Recording {
   readonly trace: number;
   /** What followed what, and when that was first so. */
   readonly situations: ReadonlyMap<string, number>;
-  /** Empty unless they were asked for. */
+  /** Empty unless they were requested. */
   readonly notes: readonly Note[];
   readonly writes: { readonly taken: number; readonly refused: number };
   /** What there is to see, if the story has an account. */
   readonly tape: Tape | undefined;
 }
 
-/** How long the core may take to give back what nobody holds, once everything works again. */
+/** How long the core may take to release grants that no call uses, once everything works again. */
 const TIDY_MS = 8_000;
 
 export interface LifeOptions {
   /** Writes down what happens, for people. */
-  readonly isTelling?: boolean;
+  readonly takesNotes?: boolean;
   /** What the lock server keeps its locks in. Default: the store in memory. */
   readonly newLockStore?: NewLockStore;
 }
 
 /** Lives through a story. This is one synchronous call, and a pure function. */
-export function live(story: Story, { isTelling = false, newLockStore }: LifeOptions = {}): Recording {
+export function live(story: Story, { takesNotes = false, newLockStore }: LifeOptions = {}): Recording {
   const { stackTraceLimit } = Error;
-  if (!isTelling) Error.stackTraceLimit = 0; // a story has thousands of errors, and nobody reads where they came from
+  if (!takesNotes) Error.stackTraceLimit = 0; // a story has thousands of errors, and their stacks are never read
   try {
-    return record(story, isTelling, newLockStore);
+    return record(story, takesNotes, newLockStore);
   } finally {
     Error.stackTraceLimit = stackTraceLimit;
   }
 }
 
-function record(story: Story, isTelling: boolean, newLockStore?: NewLockStore): Recording {
+function record(story: Story, takesNotes: boolean, newLockStore?: NewLockStore): Recording {
   const world = new World((cause) => {
     const reason = cause instanceof Error ? (cause.stack ?? cause.message) : String(cause);
     witness.expect(false, 'no rejection is left unhandled, since that would end the process', () => reason);
   });
-  const witness: Witness = new Witness(world, story, isTelling);
+  const witness: Witness = new Witness(world, story, takesNotes);
   runIn(world);
   const start = (machine: Machine): void =>
     scenario ? scenario.start(machine) : startProcess(surroundings, machine);

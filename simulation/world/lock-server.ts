@@ -12,7 +12,7 @@ import {
 } from '../../libs/distributed-lock/src/core/index.js';
 import { memoryStore } from '../../libs/distributed-lock/src/stores/memory/index.js';
 import { Machine } from './machine.js';
-import { ROUND_TRIPS, type Hearing, type Network, type Server } from './network.js';
+import { ROUND_TRIPS, type Delivery, type Network, type Server } from './network.js';
 import type { Story } from './story.js';
 import type { Witness } from './witness.js';
 
@@ -61,17 +61,17 @@ class ReplicaClock implements Clock {
 /** The server that keeps the locks. It runs a real store, and has a replica that lags behind. */
 export class LockServer implements Server {
   readonly name = 'the lock server';
-  readonly hearsTwice = true;
+  readonly receivesDuplicates = true;
   awayUntilMs = 0;
-  /** Tokens of locks that somebody has freed by hand. Their owners learn of it at the next renewal. */
+  /** Tokens of locks that an operator has force-released. Their owners learn of it at the next renewal. */
   readonly freedByHand = new Set<number>();
-  /** Owners that have heard that they have lost their lock, and when. */
-  readonly toldOfLoss = new Map<string, number>();
+  /** Owners that were notified that they have lost their lock, and when. */
+  readonly lossReportedAtMs = new Map<string, number>();
   /** What owners do when the time of their lock is over, by the clock of this server: they look whether they know it. */
   readonly looks = new Map<string, () => void>();
   /** Keys that have to stay taken until that time, and by whom. */
   readonly #promised = new Map<string, { readonly token: number; readonly untilMs: number }>();
-  /** Called when a key was granted, renewed or given back. */
+  /** Called when a key was granted, renewed or released. */
   onChange: (() => void) | undefined;
   /** How often the replica has taken over, and may have forgotten a lock. */
   failovers = 0;
@@ -85,7 +85,7 @@ export class LockServer implements Server {
   readonly #clock: ReplicaClock;
   #store: LockStore;
   #replica: LockStore | undefined;
-  /** What the replica has heard, from the beginning. */
+  /** What the replica has received, from the beginning. */
   readonly #copied: { readonly then: Instant; readonly change: Change }[] = [];
 
   constructor(
@@ -118,7 +118,7 @@ export class LockServer implements Server {
     return grant?.ownerId === ownerId && grant.endsAtMs > this.#nowMs;
   }
 
-  /** The owner has asked that nobody else gets the key for so long. */
+  /** The owner has requested that no other owner gets the key for this long. */
   keepFor({ qualifiedKey, token }: Lease, ms: number): void {
     const grant = this.#grants.get(qualifiedKey);
     if (grant?.token === token) this.#promised.set(qualifiedKey, { token, untilMs: grant.sinceMs + ms });
@@ -134,14 +134,14 @@ export class LockServer implements Server {
   }
 
   /**
-   * True if somebody else has got the key since. A network that brings the request for the lock again, after its end, gives it back to the same
-   * owner, who knows neither of the end nor of the new token. Then this is false, and does not tell who may have had the key in between.
+   * True if another owner has got the key since. A network that brings the request for the lock again, after its end, grants it again to the same
+   * owner, who knows neither of the end nor of the new token. Then this is false, and does not show who may have had the key in between.
    */
   hasSuccessor({ qualifiedKey, ownerId }: Lease): boolean {
     return (this.#tokens.get(qualifiedKey) ?? 0) > (this.#tokenOf.get(ownerId) ?? 0);
   }
 
-  /** Keys that are taken, with the owner, without those that nobody can know of yet. */
+  /** Keys that are taken, with the owner, without those that no client can know of yet. */
   get taken(): readonly (readonly [string, string])[] {
     const knownMs = this.#nowMs - this.story.latencyMs * ROUND_TRIPS;
     return [...this.#grants]
@@ -153,8 +153,8 @@ export class LockServer implements Server {
   /** The store, as a process on `machine` reaches it. */
   for(machine: Machine): LockStore {
     const { network, story } = this;
-    const ask = <T>(what: string, work: (answer: Hearing) => Promise<T>): Promise<T> =>
-      network.ask(machine, this, what, work);
+    const send = <T>(what: string, work: (delivery: Delivery) => Promise<T>): Promise<T> =>
+      network.send(machine, this, what, work);
     const { triesAtOnce, tells } = story;
     return {
       kind: 'memory',
@@ -165,12 +165,12 @@ export class LockServer implements Server {
       ...(this.#store.updateWaitQueue && {
         // The queue is not replicated, so a failover loses it.
         updateWaitQueue: (change) =>
-          ask('queue', () => (this.#store as Required<LockStore>).updateWaitQueue(change, 0)),
+          send('queue', () => (this.#store as Required<LockStore>).updateWaitQueue(change, 0)),
       }),
-      tryAcquire: (claim) => ask('acquire', (hearing) => this.#acquire(claim, hearing)),
-      renew: (claims) => ask('renew', (hearing) => this.#renew(claims, hearing)),
-      release: (request) => ask('release', () => this.#release(request)),
-      look: (key) => ask('look', async () => (await this.#store.look?.(key, 0)) ?? null),
+      tryAcquire: (claim) => send('acquire', (delivery) => this.#acquire(claim, delivery)),
+      renew: (claims) => send('renew', (delivery) => this.#renew(claims, delivery)),
+      release: (request) => send('release', () => this.#release(request)),
+      look: (key) => send('look', async () => (await this.#store.look?.(key, 0)) ?? null),
       close: () => Promise.resolve(),
     };
   }
@@ -204,44 +204,44 @@ export class LockServer implements Server {
     this.witness.world.after(COPIED_AFTER_MS, copy, false);
   }
 
-  async #acquire(claim: Claim, hearing: Hearing) {
+  async #acquire(claim: Claim, delivery: Delivery) {
     const { key, ownerId, ttlMs } = claim;
-    const answer = await this.#store.tryAcquire(claim, 0);
+    const response = await this.#store.tryAcquire(claim, 0);
     this.#copy((store) => store.tryAcquire(claim, 0));
-    if (answer.kind !== 'granted') return answer;
+    if (response.kind !== 'granted') return response;
     const { witness } = this;
-    const { token } = answer;
+    const { token } = response;
     const present = this.#grants.get(key);
     const isOurs = !present || present.ownerId === ownerId || present.endsAtMs <= this.#nowMs;
     witness.expect(isOurs, 'a held key is not granted again', () => `${key} had an owner`);
     const promised = this.#promised.get(key);
-    const isKept = promised && promised.token !== token && promised.untilMs > this.#nowMs;
+    const isStillTaken = promised && promised.token !== token && promised.untilMs > this.#nowMs;
     const isExcused = this.failovers > 0 || (promised && this.freedByHand.has(promised.token));
-    witness.expect(!isKept || isExcused === true, 'a key stays taken for minHoldMs', () => key);
+    witness.expect(!isStillTaken || isExcused === true, 'a key stays taken for minHoldMs', () => key);
     const last = this.#tokens.get(key) ?? 0;
-    const isNewer = token > last || token === this.#tokenOf.get(ownerId); // the second answer to a repeated request
+    const isNewer = token > last || token === this.#tokenOf.get(ownerId); // the second response to a repeated request
     witness.expect(isNewer, 'tokens only rise', () => `${key} got ${token} after ${last}`);
     this.#tokens.set(key, Math.max(token, last));
     this.#tokenOf.set(ownerId, token);
     witness.note(this.name, () => `gives ${key} to ${nameIn(ownerId)}, with token …${token % 1e8}`);
     witness.saw(key, 'granted');
-    const isStray = hearing === 'again' || (hearing === 'unheard' && this.#released.has(ownerId));
+    const isStray = delivery === 'again' || (delivery === 'unheard' && this.#released.has(ownerId));
     const own = present?.ownerId === ownerId ? present : undefined;
     const endsAtMs = Math.max(own?.endsAtMs ?? 0, this.#nowMs + ttlMs);
     this.#grants.set(key, { ownerId, token, sinceMs: own?.sinceMs ?? this.#nowMs, endsAtMs, isStray });
     if (!own) this.#lookAtTheEnd(key, ownerId);
     this.onChange?.();
-    return answer;
+    return response;
   }
 
-  async #renew(claims: readonly Claim[], hearing: Hearing) {
-    const answers = await this.#store.renew(claims, 0);
+  async #renew(claims: readonly Claim[], delivery: Delivery) {
+    const responses = await this.#store.renew(claims, 0);
     this.#copy((store) => store.renew(claims, 0));
     claims.forEach(({ key, ownerId, ttlMs }, i) => {
-      this.witness.note(this.name, () => `says ${answers[i]} to ${nameIn(ownerId)}, for ${key}`);
-      if (answers[i] !== 'renewed') {
-        if (hearing === 'heard' && !this.toldOfLoss.has(ownerId))
-          this.toldOfLoss.set(ownerId, this.witness.world.nowMs);
+      this.witness.note(this.name, () => `says ${responses[i]} to ${nameIn(ownerId)}, for ${key}`);
+      if (responses[i] !== 'renewed') {
+        if (delivery === 'heard' && !this.lossReportedAtMs.has(ownerId))
+          this.lossReportedAtMs.set(ownerId, this.witness.world.nowMs);
         return this.witness.saw(key, 'not renewed');
       }
       const grant = this.#grants.get(key);
@@ -253,17 +253,17 @@ export class LockServer implements Server {
       if (isShorter) this.#lookAtTheEnd(key, ownerId);
     });
     this.onChange?.();
-    return answers;
+    return responses;
   }
 
   async #release(request: ReleaseRequest) {
     const { key, ownerId, keepForMs } = request;
-    const answer = await this.#store.release(request, 0);
+    const response = await this.#store.release(request, 0);
     this.#copy((store) => store.release(request, 0));
     this.#released.add(ownerId);
-    this.witness.saw(key, answer);
-    this.witness.note(this.name, () => `says ${answer} to ${nameIn(ownerId)}, who releases ${key}`);
-    if (answer !== 'released') return answer;
+    this.witness.saw(key, response);
+    this.witness.note(this.name, () => `says ${response} to ${nameIn(ownerId)}, who releases ${key}`);
+    if (response !== 'released') return response;
     const isOwner = this.belongsTo(key, ownerId) || (this.failovers > 0 && !this.#grants.has(key));
     this.witness.expect(isOwner, 'only its owner can free a key', () => key);
     if (keepForMs > 0)
@@ -276,19 +276,19 @@ export class LockServer implements Server {
       });
     else this.#grants.delete(key);
     this.onChange?.();
-    for (const tell of this.#waiting.get(key) ?? []) tell();
-    return answer;
+    for (const notify of this.#waiting.get(key) ?? []) notify();
+    return response;
   }
 
-  /** The message that a key is free is only a hint, and nobody sends it twice. */
+  /** The message that a key is free is only a hint, and it is never resent. */
   #watch(machine: Machine, key: string, wake: () => void): KeyWatch {
     const { life } = machine;
-    const tell = (): void => {
+    const notify = (): void => {
       if (!machine.isCutOff && machine.life === life)
-        machine.deliver(this.story.latencyMs, () => waiting.has(tell) && wake());
+        machine.deliver(this.story.latencyMs, () => waiting.has(notify) && wake());
     };
     const waiting = this.#waiting.get(key) ?? new Set();
-    this.#waiting.set(key, waiting.add(tell));
-    return { hears: true, stop: () => void waiting.delete(tell) };
+    this.#waiting.set(key, waiting.add(notify));
+    return { hears: true, stop: () => void waiting.delete(notify) };
   }
 }

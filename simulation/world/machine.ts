@@ -30,7 +30,7 @@ export class Machine {
   readonly dice: Dice;
   readonly clock: Clock;
   #stoppedUntilMs = 0;
-  /** When it was last stopped. Since then, it has heard what there was to hear. */
+  /** When it was last stopped. Since then, it has received every message that arrived. */
   wokeAtMs = 0;
   /** How long the monotonic clock has stood still before. */
   #sleptMs = 0;
@@ -53,7 +53,7 @@ export class Machine {
     };
   }
 
-  /** The name of the present process, as the lock service is told it. */
+  /** The name of the present process, as the lock service receives it. */
   get name(): string {
     return `m${this.index + 1}.${this.life}`;
   }

@@ -8,29 +8,30 @@ import type { World } from './world.js';
 /** A server as the network sees it. */
 export interface Server {
   readonly name: string;
-  /** Until then it answers nobody. */
+  /** Until then it does not respond. */
   awayUntilMs: number;
   /** False for a database: no driver sends a statement twice. */
-  readonly hearsTwice: boolean;
+  readonly receivesDuplicates: boolean;
   /** True if no fault strikes the messages to it. */
   readonly isSpared?: boolean;
   /** Its replica takes over. What was not copied yet is lost. Absent where nothing can be lost. */
   failOver?(): void;
 }
 
-/** So many times the usual latency after a late request was granted, its owner has heard of it, and has given back what it does not need. */
+/** So many times the usual latency after a late request was granted, its owner has the response, and has released what it does not need. */
 export const ROUND_TRIPS = 10;
 
 /**
- * Whether the answer reaches who has asked. `late`: it does, but nobody may listen any more. `again`: nobody expects it, because it is the
- * second answer to one message, or because the message was on its way for longer than anybody gives back what it may still take.
+ * Whether the response reaches the sender. `late`: it does, but the sender may have timed out. `again`: the sender does
+ * not expect it, because it is the second response to one message, or because the message was in transit for longer
+ * than the sender keeps releasing what it may have acquired.
  */
-export type Hearing = 'heard' | 'late' | 'unheard' | 'again';
+export type Delivery = 'heard' | 'late' | 'unheard' | 'again';
 
-/** What a client hears when a server is away, or fails. */
+/** The error that a client gets when a server is unavailable or fails. */
 export class ConnectionLost extends Error {}
 
-/** Carries commands and answers. Messages may overtake each other, get lost and come twice. */
+/** Carries commands and responses. Messages may overtake each other, get lost and come twice. */
 export class Network {
   readonly faults: Faults;
 
@@ -47,9 +48,14 @@ export class Network {
   /**
    * Has `server` do `work`. The promise may stay open for ever.
    *
-   * @param work is told whether anybody will hear its answer
+   * @param work receives whether its response will reach the sender
    */
-  ask<T>(machine: Machine, server: Server, what: string, work: (answer: Hearing) => Promise<T>): Promise<T> {
+  send<T>(
+    machine: Machine,
+    server: Server,
+    what: string,
+    work: (delivery: Delivery) => Promise<T>,
+  ): Promise<T> {
     machine.sent += 1;
     this.world.events += 1;
     const { world, story } = this;
@@ -62,27 +68,27 @@ export class Network {
     const is = (kind: Fault['kind']): boolean => fault?.kind === kind;
     const lateMs = fault?.forMs ?? 0;
     return new Promise((resolve, reject) => {
-      const answer = (tell: () => void): void => {
+      const respond = (settle: () => void): void => {
         if (is('answer-lost') || machine.isCutOff || machine.life !== life) return;
-        machine.deliver(backMs + (is('answer-late') ? lateMs : 0), tell);
+        machine.deliver(backMs + (is('answer-late') ? lateMs : 0), settle);
       };
       const arrive = (): void => {
         if (world.nowMs < server.awayUntilMs)
-          return answer(() => reject(new ConnectionLost(`${server.name} is unavailable`)));
+          return respond(() => reject(new ConnectionLost(`${server.name} is unavailable`)));
         const hasFailed = is('server-error');
-        if (hasFailed) answer(() => reject(new ConnectionLost(`${server.name} has failed`)));
+        if (hasFailed) respond(() => reject(new ConnectionLost(`${server.name} has failed`)));
         if (hasFailed && lateMs > story.ttlMs / 4) return; // it failed before it did anything
-        const isHeard = !hasFailed && !is('answer-lost') && !is('answer-late') && !machine.isCutOff;
+        const isDelivered = !hasFailed && !is('answer-lost') && !is('answer-late') && !machine.isCutOff;
         const isLate = is('request-late');
-        const unheard = isLate && lateMs > story.ttlMs ? 'again' : 'unheard';
-        void work(isHeard ? (isLate ? 'late' : 'heard') : unheard).then(
-          (value) => hasFailed || answer(() => resolve(value)),
-          (cause: Error) => hasFailed || answer(() => reject(cause)),
+        const undelivered = isLate && lateMs > story.ttlMs ? 'again' : 'unheard';
+        void work(isDelivered ? (isLate ? 'late' : 'heard') : undelivered).then(
+          (value) => hasFailed || respond(() => resolve(value)),
+          (cause: Error) => hasFailed || respond(() => reject(cause)),
         );
       };
       if (machine.isCutOff || is('request-lost')) return;
       world.after(thereMs + (is('request-late') ? lateMs : 0), arrive);
-      if (is('sent-twice') && server.hearsTwice)
+      if (is('sent-twice') && server.receivesDuplicates)
         world.after(thereMs + lateMs, () => void work('again').catch(() => undefined));
     });
   }

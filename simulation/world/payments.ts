@@ -7,7 +7,7 @@ import type { Machine } from './machine.js';
 import type { Caller, Surroundings } from './surroundings.js';
 import { Declined, type Call } from './witness.js';
 
-/** How an attempt has ended, as far as anybody can know. */
+/** How an attempt has ended, as far as that can be known. */
 type End = 'unknown' | 'failed' | 'done';
 
 /** What has been tried for one payment, on all machines. */
@@ -17,7 +17,7 @@ const attempts = new WeakMap<Surroundings, Map<string, End[]>>();
 export class Payments {
   readonly #service: IdempotencyService;
   /** Payments of which the server did not say whether it has written down how they ended. */
-  readonly #silent = new Set<string>();
+  readonly #unconfirmed = new Set<string>();
 
   constructor(
     private readonly around: Surroundings,
@@ -28,7 +28,7 @@ export class Payments {
       store: around.recordServer.for(machine),
       defaults: { leaseMs: Math.max(100, around.story.ttlMs) },
       onEvent: (event) => {
-        if (event.type === 'store-unanswered' && event.step === 'settle') this.#silent.add(event.key);
+        if (event.type === 'store-unanswered' && event.step === 'settle') this.#unconfirmed.add(event.key);
       },
     });
   }
@@ -36,7 +36,7 @@ export class Payments {
   next(call: Caller): Promise<void> {
     const { world } = this.around.witness;
     const { ttlMs } = this.around.story;
-    // Everybody pays the same few bills at about the same time.
+    // All customers pay the same few bills at about the same time.
     const bill = `bill:${Math.floor(world.nowMs / (ttlMs * 1.5))}:${Math.floor(this.machine.dice.next() * 2)}`;
     return call(`runOnce(${bill})`, (one) => this.#pay(one, bill));
   }
@@ -46,16 +46,20 @@ export class Payments {
     const id = JSON.stringify([bill, null, null]).replace(/ /g, '');
     let own: string | undefined;
     const waitMs = this.machine.dice.pick([0, 1_000, 10_000]);
-    const answer = await this.#service.runOnce(bill, { waitMs, onCrash: story.onCrash }, async (attempt) => {
-      own = await this.#work(call, bill, attempt);
-      return own;
-    });
-    const isWritten = own === undefined || !this.#silent.has(bill);
+    const returned = await this.#service.runOnce(
+      bill,
+      { waitMs, onCrash: story.onCrash },
+      async (attempt) => {
+        own = await this.#work(call, bill, attempt);
+        return own;
+      },
+    );
+    const isWritten = own === undefined || !this.#unconfirmed.has(bill);
     const result = recordServer.resultOf(id);
     witness.expect(
-      !isWritten || result === JSON.stringify(answer),
+      !isWritten || result === JSON.stringify(returned),
       'every retry gets the same result',
-      () => `${call.who} got ${JSON.stringify(answer)} for ${bill}, and the record says ${result}`,
+      () => `${call.who} got ${JSON.stringify(returned)} for ${bill}, and the record says ${result}`,
     );
   }
 

@@ -25,7 +25,7 @@ export function random(): number {
 
 export const ID_LENGTH = 32;
 
-/** Nobody guesses here, so ids are numbered. */
+/** Ids need not be unguessable here, so they are numbered. */
 export function newOwnerId(): string {
   ids += 1;
   return ids.toString(16).padStart(ID_LENGTH, '0');

@@ -17,7 +17,7 @@ export function startProcess(surroundings: Surroundings, machine: Machine): void
     locks.events.subscribe(({ type, key }) =>
       witness.expect(!TROUBLE.includes(type), NOTHING_LOST, () => `${type}: ${key}`),
     );
-  if (witness.isTelling)
+  if (witness.takesNotes)
     locks.events.subscribe(({ type, key, ...event }) => {
       if ('reason' in event) witness.note(name, () => `${type} for ${key} (${event.reason})`);
       else if (type !== 'acquired' && type !== 'renewed') witness.note(name, () => `${type} for ${key}`);

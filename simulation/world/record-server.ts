@@ -7,7 +7,7 @@ import type {
 } from '../../libs/distributed-lock/src/idempotency/index.js';
 import { memoryIdempotencyStore } from '../../libs/distributed-lock/src/stores/memory/index.js';
 import { Machine } from './machine.js';
-import { ROUND_TRIPS, type Hearing, type Network, type Server } from './network.js';
+import { ROUND_TRIPS, type Delivery, type Network, type Server } from './network.js';
 import type { Story } from './story.js';
 import type { Witness } from './witness.js';
 
@@ -29,7 +29,7 @@ interface Truth {
 /** The server that remembers payments. It runs the real store of records in memory. */
 export class RecordServer implements Server {
   readonly name = 'the record server';
-  readonly hearsTwice = true;
+  readonly receivesDuplicates = true;
   awayUntilMs = 0;
   readonly #machine: Machine;
   readonly #store: IdempotencyStore;
@@ -49,17 +49,17 @@ export class RecordServer implements Server {
     this.#store = memoryIdempotencyStore({ clock: this.#machine.clock });
   }
 
-  /** True until somebody else has claimed the record. */
+  /** True until another owner has claimed the record. */
   belongsTo(id: string, ownerId: string): boolean {
     return this.#truth.get(id)?.ownerId === ownerId;
   }
 
-  /** What everybody has to be answered from now on. Undefined while the work is not done. */
+  /** The result that every call must get from now on. Undefined while the work is not done. */
   resultOf(id: string): string | undefined {
     return this.#truth.get(id)?.done;
   }
 
-  /** Records that somebody is said to work on, with the process, without those that nobody can know of yet. */
+  /** Records that are marked as running, with their process, except those that no client can know of yet. */
   get running(): readonly (readonly [string, string])[] {
     const nowMs = this.#machine.clock.monotonicMs();
     const knownMs = nowMs - this.story.latencyMs * ROUND_TRIPS;
@@ -71,64 +71,64 @@ export class RecordServer implements Server {
   /** The store, as a process on `machine` reaches it. */
   for(machine: Machine): IdempotencyStore {
     const store = this.#store;
-    const ask = <T>(what: string, work: (answer: Hearing) => Promise<T>): Promise<T> =>
-      this.network.ask(machine, this, what, work);
+    const send = <T>(what: string, work: (delivery: Delivery) => Promise<T>): Promise<T> =>
+      this.network.send(machine, this, what, work);
     const who = machine.name; // messages of a process may arrive when the next one runs
     return {
       kind: store.kind,
       minLeaseMs: store.minLeaseMs,
       purgesItself: true,
-      claim: (claim) => ask('claim', (hearing) => this.#claim(who, claim, hearing)),
-      renew: (renewal) => ask('renew the claim', () => this.#renew(renewal)),
-      settle: (id, ownerId, ending) => ask('settle', () => this.#settle(who, id, ownerId, ending)),
-      resolve: (id, result, keepMs) => ask('resolve', () => store.resolve(id, result, keepMs, 0)),
-      forget: (id) => ask('forget', () => store.forget(id, 0)),
-      read: (id) => ask('read the record', () => store.read(id, 0)),
+      claim: (claim) => send('claim', (delivery) => this.#claim(who, claim, delivery)),
+      renew: (renewal) => send('renew the claim', () => this.#renew(renewal)),
+      settle: (id, ownerId, ending) => send('settle', () => this.#settle(who, id, ownerId, ending)),
+      resolve: (id, result, keepMs) => send('resolve', () => store.resolve(id, result, keepMs, 0)),
+      forget: (id) => send('forget', () => store.forget(id, 0)),
+      read: (id) => send('read the record', () => store.read(id, 0)),
       purge: () => Promise.resolve(0),
       close: () => Promise.resolve(),
     };
   }
 
-  async #claim(who: string, claim: RecordClaim, hearing: Hearing) {
+  async #claim(who: string, claim: RecordClaim, delivery: Delivery) {
     const { witness } = this;
     const { id, ownerId } = claim;
-    const answer = await this.#store.claim(claim, 0);
-    witness.note(this.name, () => `says ${answer.kind} to ${who}, who claims ${id}`);
-    witness.saw(id, answer.kind);
-    if (answer.kind !== 'claimed') return answer;
-    const { fence } = answer;
+    const response = await this.#store.claim(claim, 0);
+    witness.note(this.name, () => `says ${response.kind} to ${who}, who claims ${id}`);
+    witness.saw(id, response.kind);
+    if (response.kind !== 'claimed') return response;
+    const { fence } = response;
     const last = this.#truth.get(id);
     const isNew = !last || fence > last.fence || last.ownerId === ownerId;
     witness.expect(isNew, 'the fence of a payment only rises', () => `${id}: ${fence}`);
     witness.expect(!last?.done, 'what is done is not done again', () => id);
-    const isStray = hearing === 'again' || (hearing === 'unheard' && this.#givenUp.has(ownerId));
+    const isStray = delivery === 'again' || (delivery === 'unheard' && this.#givenUp.has(ownerId));
     const sinceMs = this.#machine.clock.monotonicMs();
     const endsAtMs = sinceMs + claim.leaseMs;
     this.#truth.set(id, { who, ownerId, fence, sinceMs, endsAtMs, isStray, done: undefined });
-    return answer;
+    return response;
   }
 
   async #renew(renewal: RecordRenewal) {
-    const answer = await this.#store.renew(renewal, 0);
+    const response = await this.#store.renew(renewal, 0);
     const truth = this.#truth.get(renewal.id);
-    if (answer === 'renewed' && truth) truth.endsAtMs = this.#machine.clock.monotonicMs() + renewal.leaseMs;
-    return answer;
+    if (response === 'renewed' && truth) truth.endsAtMs = this.#machine.clock.monotonicMs() + renewal.leaseMs;
+    return response;
   }
 
   async #settle(who: string, id: string, ownerId: string, ending: RecordEnding | FinalAnswer) {
     const { witness } = this;
-    const answer = await this.#store.settle(id, ownerId, ending, 0);
+    const response = await this.#store.settle(id, ownerId, ending, 0);
     this.#givenUp.add(ownerId);
-    witness.note(this.name, () => `says ${answer} to ${who}, whose ${id} is ${ending.kind}`);
-    witness.saw(id, `${ending.kind} ${answer}`);
+    witness.note(this.name, () => `says ${response} to ${who}, whose ${id} is ${ending.kind}`);
+    witness.saw(id, `${ending.kind} ${response}`);
     const truth = this.#truth.get(id);
-    if (answer !== 'settled' || !truth) return answer;
+    if (response !== 'settled' || !truth) return response;
     witness.expect(truth.ownerId === ownerId, 'only its owner ends a payment', () => id);
     truth.endsAtMs = 0;
-    if (ending.kind !== 'done') return answer;
+    if (ending.kind !== 'done') return response;
     const { body } = ending.result;
     witness.expect((truth.done ?? body) === body, 'a stored result never changes', () => `${id}: ${body}`);
     truth.done = body;
-    return answer;
+    return response;
   }
 }

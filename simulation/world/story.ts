@@ -2,12 +2,12 @@ import { Dice, seedOf } from './dice.js';
 
 /**
  * Everything that decides what happens in a run. The same story gives the same run, to the last event. It is plain JSON, so it can be sent to
- * somebody else.
+ * another person.
  */
 export interface Story {
   readonly seed: number;
   readonly machines: number;
-  /** Users at each machine, who ask for one thing after the other. */
+  /** Users at each machine, who send one request after the other. */
   readonly users: number;
   /** How many things there are that need a lock. */
   readonly keys: number;
@@ -24,7 +24,7 @@ export interface Story {
   readonly drift: number;
   /** How many commands the lock server takes from one process at a time. 0: any number. */
   readonly triesAtOnce: number;
-  /** Whether the lock server tells those who wait that a key is free. */
+  /** Whether the lock server notifies waiters that a key is free. */
   readonly tells: boolean;
   /** How often each fault strikes, per message. */
   readonly faults: Readonly<Partial<Record<FaultKind, number>>>;
@@ -34,7 +34,7 @@ export interface Story {
   readonly only?: readonly string[];
   /** From these moments on, other dice say which faults strike. */
   readonly turns?: readonly { readonly atMs: number; readonly seed: number }[];
-  /** What somebody does by hand. */
+  /** What the user does by hand. */
   readonly acts?: readonly Act[];
   /** Every user acquires a lock and extends it to this share of the ttl. Absent: few do. */
   readonly extendShare?: number;
@@ -50,7 +50,7 @@ export interface AccountStory {
   readonly lock: 'bare' | 'checks' | 'fenced';
   /** About how long a worker stops when it stops by itself. 0: it never does. */
   readonly freezeMs: number;
-  /** Until then, nobody freezes or dies by itself. */
+  /** Until then, no worker freezes or dies by itself. */
   readonly quietMs: number;
   /** All that is booked. Absent: the dice say it, and also who freezes and who dies. */
   readonly bookings?: readonly { readonly atMs: number; readonly worker: number; readonly amount: number }[];
@@ -106,7 +106,7 @@ export function storyOf(seed: number): Story {
   const ttlMs = Math.round(dice.pick([400, 1_000, 3_000, 15_000, 60_000]));
   const isCalm = dice.chance(0.04);
   const kinds = FAULT_KINDS.filter(() => dice.chance(0.5));
-  // A machine that has slept knows only from its wall clock how late it is. If somebody has set that as well, nobody can know.
+  // A machine that has slept knows only from its wall clock how late it is. If that was changed as well, it cannot know.
   const struck = kinds.filter((kind) => kind !== 'clock-jumps' || !kinds.includes('machine-sleeps'));
   const total = struck.reduce((sum, kind) => sum + WEIGHTS[kind], 0);
   const share = dice.spread(0.06, 0.3);

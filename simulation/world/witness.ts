@@ -16,7 +16,7 @@ export interface Broken {
   readonly details: string;
 }
 
-/** What a user has asked for. */
+/** A request of a user. */
 export interface Call {
   readonly who: string;
   readonly life: number;
@@ -38,38 +38,38 @@ export class Witness {
   readonly open = new Set<Call>();
   readonly #last = new Map<string, string>();
   /** When a thing has first followed another one. */
-  readonly #followed = new Map<string, Map<string, number>>();
+  readonly #successions = new Map<string, Map<string, number>>();
 
   constructor(
     readonly world: World,
     private readonly story: Story,
-    readonly isTelling: boolean,
+    readonly takesNotes: boolean,
   ) {}
 
   note(who: string, text: () => string): void {
-    if (this.isTelling) this.notes.push({ atMs: this.world.nowMs, who, text: text() });
+    if (this.takesNotes) this.notes.push({ atMs: this.world.nowMs, who, text: text() });
   }
 
   /** @param what happened to the thing `about`; what follows on what makes a situation */
   saw(about: string, what: string): void {
     const last = this.#last.get(about) ?? '';
     this.#last.set(about, what);
-    let next = this.#followed.get(last);
-    if (!next) this.#followed.set(last, (next = new Map<string, number>()));
+    let next = this.#successions.get(last);
+    if (!next) this.#successions.set(last, (next = new Map<string, number>()));
     if (!next.has(what)) next.set(what, this.world.nowMs);
   }
 
   /** Which things have followed each other, and when that was first so. */
   get situations(): ReadonlyMap<string, number> {
-    const all = [...this.#followed].flatMap(([last, next]) =>
+    const all = [...this.#successions].flatMap(([last, next]) =>
       [...next].map(([what, atMs]) => [`${last} > ${what}`, atMs] as const),
     );
     return new Map(all.sort(([, one], [, other]) => one - other));
   }
 
-  /** Ends the run if `isKept` is false. */
-  expect(isKept: boolean, promise: string, details: () => string): void {
-    if (isKept || this.broken) return;
+  /** Ends the run if `holds` is false. */
+  expect(holds: boolean, promise: string, details: () => string): void {
+    if (holds || this.broken) return;
     this.broken = { atMs: this.world.nowMs, promise, details: details() };
     this.note('', () => `BROKEN: ${promise}. ${details()}`);
     this.world.isOver = true;

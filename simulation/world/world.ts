@@ -22,7 +22,7 @@ export interface Host {
 export class World {
   nowMs = 0;
   /**
-   * How much has happened: messages that were sent, carried out or answered, timers that fired, steps of work. Quiet time does not count.
+   * How much has happened: messages that were sent, carried out or responded to, timers that fired, steps of work. Quiet time does not count.
    */
   events = 0;
   /** Differs if anything in the run differs. */
@@ -34,7 +34,7 @@ export class World {
   #order = 0;
   readonly #heap: Happening[] = [];
 
-  /** @param onUnhandled called with the reason of a rejection that nobody handles */
+  /** @param onUnhandled called with the reason of an unhandled rejection */
   constructor(private readonly onUnhandled: (cause: unknown) => void) {
     forgetAll();
   }

@@ -11,7 +11,7 @@ import { leftInMySql, leftInPostgres } from './leftovers.js';
 /** Seconds, and minutes on a busy machine. */
 const RUN_TIMEOUT_MS = 600_000;
 const SENTENCE =
-  'charges every invoice once while messages come twice and workers are paused, killed and left without answers';
+  'charges every invoice once while messages come twice and workers are paused, killed and left without responses';
 
 const folder = mkdtempSync(join(tmpdir(), 'demo-spec-'));
 beforeAll(() => compileDemo(), COMPILE_TIMEOUT_MS);

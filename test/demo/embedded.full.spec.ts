@@ -5,11 +5,11 @@ import { join } from 'node:path';
 import { planFaults } from '../../apps/demo-harness/src/faults/fault-plan.js';
 import { anyRuns, descendants } from '../support/servers/process-tree.mjs';
 import { COMPILE_TIMEOUT_MS, compileDemo, SAMPLE, withDemo } from './demo-run.js';
-import { expectRepetitionsToBeAnswered, expectToAddUp } from './expect-account.js';
+import { expectDuplicatesToBeReplayed, expectToAddUp } from './expect-account.js';
 
 /** Seconds, and minutes on a busy machine. */
 const RUN_TIMEOUT_MS = 600_000;
-/** Among so many there are three pauses, two kills and two lost answers. */
+/** Among so many there are three pauses, two kills and two lost responses. */
 const NINE = Array.from({ length: 9 }, (_, i) => `INV-${i}`);
 const header = 'id,tenant,customer,amount,currency,due_date\n';
 
@@ -25,19 +25,19 @@ describe('the demo on embedded SQLite', () => {
   };
 
   it(
-    'charges the sample once while each message comes twice and workers are paused, killed and left without answers',
+    'charges the sample once while each message comes twice and workers are paused, killed and left without responses',
     () =>
       withDemo(['--json', '--seed', '20'], async (run) => {
         await expectToAddUp(run, SAMPLE);
-        expectRepetitionsToBeAnswered(run);
+        expectDuplicatesToBeReplayed(run);
         const { pauses, kills, staleWritesRejected, duplicatesPrevented, takeOvers } = run.account;
         expect({ pauses, kills }).toEqual({ pauses: 12, kills: 6 });
         // Two pauses each before the token is read, before the call is sent and before the invoice is saved.
         expect(staleWritesRejected).toBeGreaterThanOrEqual(4);
-        // Eight lost answers and a kill between charge and save, at the least.
+        // Eight lost responses and a kill between charge and save, at the least.
         expect(duplicatesPrevented).toBeGreaterThanOrEqual(9);
         expect(takeOvers).toBeGreaterThanOrEqual(8);
-        // Whatever struck an invoice, and each lost answer, leaves a payout that somebody has to attempt again. Three strikes meet a transfer.
+        // Whatever struck an invoice, and each lost response, leaves a payout that has to be retried. Three strikes meet a transfer.
         expect(run.account.furtherAttempts).toBeGreaterThanOrEqual(pauses + kills - 3 + 8);
         // Beside the invoices: transfers, a report each night, and a leader who was paused or killed.
         const { transfers, accountsCents, reports, nights, leaders } = run.account;
@@ -134,7 +134,7 @@ describe('the demo on embedded SQLite', () => {
       '2:7: amount "-1.00" is not more than zero',
     ],
     ['a quote that never closes', `${header}A,"t,c,1.00,EUR,2025-01-01\n`, '2:3: the quote that opens here'],
-  ])('refuses %s in one line, and charges nothing', async (_, content, message) => {
+  ])('rejects %s in one line, and charges nothing', async (_, content, message) => {
     const file = join(folder, 'bad.csv');
     writeFileSync(file, content);
     await withDemo(['--input', file], async (run) => {
@@ -154,7 +154,7 @@ describe('the demo on embedded SQLite', () => {
       ['--store', 'redis://127.0.0.1:1'],
       'the store cannot be used: Redis at redis://127.0.0.1:1 is unavailable: connect ECONNREFUSED 127.0.0.1:1; check',
     ],
-  ])('refuses %j in one line', async (args, message) => {
+  ])('rejects %j in one line', async (args, message) => {
     await withDemo(args, async (run) => {
       expect(await run.exited()).toBe(2);
       expect(run.stderr).toMatch(/^[^\n]+\n$/);

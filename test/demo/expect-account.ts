@@ -5,8 +5,8 @@ import { expectedTotals } from './expected-totals.js';
 export async function expectToAddUp(run: DemoRun, file: string): Promise<void> {
   const exitCode = await run.exited();
   const { count, totalsMinor } = expectedTotals(file);
-  const told = `${run.stdout}\n${run.stderr}`;
-  expect({ exitCode, told }).toEqual({ exitCode: 0, told });
+  const output = `${run.stdout}\n${run.stderr}`;
+  expect({ exitCode, output }).toEqual({ exitCode: 0, output });
   expect(run.account).toMatchObject({
     invoices: count,
     settled: count,
@@ -20,9 +20,9 @@ export async function expectToAddUp(run: DemoRun, file: string): Promise<void> {
 
 /**
  * Each message was acknowledged by the word of the store: one of the two of an invoice by whoever settled it, the other one
- * from the record. A worker that was paused may get its successor's answer without asking for it.
+ * from the record. A worker that was paused may get its successor's result without a retry.
  */
-export function expectRepetitionsToBeAnswered({ account }: DemoRun): void {
+export function expectDuplicatesToBeReplayed({ account }: DemoRun): void {
   const { invoices, pauses } = account;
   expect(account).toMatchObject({ messages: 2 * invoices, paidOut: invoices });
   expect(account.replayed).toBeGreaterThanOrEqual(invoices - pauses);

@@ -3,11 +3,11 @@ import { join } from 'node:path';
 
 import { planFaults } from '../../apps/demo-harness/src/faults/fault-plan.js';
 import { withDemo } from './demo-run.js';
-import { expectRepetitionsToBeAnswered, expectToAddUp } from './expect-account.js';
+import { expectDuplicatesToBeReplayed, expectToAddUp } from './expect-account.js';
 
 const IDS = ['A', 'a', 'B', 'C', 'D', 'E'];
 
-/** Where a fault costs money: a stale write, and a charge that nobody has noted. */
+/** Where a fault costs money: a stale write, and a charge that was not recorded. */
 const DEAREST = 'pause after-charge, pause before-write, kill after-charge';
 
 /** The first one that strikes there. */
@@ -19,7 +19,7 @@ function struckBy(seed: number): string {
 }
 
 /**
- * Runs the demo on a store, with two pauses, a kill and two lost answers among six invoices: each is paid once, who was
+ * Runs the demo on a store, with two pauses, a kill and two lost responses among six invoices: each is paid once, who was
  * paused was kept from writing or charging, and who was killed was succeeded.
  */
 export function expectToAddUpOn(store: string, folder: string): Promise<void> {
@@ -29,13 +29,13 @@ export function expectToAddUpOn(store: string, folder: string): Promise<void> {
   const args = ['--store', store, '--input', file, '--seed', String(SEED), '--json'];
   return withDemo(args, async (run) => {
     await expectToAddUp(run, file);
-    expectRepetitionsToBeAnswered(run);
+    expectDuplicatesToBeReplayed(run);
     const { pauses, kills, staleWritesRejected, takeOvers, duplicatesPrevented } = run.account;
     expect({ pauses, kills }).toEqual({ pauses: 2, kills: 1 });
     expect(staleWritesRejected).toBeGreaterThanOrEqual(pauses);
     expect(run.account.rejectedByDatabase).toBeGreaterThanOrEqual(1);
     expect(takeOvers).toBeGreaterThanOrEqual(kills);
-    // Two lost answers, and a pause and a kill between charge and save.
+    // Two lost responses, and a pause and a kill between charge and save.
     expect(duplicatesPrevented).toBeGreaterThanOrEqual(4);
   });
 }

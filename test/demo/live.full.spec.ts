@@ -32,7 +32,7 @@ const BROUGHT_ABOUT = [
   'Idempotency calls, in five minutes',
 ];
 
-/** The demo, and somebody who looks at its page. */
+/** The demo, and a browser that shows its page. */
 class Visit {
   address = '';
   readonly complaints: string[] = [];
@@ -74,12 +74,12 @@ class Visit {
     }, TIMEOUT_MS);
   }
 
-  /** All four are there, so that somebody can take over. */
+  /** All four are there, so that one of them can take over. */
   seesWorkers(): Promise<unknown> {
     return this.sees('#workers', /^(?:worker \d\s+(?:leads\s+)?(?:Pays|Requests|Waits|Paused) [^]*?){4}$/);
   }
 
-  /** By the headline: how many invoices were paid, and how often somebody was charged. */
+  /** By the headline: how many invoices were paid, and how often a customer was charged. */
   async sums(): Promise<{ invoices: number; charges: number }> {
     const headline = await this.#page.locator('h1').innerText();
     const [, invoices, charges] =
@@ -99,7 +99,7 @@ class Visit {
 
 function paysOnce(visit: Visit): void {
   it(
-    'pauses a worker, tells that its late write was refused and who had taken over, and charges nobody twice',
+    'pauses a worker, shows that its stale write was rejected and who had taken over, and charges no customer twice',
     async () => {
       await visit.seesWorkers();
       await visit.press('Pause worker 1');
@@ -150,7 +150,7 @@ describeWithServers(['chromium'], 'The live demo, on SQLite', () => {
   paysOnce(visit);
 
   it(
-    'charges somebody twice when a worker is paused under the ordinary lock',
+    'charges a customer twice when a worker is paused under the ordinary lock',
     async () => {
       await visit.press('An ordinary lock');
       await visit.sees('#late-text', /^An ordinary lock rejects nothing\.$/);
@@ -182,7 +182,7 @@ describeWithServers(['redis', 'chromium'], 'The live demo, on Redis', () => {
   paysOnce(visit);
 
   it(
-    'tells the same on the page of the locks, in the metrics of all workers, and in the health check',
+    'reports the same on the dashboard, in the metrics of all workers, and in the health check',
     async () => {
       const locks = await visit.open('/locks');
       await eventually(async () => {

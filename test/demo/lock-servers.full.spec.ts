@@ -95,7 +95,7 @@ afterAll(async () => {
 describe.each(STORES)('the demo with --store %s', (name, kind) => {
   describeWithServers([kind], 'on real servers', () => {
     it(
-      'charges every invoice once while messages come twice and workers are paused, killed and left without answers',
+      'charges every invoice once while messages come twice and workers are paused, killed and left without responses',
       async () => {
         const i = runs.findIndex((run) => run.name === name);
         for (const run of runs.slice(i, i + AT_ONCE)) void run.begin();

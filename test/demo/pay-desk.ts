@@ -18,7 +18,7 @@ import { startProxy, type TcpProxy } from '../support/servers/index.js';
 
 const PROGRAM = join(__dirname, '../..', HARNESS, 'http/main.js');
 
-export interface Answer {
+export interface PayResponse {
   readonly status: number;
   readonly text: string;
   readonly replayed: boolean;
@@ -39,7 +39,7 @@ export function invoice(id: string, tenant = TENANT): InvoiceLine {
   return { id, tenant, customer: 'Ada', amountMinor: 1250n, currency: 'EUR', dueDate: '2025-01-01' };
 }
 
-/** Two processes of the demo's HTTP application on one store, with a gateway whose answers can be lost or late. */
+/** Two processes of the demo's HTTP application on one store, with a gateway whose responses can be lost or late. */
 export class PayDesk {
   readonly #folder = mkdtempSync(join(tmpdir(), 'pay-desk-'));
   readonly #ledger = new Ledger(join(this.#folder, 'ledger.jsonl'));
@@ -64,8 +64,8 @@ export class PayDesk {
     await Promise.all([this.revive(0), this.revive(1)]);
   }
 
-  /** Asks the first or the second process. */
-  async pay(at: 0 | 1, { id, key, tenant = TENANT }: PayRequest): Promise<Answer> {
+  /** Sends a payment to the first or the second process. */
+  async pay(at: 0 | 1, { id, key, tenant = TENANT }: PayRequest): Promise<PayResponse> {
     const response = await fetch(`${this.#replica(at).address}/invoices/${encodeURIComponent(id)}/pay`, {
       method: 'POST',
       headers: { 'X-Tenant': tenant, ...(key === undefined ? {} : { 'Idempotency-Key': key }) },
@@ -74,12 +74,12 @@ export class PayDesk {
     return { status: response.status, text: await response.text(), replayed };
   }
 
-  /** As a client does that is told "in progress": it asks again with the same key, until it gets an answer. */
-  async payPatiently(at: 0 | 1, request: PayRequest, withinMs: number): Promise<Answer> {
+  /** Retries with the same key while the response is "in progress", as a client would. */
+  async payWithRetries(at: 0 | 1, request: PayRequest, withinMs: number): Promise<PayResponse> {
     const givesUpAtMs = performance.now() + withinMs;
     for (;;) {
-      const answer = await this.pay(at, request);
-      if (answer.status !== 409 || performance.now() > givesUpAtMs) return answer;
+      const response = await this.pay(at, request);
+      if (response.status !== 409 || performance.now() > givesUpAtMs) return response;
       await new Promise((wake) => setTimeout(wake, 100));
     }
   }

@@ -1,7 +1,7 @@
 import { describeWithServers, startPostgres, startRedis, type TestServer } from '../support/servers/index.js';
 import { storeChoice, type StoreChoice } from '../../apps/demo-harness/src/command-line/demo-options.js';
 import { COMPILE_TIMEOUT_MS, compileDemo } from './demo-run.js';
-import { invoice, PayDesk, type Answer } from './pay-desk.js';
+import { invoice, PayDesk, type PayResponse } from './pay-desk.js';
 
 const REQUESTS = 50;
 /** A killed process leaves a record and a lock behind, which have to lapse first. */
@@ -35,18 +35,18 @@ describe.each([
       await place.stop();
     });
 
-    const storm = (key: (turn: number) => string, id: string): Promise<Answer[]> =>
+    const storm = (key: (turn: number) => string, id: string): Promise<PayResponse[]> =>
       Promise.all(
         Array.from({ length: REQUESTS }, (_request, turn) =>
           desk.pay(turn % 2 === 0 ? 0 : 1, { id, key: key(turn) }),
         ),
       );
 
-    it('charges once for 50 parallel requests, and answers the others with equal replays or 409', async () => {
-      const answers = await storm(() => 'storm', 'storm');
-      expect(answers.filter(({ status }) => status !== 201 && status !== 409)).toEqual([]);
+    it('charges once for 50 parallel requests, and responds to the others with equal replays or 409', async () => {
+      const responses = await storm(() => 'storm', 'storm');
+      expect(responses.filter(({ status }) => status !== 201 && status !== 409)).toEqual([]);
       expect(desk.chargesOf('storm')).toHaveLength(1);
-      const receipts = answers.filter(({ status }) => status === 201);
+      const receipts = responses.filter(({ status }) => status === 201);
       expect(new Set(receipts.map(({ text }) => text)).size).toBe(1);
       expect(receipts.filter(({ replayed }) => !replayed)).toHaveLength(1);
       const later = await Promise.all(
@@ -56,33 +56,33 @@ describe.each([
     });
 
     it('charges once when every client has a key of its own', async () => {
-      const answers = await storm((turn) => `key ${turn}`, 'keys');
-      expect(answers.filter(({ status }) => status !== 201 && status !== 409)).toEqual([]);
+      const responses = await storm((turn) => `key ${turn}`, 'keys');
+      expect(responses.filter(({ status }) => status !== 201 && status !== 409)).toEqual([]);
       expect(desk.chargesOf('keys')).toHaveLength(1);
-      const late = await desk.payPatiently(1, { id: 'keys', key: 'key 1' }, TIMEOUT_MS);
+      const late = await desk.payWithRetries(1, { id: 'keys', key: 'key 1' }, TIMEOUT_MS);
       expect(JSON.parse(late.text)).toMatchObject({ invoiceId: 'keys', amount: '12.50 EUR' });
     });
 
-    it('charges once when the answer of the gateway was lost and the client asks again', async () => {
+    it('charges once when the response of the gateway was lost and the client retries', async () => {
       const first = await desk.pay(0, { id: 'lost', key: 'lost' });
       expect([first.status, desk.chargesOf('lost').length]).toEqual([503, 1]);
-      const second = await desk.payPatiently(1, { id: 'lost', key: 'lost' }, TIMEOUT_MS);
+      const second = await desk.payWithRetries(1, { id: 'lost', key: 'lost' }, TIMEOUT_MS);
       expect([second.status, second.replayed, desk.chargesOf('lost').length]).toEqual([201, false, 1]);
     });
 
-    it('charges once when a process is killed between charge and save, and the other one is asked', async () => {
+    it('charges once when a process is killed between charge and save, and the other one gets the retry', async () => {
       await desk.dieAfterCharge({ id: 'killed', key: 'killed' });
       expect(desk.chargesOf('killed')).toHaveLength(1);
-      const answer = await desk.payPatiently(1, { id: 'killed', key: 'killed' }, TIMEOUT_MS);
-      expect([answer.status, answer.replayed, desk.chargesOf('killed').length]).toEqual([201, false, 1]);
+      const response = await desk.payWithRetries(1, { id: 'killed', key: 'killed' }, TIMEOUT_MS);
+      expect([response.status, response.replayed, desk.chargesOf('killed').length]).toEqual([201, false, 1]);
       await desk.revive(0);
       await expect(desk.pay(0, { id: 'killed', key: 'killed' })).resolves.toEqual({
-        ...answer,
+        ...response,
         replayed: true,
       });
     });
 
-    it('refuses a key that was used for another invoice with 422, and no key with 400', async () => {
+    it('rejects a key that was used for another invoice with 422, and no key with 400', async () => {
       await desk.pay(0, { id: 'first', key: 'reused' });
       const reused = await desk.pay(1, { id: 'second', key: 'reused' });
       const keyless = await desk.pay(1, { id: 'keyless' });
@@ -90,7 +90,7 @@ describe.each([
       expect(['first', 'second', 'keyless'].map((id) => desk.chargesOf(id).length)).toEqual([1, 0, 0]);
     });
 
-    it('never gives one tenant the answer of another, whatever their keys', async () => {
+    it('never gives one tenant the response of another, whatever their keys', async () => {
       const mine = await desk.pay(0, { id: 'mine', key: 'same' });
       const tenant = encodeURIComponent(OTHER_TENANT);
       const theirs = await desk.pay(1, { id: 'theirs', key: 'same', tenant });
@@ -100,8 +100,8 @@ describe.each([
       ]);
       expect(theirs.text).toContain('theirs');
       const foreign = await desk.pay(1, { id: 'mine', key: 'same', tenant });
-      const nobody = await desk.pay(1, { id: 'mine', key: 'same', tenant: '%' });
-      expect([foreign.status, nobody.status]).toEqual([404, 401]);
+      const invalidTenant = await desk.pay(1, { id: 'mine', key: 'same', tenant: '%' });
+      expect([foreign.status, invalidTenant.status]).toEqual([404, 401]);
     });
   });
 });
@@ -114,13 +114,13 @@ describe('the same route without a record', () => {
   }, COMPILE_TIMEOUT_MS);
   afterAll(() => desk.close());
 
-  it('charges twice when the answer of the gateway was lost and the client asks again', async () => {
+  it('charges twice when the response of the gateway was lost and the client retries', async () => {
     await desk.pay(0, { id: 'lost', key: 'lost' });
     await desk.pay(1, { id: 'lost', key: 'lost' });
     expect(desk.chargesOf('lost')).toHaveLength(2);
   });
 
-  it('charges twice when a process is killed between charge and save, and the other one is asked', async () => {
+  it('charges twice when a process is killed between charge and save, and the other one gets the retry', async () => {
     await desk.dieAfterCharge({ id: 'killed', key: 'killed' });
     await desk.pay(1, { id: 'killed', key: 'killed' });
     expect(desk.chargesOf('killed')).toHaveLength(2);

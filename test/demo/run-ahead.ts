@@ -10,7 +10,7 @@ export class RunAhead {
   /** Once; later calls get the same. */
   begin(): Promise<void> {
     this.#run ??= this.work();
-    this.#run.catch(() => undefined); // its own test will tell, which may not have begun yet
+    this.#run.catch(() => undefined); // its own test will report it, which may not have begun yet
     return this.#run;
   }
 

@@ -11,14 +11,14 @@ describe('the demo as a service', () => {
     await withDemo(['--serve', '--port', '0'], async (run) => {
       await run.until(() => /\/ledger\n/.test(run.stdout));
       const lines = [...run.stdout.matchAll(/curl -i -X POST '(.+)' -H '(.+): (.+)' -H '(.+): (.+)'/g)];
-      const answers: [number, string, string | null][] = [];
+      const responses: [number, string, string | null][] = [];
       for (const [, url = '', tenant = '', who = '', key = '', text = ''] of lines) {
         const response = await fetch(url, { method: 'POST', headers: { [tenant]: who, [key]: text } });
-        answers.push([response.status, await response.text(), response.headers.get('idempotent-replayed')]);
+        responses.push([response.status, await response.text(), response.headers.get('idempotent-replayed')]);
       }
       expect(new Set(lines.map(([, url]) => url)).size).toBe(2);
-      const receipt = answers[0]?.[1];
-      expect(answers).toEqual([
+      const receipt = responses[0]?.[1];
+      expect(responses).toEqual([
         [201, receipt, null],
         [201, receipt, 'true'],
       ]);

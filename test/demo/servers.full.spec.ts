@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { describeWithServers, startPostgres, type TestServer } from '../support/servers/index.js';
 import { startSecuredRedis } from '../support/servers/secured-stores.js';
 import { COMPILE_TIMEOUT_MS, compileDemo, LARGEST_FILE, SAMPLE, withDemo } from './demo-run.js';
-import { expectRepetitionsToBeAnswered, expectToAddUp } from './expect-account.js';
+import { expectDuplicatesToBeReplayed, expectToAddUp } from './expect-account.js';
 import { leftInPostgres } from './leftovers.js';
 
 /** Seconds, and minutes on a busy machine. */
@@ -34,7 +34,7 @@ describe.each([
             ['--input', LARGEST_FILE, '--store', urlOf(server), '--seed', '5', '--json'],
             async (run) => {
               await expectToAddUp(run, LARGEST_FILE);
-              expectRepetitionsToBeAnswered(run);
+              expectDuplicatesToBeReplayed(run);
               expect(run.account).toMatchObject({ pauses: 12, kills: 6 });
             },
           ),

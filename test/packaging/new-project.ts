@@ -30,7 +30,7 @@ export function installTools(folder: string): void {
   writeFileSync(join(folder, 'better-sqlite3/index.js'), `module.exports = require('libsql');`);
 }
 
-/** From conda-forge. Where micromamba is missing, npm has a copy that somebody else has packed. */
+/** From conda-forge. Where micromamba is missing, npm has a copy that a third party has packed. */
 function installNodes(folder: string): void {
   if (spawnSync('micromamba', ['--version']).status === 0) {
     for (const version of NODES) {

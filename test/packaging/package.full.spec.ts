@@ -97,7 +97,7 @@ describe('the published package', () => {
       return project.run(code);
     }
 
-    it('refuses a template that names a parameter, and says to use a position or a function', () => {
+    it('rejects a template that names a parameter, and says to use a position or a function', () => {
       const { output, status } = runWith(`'invoice:<invoiceId>'`);
       expect(output).toMatch(/settle.*<invoiceId>.*<0>.*function.*minifier/s);
       expect(output).toContain('LOCK_CONFIG_INVALID');

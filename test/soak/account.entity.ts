@@ -1,7 +1,7 @@
 import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, Entity, PrimaryColumn } from 'typeorm';
 
-/** One that a customer asks for. It is asked for again, with the same id, until it is answered. */
+/** A payment that a customer requests. It is retried with the same id until it gets a response. */
 export interface Payment {
   readonly id: string;
   readonly accountId: string;
@@ -12,7 +12,7 @@ export interface Payment {
 /** How a payment gets into the account; see `cashiers.ts`. */
 export type PaymentWay = 'saved' | 'fenced' | 'transactional';
 
-/** `place`: this was the n-th payment into the account. It is the same whoever answers, and however often. */
+/** `place`: this was the n-th payment into the account. It is the same whichever worker responds, and however often. */
 export interface Receipt {
   readonly place: number;
 }

@@ -1,36 +1,36 @@
 import type { Account } from './account.entity.js';
 import type { Books } from './books.js';
-import type { Asked } from './customers.js';
+import type { Requested } from './customers.js';
 import type { Story } from './story.js';
 
 /**
- * Compares accounts with what their customers were told, when nobody pays into them any more.
+ * Compares accounts with the responses that their customers received, after all payments have ended.
  *
  * @param moneyOnly leaves out what a lock without a fence gets wrong even when no money is lost
  */
 export async function audit(
-  asked: readonly Asked[],
+  requested: readonly Requested[],
   books: Books,
   story: Story,
   moneyOnly: boolean,
 ): Promise<void> {
-  for (const id of new Set(asked.map(({ payment }) => payment.accountId))) {
-    const mine = asked.filter(({ payment }) => payment.accountId === id);
+  for (const id of new Set(requested.map(({ payment }) => payment.accountId))) {
+    const mine = requested.filter(({ payment }) => payment.accountId === id);
     const account = await books.account(id);
     for (const each of mine) {
-      const wrong = wrongWith(each, account) ?? (moneyOnly ? undefined : wrongAnswer(each, account));
-      if (wrong) story.tellBrokenPayment(each.payment, wrong);
+      const wrong = wrongWith(each, account) ?? (moneyOnly ? undefined : wrongReceipt(each, account));
+      if (wrong) story.recordPaymentViolation(each.payment, wrong);
     }
     const balance = sumOf(account, mine);
     if (balance !== account.balance) {
-      story.tellBroken(`${id} has ${account.balance}, and its payments come to ${balance}`);
+      story.recordViolation(`${id} has ${account.balance}, and its payments come to ${balance}`);
     }
     const stepBack = moneyOnly ? undefined : stepBackIn(await books.tokens(id));
-    if (stepBack) story.tellBroken(`${id} was written under token ${stepBack.join(' and then ')}`);
+    if (stepBack) story.recordViolation(`${id} was written under token ${stepBack.join(' and then ')}`);
   }
 }
 
-function wrongWith({ payment, receipts, givenUp }: Asked, { payments }: Account): string | undefined {
+function wrongWith({ payment, receipts, givenUp }: Requested, { payments }: Account): string | undefined {
   const times = payments.filter((id) => id === payment.id).length;
   if (times > 1) return `is in the account ${times} times`;
   if (givenUp) return times === 0 ? undefined : 'is in the account, and nothing was done, said the answer';
@@ -38,15 +38,15 @@ function wrongWith({ payment, receipts, givenUp }: Asked, { payments }: Account)
   return times === 1 ? undefined : 'was acknowledged, and is not in the account';
 }
 
-/** Everybody who answers says the same, and it is true. */
-function wrongAnswer({ payment, receipts }: Asked, { payments }: Account): string | undefined {
+/** All receipts of a payment must be equal, and must match the account. */
+function wrongReceipt({ payment, receipts }: Requested, { payments }: Account): string | undefined {
   const place = payments.indexOf(payment.id) + 1;
   const wrong = receipts.find((receipt) => receipt.place !== place);
   return wrong && `was acknowledged as payment ${wrong.place}, and is payment ${place}`;
 }
 
-function sumOf({ payments }: Account, asked: readonly Asked[]): number {
-  const amounts = new Map(asked.map(({ payment }) => [payment.id, payment.amount]));
+function sumOf({ payments }: Account, requested: readonly Requested[]): number {
+  const amounts = new Map(requested.map(({ payment }) => [payment.id, payment.amount]));
   return payments.reduce((sum, id) => sum + (amounts.get(id) ?? Number.NaN), 0);
 }
 

@@ -13,7 +13,7 @@ import { Account, addTo, receiptFor, type Payment, type Receipt } from './accoun
 
 const LONGEST_THOUGHT_MS = 50;
 
-/** Workers are paused and killed where it hurts: between reading and writing, and between writing and the answer. */
+/** Workers are paused and killed where it hurts: between reading and writing, and between writing and the response. */
 export const faultPoints = new FaultPoints(() => sendToParent({ kind: 'struck' }));
 
 /** Between reading and writing. */

@@ -1,30 +1,30 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Payment, PaymentWay, Receipt } from './account.entity.js';
-import type { Answer } from './messages.js';
+import type { PayResponse } from './messages.js';
 import type { Story } from './story.js';
 import type { Tally } from './tally.js';
 import type { WorkerSlot } from './worker-slot.js';
 
 const LONGEST_BREAK_MS = 250;
-const LONGEST_PATIENCE_MS = 3_000;
+const MAX_TIMEOUT_MS = 3_000;
 const LARGEST_AMOUNT = 100;
 
 /** What a customer knows of a payment. */
-export interface Asked {
+export interface Requested {
   readonly payment: Payment;
   readonly insists: boolean;
   requests: number;
-  /** One for each request that was answered. */
+  /** One for each request that got a response. */
   readonly receipts: Receipt[];
-  /** The customer was told that nothing was done, and did not ask again: it must not be in the account. */
+  /** The customer learned that nothing was done, and did not retry: it must not be in the account. */
   givenUp: boolean;
 }
 
-/** Customers of one world. They ask for payments, lose their patience, and ask again until they are answered. */
+/** Customers of one world. They request payments, time out, and retry until they get a response. */
 export class Customers {
   /** Payments of the present round. */
-  readonly asked: Asked[] = [];
+  readonly requested: Requested[] = [];
   #payments = 0;
 
   constructor(
@@ -36,7 +36,7 @@ export class Customers {
     private readonly story: Story,
   ) {}
 
-  /** Pays into these accounts until `closed`, and resolves when every payment has been answered. */
+  /** Pays into these accounts until `closed`, and resolves when every payment has a response. */
   async comeAndGo(accountIds: readonly string[], count: number, closed: AbortSignal): Promise<void> {
     const customer = async (): Promise<void> => {
       while (!closed.aborted) {
@@ -47,7 +47,7 @@ export class Customers {
     await Promise.all(Array.from({ length: count }, customer));
   }
 
-  /** @param insists asks until it is paid, whatever the answers say */
+  /** @param insists retries until it is paid, whatever the responses say */
   async payInto(accountId: string, { insists = false } = {}): Promise<void> {
     this.#payments += 1;
     const payment: Payment = {
@@ -56,35 +56,38 @@ export class Customers {
       amount: 1 + Math.floor(Math.random() * LARGEST_AMOUNT),
       way: oneOf(this.ways),
     };
-    const asked: Asked = { payment, insists, requests: 0, receipts: [], givenUp: false };
-    this.asked.push(asked);
-    while (asked.receipts.length === 0 && !asked.givenUp) {
-      const patience = sleep(Math.random() * LONGEST_PATIENCE_MS);
+    const requested: Requested = { payment, insists, requests: 0, receipts: [], givenUp: false };
+    this.requested.push(requested);
+    while (requested.receipts.length === 0 && !requested.givenUp) {
+      const timeout = sleep(Math.random() * MAX_TIMEOUT_MS);
       const requests = Math.random() < 0.1 ? 2 : 1; // a click too many
-      await Promise.race([patience, ...Array.from({ length: requests }, () => this.#ask(asked))]);
+      await Promise.race([timeout, ...Array.from({ length: requests }, () => this.#send(requested))]);
     }
   }
 
-  async #ask(asked: Asked): Promise<void> {
-    const { payment } = asked;
+  async #send(requested: Requested): Promise<void> {
+    const { payment } = requested;
     const worker = oneOf(this.workers);
-    asked.requests += 1;
-    this.story.tell(`${worker.name} is asked`, payment.id);
-    const answer = await worker.pay(payment);
-    this.story.tell(`${worker.name} answers ${JSON.stringify(answer)}`, payment.id);
-    if (answer.kind === 'paid') {
-      if (asked.receipts.length === 0) this.tally.payments += 1;
-      return void asked.receipts.push(answer.receipt);
+    requested.requests += 1;
+    this.story.record(`${worker.name} is asked`, payment.id);
+    const response = await worker.pay(payment);
+    this.story.record(`${worker.name} answers ${JSON.stringify(response)}`, payment.id);
+    if (response.kind === 'paid') {
+      if (requested.receipts.length === 0) this.tally.payments += 1;
+      return void requested.receipts.push(response.receipt);
     }
-    this.#failed(asked, answer);
+    this.#failed(requested, response);
     await sleep(Math.random() * LONGEST_BREAK_MS);
   }
 
-  #failed(asked: Asked, { didNotRun, permanent, code }: Extract<Answer, { kind: 'failed' }>): void {
-    if (permanent) this.story.tellBrokenPayment(asked.payment, `was refused for good: ${code}`);
-    if (!didNotRun) this.tally.unknownAnswers += 1;
-    // Who has asked only once, and is told that nothing was done, may believe it.
-    else if (!asked.insists && asked.requests === 1 && Math.random() < 0.3) asked.givenUp = true;
+  #failed(
+    requested: Requested,
+    { didNotRun, permanent, code }: Extract<PayResponse, { kind: 'failed' }>,
+  ): void {
+    if (permanent) this.story.recordPaymentViolation(requested.payment, `was refused for good: ${code}`);
+    if (!didNotRun) this.tally.unknownOutcomes += 1;
+    // A customer who sent only one request, and learns that nothing was done, may rely on that.
+    else if (!requested.insists && requested.requests === 1 && Math.random() < 0.3) requested.givenUp = true;
   }
 }
 

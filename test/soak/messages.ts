@@ -2,7 +2,7 @@ import type { Fault as WorkerFault } from '../../apps/demo-harness/src/faults/fa
 import type { StorageSettings } from '../../apps/demo-harness/src/storage/storage-settings.js';
 import type { Payment, Receipt } from './account.entity.js';
 
-/** What a worker process is told when it starts. */
+/** The settings that a worker process receives at startup. */
 export interface WorkerOrder {
   readonly storage: StorageSettings;
   /** Of locks and records. */
@@ -15,7 +15,7 @@ export type ToWorker =
   /** Is to strike the next payment that comes to this step. */
   | { readonly kind: 'strike'; readonly fault: WorkerFault };
 
-export type Answer =
+export type PayResponse =
   | { readonly kind: 'paid'; readonly receipt: Receipt }
   | {
       readonly kind: 'failed';
@@ -23,14 +23,14 @@ export type Answer =
       readonly message: string;
       /** By the word of the error: nothing was begun. */
       readonly didNotRun: boolean;
-      /** Asking again changes nothing: no fault may lead to that. */
+      /** A retry changes nothing: no fault may lead to that. */
       readonly permanent: boolean;
     };
 
 export type FromWorker =
   | { readonly kind: 'ready' }
-  | { readonly kind: 'answer'; readonly request: number; readonly answer: Answer }
-  /** The database, or a look at the lease before it, refused what a former owner wrote. */
+  | { readonly kind: 'answer'; readonly request: number; readonly response: PayResponse }
+  /** The database, or a look at the lease before it, rejected what a former owner wrote. */
   | { readonly kind: 'late-write-refused' }
   /** An attempt at a payment has begun: 1 for the first one. */
   | { readonly kind: 'begun'; readonly paymentId: string; readonly attempt: number }

@@ -19,19 +19,19 @@ export class Story {
   /** What went wrong: empty, as long as the money adds up. */
   readonly broken: string[] = [];
 
-  tell(text: string, paymentId?: string): void {
+  record(text: string, paymentId?: string): void {
     this.#page.push({ atMs: performance.now() - this.#startedMs, text, paymentId });
   }
 
-  tellBroken(what: string): void {
+  recordViolation(what: string): void {
     this.broken.push(what);
   }
 
-  /** With all that has happened to the payment, and around it. What it is told of a payment later adds nothing. */
-  tellBrokenPayment({ id, accountId, amount, way }: Payment, what: string): void {
+  /** With all that has happened to the payment, and around it. Later reports on the same payment are ignored. */
+  recordPaymentViolation({ id, accountId, amount, way }: Payment, what: string): void {
     if (this.#brokenPayments.has(id)) return;
     this.#brokenPayments.add(id);
-    this.tellBroken(`payment ${id} (${amount} into ${accountId}, ${way}) ${what}\n${this.#around(id)}`);
+    this.recordViolation(`payment ${id} (${amount} into ${accountId}, ${way}) ${what}\n${this.#around(id)}`);
   }
 
   turnPage(): void {

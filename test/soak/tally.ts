@@ -3,9 +3,9 @@ import { FAULT_KINDS, type FaultKind } from './fault-plan.js';
 /** What one world has come to. */
 export class Tally {
   payments = 0;
-  /** Answers that said "nobody knows". Each was settled by a repetition. */
-  unknownAnswers = 0;
-  lateWritesRefused = 0;
+  /** Responses with an unknown outcome. Each was settled by a retry. */
+  unknownOutcomes = 0;
+  staleWritesRejected = 0;
   /** At one payment. */
   mostAttempts = 1;
   /** From the end of the last fault of a round until a key took a payment. */
@@ -32,8 +32,8 @@ export function table(tallies: readonly Tally[]): string {
   const rows: (readonly [string, (tally: Tally) => number | string])[] = [
     ['payments', ({ payments }) => payments],
     ...FAULT_KINDS.map((kind) => [kind, ({ faults }: Tally) => faults.get(kind) ?? 0] as const),
-    ['late writes refused', ({ lateWritesRefused }) => lateWritesRefused],
-    ['unknown answers, settled later', ({ unknownAnswers }) => unknownAnswers],
+    ['late writes refused', ({ staleWritesRejected }) => staleWritesRejected],
+    ['unknown answers, settled later', ({ unknownOutcomes }) => unknownOutcomes],
     ['most attempts at a payment', ({ mostAttempts }) => mostAttempts],
     ['slowest wait after faults', ({ slowestWaitMs }) => `${(slowestWaitMs / 1_000).toFixed(1)} s`],
   ];

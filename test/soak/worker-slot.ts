@@ -6,7 +6,7 @@ import { pathToFileURL } from 'node:url';
 import type { Fault as WorkerFault } from '../../apps/demo-harness/src/faults/fault-plan.js';
 import { exited, startChild } from '../../apps/demo-harness/src/processes/parent-side.js';
 import type { Payment } from './account.entity.js';
-import type { Answer, FromWorker, ToWorker, WorkerOrder } from './messages.js';
+import type { PayResponse, FromWorker, ToWorker, WorkerOrder } from './messages.js';
 
 const RUNNER = pathToFileURL(join(import.meta.dirname, '../support/processes/run-typescript.mjs'));
 const PROGRAM = join(import.meta.dirname, 'worker.ts');
@@ -14,17 +14,17 @@ const START_AGAIN_AFTER_MS = 200;
 /** While servers are away, no payment comes anywhere. */
 const STRUCK_WITHIN_MS = 20_000;
 
-/** What the process said that is no answer. */
+/** Receives the messages of the process that are not responses. */
 export interface WorkerNews {
-  lateWriteRefused(): void;
+  staleWriteRejected(): void;
   begun(paymentId: string, attempt: number): void;
-  /** An error that nobody caught. */
+  /** An uncaught error. */
   broken(reason: string): void;
 }
 
 /** A place for one worker process: when that dies, the next one is started. */
 export class WorkerSlot {
-  readonly #asked = new Map<number, (answer: Answer) => void>();
+  readonly #pending = new Map<number, (response: PayResponse) => void>();
   #requests = 0;
   #child: ChildProcess | undefined;
   #isReady = false;
@@ -48,18 +48,18 @@ export class WorkerSlot {
     return new Promise((resolve) => (this.#isReady ? resolve() : this.#onReady.push(resolve)));
   }
 
-  /** Never resolves when the process dies: whoever asked will not be told. */
-  pay(payment: Payment): Promise<Answer> {
+  /** Never resolves when the process dies: the sender gets no response. */
+  pay(payment: Payment): Promise<PayResponse> {
     const request = (this.#requests += 1);
-    const answered = new Promise<Answer>((resolve) => this.#asked.set(request, resolve));
-    this.#tell({ kind: 'pay', request, payment });
-    return answered;
+    const responded = new Promise<PayResponse>((resolve) => this.#pending.set(request, resolve));
+    this.#send({ kind: 'pay', request, payment });
+    return responded;
   }
 
   /** Resolves once a payment has come to that step. The process stays there, until it is resumed or killed. */
   async strike(fault: WorkerFault): Promise<void> {
     const struck = new Promise<void>((resolve) => (this.#onStruck = resolve));
-    this.#tell({ kind: 'strike', fault });
+    this.#send({ kind: 'strike', fault });
     await Promise.race([struck, sleep(STRUCK_WITHIN_MS)]);
     this.#onStruck = undefined;
   }
@@ -79,35 +79,35 @@ export class WorkerSlot {
     if (this.#child) await exited(this.#child);
   }
 
-  #tell(message: ToWorker): void {
+  #send(message: ToWorker): void {
     if (this.#child?.connected) this.#child.send(message, () => undefined); // a dead process is started again
   }
 
   #run(): void {
     const child = startChild(RUNNER, this.order, [PROGRAM]);
     this.#child = child;
-    child.on('message', (message: FromWorker) => this.#heard(message));
+    child.on('message', (message: FromWorker) => this.#onMessage(message));
     child.once('exit', () => void this.#startAgain());
   }
 
   async #startAgain(): Promise<void> {
-    this.#asked.clear();
+    this.#pending.clear();
     await sleep(START_AGAIN_AFTER_MS);
     if (!this.#stopped) this.#run();
   }
 
-  #heard(message: FromWorker): void {
+  #onMessage(message: FromWorker): void {
     switch (message.kind) {
       case 'ready':
         this.#isReady = true;
-        return this.#onReady.splice(0).forEach((tell) => tell());
+        return this.#onReady.splice(0).forEach((notify) => notify());
       case 'answer':
-        this.#asked.get(message.request)?.(message.answer);
-        return void this.#asked.delete(message.request);
+        this.#pending.get(message.request)?.(message.response);
+        return void this.#pending.delete(message.request);
       case 'late-write-refused':
-        return this.news.lateWriteRefused();
+        return this.news.staleWriteRejected();
       case 'struck':
-        return this.#onStruck ? this.#onStruck() : this.kill(); // nobody would wake it any more
+        return this.#onStruck ? this.#onStruck() : this.kill(); // nothing would wake it any more
       case 'begun':
         return this.news.begun(message.paymentId, message.attempt);
       case 'broken':

@@ -8,18 +8,18 @@ import {
   ownSettings,
   sendToParent,
 } from '../../apps/demo-harness/src/processes/child-side.js';
-import { describeFailure, refuserOf } from '../../apps/demo-harness/src/worker/failure.js';
+import { describeFailure, rejecterOf } from '../../apps/demo-harness/src/worker/failure.js';
 import type { Payment } from './account.entity.js';
 import { faultPoints } from './cashiers.js';
 import { cashierOf, WorkerModule } from './worker.module.js';
-import type { Answer, FromWorker, ToWorker, WorkerOrder } from './messages.js';
+import type { PayResponse, FromWorker, ToWorker, WorkerOrder } from './messages.js';
 
-// A process of the application: it makes the payments that it is asked for, as many at a time as there are requests.
+// A process of the application: it makes the requested payments, as many at a time as there are requests.
 
-const tell = (message: FromWorker): Promise<void> => sendToParent(message);
+const send = (message: FromWorker): Promise<void> => sendToParent(message);
 const textOf = (error: unknown): string => (error instanceof Error ? String(error.stack) : String(error));
 
-exitWithParent((error) => tell({ kind: 'broken', reason: textOf(error) }));
+exitWithParent((error) => send({ kind: 'broken', reason: textOf(error) }));
 
 /** A server may be away when the application boots: then it is started again, as any supervisor does. */
 const EXIT_NOT_STARTED = 75;
@@ -34,21 +34,21 @@ const app = await NestFactory.createApplicationContext(WorkerModule.for(order), 
 });
 if (!order.unsafe) {
   app.get(LockEvents).subscribe((event) => {
-    if (event.type === 'idempotency-failed' && refuserOf(event.cause))
-      void tell({ kind: 'late-write-refused' });
+    if (event.type === 'idempotency-failed' && rejecterOf(event.cause))
+      void send({ kind: 'late-write-refused' });
     if (event.type !== 'idempotency-claimed') return;
-    void tell({ kind: 'begun', paymentId: event.key.replace('payment:', ''), attempt: event.attempt });
+    void send({ kind: 'begun', paymentId: event.key.replace('payment:', ''), attempt: event.attempt });
   });
 }
 
 process.on('message', (message: ToWorker) => {
   if (message.kind === 'strike') return faultPoints.expect(message.fault);
   const { request, payment } = message;
-  void pay(payment).then((answer) => tell({ kind: 'answer', request, answer }));
+  void pay(payment).then((response) => send({ kind: 'answer', request, response }));
 });
-await tell({ kind: 'ready' });
+await send({ kind: 'ready' });
 
-async function pay(payment: Payment): Promise<Answer> {
+async function pay(payment: Payment): Promise<PayResponse> {
   try {
     return { kind: 'paid', receipt: await cashierOf(app, payment).pay(payment) };
   } catch (error) {

@@ -17,7 +17,7 @@ const ACCOUNTS = 4;
 /** Of locks and records. */
 const LEASE_MS = 2_000;
 const FAULTS_MS = 12_000;
-const ANSWERED_WITHIN_MS = 60_000;
+const RESPONSE_TIMEOUT_MS = 60_000;
 
 export interface SoakOrder {
   readonly seed: number;
@@ -31,7 +31,7 @@ export class WorldRun {
   readonly tally: Tally;
   readonly #workers: readonly WorkerSlot[];
   /** Of the round before: a request that was late then may have come to something since. */
-  #before: Pick<Customers, 'asked'> = { asked: [] };
+  #before: Pick<Customers, 'requested'> = { requested: [] };
 
   private constructor(
     private readonly place: Place,
@@ -74,14 +74,14 @@ export class WorldRun {
       this.#story,
     );
     const closing = new AbortController();
-    const answered = customers.comeAndGo(accounts, CUSTOMERS, closing.signal);
+    const served = customers.comeAndGo(accounts, CUSTOMERS, closing.signal);
     await strikeAll(this.#plan(name), this.place, this.#workers, (fault) => this.#note(fault));
-    this.#story.tell('the last fault is over');
+    this.#story.record('the last fault is over');
     closing.abort();
     const waits = this.#payIntoAll(customers, accounts);
-    await Promise.race([Promise.all([answered, waits]), sleep(ANSWERED_WITHIN_MS)]);
-    for (const { asked } of [this.#before, customers]) {
-      await audit(asked, this.books, this.#story, this.order.unsafe);
+    await Promise.race([Promise.all([served, waits]), sleep(RESPONSE_TIMEOUT_MS)]);
+    for (const { requested } of [this.#before, customers]) {
+      await audit(requested, this.books, this.#story, this.order.unsafe);
     }
     this.#before = customers;
     this.#story.turnPage();
@@ -107,7 +107,7 @@ export class WorldRun {
   #note({ kind, target, step, lastsMs }: Fault): void {
     this.tally.faults.set(kind, (this.tally.faults.get(kind) ?? 0) + 1);
     const where = kind.startsWith('worker') ? `${target} ${step}` : target;
-    this.#story.tell(`${kind}: ${where}, for ${(lastsMs / 1_000).toFixed(1)} s`);
+    this.#story.record(`${kind}: ${where}, for ${(lastsMs / 1_000).toFixed(1)} s`);
   }
 
   /** The first one is behind the network that fails. */
@@ -118,12 +118,12 @@ export class WorldRun {
       name,
       { storage, leaseMs: LEASE_MS, unsafe: this.order.unsafe },
       {
-        lateWriteRefused: () => (this.tally.lateWritesRefused += 1),
+        staleWriteRejected: () => (this.tally.staleWritesRejected += 1),
         begun: (id, attempt) => {
           this.tally.mostAttempts = Math.max(this.tally.mostAttempts, attempt);
-          this.#story.tell(`${name} begins attempt ${attempt}`, id);
+          this.#story.record(`${name} begins attempt ${attempt}`, id);
         },
-        broken: (reason) => this.#story.tellBroken(reason),
+        broken: (reason) => this.#story.recordViolation(reason),
       },
     );
   }

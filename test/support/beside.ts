@@ -58,7 +58,7 @@ class Company {
     await Promise.allSettled(this.#begun.values());
   }
 
-  /** Nothing begins behind the last test that was asked for. */
+  /** Nothing begins behind the last test that was requested. */
   #beginMore(): void {
     for (const each of this.cases) {
       if (!this.#awaited || this.#unfinished >= this.together) return;
@@ -74,7 +74,7 @@ class Company {
       this.#unfinished -= 1;
       this.#beginMore();
     };
-    running.then(finish, finish); // a failure is told by its own test
+    running.then(finish, finish); // a failure is reported by its own test
     return running;
   }
 }

@@ -45,7 +45,7 @@ export function describeOnEachDialect(title: string, body: Body): void {
   describeOnDatabases(['sqlite', 'postgres', 'mariadb'], title, body);
 }
 
-/** One dialect and one protocol; answers, locks and refusals of their own. */
+/** One dialect and one protocol; responses, locks and errors of their own. */
 export function describeOnMySqlDatabases(title: string, body: Body): void {
   describeOnDatabases(['mariadb', 'mysql'], title, body);
 }

@@ -1,4 +1,4 @@
-// Jest's own environment, which also ends the AsyncLocalStorages of each top-level block. On Node 20 each one that was used is asked at every
+// Jest's own environment, which also ends the AsyncLocalStorages of each top-level block. On Node 20 each one that was used is invoked at every
 // promise from then on: after 16 files in one process, 200,000 promises took 1 s instead of 0.04 s.
 const { AsyncLocalStorage } = require('node:async_hooks');
 const { TestEnvironment } = require('jest-environment-node');

@@ -1,14 +1,14 @@
 import { eventually, until } from './eventually.js';
 
 describe('waiting for what a server comes to', () => {
-  it('asks again after a no and after an answer that fails, and ends with the first yes', async () => {
-    const answers = [() => false, () => Promise.reject(new Error('away')), () => true];
-    let asked = 0;
-    await until('it is there', () => (answers[(asked += 1) - 1] as () => boolean | Promise<boolean>)());
-    expect(asked).toBe(3);
+  it('retries after false and after an error, and ends with the first true', async () => {
+    const checks = [() => false, () => Promise.reject(new Error('away')), () => true];
+    let calls = 0;
+    await until('it is there', () => (checks[(calls += 1) - 1] as () => boolean | Promise<boolean>)());
+    expect(calls).toBe(3);
   });
 
-  it('says what was waited for in vain, and why the last answer failed', async () => {
+  it('says what was waited for in vain, and why the last check failed', async () => {
     const cause = new Error('away');
     await expect(until('it is there', () => Promise.reject(cause), 30)).rejects.toMatchObject({
       message: 'not within 30 ms: it is there',

@@ -1,7 +1,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
 const EXPECT_EVERY_MS = 50;
-const ASK_EVERY_MS = 10;
+const POLL_INTERVAL_MS = 10;
 
 /** What the expectation comes to, once it no longer throws. @throws what it threw last, after `limitMs` */
 export async function eventually<T>(expectation: () => T | Promise<T>, limitMs = 30_000): Promise<T> {
@@ -17,9 +17,9 @@ export async function eventually<T>(expectation: () => T | Promise<T>, limitMs =
 }
 
 /**
- * Asks until the answer is yes; a server that does not answer has not said so.
+ * Polls until the check returns true. A check that throws counts as false.
  *
- * @throws that it was in vain, after `limitMs`, with what it waited for and why the last answer failed, if it did
+ * @throws that it was in vain, after `limitMs`, with what it waited for and why the last check failed, if it did
  */
 export async function until(
   what: string,
@@ -35,6 +35,6 @@ export async function until(
       cause = error;
     }
     if (performance.now() > giveUpAtMs) throw new Error(`not within ${limitMs} ms: ${what}`, { cause });
-    await pause(ASK_EVERY_MS);
+    await pause(POLL_INTERVAL_MS);
   }
 }

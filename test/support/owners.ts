@@ -20,7 +20,7 @@ import {
 import type { TestDatabase } from './databases.js';
 import { Invoice, InvoiceLine, Label } from './invoices.js';
 
-/** What one process has: its connections, its locks, and what it was told. */
+/** What one process has: its connections, its locks, and the events that it emitted. */
 export interface Owner {
   readonly dataSource: DataSource;
   readonly locks: LockService;
@@ -131,7 +131,7 @@ export async function empty({ dataSource }: Owner): Promise<void> {
   });
 }
 
-/** Rows from before anybody locked anything: an invoice with a line for each id. */
+/** Rows that predate all locks: an invoice with a line for each id. */
 export async function seed(owner: Owner, ...ids: string[]): Promise<void> {
   await unfenced('rows that are there already', async () => {
     await owner.repository(Invoice).insert(ids.map((id) => ({ id, address: { city: 'Rome' } })));

@@ -9,18 +9,18 @@ export interface Pooler {
 }
 
 /**
- * As a client sees a pooler in front of a server: the number of its process or thread that it is told is the pooler's invention,
+ * As a client sees a pooler in front of a server: the number of its process or thread that it receives is the pooler's invention,
  * because none of the server's sessions is its own. (A quiet PgBouncer also serves one client from one session, as this does.)
  */
 export async function startPooler(serverPort: number, numberIn: NumberIn): Promise<Pooler> {
   const pooler = createServer((client) => {
     const session = connect(serverPort, '127.0.0.1');
-    let told = false;
-    session.on('data', (answer) => {
-      const place = told ? undefined : numberIn(answer);
-      told ||= place !== undefined;
-      if (place !== undefined) answer.writeInt32BE(INVENTED, place);
-      client.write(answer);
+    let isReplaced = false;
+    session.on('data', (response) => {
+      const place = isReplaced ? undefined : numberIn(response);
+      isReplaced ||= place !== undefined;
+      if (place !== undefined) response.writeInt32BE(INVENTED, place);
+      client.write(response);
     });
     client.pipe(session);
     client.on('close', () => session.destroy()).on('error', () => undefined);
@@ -32,18 +32,18 @@ export async function startPooler(serverPort: number, numberIn: NumberIn): Promi
   return { port, stop: () => new Promise((resolve) => pooler.close(() => resolve())) };
 }
 
-/** Where an answer of the server says the number of its process; undefined when it does not. */
-type NumberIn = (answer: Buffer) => number | undefined;
+/** Where a response of the server has the number of its process; undefined when it does not. */
+type NumberIn = (response: Buffer) => number | undefined;
 
 /** BackendKeyData: a type and a length, then the process number and a secret. */
-export function processNumberOfPostgres(answer: Buffer): number | undefined {
-  const begin = answer.indexOf(BACKEND_KEY_DATA);
+export function processNumberOfPostgres(response: Buffer): number | undefined {
+  const begin = response.indexOf(BACKEND_KEY_DATA);
   return begin < 0 ? undefined : begin + BACKEND_KEY_DATA.length;
 }
 
 /** The greeting: a header of four bytes, the protocol, the version with a zero at its end, then the thread. */
-export function threadNumberOfMysql(answer: Buffer): number | undefined {
-  return answer.indexOf(0, GREETING_HEADER) + 1;
+export function threadNumberOfMysql(response: Buffer): number | undefined {
+  return response.indexOf(0, GREETING_HEADER) + 1;
 }
 
 const BACKEND_KEY_DATA = Buffer.from([0x4b, 0, 0, 0, 12]);

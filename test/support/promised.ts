@@ -1,4 +1,4 @@
-/** A moment that one part of a test waits for and another one brings about, where a pause would only hope for it. */
+/** A signal that one part of a test awaits and another gives, so that the test need not rely on a pause. */
 interface Promised {
   readonly kept: Promise<void>;
   keep(): void;

@@ -11,7 +11,7 @@ import type {
 
 /** Far longer than any test runs. */
 export const LONG_MS = 60_000;
-/** How long a test listens for one answer. */
+/** The timeout of one store command. */
 export const TIMEOUT_MS = 10_000;
 
 /** As the service makes them. */
@@ -19,7 +19,7 @@ export function newId(): string {
   return randomBytes(32).toString('base64url');
 }
 
-/** A claim by an owner that nobody else is. */
+/** A claim with a new, unique owner id. */
 export function claimOn(id: string, terms: Partial<RecordClaim> = {}): RecordClaim {
   const ownerId = randomBytes(16).toString('hex');
   const lasting = { leaseMs: LONG_MS, keepMs: LONG_MS, takeOver: true, maxAttempts: 5 };
@@ -48,9 +48,9 @@ export function ask(store: IdempotencyStore, claim: RecordClaim): Promise<ClaimA
 
 /** Claims the record, which has to be possible. */
 export async function take(store: IdempotencyStore, claim: RecordClaim): Promise<Claimed> {
-  const answer = await ask(store, claim);
-  if (answer.kind === 'claimed') return answer;
-  throw new Error(`the record should be free, and is ${answer.kind}`);
+  const response = await ask(store, claim);
+  if (response.kind === 'claimed') return response;
+  throw new Error(`the record should be free, and is ${response.kind}`);
 }
 
 export function settle(
@@ -65,7 +65,7 @@ export async function stateOf(store: IdempotencyStore, id: string): Promise<stri
   return (await store.read(id, TIMEOUT_MS))?.state;
 }
 
-/** The record is done, and everybody is told `body`. */
+/** Asserts that the record is done, and that a new claim receives `body`. */
 export async function assertDone(store: IdempotencyStore, id: string, body: string): Promise<void> {
   expect(await ask(store, claimOn(id))).toEqual({ kind: 'done', result: resultOf(body) });
 }

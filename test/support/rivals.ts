@@ -5,7 +5,7 @@ import { Column, Entity, PrimaryColumn, type DataSource } from 'typeorm';
 import { until } from './eventually.js';
 import { SectionHistory } from './section-history.js';
 
-/** A renewal would tell an owner of its loss: none is due while a test runs. */
+/** A renewal would notify an owner of its loss: none is due while a test runs. */
 const TIMES = { ttlMs: 600_000, waitMs: 60_000 };
 const FENCED_OUT = { code: 'FENCED_OUT' };
 
@@ -95,13 +95,13 @@ export class Rivals {
     await this.finish(next);
     await this.expectOlderRefused(lost);
     await until('the older one has heard of it', async () => {
-      const answer: unknown = await lost.extend(TIMES.ttlMs).catch((error: unknown) => error);
-      return hasCode(answer, 'LEASE_LOST');
+      const result: unknown = await lost.extend(TIMES.ttlMs).catch((error: unknown) => error);
+      return hasCode(result, 'LEASE_LOST');
     });
     expect(await next.release()).toBe('released');
   }
 
-  /** Tokens have fallen behind a fence that knows better: the older one writes, until somebody raises them to `lost`. */
+  /** Tokens have fallen behind a fence that knows better: the older one writes, until they are raised to `lost`. */
   async expectStandstill(lost: Lease, raiseTokens: () => Promise<unknown>): Promise<void> {
     await expect(this.succeed()).rejects.toMatchObject(FENCED_OUT);
     await this.older.write(lost, 'finished');

@@ -31,7 +31,7 @@ export class SectionHistory {
     return this.#sections.flatMap((next, i) => earlierThan(i).flatMap((one) => faultsOf(one, next)));
   }
 
-  /** Enters again and again under the lock, until it is told to stop. */
+  /** Enters again and again under the lock, until it is stopped. */
   async fill(service: LockService, key: string, done: AbortSignal): Promise<void> {
     while (!done.aborted) {
       await service.withLock(key, TIMES, async ({ token }) => {
@@ -49,7 +49,7 @@ export class SectionHistory {
   }
 }
 
-/** Sections are kept in the order in which they were entered. */
+/** Sections are stored in the order in which they were entered. */
 function faultsOf(one: Section, next: Section): string[] {
   const faults: string[] = [];
   if (one.leftAtMs > next.enteredAtMs) faults.push(`two owners: ${next.token} came to ${one.token}`);

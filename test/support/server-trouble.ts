@@ -7,7 +7,7 @@ import type { Lease, LockService, LockStore } from 'nestjs-distributed-lock';
 import { eventually } from './eventually.js';
 import type { TestServer } from './servers/index.js';
 
-/** Freezes the server for two ttls. Expects that the holder is told in time, and that the next owner is served then. */
+/** Freezes the server for two ttls. Expects that the holder is notified in time, and that the next owner is served then. */
 export async function expectFreezeSurvived(
   server: TestServer,
   [one, other]: readonly [LockService, LockService],
@@ -28,7 +28,7 @@ export async function expectFreezeSurvived(
 }
 
 /**
- * Restarts the server while the service of `listening` waits for the key, which somebody holds until `release`. Expects that
+ * Restarts the server while the service of `listening` waits for the key, which another owner holds until `release`. Expects that
  * the service is notified of the release and acquires the key. `waiting` must run on `clockWithoutPolling`.
  */
 export async function expectWokenAfterRestart(
@@ -45,14 +45,14 @@ export async function expectWokenAfterRestart(
   },
 ): Promise<Lease> {
   const watch = listening.watch?.(key, () => undefined); // which its service shares
-  const hears = (yes: boolean): Promise<void> => eventually(() => expect(watch?.hears).toBe(yes));
+  const expectSubscribed = (yes: boolean): Promise<void> => eventually(() => expect(watch?.hears).toBe(yes));
   const next = waiting.acquire(key, { waitMs: 80_000 });
-  next.catch(() => undefined); // told below
-  await hears(true);
+  next.catch(() => undefined); // awaited below
+  await expectSubscribed(true);
   await server.kill();
-  await hears(false);
+  await expectSubscribed(false);
   await server.start();
-  await hears(true);
+  await expectSubscribed(true);
   await release();
   const lease = await next;
   watch?.stop();

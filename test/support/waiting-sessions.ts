@@ -4,7 +4,7 @@ import type { DataSource } from 'typeorm';
 
 import type { TestDatabase } from './databases.js';
 
-/** Counts the sessions that wait for a lock; null where one transaction can be open: nobody waits in the database. */
+/** Counts the sessions that wait for a lock; null where one transaction can be open: no session waits in the database. */
 const WAITING: Readonly<Record<TestDatabase['dialect'], string | null>> = {
   sqlite: null,
   postgres: 'SELECT count(DISTINCT pid) AS waiting FROM pg_locks WHERE NOT granted',
@@ -14,7 +14,7 @@ const WAITING: Readonly<Record<TestDatabase['dialect'], string | null>> = {
 export const SYNCHRONOUS_TURNS = 20;
 const LOOK_EVERY_MS = 4;
 
-/** Tells how many sessions of the server wait for another one, as `source` sees them; null on SQLite. */
+/** Counts the sessions of the server that wait for another one, as `source` sees them; null on SQLite. */
 export function waitingSessionsOf(
   dialect: TestDatabase['dialect'],
   source: DataSource,
@@ -27,7 +27,7 @@ export function waitingSessionsOf(
   };
 }
 
-/** Resolves once `count` sessions wait for others; on SQLite, once a writer has been told that it cannot write. */
+/** Resolves once `count` sessions wait for others; on SQLite, once a writer has found the file locked. */
 export async function untilSessionsWait(
   dialect: TestDatabase['dialect'],
   source: DataSource,

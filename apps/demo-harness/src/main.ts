@@ -21,7 +21,7 @@ const EXIT_FAILED = 1;
 /** As a shell reports a program that Ctrl-C has ended. */
 const EXIT_INTERRUPTED = 130;
 const SAME_KEYSTROKE_MS = 500;
-/** To read so much takes seconds, which would otherwise pass in silence. */
+/** To read so much takes seconds, which would otherwise pass without output. */
 const LARGE_FILE_BYTES = 4_000_000;
 
 async function main(args: readonly string[]): Promise<number> {

@@ -47,7 +47,7 @@ export class Costs {
     }).observe(byId('costs'));
   }
 
-  /** Begins again if workers freeze for longer now, or if more answers get lost. */
+  /** Begins again if workers freeze for longer now, or if more responses get lost. */
   use(settings: Minute): void {
     const { freezeMs, lostPercent } = this.#settings ?? {};
     if (settings.freezeMs === freezeMs && settings.lostPercent === lostPercent) return;

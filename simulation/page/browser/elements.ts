@@ -2,7 +2,7 @@ export function byId<E extends HTMLElement = HTMLElement>(id: string): E {
   return document.getElementById(id) as E;
 }
 
-/** Screen readers hear of a text only when it changes. */
+/** Screen readers announce a text only when it changes. */
 export function put(element: Element, text: string): void {
   if (element.textContent !== text) element.textContent = text;
 }

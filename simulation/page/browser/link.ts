@@ -15,7 +15,7 @@ export function linkTo({ lock, seed, ttlMs, freezeMs, quietMs, lostPercent, acts
   return `lock=${lock}&seed=${seed}&ttl=${ttlMs}&freeze=${freezeMs}&quiet=${quietMs}&lost=${lostPercent}${done && `&do=${done}`}`;
 }
 
-/** Undefined if the link tells of no minute. What makes no sense in it is left out. */
+/** Undefined if the link describes no minute. Invalid parameters are ignored. */
 export function minuteIn(link: URLSearchParams): Minute | undefined {
   if (!link.has('seed')) return undefined;
   const number = (name: string, usual: number, least: number, most: number): number => {
@@ -49,15 +49,15 @@ export function storyIn(link: URLSearchParams): Story {
   return JSON.parse(atob((link.get('story') ?? '').replaceAll('-', '+').replaceAll('_', '/'))) as Story;
 }
 
-/** To be added to a link: which version of the world has told it, and how it went there. */
+/** To be added to a link: which version of the world has produced it, and how it went there. */
 export function seal(version: string, print: string): string {
   return `&v=${version}&told=${print}`;
 }
 
 /** Undefined if everything goes here as it did where the link was made, whatever has changed since. Otherwise it says so. */
 export function doubts(link: URLSearchParams, version: string, print: string): string | undefined {
-  const told = link.get('told');
-  if (told === null || told === print) return undefined;
+  const linkedPrint = link.get('told');
+  if (linkedPrint === null || linkedPrint === print) return undefined;
   return `This link comes from version ${link.get('v')}. Here is version ${version}, in which it goes differently. So this is not what was sent to you.`;
 }
 

@@ -62,7 +62,7 @@ function choose(next: Minute): void {
   put(byId('notice'), '');
   showSettings();
   clearTimeout(addressing);
-  addressing = setTimeout(writeAddress, 250); // browsers refuse a hundred changes in a row
+  addressing = setTimeout(writeAddress, 250); // browsers reject a hundred changes in a row
   render(true);
 }
 
@@ -78,7 +78,7 @@ function start(next: Minute, fromMs?: number, hello = '', helloMs = 0): void {
   beats = [];
   begins = 'One minute';
   isPlaying = true;
-  // Nobody wants to look at an empty account: it begins just before somebody takes the lock.
+  // An empty account is of no interest, so the view begins just before a worker acquires the lock.
   atMs = seenMs = fromMs ?? Math.max(0, (record(next).grants[0]?.fromMs ?? 0) - 400);
   greeting = { text: hello, untilMs: atMs + helloMs };
   choose(next);
@@ -97,7 +97,7 @@ function startOpening(): void {
 
 function goToBeat(next: number): void {
   const now = beats[next];
-  if (!now) return handOver();
+  if (!now) return endIntroduction();
   beat = next;
   beatSpentMs = 0;
   ({ minute, tape, fromMs: atMs } = now);
@@ -105,7 +105,7 @@ function goToBeat(next: number): void {
   render(true);
 }
 
-function handOver(lock: Minute['lock'] = DEFAULTS.lock): void {
+function endIntroduction(lock: Minute['lock'] = DEFAULTS.lock): void {
   hints = true;
   const isLeaving = document.activeElement?.closest('.story'); // these buttons go away
   start({ ...DEFAULTS, lock, seed: newSeed(), quietMs: QUIET_MS }, undefined, HELLO, 7_000);
@@ -209,9 +209,9 @@ function ending(): string {
   const lost = lostBy(tape, MINUTE_MS);
   if (lost > 0)
     return `${begins}, and <b class="bad">${euros(lost)} is gone.</b> No call failed. Try the same minute with a fence.`;
-  const refused = tape.steps.filter((step) => step.what === 'is refused' && step.atMs <= MINUTE_MS).length;
+  const rejected = tape.steps.filter((step) => step.what === 'is refused' && step.atMs <= MINUTE_MS).length;
   if (minute.lock === 'fenced')
-    return `${begins}, and <b class="good">nothing is lost.</b> ${refused} stale ${refused === 1 ? 'write was' : 'writes were'} rejected.`;
+    return `${begins}, and <b class="good">nothing is lost.</b> ${rejected} stale ${rejected === 1 ? 'write was' : 'writes were'} rejected.`;
   return `${begins}, and nothing is lost. This time.`;
 }
 
@@ -233,13 +233,13 @@ function showSettings(): void {
   if (beats.length === 0) costs.use(minute);
 }
 
-let told: Tape | undefined;
+let logged: Tape | undefined;
 function showWords(): void {
   if (!byId<HTMLDetailsElement>('words').open) return;
   const log = byId('log');
   const steps = tape.steps.filter((step) => step.atMs <= atMs);
-  if (told === tape && log.childElementCount === steps.length) return;
-  told = tape;
+  if (logged === tape && log.childElementCount === steps.length) return;
+  logged = tape;
   log.innerHTML = steps
     .map((step) => `<li><time>${(step.atMs / 1_000).toFixed(2)} s</time>${lineOf(step, tape)}</li>`)
     .join('');
@@ -295,11 +295,11 @@ async function share(): Promise<void> {
   const loss = tape.steps.findLast((one) => one.lost && one.atMs <= seenMs);
   clearTimeout(addressing);
   writeAddress(`&at=${Math.max(0, Math.round((loss?.atMs ?? 0) - 6_000))}`);
-  const told = await navigator.clipboard.writeText(location.href).then(
+  const feedback = await navigator.clipboard.writeText(location.href).then(
     () => 'Copied',
     () => 'It is in the address',
   );
-  put(byId('share'), told);
+  put(byId('share'), feedback);
   setTimeout(() => put(byId('share'), 'Copy link'), 1_800);
 }
 
@@ -309,7 +309,7 @@ const clicks: Readonly<Record<string, () => unknown>> = {
   slow: toggleSlow,
   fresh: () => start({ ...minute, seed: newSeed(), quietMs: 0, acts: [] }),
   share,
-  skip: () => handOver(),
+  skip: () => endIntroduction(),
   next: () => goToBeat(beat + 1),
   hold: togglePlay,
   again: startOpening,
@@ -320,7 +320,7 @@ byId('words').ontoggle = showWords;
 for (const radio of document.querySelectorAll<HTMLInputElement>('[name=lock]'))
   radio.onclick = () => {
     const lock = radio.value as Minute['lock'];
-    if (beats.length > 0) handOver(lock);
+    if (beats.length > 0) endIntroduction(lock);
     else if (lock !== minute.lock) change({ lock });
   };
 for (const slider of document.querySelectorAll<HTMLInputElement>('.sliders input'))
@@ -329,13 +329,13 @@ for (const slider of document.querySelectorAll<HTMLInputElement>('.sliders input
 addEventListener('keydown', (event) => {
   const { tagName } = event.target as HTMLElement;
   if (event.ctrlKey || event.metaKey || event.altKey) return;
-  const isTelling = beats.length > 0;
+  const isNarrating = beats.length > 0;
   if (event.key === ' ' && !['BUTTON', 'SUMMARY'].includes(tagName)) {
     event.preventDefault();
     togglePlay();
   }
-  if (event.key === 'ArrowRight' && tagName !== 'INPUT') (isTelling ? clicks['next'] : step)?.();
-  if (event.key === 's' && !isTelling) toggleSlow();
+  if (event.key === 'ArrowRight' && tagName !== 'INPUT') (isNarrating ? clicks['next'] : step)?.();
+  if (event.key === 's' && !isNarrating) toggleSlow();
   if (/^[123]$/.test(event.key)) workers.press(Number(event.key) - 1);
 });
 matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => {

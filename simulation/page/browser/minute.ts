@@ -10,7 +10,7 @@ export interface Minute {
   readonly freezeMs: number;
   /** Until then, only the visitor makes trouble. */
   readonly quietMs: number;
-  /** How many answers of the lock server get lost. */
+  /** How many responses of the lock server get lost. */
   readonly lostPercent: number;
   /** What was done by hand, in order. */
   readonly acts: readonly Act[];

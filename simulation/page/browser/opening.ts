@@ -34,12 +34,12 @@ const PLAN: Minute = {
 };
 
 /**
- * The same seconds twice: first money is lost, then the database refuses the late write. At last, a worker dies with a longer ttl. The texts
+ * The same seconds twice: first money is lost, then the database rejects the stale write. At last, a worker dies with a longer ttl. The texts
  * take their numbers from what happens.
  */
 export function opening(record: (minute: Minute) => Tape): readonly Beat[] {
   return [
-    ...told(record, {}, (find) => {
+    ...narrate(record, {}, (find) => {
       const [mine, theirs, late] = [find('reads', 0), find('writes', 1, 1), find('writes', 0)];
       return [
         [0, 5, 'Three workers book payments into one account. A lock lets in one at a time.'],
@@ -63,34 +63,34 @@ export function opening(record: (minute: Minute) => Tape): readonly Beat[] {
         [late.atMs + 250, 0, ''],
       ];
     }),
-    ...told(record, { lock: 'fenced' }, (find, tape) => {
-      const refused = find('is refused', 0);
-      const newest = newestLock(tape, refused.atMs);
+    ...narrate(record, { lock: 'fenced' }, (find, tape) => {
+      const rejected = find('is refused', 0);
+      const newest = newestLock(tape, rejected.atMs);
       return [
         [
           find('freezes', 0).atMs - 150,
           4.6,
-          `The same seconds, with a fence. Now each lock has a fencing token: ${who(0)} has ${refused.no}.`,
+          `The same seconds, with a fence. Now each lock has a fencing token: ${who(0)} has ${rejected.no}.`,
         ],
         [
           find('reads', 1, 1).atMs + 60,
           4.6,
-          `${who(1)} gets token ${newest}. From now on, the database rejects token ${refused.no}.`,
+          `${who(1)} gets token ${newest}. From now on, the database rejects token ${rejected.no}.`,
         ],
         [
-          refused.atMs - 60,
+          rejected.atMs - 60,
           4,
-          `${who(0)} wakes up and writes, with token ${refused.no}. <b class="good">Rejected.</b>`,
+          `${who(0)} wakes up and writes, with token ${rejected.no}. <b class="good">Rejected.</b>`,
         ],
         [
-          refused.atMs + 60,
+          rejected.atMs + 60,
           5,
           `It starts again, from the true balance. <b class="good">Nothing is lost.</b>`,
         ],
         [find('writes', 0).atMs + 300, 0, ''],
       ];
     }),
-    ...told(record, { ttlMs: 6_000, acts: [{ atMs: 2_900, machine: 0, what: 'kill' }] }, (find) => {
+    ...narrate(record, { ttlMs: 6_000, acts: [{ atMs: 2_900, machine: 0, what: 'kill' }] }, (find) => {
       const { atMs } = find('dies', 0);
       return [
         [atMs - 200, 6, 'Take a longer TTL? Then every caller waits longer for each dead worker.'],
@@ -102,7 +102,7 @@ export function opening(record: (minute: Minute) => Tape): readonly Beat[] {
 }
 
 /** The last line only says where the part ends. */
-function told(
+function narrate(
   record: (minute: Minute) => Tape,
   change: Partial<Minute>,
   linesOf: (find: Find, tape: Tape) => readonly Line[],

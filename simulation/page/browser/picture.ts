@@ -19,7 +19,7 @@ const FONT = 'system-ui, -apple-system, "Segoe UI", Roboto, "Liberation Sans", s
 /** How far the scale of the account moves in each frame. */
 const GLIDE = 0.14;
 
-/** The timeline. Everything in it is also told in words on the page. */
+/** The timeline. Everything in it is also described in words on the page. */
 export class Picture {
   readonly #ctx: CanvasRenderingContext2D;
   #colours: Record<string, string> = {};
@@ -194,7 +194,7 @@ export class Picture {
     }
     if (kind !== 'has the lock') return;
     this.#box(x, y, Math.max(2, end - x), h, 6, `w${worker}`);
-    // It believes in a lock that is somebody else's.
+    // It believes in a lock that another worker holds.
     const grant = tape.grants.find((one) => one.no === no);
     const late = Math.max(x, this.#x(grant ? endOf(grant, atMs) : Infinity));
     if (late >= end) return;
@@ -323,7 +323,7 @@ export class Picture {
   #write(step: Step): void {
     const { worker, what, lost, back, balance = 0, atMs } = step;
     const x = this.#x(atMs);
-    if (what === 'is refused') return this.#refusal(step);
+    if (what === 'is refused') return this.#rejection(step);
     if (lost) this.#drop(step);
     if (this.#scene.lock === 'fenced') {
       this.#box(x - 5, this.#fenceY - 3, 10, 6, 0, 'card'); // the gate is open
@@ -345,7 +345,7 @@ export class Picture {
       );
   }
 
-  #refusal(step: Step): void {
+  #rejection(step: Step): void {
     const [x, y] = [this.#x(step.atMs), this.#fenceY];
     this.#drop(step);
     this.#dot(x, y, 9, 'red');

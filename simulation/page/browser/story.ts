@@ -4,7 +4,7 @@ import { make } from './elements.js';
 import { doubts, printOfNotes, storyIn } from './link.js';
 import { live, VERSION } from './world.js';
 
-/** Nobody reads more than this. */
+/** More than this is too long to read. */
 const MOST_NOTES = 200;
 const SERVERS = ['the lock server', 'the database', 'the record server'];
 const PROCESS = /\bm(\d)\.\d+/;
@@ -13,7 +13,7 @@ const PROCESS = /\bm(\d)\.\d+/;
 function show(): void {
   const link = new URLSearchParams(location.hash.slice(1));
   const story = storyIn(link);
-  const { notes, broken } = live(story, { isTelling: true });
+  const { notes, broken } = live(story, { takesNotes: true });
   const main = make('main', 'found', '<h1>A story that the simulation has found</h1><p id="caption"></p>');
   const end = make('span', '', broken ? 'Broken promise: <b class="bad"></b>' : 'Every promise was kept.');
   end.querySelector('b')?.append(`${broken?.promise}.`);
@@ -25,7 +25,7 @@ function show(): void {
   document.querySelector('main')?.replaceWith(main);
 }
 
-/** A line for each thing that happened, and a lane for everybody who takes part. */
+/** A line for each thing that happened, and a lane for each participant. */
 function timeline(notes: readonly Note[], machines: number): HTMLElement {
   const lanes = [...Array.from({ length: machines }, (_, i) => `m${i + 1}`), ...SERVERS];
   const used = lanes.filter((lane) =>

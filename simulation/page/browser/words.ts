@@ -68,7 +68,7 @@ export function lineOf(step: Step, tape: Tape): string {
 const STAYS_MS = 5_000;
 const GRAVE_MS = 2_500;
 
-/** What is worth saying at this moment. A loss or a refusal is not talked over at once. */
+/** What is worth saying at this moment. A loss or a rejection is not replaced at once. */
 export function caption(tape: Tape, atMs: number): string | undefined {
   let said: { readonly atMs: number; readonly text: string; readonly isGrave: boolean } | undefined;
   for (const step of tape.steps) {

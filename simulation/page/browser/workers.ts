@@ -35,7 +35,7 @@ export class Workers {
     });
   }
 
-  /** As if somebody had pressed the first button of a worker. */
+  /** As if the user had pressed the first button of a worker. */
   press(worker: number): void {
     this.#rows[worker]?.stop.click();
   }

@@ -45,15 +45,15 @@ import request from 'supertest';
 const OrderKey = lockKey('invoice:<data.id>');
 const InvoiceKey = lockKey('invoice:<id>');
 
-/** Stands for a database: remembers what it was asked, and the highest token of each key. */
+/** Simulates a database: remembers the checks that it received, and the highest token of each key. */
 class RememberingFence {
-  readonly asked: TokenCheck[] = [];
+  readonly checks: TokenCheck[] = [];
   readonly #highest = new Map<string, number>();
 
   async raise(): Promise<void> {}
 
   async accept(token: TokenCheck): Promise<void> {
-    this.asked.push(token);
+    this.checks.push(token);
     const highest = this.#highest.get(token.qualifiedKey) ?? 0;
     if (token.token < highest) {
       throw new StaleTokenError('a newer owner is there', { key: token.key, outcome: 'not-started' });
@@ -126,7 +126,7 @@ describe('A route that takes fencing tokens', () => {
 
   it('makes the key from its own parameters, and shows the token to its work', async () => {
     await send('42/pay', '17').expect(201, { id: '42', extra: 'none', token: 17, ofKey: 17 });
-    expect(fence.asked.at(-1)).toMatchObject({
+    expect(fence.checks.at(-1)).toMatchObject({
       key: 'invoice:42',
       token: 17,
       store: 'default',
@@ -139,7 +139,7 @@ describe('A route that takes fencing tokens', () => {
     await send('42/maybe', '18').expect(201, { id: '42', headers: { 'Fencing-Token': '18' } });
   });
 
-  it('answers 428 where the token is missing, as a problem document that names neither keys nor methods', async () => {
+  it('responds with 428 where the token is missing, as a problem document that names neither keys nor methods', async () => {
     const { status, headers, body, text } = await send('42/pay');
     expect(status).toBe(428);
     expect(headers['content-type']).toBe('application/problem+json; charset=utf-8');
@@ -154,7 +154,7 @@ describe('A route that takes fencing tokens', () => {
     expect(text).not.toMatch(/invoice:|Invoices/);
   });
 
-  it('answers 409 to a stale one', async () => {
+  it('responds with 409 to a stale one', async () => {
     await send('7/pay', '20').expect(201);
     const { status, body } = await send('7/pay', '19');
     expect({ status, body }).toMatchObject({
@@ -178,28 +178,28 @@ describe('A route that takes fencing tokens', () => {
     'NaN',
     '9007199254740992',
     '1 2',
-  ])('answers 400 to %p', async (token) => {
-    const before = fence.asked.length;
+  ])('responds with 400 to %p', async (token) => {
+    const before = fence.checks.length;
     await send('42/pay', token)
       .expect(400)
       .expect(({ body }) =>
         expect(body).toMatchObject({ code: 'FENCING_TOKEN_INVALID', outcome: 'not-started' }),
       );
-    expect(fence.asked).toHaveLength(before);
+    expect(fence.checks).toHaveLength(before);
   });
 
   it.each([
     ['two', ['17', '18']],
     ['the same one twice', ['18', '18']],
-  ])('answers 400 to a request with %s', async (_, tokens) => {
+  ])('responds with 400 to a request with %s', async (_, tokens) => {
     const { port } = serverOf(app).address() as AddressInfo;
     const headers = tokens.map((token) => `Fencing-Token: ${token}\r\n`).join('');
-    const answer = await raw(
+    const response = await raw(
       port,
       `POST /invoices/42/pay HTTP/1.1\r\nHost: a\r\n${headers}Content-Length: 0\r\nConnection: close\r\n\r\n`,
     );
-    expect(answer).toMatch(/^HTTP\/1\.1 400 /);
-    expect(answer).toContain('FENCING_TOKEN_INVALID');
+    expect(response).toMatch(/^HTTP\/1\.1 400 /);
+    expect(response).toContain('FENCING_TOKEN_INVALID');
   });
 
   it('without required, runs without a token, which is then not there for its work', async () => {
@@ -211,7 +211,7 @@ describe('A route that takes fencing tokens', () => {
     await send('42/plain', '18').expect(201, { headers: 'LOCK_NOT_HELD' });
   });
 
-  it('answers 503 when the database cannot say, and does not run', async () => {
+  it('responds with 503 when the database cannot check the token, and does not run', async () => {
     const accept = jest.spyOn(fence, 'accept').mockRejectedValueOnce(new Error('connection refused'));
     await send('42/pay', '30')
       .expect(503)
@@ -231,8 +231,8 @@ describe('A route that takes fencing tokens', () => {
           headers: { 'Fencing-Token': `${i}` },
         })
       ).json();
-    const answers = await Promise.all(Array.from({ length: 200 }, (_, i) => call(i)));
-    expect(answers).toEqual(
+    const responses = await Promise.all(Array.from({ length: 200 }, (_, i) => call(i)));
+    expect(responses).toEqual(
       Array.from({ length: 200 }, (_, i) => ({ id: `side-${i}`, extra: 'none', token: i, ofKey: i })),
     );
   });
@@ -374,7 +374,7 @@ describe('Messages, events and jobs that carry a token', () => {
     }
   }
 
-  it('are handled under it by microservices over TCP, and refused as they would be over HTTP', async () => {
+  it('are handled under it by microservices over TCP, and rejected as they would be over HTTP', async () => {
     const module = await Test.createTestingModule({
       imports: [LockTesting.module()],
       controllers: [Handlers],
@@ -433,17 +433,17 @@ describe('Messages, events and jobs that carry a token', () => {
     await module.close();
   });
 
-  it('have to be told where their token is: without "from" the application does not start', async () => {
+  it('must declare where their token is: without "from" the application does not start', async () => {
     @Controller()
-    class Untold {
+    class WithoutFrom {
       @MessagePattern('settle')
       @AcceptFencingToken('invoice:<data.id>')
       async settle(data: Order): Promise<string> {
         return Promise.resolve(data.id);
       }
     }
-    await expect(boot(Untold)).rejects.toThrow(
-      /@AcceptFencingToken on Untold\.settle: it is no HTTP handler.*from:/,
+    await expect(boot(WithoutFrom)).rejects.toThrow(
+      /@AcceptFencingToken on WithoutFrom\.settle: it is no HTTP handler.*from:/,
     );
     @Controller()
     class WrongStore {
@@ -512,7 +512,7 @@ describe('fencingHeaders() and LockContext', () => {
     await expect(late).rejects.toMatchObject({ code: 'LEASE_LOST' });
   });
 
-  it('give the innermost token, held or handed over, and every other one by its key', async () => {
+  it('give the innermost token, held or received, and every other one by its key', async () => {
     await locks.withLock('audit', (audit) =>
       withExpectedLockToken({ 'invoice:42': 41 }, async () => {
         expect([fencingHeaders(), context.token]).toEqual([{ 'Fencing-Token': '41' }, 41]);
@@ -528,7 +528,7 @@ describe('fencingHeaders() and LockContext', () => {
     );
   });
 
-  it('want the key named where several tokens were handed over together', async () => {
+  it('want the key named where several tokens were received together', async () => {
     await withExpectedLockToken({ 'invoice:42': 41, 'invoice:43': 7 }, () => {
       const several = /\("invoice:42", "invoice:43"\)\. Select one: tokenFor\(key\) or fencingHeaders\(key\)/;
       expect(() => fencingHeaders()).toThrow(several);
@@ -537,7 +537,7 @@ describe('fencingHeaders() and LockContext', () => {
     });
   });
 
-  it('hand on what was handed over, which is no hold', async () => {
+  it('forward a received token, although it is not a hold', async () => {
     await withExpectedLockToken({ 'invoice:42': 41 }, () => {
       expect(fencingHeaders()).toEqual({ 'Fencing-Token': '41' });
       expect(context.lease()).toBeUndefined();
@@ -546,7 +546,7 @@ describe('fencingHeaders() and LockContext', () => {
     });
   });
 
-  it('send neither where the hold and what was handed over do not agree', async () => {
+  it('send neither where the hold and the received token do not agree', async () => {
     await locks.withLock('invoice:42', (lease) =>
       withExpectedLockToken({ 'invoice:42': lease.token - 1 }, () => {
         expect(() => fencingHeaders()).toThrow(expect.objectContaining({ code: 'FENCED_OUT' }));
@@ -562,11 +562,11 @@ describe('fencingHeaders() and LockContext', () => {
       async forward(@Param('id') id: string, @Param('next') next: string): Promise<unknown> {
         if (next === '0') return fencingHeaders();
         const { port } = serverOf(app).address() as AddressInfo;
-        const answer = await fetch(`http://127.0.0.1:${port}/chain/${id}/${Number(next) - 1}`, {
+        const response = await fetch(`http://127.0.0.1:${port}/chain/${id}/${Number(next) - 1}`, {
           method: 'POST',
           headers: fencingHeaders(),
         });
-        return answer.json();
+        return response.json();
       }
     }
     const { app } = await boot(Chain);
@@ -582,9 +582,9 @@ describe('fencingHeaders() and LockContext', () => {
 async function raw(port: number, text: string): Promise<string> {
   const socket = connect(port, '127.0.0.1');
   socket.end(text);
-  let answer = '';
-  for await (const chunk of socket) answer += String(chunk);
-  return answer;
+  let response = '';
+  for await (const chunk of socket) response += String(chunk);
+  return response;
 }
 
 function codeOrValue(work: () => unknown): unknown {

@@ -125,19 +125,23 @@ export class Ledger {
   }
 }
 
-export interface Answer {
+export interface ServiceResponse {
   readonly status: number;
   readonly body: Readonly<Record<string, unknown>>;
 }
 
-export async function post(url: string, headers: Record<string, string>, body: object): Promise<Answer> {
-  const answer = await fetch(url, {
+export async function post(
+  url: string,
+  headers: Record<string, string>,
+  body: object,
+): Promise<ServiceResponse> {
+  const response = await fetch(url, {
     method: 'POST',
     headers: { 'content-type': 'application/json', ...headers },
     body: JSON.stringify(body),
   });
-  const text = await answer.text();
-  return { status: answer.status, body: (text === '' ? {} : JSON.parse(text)) as Answer['body'] };
+  const text = await response.text();
+  return { status: response.status, body: (text === '' ? {} : JSON.parse(text)) as ServiceResponse['body'] };
 }
 
 /** Service A: it holds the lock while it calls service B. */
@@ -147,7 +151,7 @@ export class Billing {
   lease: Lease | undefined;
 
   @Locked(InvoiceKey, { ttlMs: 120_000, waitMs: 0 })
-  async settle(id: string, by: string, ledger: string): Promise<Answer> {
+  async settle(id: string, by: string, ledger: string): Promise<ServiceResponse> {
     this.lease = currentLease();
     const headers = fencingHeaders();
     await this.gate.pass();
@@ -156,7 +160,7 @@ export class Billing {
 
   /** As {@link settle}, to another route of service B. */
   @Locked(InvoiceKey, { ttlMs: 120_000, waitMs: 0 })
-  async settleBy(route: string, id: string, by: string, ledger: string): Promise<Answer> {
+  async settleBy(route: string, id: string, by: string, ledger: string): Promise<ServiceResponse> {
     return post(`${ledger}/${id}/${route}`, fencingHeaders(InvoiceKey), { by });
   }
 }
@@ -188,7 +192,7 @@ export async function startService({
   return { url: `http://127.0.0.1:${port}`, app, stop: () => app.close() };
 }
 
-/** Whoever was late in a test still believes to hold its lock at the end: nobody waits for that. */
+/** A stale owner in a test still believes that it holds its lock at the end, so closing does not wait for it. */
 export function locksOf(store: LockStore): DynamicModule {
   return DistributedLockModule.forRoot({ store: () => store, shutdownGraceMs: 0 });
 }

@@ -4,9 +4,9 @@ import { fencingHeaders, LockService } from 'nestjs-distributed-lock';
 import { guardDataSource, typeormStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource, type DataSourceOptions } from 'typeorm';
 
-import { Invoice, post, type Answer } from './services.js';
+import { Invoice, post, type ServiceResponse } from './services.js';
 
-/** What the process that gets stopped is told, as JSON in its first argument. */
+/** The input of the process that gets stopped, as JSON in its first argument. */
 export interface StoppedCallerOrder {
   readonly source: DataSourceOptions;
   readonly ttlMs: number;
@@ -30,9 +30,9 @@ async function run({ source, ttlMs, key, urls }: StoppedCallerOrder): Promise<vo
   const headers = await lease.run(() => fencingHeaders());
   await lease.extend(ttlMs).catch(() => undefined);
   process.kill(process.pid, 'SIGSTOP');
-  const answers: Answer[] = [];
-  for (const url of urls) answers.push(await post(url, headers, { by: 'the stopped caller' }));
-  process.stdout.write(JSON.stringify(answers), () => process.exit(0));
+  const responses: ServiceResponse[] = [];
+  for (const url of urls) responses.push(await post(url, headers, { by: 'the stopped caller' }));
+  process.stdout.write(JSON.stringify(responses), () => process.exit(0));
 }
 
 await run(JSON.parse(process.argv[2] ?? '') as StoppedCallerOrder);

@@ -14,7 +14,7 @@ import {
   putInvoice,
   rowOf,
   startService,
-  type Answer,
+  type ServiceResponse,
   type Service,
 } from './services.js';
 import type { StoppedCallerOrder } from './stopped-caller-process.js';
@@ -48,7 +48,7 @@ describeOnEachDialect(
     });
 
     it(
-      'is refused with 409 and changes nothing, although its successor has not written yet; unchecked, it writes',
+      'is rejected with 409 and changes nothing, although its successor has not written yet; unchecked, it writes',
       async () => {
         const {
           type,
@@ -70,10 +70,10 @@ describeOnEachDialect(
           const successor = await ledger.app
             .get(LockService)
             .acquire('invoice:42', { ttlMs: LIMIT_MS, waitMs: LIMIT_MS });
-          const answers = await caller.answer();
-          expect(answers.map(({ status }) => status)).toEqual([409, 409, 503]); // the last route has not opted in
-          expect(answers.map(({ body }) => body['code'])).toEqual(Array(3).fill('FENCED_OUT'));
-          expect(answers.map(({ body }) => body['outcome'])).toEqual([
+          const responses = await caller.answer();
+          expect(responses.map(({ status }) => status)).toEqual([409, 409, 503]); // the last route has not opted in
+          expect(responses.map(({ body }) => body['code'])).toEqual(Array(3).fill('FENCED_OUT'));
+          expect(responses.map(({ body }) => body['outcome'])).toEqual([
             'not-started',
             'not-started',
             'unknown',
@@ -91,6 +91,6 @@ describeOnEachDialect(
   },
 );
 
-function startCaller(order: StoppedCallerOrder): StoppingProcess<Answer[]> {
+function startCaller(order: StoppedCallerOrder): StoppingProcess<ServiceResponse[]> {
   return startStopping(SCRIPT, order);
 }

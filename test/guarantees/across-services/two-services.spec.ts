@@ -60,13 +60,13 @@ describeOnEachDialect('Service A holds the lock and calls service B, on one data
   });
 
   it('B writes guarded rows under the token of A', async () => {
-    const answer = await billing.app.get(Billing).settle(invoice(), 'A', url());
+    const response = await billing.app.get(Billing).settle(invoice(), 'A', url());
     const token = billing.app.get(Billing).lease?.token;
-    expect(answer).toEqual({ status: 201, body: { token } });
+    expect(response).toEqual({ status: 201, body: { token } });
     expect(await rowOf(rows, invoice())).toEqual({ status: 'settled by A', token });
   });
 
-  it('B refuses the call of an A that was succeeded while it was paused, 409, and the row is unchanged', async () => {
+  it('B rejects the call of an A that was succeeded while it was paused, 409, and the row is unchanged', async () => {
     const service = billing.app.get(Billing);
     const arrived = service.gate.close();
     const call = service.settle(invoice(), 'the stale A', url()).catch((error: unknown) => error);
@@ -90,7 +90,7 @@ describeOnEachDialect('Service A holds the lock and calls service B, on one data
     await successor.release();
   });
 
-  it('B refuses the write when A is succeeded while B is at work: 503 that says so, and the row is unchanged', async () => {
+  it('B rejects the write when A is succeeded while B is at work: 503 that says so, and the row is unchanged', async () => {
     const lease = await billing.app.get(LockService).acquire(`invoice:${invoice()}`, LONG);
     const arrived = ledgerGate.close();
     const call = post(`${url()}/${invoice()}/settle-slowly`, tokenHeader(lease), { by: 'the stale A' });
@@ -110,14 +110,17 @@ describeOnEachDialect('Service A holds the lock and calls service B, on one data
     await successor.release();
   });
 
-  it('B refuses at once, and not only at the write: what the handler does besides rows does not happen', async () => {
+  it('B rejects at once, and not only at the write: what the handler does besides rows does not happen', async () => {
     const lease = await billing.app.get(LockService).acquire(`invoice:${invoice()}`, LONG);
     const successor = await takeOver(store, lease, replica);
     let entered = false;
     void ledgerGate.close().then(() => (entered = true));
-    const answer = await post(`${url()}/${invoice()}/settle-slowly`, tokenHeader(lease), { by: 'A' });
+    const response = await post(`${url()}/${invoice()}/settle-slowly`, tokenHeader(lease), { by: 'A' });
     ledgerGate.open();
-    expect({ answer, entered }).toMatchObject({ answer: { status: 409, body: NEVER_RUN }, entered: false });
+    expect({ response, entered }).toMatchObject({
+      response: { status: 409, body: NEVER_RUN },
+      entered: false,
+    });
     await successor.release();
   });
 
@@ -126,8 +129,8 @@ describeOnEachDialect('Service A holds the lock and calls service B, on one data
     const late = new LockService({ stores: { default: store } }); // no guards here: nothing is raised on acquire
     const lease = await late.acquire(key, LONG);
     expect(await fenceOf(rows, key)).toBeNull();
-    const answer = await post(`${url()}/${invoice()}/settle`, tokenHeader(lease), { by: 'A' });
-    expect(answer.status).toBe(201);
+    const response = await post(`${url()}/${invoice()}/settle`, tokenHeader(lease), { by: 'A' });
+    expect(response.status).toBe(201);
     expect(await fenceOf(rows, key)).toEqual({ token: lease.token, owner: '' });
     await lease.release();
     await expect(billing.app.get(LockService).withLock(key, LONG, () => 'held')).resolves.toBe('held');
@@ -171,7 +174,7 @@ describeOnEachDialect('Service B has a database and a fence of its own', (start)
     await database.stop();
   });
 
-  it('believes a token that is ahead of its fence where it has opted in, and then refuses the older ones', async () => {
+  it('believes a token that is ahead of its fence where it has opted in, and then rejects the older ones', async () => {
     const service = billing.app.get(Billing);
     expect(await service.settle(invoice(), 'A', `${ledger.url}/ledger`)).toMatchObject({ status: 201 });
     const first = service.lease?.token ?? 0;
@@ -188,7 +191,7 @@ describeOnEachDialect('Service B has a database and a fence of its own', (start)
     expect(await rowOf(rows, invoice())).toEqual({ status: 'settled by the next owner', token: second });
   });
 
-  it('does not believe it where it has not: the write is refused, and the fence stays', async () => {
+  it('does not believe it where it has not: the write is rejected, and the fence stays', async () => {
     const { status } = await billing.app
       .get(Billing)
       .settleBy('settle-strictly', invoice(), 'A', `${ledger.url}/ledger`);
@@ -222,11 +225,11 @@ describeOnEachDialect('Service B has a database and a fence of its own', (start)
           { by: `${token}` },
         )),
       });
-      const answers = await Promise.all(tokens.map(send));
+      const responses = await Promise.all(tokens.map(send));
       const highest = base + 3;
-      expect(answers.find(({ token }) => token === highest)).toMatchObject({ status: 201 });
-      const refused = answers.filter(({ status }) => status !== 201);
-      expect(refused.filter(({ body }) => body['code'] !== 'FENCED_OUT')).toEqual([]);
+      expect(responses.find(({ token }) => token === highest)).toMatchObject({ status: 201 });
+      const rejected = responses.filter(({ status }) => status !== 201);
+      expect(rejected.filter(({ body }) => body['code'] !== 'FENCED_OUT')).toEqual([]);
       expect(await rowOf(rows, name)).toEqual({ status: `settled by ${highest}`, token: highest });
     };
     for (let rounds = 0; rounds < 16; rounds += 8) {

@@ -7,7 +7,7 @@ import { guardDataSource } from 'nestjs-distributed-lock/typeorm';
 import { databaseAt, lockStoreAt } from '../../support/store-places.js';
 import { Entry } from './entry.js';
 
-/** `withdraw` and `campaign`: what the test tells a process. */
+/** `withdraw` and `campaign`: the commands that the test sends to a process. */
 export type Order = 'withdraw' | 'campaign';
 
 const [ledger = '', places = '{}', ways = '{}'] = process.argv.slice(2);
@@ -25,7 +25,7 @@ const locks = new LockService({
 guardDataSource(dataSource, locks);
 const elections = new LeaderElection(locks);
 
-/** A leader that does not listen: it goes on to write until it is refused. */
+/** A leader that ignores its abort signal: it keeps writing until it is rejected. */
 async function lead(role: string, { token }: Lease): Promise<void> {
   const entries = dataSource.getRepository(Entry);
   for (;;) {

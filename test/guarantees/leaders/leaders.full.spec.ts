@@ -34,7 +34,7 @@ interface Store {
   /** What `lockStoreAt()` reads. The ports may be those of proxies. */
   place(ports: readonly number[]): string;
   /** Its clients learn the ports of the servers from these, so the place has those. */
-  readonly tellsPorts?: true;
+  readonly advertisesPorts?: true;
 }
 
 const together = (servers: readonly TestServer[], complete?: () => Promise<void>): Servers => ({
@@ -65,7 +65,7 @@ const stores: readonly Store[] = [
       return together(nodes, complete);
     },
     place: (ports) => `redis-cluster:${ports.map((port) => `127.0.0.1:${port}`).join(',')}`,
-    tellsPorts: true,
+    advertisesPorts: true,
   },
 ];
 
@@ -101,12 +101,12 @@ describeWithServers(needed, 'A leader on every store, who does not stop by himse
     const network = new Map<string, TcpProxy[]>();
     const places: Record<string, string> = {};
     const ways: Record<number, number> = {};
-    for (const { kind, place, tellsPorts } of stores) {
+    for (const { kind, place, advertisesPorts } of stores) {
       const ports = portsOf(kind);
       const proxies = await Promise.all(ports.map((port) => startProxy(port)));
       network.set(kind, proxies);
-      places[kind] = place(tellsPorts ? ports : proxies.map(({ port }) => port));
-      if (tellsPorts) for (const [i, port] of ports.entries()) ways[port] = proxies[i]?.port ?? 0;
+      places[kind] = place(advertisesPorts ? ports : proxies.map(({ port }) => port));
+      if (advertisesPorts) for (const [i, port] of ports.entries()) ways[port] = proxies[i]?.port ?? 0;
     }
     const args = [ledgerServer.url, JSON.stringify(places), JSON.stringify(ways)];
     const child = run('candidate-process.ts', args);
@@ -116,7 +116,7 @@ describeWithServers(needed, 'A leader on every store, who does not stop by himse
     return candidate;
   }
 
-  const tell = ({ process: { connected, send }, process: child }: Candidate, order: Order): void => {
+  const command = ({ process: { connected, send }, process: child }: Candidate, order: Order): void => {
     if (connected) send.call(child, order);
   };
 
@@ -144,7 +144,7 @@ describeWithServers(needed, 'A leader on every store, who does not stop by himse
     await createLockTables(ledger);
     await Promise.all(stores.map(async ({ kind, start }) => void servers.set(kind, await start())));
     const first = await enter();
-    tell(first, 'campaign');
+    command(first, 'campaign');
     await until('the first leader', async () => (await Promise.all(kinds.map(lastEntry))).every(Boolean));
   });
 
@@ -160,7 +160,7 @@ describeWithServers(needed, 'A leader on every store, who does not stop by himse
   it('is replaced when he is paused, cut off or killed, and nothing of an old term is accepted after that', async () => {
     const [first] = candidates as [Candidate];
     const others = [await enter(), await enter()];
-    for (const each of others) tell(each, 'campaign');
+    for (const each of others) command(each, 'campaign');
 
     first.process.kill('SIGSTOP');
     await onEach(() => undefined);
@@ -173,12 +173,12 @@ describeWithServers(needed, 'A leader on every store, who does not stop by himse
       for (const proxy of [...network.values()].flat()) await proxy.heal();
 
     // From now on, one process leads everywhere, so that one kill meets all stores.
-    for (const each of candidates) if (each !== last) tell(each, 'withdraw');
+    for (const each of candidates) if (each !== last) command(each, 'withdraw');
     await until('one process leads on every store', async () => {
       const leaders = await Promise.all(kinds.map(leaderOf));
       return leaders.every((leader) => leader === last);
     });
-    for (const each of candidates) if (each !== last) tell(each, 'campaign');
+    for (const each of candidates) if (each !== last) command(each, 'campaign');
     last.process.kill('SIGKILL');
     await onEach(() => undefined);
   });

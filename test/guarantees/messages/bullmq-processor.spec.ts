@@ -39,8 +39,8 @@ class Payouts {
 
 /** The second one: a job that could not begin comes back later. */
 @Processor('patient-payouts')
-class PatientProcessor extends WorkerHost {
-  refusals = 0;
+class RetryingProcessor extends WorkerHost {
+  rejections = 0;
 
   constructor(private readonly payouts: Payouts) {
     super();
@@ -52,7 +52,7 @@ class PatientProcessor extends WorkerHost {
     } catch (error) {
       const inMs = comeBackInMs(error);
       if (inMs === null) throw error;
-      this.refusals += 1;
+      this.rejections += 1;
       await job.moveToDelayed(Date.now() + inMs, token);
       throw new DelayedError();
     }
@@ -73,7 +73,7 @@ describeWithServers(['redis'], 'a processor of @nestjs/bullmq', () => {
         BullModule.forRoot({ connection }),
         BullModule.registerQueue({ name: 'payouts' }, { name: 'patient-payouts' }),
       ],
-      providers: [PayoutsProcessor, PatientProcessor, Payouts],
+      providers: [PayoutsProcessor, RetryingProcessor, Payouts],
     });
     app = await (await built.compile()).init();
     events = ['payouts', 'patient-payouts'].map((name) => new QueueEvents(name, { connection }));
@@ -88,21 +88,21 @@ describeWithServers(['redis'], 'a processor of @nestjs/bullmq', () => {
 
   const queueOf = (name: string): Queue => app.get(getQueueToken(name), { strict: false });
 
-  it('pays once for two jobs with one id, and completes both with one answer', async () => {
+  it('pays once for two jobs with one id, and completes both with one result', async () => {
     const [first, second] = await Promise.all(
       [1, 2].map(() => queueOf('payouts').add('payout', { id: '1' })),
     );
-    const [answers] = events as [QueueEvents];
-    expect(await first?.waitUntilFinished(answers)).toBe('paid 1');
-    expect(await second?.waitUntilFinished(answers)).toBe('paid 1');
+    const [queueEvents] = events as [QueueEvents];
+    expect(await first?.waitUntilFinished(queueEvents)).toBe('paid 1');
+    expect(await second?.waitUntilFinished(queueEvents)).toBe('paid 1');
     expect(paid).toEqual(['1']);
   });
 
   it('puts a job off while its lock is busy, without using up an attempt', async () => {
     const lease = await app.get(LockService).acquire('invoice:2');
     const job = await queueOf('patient-payouts').add('payout', { id: '2' }); // one attempt
-    const processor = app.get(PatientProcessor);
-    while (processor.refusals < 3) await new Promise((resolve) => setTimeout(resolve, 10));
+    const processor = app.get(RetryingProcessor);
+    while (processor.rejections < 3) await new Promise((resolve) => setTimeout(resolve, 10));
     expect(paid).toEqual([]);
     await lease.release();
 

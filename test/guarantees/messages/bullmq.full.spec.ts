@@ -14,8 +14,8 @@ import {
   type PayoutJob,
 } from './queue-consumer.js';
 
-/** Enough for several times as long as a lease of somebody who is gone. */
-const PATIENT: JobsOptions = { attempts: 1_000, backoff: { type: 'fixed', delay: 50 } };
+/** Enough attempts to outlast the lease of a dead worker several times. */
+const MANY_RETRIES: JobsOptions = { attempts: 1_000, backoff: { type: 'fixed', delay: 50 } };
 const TIMEOUT_MS = 60_000;
 jest.setTimeout(300_000);
 
@@ -46,7 +46,7 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
 
   beforeEach(async () => {
     news = [];
-    payouts.tell = (one) => void news.push(one);
+    payouts.report = (one) => void news.push(one);
     payouts.gate = Promise.resolve();
     queue = new Queue(`payouts-${(queues += 1)}`, { connection: connection() });
     events = new QueueEvents(queue.name, { connection: connection() });
@@ -90,21 +90,21 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
     }
   }
 
-  it('charges once for a message that was put into the queue twice, and completes both jobs with one answer', async () => {
+  it('charges once for a message that was put into the queue twice, and completes both jobs with one result', async () => {
     work();
-    const [first, second] = await Promise.all([add('1', PATIENT), add('1', PATIENT)]);
-    const answers = await Promise.all([resultOf(first), resultOf(second)]);
-    expect(answers[0]).toEqual({ invoice: '1', amount: 5, by: process.pid });
-    expect(answers[1]).toEqual(answers[0]);
+    const [first, second] = await Promise.all([add('1', MANY_RETRIES), add('1', MANY_RETRIES)]);
+    const results = await Promise.all([resultOf(first), resultOf(second)]);
+    expect(results[0]).toEqual({ invoice: '1', amount: 5, by: process.pid });
+    expect(results[1]).toEqual(results[0]);
     expect(charges('1')).toHaveLength(1);
   });
 
   it('fails and retries the second delivery while the first is at work, and never completes it as done', async () => {
     const open = gateway();
     work();
-    const first = await add('2', PATIENT);
+    const first = await add('2', MANY_RETRIES);
     await until(() => news.length === 1);
-    const second = await add('2', PATIENT);
+    const second = await add('2', MANY_RETRIES);
     await until(async () => ((await queue.getJob(second.id ?? ''))?.attemptsMade ?? 0) >= 3);
     const waiting = await queue.getJob(second.id ?? '');
     expect(waiting?.failedReason).toMatch(/"payout:2" is in progress/);
@@ -115,7 +115,7 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
     expect(charges('2')).toHaveLength(1);
   });
 
-  it('fails a known message with other data, and a job of which nobody said what counts', async () => {
+  it('fails a known message with other data, and a job that does not declare its payload', async () => {
     work();
     await resultOf(await add('4'));
     await expect(resultOf(await add('4', {}, 6))).rejects.toThrow(/used before for another request/);
@@ -131,8 +131,8 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
     payouts.gate = Promise.reject(new Error('the gateway is away'));
     payouts.gate.catch(() => undefined);
     work();
-    const job = await add('6', PATIENT);
-    await until(() => news.length >= 2); // it goes on failing until somebody looks
+    const job = await add('6', MANY_RETRIES);
+    await until(() => news.length >= 2); // it goes on failing until an operator resolves it
     payouts.gate = Promise.resolve();
     await expect(resultOf(job)).resolves.toMatchObject({ invoice: '6' });
     const attempts = news.map((one) => (one.type === 'begun' ? one.attempt : 0)).filter(Boolean);
@@ -145,7 +145,7 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
     const stopped = new ConsumerProcess(server.url, queue.name);
     try {
       await stopped.until('ready', 1);
-      const job = await add('7', PATIENT);
+      const job = await add('7', MANY_RETRIES);
       await stopped.until('begun', 1);
       stopped.pause();
       const codes: unknown[] = [];
@@ -155,20 +155,20 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
           throw error;
         }),
       );
-      const answer = await resultOf(job);
-      expect(answer).toEqual({ invoice: '7', amount: 5, by: process.pid });
-      expect(codes.length).toBeGreaterThanOrEqual(1); // refused while the first one's record was alive
+      const result = await resultOf(job);
+      expect(result).toEqual({ invoice: '7', amount: 5, by: process.pid });
+      expect(codes.length).toBeGreaterThanOrEqual(1); // rejected while the first one's record was alive
       expect(codes).toContain('IDEMPOTENCY_IN_PROGRESS');
       expect(codes.filter((code) => code !== 'IDEMPOTENCY_IN_PROGRESS' && code !== 'LOCK_TIMEOUT')).toEqual(
         [],
       );
       stopped.resume();
       await stopped.until('answered', 1); // with what its successor did
-      expect(stopped.news).toContainEqual({ type: 'answered', invoice: '7', answer });
+      expect(stopped.news).toContainEqual({ type: 'answered', invoice: '7', result });
       expect(stopped.news.filter(({ type }) => type === 'charged')).toEqual([]);
       expect(charges('7')).toHaveLength(1);
       expect(await (await queue.getJob(job.id ?? ''))?.getState()).toBe('completed');
-      expect((await queue.getJob(job.id ?? ''))?.returnvalue).toEqual(answer);
+      expect((await queue.getJob(job.id ?? ''))?.returnvalue).toEqual(result);
     } finally {
       await stopped.kill();
     }
@@ -177,8 +177,8 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
   it('after a worker was killed its job runs again, or waits for an operator where it must not be repeated', async () => {
     const killed = new ConsumerProcess(server.url, queue.name);
     await killed.until('ready', 1);
-    const job = await add('8', PATIENT);
-    const careful = await add('9', PATIENT, 5, 'careful');
+    const job = await add('8', MANY_RETRIES);
+    const careful = await add('9', MANY_RETRIES, 5, 'careful');
     await killed.until('begun', 2);
     await killed.kill();
     const codes = new Map<string, unknown>();

@@ -94,7 +94,7 @@ describe('a message handler with @Idempotent', () => {
     await expect(send('settle')).resolves.toMatchObject({ run: 1 });
   });
 
-  it('refuses another payload under a known key', async () => {
+  it('rejects another payload under a known key', async () => {
     await send('settle', 5);
     await expect(send('settle', 6)).rejects.toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
   });
@@ -119,28 +119,28 @@ describe('a caller over microservices', () => {
     retryAfterMs: expect.any(Number),
   };
 
-  it('is told what is known and when to ask again, and no key, store or stack', async () => {
+  it('receives the outcome and when to retry, and no key, store or stack', async () => {
     await LockTesting.holdElsewhere('invoice:42');
-    const error = await send('settle').catch((refusal: unknown) => refusal);
+    const error = await send('settle').catch((rejection: unknown) => rejection);
     expect(error).toEqual(busy);
     expect(didNotRun(error)).toBe(true);
     expect((error as typeof busy).retryAfterMs).toBeLessThanOrEqual(2_000);
   });
 
-  it('is told that it is unknown what was done, and not to ask again', async () => {
+  it('learns that the outcome is unknown, and not to retry', async () => {
     let open!: () => void;
     runs.gate = new Promise((resolve) => (open = resolve));
-    const answer = send('settle').catch((refusal: unknown) => refusal);
+    const response = send('settle').catch((rejection: unknown) => rejection);
     while (runs.count === 0) await new Promise(setImmediate);
     await LockTesting.lose('invoice:42');
     open();
-    const error = await answer;
+    const error = await response;
     expect(error).toMatchObject({ code: 'LEASE_LOST', outcome: 'unknown', retryAfterMs: null });
     expect(Object.keys(error as object).sort()).toEqual(Object.keys(busy).sort());
     expect(didNotRun(error)).toBe(false);
   });
 
-  it('is told the same by an application that serves HTTP as well', async () => {
+  it('receives the same from an application that serves HTTP as well', async () => {
     const imports = [LockTesting.module()];
     const module = await Test.createTestingModule({
       imports,
@@ -153,8 +153,8 @@ describe('a caller over microservices', () => {
     const { port } = microservice.unwrap<Server>().address() as AddressInfo;
     const caller = ClientProxyFactory.create(tcp(port));
     await LockTesting.holdElsewhere('invoice:42');
-    const answer = lastValueFrom(caller.send<unknown, Order>('settle', { id: '42', amount: 5 }));
-    await expect(answer).rejects.toEqual(busy);
+    const response = lastValueFrom(caller.send<unknown, Order>('settle', { id: '42', amount: 5 }));
+    await expect(response).rejects.toEqual(busy);
     await caller.close();
     await hybrid.close();
   });

@@ -7,21 +7,21 @@ import { Worker } from 'bullmq';
 
 import { consume, consumerModule, Payouts, type ConsumerNews, type PayoutJob } from './queue-consumer.js';
 
-/** Consumes a queue, and stops in the middle of each job until it is told to go on. */
+/** Consumes a queue, and stops in the middle of each job until the test resumes it. */
 const [url = '', queue = ''] = process.argv.slice(2);
-const tell = (news: ConsumerNews): void => void process.send?.(news);
+const report = (news: ConsumerNews): void => void process.send?.(news);
 
 const app = await NestFactory.createApplicationContext(consumerModule(url), { logger: false });
 const payouts = app.get(Payouts);
-payouts.tell = tell;
+payouts.report = report;
 payouts.gate = once(process, 'message').then(() => undefined);
 
-const answering = async (job: PayoutJob): Promise<object> => {
-  const answer = await consume(payouts, job);
-  tell({ type: 'answered', invoice: job.data.invoice, answer });
-  return answer;
+const processJob = async (job: PayoutJob): Promise<object> => {
+  const result = await consume(payouts, job);
+  report({ type: 'answered', invoice: job.data.invoice, result });
+  return result;
 };
-const worker = new Worker(queue, answering, {
+const worker = new Worker(queue, processJob, {
   connection: { url, maxRetriesPerRequest: null },
   concurrency: 4,
   lockDuration: 500,
@@ -30,5 +30,5 @@ const worker = new Worker(queue, answering, {
 });
 worker.on('error', () => undefined);
 await worker.waitUntilReady();
-tell({ type: 'ready' });
+report({ type: 'ready' });
 process.once('disconnect', () => process.exit(0));

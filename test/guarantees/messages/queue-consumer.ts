@@ -18,12 +18,12 @@ export interface Payout {
 
 export type PayoutJob = Job<Payout, unknown>;
 
-/** What a consumer tells of its calls. */
+/** What a consumer reports about its calls. */
 export type ConsumerNews =
   | { readonly type: 'ready' }
   | { readonly type: 'begun'; readonly invoice: string; readonly attempt: number }
   | { readonly type: 'charged'; readonly invoice: string; readonly token: number; readonly key: string }
-  | { readonly type: 'answered'; readonly invoice: string; readonly answer: unknown };
+  | { readonly type: 'answered'; readonly invoice: string; readonly result: unknown };
 
 /** Long enough for the queue to give a stalled job to another worker meanwhile. */
 const LEASE_MS = 10_000;
@@ -33,7 +33,7 @@ const HELD = { ttlMs: LEASE_MS, waitMs: 0 };
 /** Pays what the jobs of a queue say. */
 @Injectable()
 export class Payouts {
-  tell: (news: ConsumerNews) => void = () => undefined;
+  report: (news: ConsumerNews) => void = () => undefined;
   /** Stands for the time that the work takes. */
   gate: Promise<void> = Promise.resolve();
 
@@ -68,10 +68,10 @@ export class Payouts {
   }
 
   async #charge({ data: { invoice, amount } }: PayoutJob, key: string, lease?: Lease): Promise<object> {
-    this.tell({ type: 'begun', invoice, attempt: this.#attempts.get(key) ?? 0 });
+    this.report({ type: 'begun', invoice, attempt: this.#attempts.get(key) ?? 0 });
     await this.gate;
     lease?.assertHeld(); // whoever wakes up too late stops here
-    this.tell({ type: 'charged', invoice, token: lease?.token ?? 0, key });
+    this.report({ type: 'charged', invoice, token: lease?.token ?? 0, key });
     return { invoice, amount, by: process.pid };
   }
 }

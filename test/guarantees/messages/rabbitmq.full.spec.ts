@@ -39,15 +39,15 @@ interface Invoice {
 /** What was done, in order. */
 let effects: string[] = [];
 let deliveries = 0;
-/** How many of them the broker has been told about. */
-let answered = 0;
+/** How many of them were acknowledged or rejected. */
+let acknowledged = 0;
 /** How many of them were handled or replayed without an error. */
 let succeeded = 0;
 
 class CountDeliveries implements NestInterceptor {
   intercept(_: unknown, next: CallHandler): ReturnType<CallHandler['handle']> {
     deliveries += 1;
-    return next.handle().pipe(finalize(() => (answered += 1)));
+    return next.handle().pipe(finalize(() => (acknowledged += 1)));
   }
 }
 
@@ -84,7 +84,7 @@ class Handlers {
     await this.settle(invoice);
   }
 
-  /** Returns what cannot be kept for a second delivery. */
+  /** Returns what cannot be stored for a second delivery. */
   @EventPattern('reported')
   @Idempotent('report:<invoice.id>')
   async report(invoice: Invoice): Promise<object> {
@@ -149,7 +149,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   });
 
   beforeEach(() => {
-    [effects, deliveries, answered, succeeded, logged] = [[], 0, 0, 0, []];
+    [effects, deliveries, acknowledged, succeeded, logged] = [[], 0, 0, 0, []];
     queue = `invoices-${(queues += 1)}`;
     for (const level of ['error', 'warn'] as const)
       jest
@@ -189,17 +189,17 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
 
   const emit = (event: string, invoice: Invoice): Promise<unknown> =>
     lastValueFrom(client.emit<unknown, Invoice>(event, invoice), { defaultValue: undefined });
-  /** Nest does not wait until the broker has confirmed its answers. One that is open at close() becomes an error that nobody can catch. */
-  const answersConfirmed = (): Promise<void> => {
+  /** Nest does not wait until the broker has confirmed its acknowledgements. One that is pending at close() becomes an uncatchable error. */
+  const acknowledgementsConfirmed = (): Promise<void> => {
     const { _channels: channels } = app.unwrap<{ _channels: { _unconfirmedMessages: unknown[] }[] }>();
     return until('all answers are confirmed', () =>
       channels.every(({ _unconfirmedMessages: open }) => open.length === 0),
     );
   };
-  /** Also those that were delivered and not answered, since nobody is left who could. */
+  /** Also those that were delivered and not acknowledged, since no consumer is left. */
   const leftIn = async (name: string): Promise<number> => {
-    await until('all deliveries are answered', () => answered === deliveries);
-    await answersConfirmed();
+    await until('all deliveries are answered', () => acknowledged === deliveries);
+    await acknowledgementsConfirmed();
     await app.close();
     return (await broker.checkQueue(name)).messageCount;
   };
@@ -243,7 +243,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     expect([await leftIn(queue), await dead(), effects]).toEqual([0, 1, ['charged', 'settled 1']]);
   });
 
-  it('that was done before is gone, also where its result was not kept', async () => {
+  it('that was done before is gone, also where its result was not stored', async () => {
     await consume([Answering], { noAck: false });
     await emit('reported', { id: '1' });
     await emit('reported', { id: '1' });
@@ -254,8 +254,8 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     expect(effects).toEqual(['reported 1']);
   });
 
-  it('comes again when the store did not answer', async () => {
-    await consume([Answering], { noAck: false, clock: systemClock }); // a timer undoes the unanswered claim
+  it('comes again when the store did not respond', async () => {
+    await consume([Answering], { noAck: false, clock: systemClock }); // a timer undoes the claim that got no response
     await LockTesting.unavailable(async () => {
       await emit('paid', { id: '1' });
       await until('it has come', () => deliveries === 1);
@@ -284,7 +284,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     expect(deliveries).toBe(3);
   });
 
-  it('that two handlers get is answered once, and comes again when one of them has to', async () => {
+  it('that two handlers get is acknowledged once, and comes again when one of them has to', async () => {
     await consume([Answering, Mails], { noAck: false });
     const release = await LockTesting.holdElsewhere('invoice:1');
     await emit('paid', { id: '1' });
@@ -296,12 +296,12 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     expect(logged).toEqual([]);
   });
 
-  it('whose sender waits for an answer does not come again: he is told that nothing was done, and when to ask', async () => {
+  it('whose sender waits for a response does not come again: the sender learns that nothing was done, and when to retry', async () => {
     await consume([Answering], { noAck: false });
     const release = await LockTesting.holdElsewhere('invoice:1');
     const settle = (): Promise<unknown> =>
       lastValueFrom(client.send<unknown, Invoice>('settle', { id: '1' }));
-    const error = await settle().catch((refusal: unknown) => refusal);
+    const error = await settle().catch((rejection: unknown) => rejection);
     expect(error).toEqual({
       status: 'error',
       message: expect.stringContaining('Nothing was done'),
@@ -316,7 +316,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     expect(effects).toEqual(['settled 1']);
   });
 
-  it('is answered twice where noAck: false is missing, and the log says so', async () => {
+  it('is acknowledged twice where noAck: false is missing, and the log says so', async () => {
     await consume([Answering], {});
     await emit('paid', { id: '1' });
     await until('it is explained', () => logged.some((text) => text.includes('Set noAck: false')));

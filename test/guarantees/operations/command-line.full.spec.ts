@@ -14,7 +14,7 @@ import { describeWithServers, startRedis, type RedisServer } from '../../support
 import { lockStoreAt } from '../../support/store-places.js';
 import type { StuckHolderOrder } from './stuck-holder-process.js';
 
-/** Nobody renews within a test. So a holder learns nothing of a forced release, and only the database can refuse its writes. */
+/** No renewal is due within a test. So a holder learns nothing of a forced release, and only the database can reject its writes. */
 const TTL_MS = 600_000;
 const SLOW_MS = 240_000;
 
@@ -32,7 +32,7 @@ interface Place {
 function findsAndFrees(start: () => Promise<Place>): void {
   let place: Place;
   let stuck: ChildProcess;
-  let heard: () => string;
+  let output: () => string;
   let other: LockService;
 
   beforeAll(async () => {
@@ -47,8 +47,8 @@ function findsAndFrees(start: () => Promise<Place>): void {
     stuck = spawn(process.execPath, [RUNNER, script, JSON.stringify(order)], {
       stdio: ['pipe', 'pipe', 'inherit'],
     });
-    heard = textOf(stuck.stdout as NodeJS.ReadableStream);
-    await eventually(() => expect(heard()).toBe('holding\n'), 120_000);
+    output = textOf(stuck.stdout as NodeJS.ReadableStream);
+    await eventually(() => expect(output()).toBe('holding\n'), 120_000);
     other = new LockService({
       name: 'billing-2',
       namespace: 'shop',
@@ -63,10 +63,10 @@ function findsAndFrees(start: () => Promise<Place>): void {
   });
 
   it(
-    'finds a holder that hangs, and frees its lock; from then on the database refuses what it writes',
+    'finds a holder that hangs, and frees its lock; from then on the database rejects what it writes',
     async () => {
-      const refused = other.acquire('invoice:42', { waitMs: 0 });
-      const line = await refused.then(String, (error: Error) => `ERROR [Billing] ${error.message}`);
+      const rejected = other.acquire('invoice:42', { waitMs: 0 });
+      const line = await rejected.then(String, (error: Error) => `ERROR [Billing] ${error.message}`);
       const gaveUp = new AbortController();
       const waiting = other
         .acquire('invoice:42', { waitMs: TTL_MS, signal: gaveUp.signal })
@@ -93,8 +93,8 @@ function findsAndFrees(start: () => Promise<Place>): void {
       await eventually(async () => expect((await other.list()).waiting).toEqual([]));
 
       await place.letRunDown();
-      const silent = await run(['show', 'invoice:42', '--namespace', 'shop'], place.address);
-      expect(silent.said).toMatch(
+      const unrenewed = await run(['show', 'invoice:42', '--namespace', 'shop'], place.address);
+      expect(unrenewed.said).toMatch(
         /It has missed a renewal\. Without one, the key is free in \d+ (?:s|min)\./,
       );
 
@@ -105,17 +105,17 @@ function findsAndFrees(start: () => Promise<Place>): void {
       expect(released).toMatchObject({ code: 0, complained: '' });
       expect(released.said).toMatch(/^"invoice:42" is free\. billing-1 has lost it, .* The database rejects/);
       expect((await other.show('invoice:42')).holder).toBeNull();
-      // The old holder does not know it yet, and still tells the others that it has the lock.
+      // The old holder does not know it yet, and still reports that it has the lock.
       const after = await run(['ls', '--namespace', 'shop'], place.address);
       expect(after.said).toBe('No lock has been held for more than a second.\n');
       stuck.stdin?.write('write 42\n');
-      await eventually(() => expect(heard()).toBe('holding\n42 FENCED_OUT\n'));
+      await eventually(() => expect(output()).toBe('holding\n42 FENCED_OUT\n'));
     },
     SLOW_MS,
   );
 
   it(
-    'takes the lock from nobody but the holder that was meant',
+    'releases the lock only for the holder with the given token',
     async () => {
       const former = await other.acquire('invoice:7', { ttlMs: TTL_MS });
       await former.release();
@@ -126,7 +126,7 @@ function findsAndFrees(start: () => Promise<Place>): void {
       expect(late.said).toContain(
         'Nothing was released: the holder with this token has gone. billing-2 has held',
       );
-      // A process tells the others of its lock after a second.
+      // A process reports its lock after a second.
       await eventually(async () => expect((await other.list({ prefix: 'invoice:7' })).held).toHaveLength(1));
       const elsewhere = await run(['show', 'invoice:7', '--json'], place.address);
       expect(JSON.parse(elsewhere.said)).toMatchObject({ holder: null, namesakes: ['shop:invoice:7'] });
@@ -136,7 +136,7 @@ function findsAndFrees(start: () => Promise<Place>): void {
         key: 'invoice:7',
         holder: { name: 'billing-2', token },
       });
-      // This database was never told of the lock: it protects nothing there.
+      // This database has no fence for the lock: it protects nothing there.
       const args = [...release, '--token', `${token}`, '--reason', 'a test', '--fence', place.fence];
       const unknown = await run(args, place.address);
       expect(unknown).toMatchObject({ code: 2, said: '' });
@@ -232,7 +232,7 @@ describe('The command line', () => {
     });
   });
 
-  it('says why a server did not answer, without its password', async () => {
+  it('says why a server did not respond, without its password', async () => {
     const { code, complained } = await run(['show', 'invoice:42', '--store', 'redis://:secret@127.0.0.1:1']);
     expect(code).toBe(1);
     expect(complained).toMatch(/^[^\n]* did not respond[^\n]*ECONNREFUSED[^\n]*\n$/);

@@ -32,20 +32,20 @@ const SLOW_MS = 240_000;
 
 /** Another process, `billing-1`, that holds invoices and hangs. */
 class StuckHolder {
-  #heard = '';
+  #output = '';
   readonly #child: ChildProcess;
 
   constructor(order: StuckHolderOrder) {
     const stdio = ['pipe', 'pipe', 'inherit'] as const;
     this.#child = spawn(process.execPath, [RUNNER, HOLDER, JSON.stringify(order)], { stdio: [...stdio] });
-    this.#child.stdout?.on('data', (chunk: Buffer) => (this.#heard += chunk.toString()));
+    this.#child.stdout?.on('data', (chunk: Buffer) => (this.#output += chunk.toString()));
   }
 
   says(text: string | RegExp): Promise<void> {
-    return eventually(() => expect(this.#heard).toMatch(text), SLOW_MS / 2);
+    return eventually(() => expect(this.#output).toMatch(text), SLOW_MS / 2);
   }
 
-  tell(order: string): void {
+  send(order: string): void {
     this.#child.stdin?.write(`${order}\n`);
   }
 
@@ -158,13 +158,13 @@ class Office {
   }
 }
 
-function tellsOfLateWrites(office: Office): void {
+function showsStaleWrites(office: Office): void {
   it(
-    'tells that a stopped holder is silent, and then who wrote too late, and who had taken over',
+    'shows that a stopped holder no longer renews, and then who made a stale write, and who had taken over',
     async () => {
       const { holder, page, locks } = office;
       await office.shows('#rows', /invoice:42\s+billing-1/);
-      holder.tell('stop');
+      holder.send('stop');
       await office.shows('h1', /^billing-1 stopped renewing while holding invoice:42\.$/);
       expect(await office.shown('#verdict p')).toMatch(
         /^The lock expires in \d s\..* its stale writes are rejected\.$/,
@@ -173,7 +173,7 @@ function tellsOfLateWrites(office: Office): void {
       const successor = await locks.acquire('invoice:42', { waitMs: 60_000 });
       await office.pay(successor);
       holder.goOn();
-      holder.tell('write 42');
+      holder.send('write 42');
       await holder.says('42 LEASE_LOST');
       await office.shows('#side', /^Stale writes rejected\s+1\n/);
       const drawn = await page.locator('#side .relay').getAttribute('aria-label');
@@ -197,7 +197,7 @@ describeWithServers(['chromium'], 'The page, with locks in a SQLite file', () =>
   beforeAll(() => office.open({ 42: 4_000 }), SLOW_MS);
   afterAll(() => office.close());
 
-  tellsOfLateWrites(office);
+  showsStaleWrites(office);
   it('lists the guard violations of another replica, with count, call site and fix', () =>
     office.writeUnlocked(() =>
       office.shows('.violations', /^Invoice: update\(\)\s+2\n[^]*writeUnlocked[^]*Fix: Put @Locked/),
@@ -221,7 +221,7 @@ describeWithServers(['redis', 'chromium'], 'The page, with locks on Redis', () =
     await server?.stop();
   });
 
-  tellsOfLateWrites(office);
+  showsStaleWrites(office);
 
   it(
     'is used with the keyboard while it changes, shows keys as text, and fits on a phone',
@@ -255,16 +255,16 @@ describeWithServers(['redis', 'chromium'], 'The page, with locks on Redis', () =
   );
 
   it(
-    'opens the lock of a pasted line of the log, and frees it: the old holder is refused, and its successor writes',
+    'opens the lock of a pasted line of the log, and frees it: the old holder is rejected, and its successor writes',
     async () => {
       const { holder, page, locks } = office;
-      const refused = await locks.acquire('invoice:43', { waitMs: 0 }).then(
+      const rejection = await locks.acquire('invoice:43', { waitMs: 0 }).then(
         () => '',
         (error: Error) => error.message,
       );
       const waiting = locks.acquire('invoice:43', { waitMs: 60_000 });
       waiting.catch(() => undefined);
-      await page.locator('#find').fill(`ERROR [Billing] ${refused}`);
+      await page.locator('#find').fill(`ERROR [Billing] ${rejection}`);
       await page.locator('#find').dispatchEvent('paste');
       await office.shows(
         '#detail',
@@ -280,7 +280,7 @@ describeWithServers(['redis', 'chromium'], 'The page, with locks on Redis', () =
       await office.shows('#note', /^invoice:43 is free\. billing-1 has lost it\.$/);
 
       const successor = await waiting;
-      holder.tell('write 43');
+      holder.send('write 43');
       await holder.says('43 FENCED_OUT');
       await office.pay(successor);
       await office.shows('#detail', /Held by office[^]*Force-released: billing-1 lost it\. it hangs/);

@@ -122,9 +122,9 @@ describe('LockDashboardModule', () => {
           ([, file]) => file,
         );
         const types = files.map(async (file = '') => {
-          const answer = await fetch(new URL(file, address));
-          expect((await answer.text()).length).toBeGreaterThan(1_000);
-          return [answer.status, answer.headers.get('content-type')];
+          const response = await fetch(new URL(file, address));
+          expect((await response.text()).length).toBeGreaterThan(1_000);
+          return [response.status, response.headers.get('content-type')];
         });
         expect(await Promise.all(types)).toEqual([
           [200, 'text/css; charset=utf-8'],
@@ -136,22 +136,22 @@ describe('LockDashboardModule', () => {
       await eventually(() =>
         expect(views.at(-1)).toMatchObject({ store: 'memory', rows: [shown], open: shown }),
       );
-      const asked = await fetch(`${url}/api/admin/locks/lock?id=invoice:7`);
-      expect(await asked.json()).toMatchObject({ key: 'invoice:7', holder: null });
+      const lookup = await fetch(`${url}/api/admin/locks/lock?id=invoice:7`);
+      expect(await lookup.json()).toMatchObject({ key: 'invoice:7', holder: null });
     },
   );
 
-  it('lets nobody past the guard, which has what it needs from other modules', async () => {
+  it('lets no unauthorized request past the guard, which has what it needs from other modules', async () => {
     const { url } = await serve({ guards: [AdminGuard], imports: [AdminModule], allowRelease: true });
-    const ask = async (path: string, headers = {}): Promise<number> => {
+    const statusOf = async (path: string, headers = {}): Promise<number> => {
       const method = path === '/release' ? 'POST' : 'GET';
-      const answer = await fetch(`${url}/locks${path}`, { headers, method });
-      await answer.text();
-      return answer.status;
+      const response = await fetch(`${url}/locks${path}`, { headers, method });
+      await response.text();
+      return response.status;
     };
     for (const path of ['', '/page.js', '/page.css', '/live', '/lock?id=invoice:42', '/release'])
-      expect([path, await ask(path)]).toEqual([path, 403]);
-    expect(await ask('', { authorization: 'secret' })).toBe(200);
+      expect([path, await statusOf(path)]).toEqual([path, 403]);
+    expect(await statusOf('', { authorization: 'secret' })).toBe(200);
   });
 
   it('does not start in production without a guard, and says what to write', () => {
@@ -174,7 +174,7 @@ describe('LockDashboardModule', () => {
       const { token } = await locks.acquire('invoice:42');
       const body = JSON.stringify({ id: 'invoice:42', token, reason: 'it hangs', ...more });
       const type = { 'content-type': 'application/json' };
-      const answer = await fetch(`${url}/locks/release`, {
+      const response = await fetch(`${url}/locks/release`, {
         method: 'POST',
         headers: { ...type, ...headers },
         body,
@@ -182,7 +182,7 @@ describe('LockDashboardModule', () => {
       const { holder } = await locks.show('invoice:42');
       if (holder?.token)
         await locks.forceRelease('invoice:42', { token: holder.token, reason: 'the next case' });
-      return [answer.status, await answer.json(), holder === null];
+      return [response.status, await response.json(), holder === null];
     };
     expect(await release(reading)).toEqual([
       403,
@@ -196,8 +196,8 @@ describe('LockDashboardModule', () => {
     expect(await release(acting)).toMatchObject([200, { released: true }, true]);
   });
 
-  it('asks the store once a second for all open pages together, and never while none is open', async () => {
-    const asked: number[] = [];
+  it('polls the store once a second for all open dashboards together, and never while none is open', async () => {
+    const polls: number[] = [];
     const store = memoryStore();
     const spied = new Proxy(store, {
       get: (target, name, receiver) => {
@@ -205,7 +205,7 @@ describe('LockDashboardModule', () => {
         if (name === 'board')
           return {
             post: store.board?.post.bind(store.board),
-            read: (timeoutMs: number) => (asked.push(performance.now()), store.board?.read(timeoutMs)),
+            read: (timeoutMs: number) => (polls.push(performance.now()), store.board?.read(timeoutMs)),
           };
         return typeof value === 'function' ? value.bind(target) : value;
       },
@@ -213,20 +213,20 @@ describe('LockDashboardModule', () => {
     const { app, url } = await serve({}, { store: spied });
     let closed = 0;
     (app.getHttpServer() as Server).on('request', (_, response) => response.on('close', () => (closed += 1)));
-    expect(asked).toEqual([]);
+    expect(polls).toEqual([]);
     const pages = [1, 2, 3].map(() => watch(`${url}/locks/live`));
     await eventually(() => expect(Math.min(...pages.map(({ views }) => views.length))).toBeGreaterThan(2));
     pages[0]?.leave();
-    const searching = watch(`${url}/locks/live?find=invoice`); // as when somebody types
+    const searching = watch(`${url}/locks/live?find=invoice`); // as when a user types
     await eventually(() => expect(searching.views.length).toBeGreaterThan(1));
     for (const page of [...pages, searching]) page.leave();
-    const gaps = asked.slice(1).map((at, i) => at - (asked[i] ?? 0));
+    const gaps = polls.slice(1).map((at, i) => at - (polls[i] ?? 0));
     expect(Math.min(...gaps)).toBeGreaterThan(900);
     await eventually(() => expect(closed).toBe(4));
     await new Promise((resolve) => setTimeout(resolve, 1_200)); // it goes on for a second after it has noticed
-    const before = asked.length;
+    const before = polls.length;
     await new Promise((resolve) => setTimeout(resolve, 1_500));
-    expect(asked.length).toBe(before);
+    expect(polls.length).toBe(before);
   });
 
   it('says since when the store is away, shows what was known, and comes back by itself', async () => {

@@ -61,9 +61,9 @@ describeWithServers(['redis'], 'The doctor, at Redis', () => {
         startRedis({ appendOnly: true, settings: ['--repl-diskless-sync-delay', '0'] }),
       );
       await running(startRedis({ settings: ['--replicaof', master.host, String(master.port)] }));
-      const ask = (minReplicas: string) => doctor('--store', master.url, '--min-replicas', minReplicas);
-      await until('the replica follows', async () => !/all is well/.test((await ask('0')).join()));
-      expect(await Promise.all(['0', '1', '2'].map(ask))).toEqual([
+      const diagnose = (minReplicas: string) => doctor('--store', master.url, '--min-replicas', minReplicas);
+      await until('the replica follows', async () => !/all is well/.test((await diagnose('0')).join()));
+      expect(await Promise.all(['0', '1', '2'].map(diagnose))).toEqual([
         [expect.stringMatching(/ has replicas \(1\), and locks do not wait for them\. .* minReplicas: 1/)],
         [expect.stringMatching(/: all is well\.$/)],
         [expect.stringMatching(/ has 1 replicas, and minReplicas is 2\. No lock can be taken\./)],

@@ -18,14 +18,14 @@ describeOnEachDatabase('A lock that was taken from its holder', (start) => {
     owner.repository(Invoice).update({ id }, { status });
   const status = async (id: string) => (await helper.repository(Invoice).findOneByOrFail({ id })).status;
 
-  it('lets none of his writes through, also while nobody else has come yet, and all of his successor', async () => {
+  it('has all its writes rejected, even before a successor exists, while those of its successor pass', async () => {
     const lease = await owners.hold(hanging, 'invoice:1');
     await lease.run(() => write(hanging, '1', 'BEFORE'));
     const token = (await helper.locks.show('invoice:1')).holder?.token ?? 0;
     expect(await helper.locks.forceRelease('invoice:1', { token, reason: 'it hangs' })).toMatchObject({
       released: true,
     });
-    // He has not heard of it: his lease is as good as before, by all that he knows.
+    // The holder has not been notified, so it still believes that its lease is valid.
     expect(lease.state.kind).toBe('acquired');
     await expect(lease.run(() => write(hanging, '1', 'LATE'))).rejects.toMatchObject({ code: 'FENCED_OUT' });
     const next = await elsewhere(() => owners.hold(helper, 'invoice:1'));

@@ -19,7 +19,7 @@ describe('LockHealthIndicator', () => {
     return { app, check };
   }
 
-  it('is up while the store answers, and down while it does not', async () => {
+  it('is up while the store responds, and down while it does not', async () => {
     const { app, check } = await boot();
     expect(await check()).toMatchObject({ status: 'ok', details: { locks: { status: 'up' } } });
     await LockTesting.unavailable(() =>
@@ -34,7 +34,7 @@ describe('LockHealthIndicator', () => {
     await app.close();
   });
 
-  it('is degraded while the renewal of a lease has had no answer', async () => {
+  it('is degraded while the renewal of a lease has had no response', async () => {
     const { app, check } = await boot();
     const lease = await app.get(LockService).acquire('invoice:42');
     await LockTesting.unavailable(() => lease.extend(60_000).catch(() => undefined));

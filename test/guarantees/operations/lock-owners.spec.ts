@@ -8,7 +8,7 @@ import { lockStoreAt } from '../../support/store-places.js';
 const LISTS = /^(?:memory|redis|postgres|mariadb|mysql)$/;
 const TTL = { ttlMs: 60_000, waitMs: 0 };
 
-function answersWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): void {
+function reportsWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): void {
   const open: LockService[] = [];
   const replica = async (name: string, namespace = 'shop'): Promise<LockService> => {
     const locks = new LockService({ name, stores: { default: await connect() }, namespace });
@@ -22,8 +22,8 @@ function answersWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): voi
   it('names the holder in the error, in the event and for show()', async () => {
     const [one, other] = [await replica('billing-1'), await replica('billing-2')];
     const lease = await one.acquire('invoice:42', TTL);
-    const refused: unknown[] = [];
-    other.events.subscribe((event) => void (event.type === 'refused' && refused.push(event)));
+    const rejected: unknown[] = [];
+    other.events.subscribe((event) => void (event.type === 'refused' && rejected.push(event)));
     const holder = { name: 'billing-1', token: lease.token };
     await expect(other.acquire('invoice:42', TTL)).rejects.toMatchObject({
       code: 'LOCK_TIMEOUT',
@@ -32,7 +32,7 @@ function answersWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): voi
       ),
       holder,
     });
-    expect(refused).toMatchObject([{ key: 'invoice:42', code: 'LOCK_TIMEOUT', holder }]);
+    expect(rejected).toMatchObject([{ key: 'invoice:42', code: 'LOCK_TIMEOUT', holder }]);
     expect(await other.show('invoice:42')).toMatchObject({
       qualifiedKey: 'shop:invoice:42',
       holder,
@@ -42,7 +42,7 @@ function answersWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): voi
     expect(await other.show('invoice:42')).toMatchObject({ holder: null, remainingMs: null });
   });
 
-  it('takes a lock from a holder that hangs, and from nobody else', async () => {
+  it('takes a lock from a holder that hangs, and from no other', async () => {
     const [one, other] = [await replica('billing-1'), await replica('billing-2')];
     const lease = await one.acquire('invoice:42', TTL);
     const { token } = lease;
@@ -60,7 +60,7 @@ function answersWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): voi
     const late = await one.forceRelease('invoice:42', { token, reason: 'too late' });
     expect(late).toMatchObject({ released: false, holder: { name: 'billing-2', token: next.token } });
     expect(next.state.kind).toBe('acquired');
-    // The old holder is told when it renews.
+    // The old holder is notified when it renews.
     await expect(lease.extend(TTL.ttlMs)).rejects.toMatchObject({ code: 'LEASE_LOST' });
   });
 
@@ -89,7 +89,7 @@ function answersWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): voi
     expect((await one.show('invoice:42')).waiting).toMatchObject([{ name: 'billing-2', calls: 1 }]);
     gaveUp.abort(new Error('enough'));
     await expect(waiting).rejects.toThrow('enough');
-    // Its holder has not heard of it yet, and still tells the others that he has the lock.
+    // Its holder has not been notified yet, and still reports that it has the lock.
     await other.forceRelease('invoice:42', { token, reason: 'a test' });
     expect((await other.list()).held).toEqual([]);
   });
@@ -97,7 +97,7 @@ function answersWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): voi
 
 describe('Who holds it, in memory', () => {
   const store = memoryStore();
-  answersWhoHoldsIt('memory', () => Promise.resolve(store));
+  reportsWhoHoldsIt('memory', () => Promise.resolve(store));
 });
 
 for (const server of lockServers) {
@@ -107,7 +107,7 @@ for (const server of lockServers) {
       running = await server.start();
     });
     afterAll(() => running.stop());
-    answersWhoHoldsIt(server.kind, async () => {
+    reportsWhoHoldsIt(server.kind, async () => {
       const store = lockStoreAt({ place: server.place(running.port) });
       await store.open?.();
       return store;

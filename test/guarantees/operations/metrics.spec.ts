@@ -88,7 +88,7 @@ async function scrape(registry: Registry): Promise<string> {
   return text;
 }
 
-/** Counters, gauges, and how often a histogram was told of something. */
+/** Counters, gauges, and the number of observations of each histogram. */
 async function valuesOf(registry: Registry): Promise<Values> {
   const values: Values = {};
   for (const line of (await scrape(registry)).split('\n')) {
@@ -127,7 +127,7 @@ describe('the metrics of locks', () => {
     app = await boot({ registry });
   });
 
-  it('count a lock that was taken and given back once each', async () => {
+  it('count a lock that was acquired and released once each', async () => {
     expect(await changesOf(registry, () => app.billing.settle('42'))).toEqual({
       [acquired('acquired')]: 1,
       [`distributed_lock_hold_duration_seconds_count{${LOCK},ending="released"}`]: 1,
@@ -151,7 +151,7 @@ describe('the metrics of locks', () => {
 
   it('count a wait that timed out, and a caller that gave up, and show who waits meanwhile', async () => {
     const free = await LockTesting.holdElsewhere('invoice:42');
-    // Long enough for a first answer on a busy machine: without one, nobody has begun to wait.
+    // Long enough for a first response on a busy machine: without one, no call has begun to wait.
     const timedOut = () =>
       expect(app.locks.acquire(invoice, { waitMs: 300 })).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
     const waits = `distributed_lock_waits_total{${LOCK}}`;
@@ -174,7 +174,7 @@ describe('the metrics of locks', () => {
     await free();
   });
 
-  it('add up how long somebody waited for a lock that another one held, however many wait', async () => {
+  it('add up how long calls waited for a lock that another one held, however many wait', async () => {
     const free = await LockTesting.holdElsewhere('invoice:42');
     const startedAtMs = performance.now();
     const waits = [1, 2, 3].map(() => app.locks.acquire(invoice, { waitMs: 300 }).catch(() => undefined));
@@ -312,7 +312,7 @@ describe('the metrics of locks', () => {
   });
 });
 
-describeWithServers(['redis'], 'the metrics of a process that Redis does not answer', () => {
+describeWithServers(['redis'], 'the metrics of a process that Redis does not respond to', () => {
   let redis: RedisServer;
   let way: TcpProxy;
   let ofStuck: Registry;
@@ -338,45 +338,45 @@ describeWithServers(['redis'], 'the metrics of a process that Redis does not ans
       DistributedLockModule.forRoot({ store: `redis://127.0.0.1:${port}`, shutdownGraceMs: 0 }),
     );
   const of = (name: string, labels: string): string => `${name}{template="payment:…",${labels}}`;
-  const answersAgain = async (): Promise<void> => {
+  const resumeRedis = async (): Promise<void> => {
     await way.heal();
     await eventually(() => stuck.app.get(IdempotencyService).inspect('payment:5'));
   };
 
-  it('count a renewal of a lock without an answer, and the doubt that follows, and the next renewal', async () => {
+  it('count a renewal of a lock without a response, and the doubt that follows, and the next renewal', async () => {
     const lease = await stuck.locks.acquire(invoice);
-    const unanswered = (): Promise<void> => {
+    const missRenewal = (): Promise<void> => {
       way.cut();
       return expect(lease.extend(60_000)).rejects.toMatchObject({ code: 'LEASE_UNCERTAIN' });
     };
-    expect(await changesOf(ofStuck, unanswered)).toEqual({
+    expect(await changesOf(ofStuck, missRenewal)).toEqual({
       [`distributed_lock_leases_uncertain_total{${LOCK},doubt="unanswered"}`]: 1,
       'distributed_lock_store_errors_total{store="default",operation="renew"}': 1,
     });
-    await answersAgain();
+    await resumeRedis();
     expect(await changesOf(ofStuck, () => lease.extend(60_000))).toEqual({
       'distributed_lock_renewal_delay_seconds_count{store="default"}': 1,
     });
     await lease.release();
   });
 
-  it.each(['renew', 'settle'])('count an idempotent call whose step "%s" got no answer', async (step) => {
+  it.each(['renew', 'settle'])('count an idempotent call whose step "%s" got no response', async (step) => {
     const idempotency = stuck.app.get(IdempotencyService);
     let failures = 0; // a retry that precedes the reconnect fails too, and is counted
-    const isUnanswered = new Promise<void>((resolve) => {
+    const hasTimedOut = new Promise<void>((resolve) => {
       idempotency.subscribe(({ type }) => {
-        if (type === 'store-unanswered' && ++failures === 1) void answersAgain().then(resolve);
+        if (type === 'store-unanswered' && ++failures === 1) void resumeRedis().then(resolve);
       });
     });
     const pay = (): Promise<string> =>
       idempotency.runOnce('payment:5', { leaseMs: 9_000 }, async () => {
         way.cut();
-        if (step === 'renew') await isUnanswered;
+        if (step === 'renew') await hasTimedOut;
         return 'paid';
       });
     const payAndSettle = async (): Promise<void> => {
       await pay();
-      await isUnanswered;
+      await hasTimedOut;
       await eventually(async () => expect((await idempotency.inspect('payment:5'))?.state).toBe('done'));
     };
     expect(await changesOf(ofStuck, payAndSettle)).toEqual({
@@ -405,7 +405,7 @@ describeWithServers(['redis'], 'the metrics of a process that Redis does not ans
       [of('idempotency_calls_total', 'outcome="key-reused"')]: 1,
     });
 
-    // The process goes on, but Redis hears nothing of it. So does one that has crashed.
+    // The process goes on, but Redis receives nothing from it. So does one that has crashed.
     const hangs = new Promise((resolve) => ends.push(async () => resolve('too late')));
     const work = jest.fn(() => hangs);
     for (const key of ['payment:3', 'payment:4'])
@@ -470,7 +470,7 @@ describe('LockMetricsModule', () => {
     await leases[0]?.release();
   });
 
-  it('tells tenants apart if it is asked to', async () => {
+  it('distinguishes tenants if that is configured', async () => {
     const registry = new Registry();
     const locking = DistributedLockModule.forRoot({ store: 'memory:', tenant: () => 'acme' });
     const { billing, locks } = await boot({ registry, tenants: true }, [], locking);
@@ -484,7 +484,7 @@ describe('LockMetricsModule', () => {
     });
   });
 
-  it('makes spans of waits and holds, inside of the span that asked for the lock', async () => {
+  it('makes spans of waits and holds, inside of the span that requested the lock', async () => {
     const exporter = new InMemorySpanExporter();
     const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] });
     context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
@@ -500,13 +500,13 @@ describe('LockMetricsModule', () => {
     });
     const spans = exporter.getFinishedSpans();
     const request = spans.find(({ name }) => name === 'request');
-    const told = spans.filter((span) => span !== request);
-    expect(told.map(({ name, status }) => [name, status.message])).toEqual([
+    const exported = spans.filter((span) => span !== request);
+    expect(exported.map(({ name, status }) => [name, status.message])).toEqual([
       ['lock.acquire invoice:<id>', undefined],
       ['lock.hold invoice:<id>', undefined],
       ['lock.acquire invoice:<id>', 'LOCK_TIMEOUT'],
     ]);
-    for (const { attributes, parentSpanContext } of told) {
+    for (const { attributes, parentSpanContext } of exported) {
       expect(attributes['lock.key']).toBe('invoice:42');
       expect(parentSpanContext?.spanId).toBe(request?.spanContext().spanId);
     }
@@ -522,11 +522,11 @@ describe('LockMetricsModule', () => {
     await billing.settle('42');
     await locks.acquire(invoice);
     await reader.forceFlush();
-    const told = exporter
+    const exported = exporter
       .getMetrics()
       .flatMap(({ scopeMetrics }) => scopeMetrics.flatMap((one) => one.metrics));
     const pointsOf = (name: string): unknown =>
-      told.find(({ descriptor }) => descriptor.name === name)?.dataPoints;
+      exported.find(({ descriptor }) => descriptor.name === name)?.dataPoints;
     const labels = { store: 'default', template: 'invoice:<id>' };
     expect(pointsOf('distributed_lock.acquire.duration')).toMatchObject([
       { attributes: { ...labels, outcome: 'acquired' }, value: { count: 2 } },
@@ -575,12 +575,12 @@ describeOnDatabases(['sqlite'], 'the metrics of guarded writes', (start) => {
     return { registry, locks, dataSource, invoices, writeLate };
   }
 
-  it('count a refused late write once, and a write without a lock', async () => {
+  it('count a rejected stale write once, and a write without a lock', async () => {
     const { registry, locks, dataSource, invoices, writeLate } = await bootWithInvoices();
     const late = async (): Promise<void> => {
-      const isTold = new Promise((resolve) => locks.events.subscribe(resolve)); // when it is known who had taken over
+      const isEmitted = new Promise((resolve) => locks.events.subscribe(resolve)); // when it is known who had taken over
       await expect(writeLate()).rejects.toMatchObject({ code: 'FENCED_OUT' });
-      await isTold;
+      await isEmitted;
     };
     expect(await changesOf(registry, late)).toEqual({
       'fence_stale_writes_refused_total{entity="Invoice",template="invoice:<id>"}': 1,

@@ -7,7 +7,7 @@ import { guardDataSource } from 'nestjs-distributed-lock/typeorm';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { databaseAt, lockStoreAt } from '../../support/store-places.js';
 
-/** What a process is told, as JSON in its first argument. */
+/** The input of the process, as JSON in its first argument. */
 export interface StuckHolderOrder {
   readonly store: string;
   /** With the table of invoices, which it guards. */

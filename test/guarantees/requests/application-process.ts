@@ -27,7 +27,7 @@ import { Bookings, ChargeInvoiceHandler, Effect, Invoice, Invoices, type Booking
 
 const { DATABASE_URL = '', REDIS_URL = '' } = process.env;
 const connection = { url: REDIS_URL };
-const ASK_AGAIN_MS = 20;
+const RETRY_DELAY_MS = 20;
 
 /** Takes the jobs, each for the tenant that it names. */
 @Injectable()
@@ -52,7 +52,7 @@ class BookingWorker implements OnApplicationBootstrap, OnApplicationShutdown {
           await this.cls.run(() => book(job.data));
         } catch (error) {
           if (!didNotRun(error)) throw error;
-          await job.moveToDelayed(Date.now() + ASK_AGAIN_MS, token);
+          await job.moveToDelayed(Date.now() + RETRY_DELAY_MS, token);
           throw new DelayedError();
         }
       },

@@ -16,7 +16,7 @@ import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 export interface Parts {
   readonly providers: readonly Provider[];
   readonly imports?: readonly (DynamicModule | Type)[];
-  /** What another library asks of the DataSource. */
+  /** What another library requires of the DataSource. */
   readonly prepare?: (dataSource: DataSource) => DataSource;
   /** Where idempotent calls are recorded. Transactional ones need the database. Default Redis. */
   readonly records?: 'redis' | 'postgres';
@@ -26,7 +26,7 @@ export interface Parts {
 export interface Application {
   readonly locks: LockService;
   readonly events: readonly LockEvent[];
-  /** The same database without guards: what anybody would see there. */
+  /** The same database without guards: what any other client would see there. */
   readonly database: DataSource;
   /** One more DataSource on it, as it is. */
   connect(): Promise<DataSource>;
@@ -90,7 +90,7 @@ function startModule(
 
 let lastId = 0;
 
-/** Invoices that are there already, and of which nobody else knows. Returns their ids. */
+/** Invoices that are there already, and that no other test uses. Returns their ids. */
 export async function newInvoices({ database }: Application, count: number): Promise<string[]> {
   const ids = Array.from({ length: count }, () => `${++lastId}`);
   await database.getRepository(Invoice).insert(ids.map((id) => ({ id, address: { city: 'Rome' } })));

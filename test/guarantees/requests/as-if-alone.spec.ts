@@ -165,17 +165,17 @@ describeWithServers(['redis', 'postgres'], 'A request that begins in the call ch
         inTheMiddle.open();
         return hostEnded.passed;
       };
-      const answer = guest(async () => {
+      const result = guest(async () => {
         await shop[part](first, workInTheMiddle);
         await shop[part](second, async () => {});
-        if (IDEMPOTENT.some((one) => one === part)) await shop[part](second, fail); // gets the answer
+        if (IDEMPOTENT.some((one) => one === part)) await shop[part](second, fail); // gets the stored result
         return 'all done';
       }).catch((error: unknown) => error);
-      void answer.then(inTheMiddle.open);
+      void result.then(inTheMiddle.open);
       await run(shop, own, () => host().then(() => inTheMiddle.passed)).catch(() => undefined); // some fail on purpose
       hostEnded.open();
 
-      expect(await answer).toBe('all done');
+      expect(await result).toBe('all done');
       expect(await writesFor([own, first, second])).toEqual([writes, 2, 2]);
     },
   );
@@ -191,16 +191,16 @@ describeWithServers(['redis', 'postgres'], 'A request that begins in the call ch
         await lease.release();
         await saved.passed;
       });
-      const answer = guest(() => shop.lockAndSave(id, async () => {})).finally(saved.open);
+      const result = guest(() => shop.lockAndSave(id, async () => {})).finally(saved.open);
 
-      await expect(answer).resolves.toBeUndefined();
+      await expect(result).resolves.toBeUndefined();
       await other;
       expect(await writesFor([id])).toEqual([2]);
     },
   );
 
   it.each(starters)(
-    'which is inside a transactional call: an ordinary write is refused, and says keepContext ($name)',
+    'which is inside a transactional call: an ordinary write is rejected, and says keepContext ($name)',
     async (starter) => {
       const [own = '', id = ''] = await newInvoices(application, 2);
       const { host, guest } = openCrossing(starter);

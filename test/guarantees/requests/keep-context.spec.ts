@@ -26,8 +26,8 @@ const runJob = (job: { work: Work }): Promise<void> => job.work();
 const runWithCallback = (work: Work, done: (error: Error | null) => void): void =>
   void work().then(() => done(null), done);
 
-/** Each caller hands over a function of its own. Resolves with the caller that each function saw, before and after a wait. */
-function seenBy(handOver: (work: Work) => unknown): Promise<(number | undefined)[][]> {
+/** Each caller submits a function of its own. Resolves with the caller that each function saw, before and after a wait. */
+function seenBy(submit: (work: Work) => unknown): Promise<(number | undefined)[][]> {
   const seen = CALLERS.map(
     (owner) =>
       new Promise<(number | undefined)[]>((resolve, reject) => {
@@ -36,7 +36,7 @@ function seenBy(handOver: (work: Work) => unknown): Promise<(number | undefined)
           await nextTurn();
           resolve([before, caller.getStore()]);
         };
-        caller.run(owner, () => void Promise.resolve(handOver(work)).catch(reject));
+        caller.run(owner, () => void Promise.resolve(submit(work)).catch(reject));
       }),
   );
   return Promise.all(seen);
@@ -129,7 +129,7 @@ class Payments {
   }
 }
 
-/** What an application is told at boot whose payments use this queue. */
+/** The boot warnings of an application whose payments use this queue. */
 async function warningsAtBoot(queue: PQueue): Promise<unknown[]> {
   const warned = jest.spyOn(Logger.prototype, 'warn').mockImplementation(() => undefined);
   const payments = {
@@ -149,7 +149,7 @@ async function warningsAtBoot(queue: PQueue): Promise<unknown[]> {
 }
 
 describe('keepContext()', () => {
-  // First in this file: the boot check cannot see `sharedQueue`, and trusts it once anybody has called keepContext().
+  // First in this file: the boot check cannot see `sharedQueue`, and trusts it once any code has called keepContext().
   it('silences the warning at boot for the queue that it wraps, and for queues that cannot be seen', async () => {
     const ofOwnQueue = expect.stringContaining('this.queue.add()');
     const ofSharedQueue = expect.stringContaining('sharedQueue.add()');

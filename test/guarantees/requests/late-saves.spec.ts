@@ -29,7 +29,7 @@ class Billing {
 }
 
 const ROUNDS = 3;
-const REFUSED = { code: 'FENCED_OUT' };
+const REJECTED = { code: 'FENCED_OUT' };
 
 describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that it was read under', () => {
   let application: Application;
@@ -52,23 +52,23 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
     /** What the late saves came to, and what the database says was paid afterwards. */
     async function saveLate(starter: Starter, save: (row: Invoice) => Promise<unknown>): Promise<unknown[]> {
       const ids = await newInvoices(application, ROUNDS);
-      const answers = ids.map(async (one) => {
+      const results = ids.map(async (one) => {
         const row = Object.assign(await billing.read(one), { paid: 1 });
         const { host, guest } = openCrossing(starter);
         const saved = gate();
         const successor = billing.pay(one, () => Promise.all([host(), saved.passed]));
-        const answer = await guest(() => save(row)).catch((error: unknown) => error);
+        const result = await guest(() => save(row)).catch((error: unknown) => error);
         saved.open();
         await successor;
-        return answer;
+        return result;
       });
-      return [await Promise.all(answers), await paid(application, ids)];
+      return [await Promise.all(results), await paid(application, ids)];
     }
 
-    it.each(starters)('$name: is refused, and changes nothing', async (starter) => {
-      const [answers, amounts] = await saveLate(starter, (row) => invoices.save(row));
+    it.each(starters)('$name: is rejected, and changes nothing', async (starter) => {
+      const [results, amounts] = await saveLate(starter, (row) => invoices.save(row));
 
-      expect(answers).toEqual(Array(ROUNDS).fill(expect.objectContaining(REFUSED)));
+      expect(results).toEqual(Array(ROUNDS).fill(expect.objectContaining(REJECTED)));
       expect(amounts).toEqual(Array(ROUNDS).fill(100));
     });
 
@@ -84,21 +84,21 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
     );
   });
 
-  describe('A row that was read under an earlier hold is refused', () => {
+  describe('A row that was read under an earlier hold is rejected', () => {
     const contents = (): Promise<unknown> =>
       application.database
         .getRepository(Invoice)
         .findOne({ where: { id }, relations: { lines: true }, withDeleted: true });
 
     /** The same write is right as soon as the row is read anew. */
-    async function expectRefusedWhenOld<T>(
+    async function expectRejectedWhenStale<T>(
       read: () => Promise<T>,
       write: (row: T) => Promise<unknown>,
     ): Promise<void> {
       const row = await underLock(read);
       const before = await contents();
 
-      await expect(underLock(() => write(row))).rejects.toMatchObject(REFUSED);
+      await expect(underLock(() => write(row))).rejects.toMatchObject(REJECTED);
       expect(await contents()).toEqual(before);
       await underLock(async () => write(await read()));
       expect(await contents()).not.toEqual(before);
@@ -112,12 +112,12 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
     };
 
     it.each(Object.entries(writes))('by %s', async (_way, write) => {
-      await expectRefusedWhenOld(() => invoices.findOneByOrFail({ id }), write);
+      await expectRejectedWhenStale(() => invoices.findOneByOrFail({ id }), write);
     });
 
     it('also when a query builder has read it', async () => {
       const read = (): Promise<Invoice> => invoices.createQueryBuilder('one').where({ id }).getOneOrFail();
-      await expectRefusedWhenOld(read, (row) => invoices.save(Object.assign(row, { paid: 1 })));
+      await expectRejectedWhenStale(read, (row) => invoices.save(Object.assign(row, { paid: 1 })));
     });
 
     const writesOfLines: Record<string, (row: Invoice, line: InvoiceLine) => Promise<unknown>> = {
@@ -133,7 +133,7 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
       await application.database.getRepository(InvoiceLine).insert({ invoice: { id }, text: 'as it was' });
       const read = (): Promise<Invoice> =>
         invoices.findOneOrFail({ where: { id }, relations: { lines: true } });
-      await expectRefusedWhenOld(read, (row) => write(row, row.lines[0]!));
+      await expectRejectedWhenStale(read, (row) => write(row, row.lines[0]!));
     });
 
     it('also a line of which only the database knows the invoice, under two locks', async () => {
@@ -141,7 +141,7 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
       const [another = ''] = await newInvoices(application, 1);
       const read = (): Promise<InvoiceLine> =>
         invoices.manager.findOneByOrFail(InvoiceLine, { invoice: { id } });
-      await expectRefusedWhenOld(read, (line) =>
+      await expectRejectedWhenStale(read, (line) =>
         application.locks.withLock(`invoice:${another}`, () =>
           invoices.manager.save(Object.assign(line, { text: 'changed' })),
         ),
@@ -162,7 +162,7 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
         entered.open();
         await read.passed;
         await invoices.update({ id }, { paid: 100 });
-        await expect(invoices.save(Object.assign(row, { paid: 1 }))).rejects.toMatchObject(REFUSED);
+        await expect(invoices.save(Object.assign(row, { paid: 1 }))).rejects.toMatchObject(REJECTED);
       });
       saved.open();
       await old;
@@ -208,7 +208,7 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
       ]);
     });
 
-    it("is refused with readBeforeLock: 'refuse'", async () => {
+    it("is rejected with readBeforeLock: 'refuse'", async () => {
       const strict = await application.connect();
       guardDataSource(strict, application.locks, { readBeforeLock: 'refuse' });
       const row = await strict.getRepository(Invoice).findOneByOrFail({ id });
@@ -251,7 +251,7 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
     await underLock(async () =>
       invoices.save(Object.assign(await readWithLabels(), { labels: [first, second] })),
     );
-    await expect(underLock(() => invoices.save(old))).rejects.toMatchObject(REFUSED);
+    await expect(underLock(() => invoices.save(old))).rejects.toMatchObject(REJECTED);
     expect((await readWithLabels()).labels.map(({ name }) => name).sort()).toEqual(names);
   });
 });

@@ -198,21 +198,21 @@ describeWithServers(['redis', 'postgres'], 'A locked method calls another one on
     );
 
     it.each(starters)(
-      'without it the second is refused, and the error says keepContext ($name)',
+      'without it the second is rejected, and the error says keepContext ($name)',
       async (starter) => {
-        const refusal = {
+        const rejection = {
           code: 'LOCK_INSIDE_TRANSACTION',
           message: expect.stringContaining('keepContext(queue)'),
         };
 
-        expect(await payBoth(openCrossing(starter))).toEqual([expect.objectContaining(refusal), 1, 0]);
+        expect(await payBoth(openCrossing(starter))).toEqual([expect.objectContaining(rejection), 1, 0]);
       },
     );
   });
 });
 
-describe('A locked method that visibly waits for itself is refused at boot, and the error reads what to write', () => {
-  async function refusalOf(provider: new () => object): Promise<unknown> {
+describe('A locked method that visibly waits for itself is rejected at boot, and the error reads what to write', () => {
+  async function bootErrorOf(provider: new () => object): Promise<unknown> {
     const module = Test.createTestingModule({ imports: [LockTesting.module()], providers: [provider] });
     return module.compile().then(
       () => 'it boots',
@@ -238,8 +238,8 @@ describe('A locked method that visibly waits for itself is refused at boot, and 
         await super.book(id, held);
       }
     }
-    expect(await refusalOf(Wrong)).toMatch('Pass the lease on: super.book(id, _held).');
-    expect(await refusalOf(Right)).toBe('it boots');
+    expect(await bootErrorOf(Wrong)).toMatch('Pass the lease on: super.book(id, _held).');
+    expect(await bootErrorOf(Right)).toBe('it boots');
   });
 
   it('this.book(id)', async () => {
@@ -249,7 +249,7 @@ describe('A locked method that visibly waits for itself is refused at boot, and 
         await this.book(id);
       }
     }
-    expect(await refusalOf(Wrong)).toMatch(
+    expect(await bootErrorOf(Wrong)).toMatch(
       'Pass the lease on: this.book(id, lease). Add the parameter "@CurrentLease() lease?: Lease" to Wrong.settle.',
     );
   });

@@ -27,7 +27,7 @@ interface LogLine {
   readonly req?: { readonly url: string };
 }
 
-interface Answer {
+interface ChargeResponse {
   readonly status: number;
   readonly body: unknown;
   readonly replayed: boolean;
@@ -59,7 +59,7 @@ class Replica {
       .map((line) => JSON.parse(line) as LogLine);
   }
 
-  async charge(invoice: string, key: string, tenant: string): Promise<Answer> {
+  async charge(invoice: string, key: string, tenant: string): Promise<ChargeResponse> {
     const url = `http://127.0.0.1:${String(await this.#port)}/invoices/${invoice}/charge`;
     const headers = { 'Idempotency-Key': key, 'X-Tenant': tenant };
     const response = await fetch(url, { method: 'POST', headers });
@@ -107,7 +107,7 @@ describeWithServers(
       await Promise.all(servers.map((server) => server.stop()));
     });
 
-    const charge = (replica: 0 | 1, invoice: string, key: string, tenant = 'acme'): Promise<Answer> =>
+    const charge = (replica: 0 | 1, invoice: string, key: string, tenant = 'acme'): Promise<ChargeResponse> =>
       replicas[replica].charge(invoice, key, tenant);
 
     /** What was done for an invoice, once both halves are. */
@@ -144,7 +144,7 @@ describeWithServers(
       expect(fences).toEqual([{ key: `billing:~acme:invoice:${id}`, token: `${second}` }]);
     });
 
-    it('gives a repeated request the first answer, on another replica as well, and does nothing more', async () => {
+    it('gives a repeated request the first response, on another replica as well, and does nothing more', async () => {
       const id = await open();
       const first = await charge(0, id, 'repeated');
       await effectsOf(id);
@@ -153,12 +153,12 @@ describeWithServers(
       expect(await effectsOf(id)).toHaveLength(2);
     });
 
-    it('charges once for two requests at once with one key; the one that came too early gets the answer later', async () => {
+    it('charges once for two requests at once with one key; the one that came too early gets the response later', async () => {
       const id = await open();
-      const answers = await Promise.all([charge(0, id, 'at once'), charge(1, id, 'at once')]);
+      const responses = await Promise.all([charge(0, id, 'at once'), charge(1, id, 'at once')]);
       const charged = { status: 201, body: { id, answer: 'charged' } };
-      expect(answers.filter(({ replayed }) => !replayed)).toContainEqual({ ...charged, replayed: false });
-      for (const { status } of answers) expect([201, 409]).toContain(status);
+      expect(responses.filter(({ replayed }) => !replayed)).toContainEqual({ ...charged, replayed: false });
+      for (const { status } of responses) expect([201, 409]).toContain(status);
       expect(await charge(1, id, 'at once')).toEqual({ ...charged, replayed: true });
       expect(await effectsOf(id)).toHaveLength(2);
     });
@@ -193,7 +193,7 @@ describeWithServers(
       await eventually(() => expect(logged().sort()).toEqual(expected.sort()));
     });
 
-    it('does nothing for a request that the throttler refuses, and claims no key for it', async () => {
+    it('does nothing for a request that the throttler rejects, and claims no key for it', async () => {
       const [known, id] = [await open(), await open()];
       const flood = await Promise.all(
         Array.from({ length: REQUESTS_A_MINUTE + 1 }, () => charge(0, known, 'flood')),

@@ -104,14 +104,14 @@ describeWithServers(['redis', 'postgres'], '12 payouts in parallel, behind one l
     '$name, with neither: what fails says keepContext, and is booked without a second charge once the code is right',
     async ({ open }) => {
       payouts.limited = open();
-      const answers = await Promise.allSettled(ids.map((id) => payouts.payWithoutLease(id)));
-      const errors = answers.flatMap((answer) => (answer.status === 'rejected' ? [answer.reason] : []));
-      const refusal = { code: 'UNFENCED_WRITE', message: expect.stringContaining('keepContext(queue)') };
+      const results = await Promise.allSettled(ids.map((id) => payouts.payWithoutLease(id)));
+      const errors = results.flatMap((result) => (result.status === 'rejected' ? [result.reason] : []));
+      const rejection = { code: 'UNFENCED_WRITE', message: expect.stringContaining('keepContext(queue)') };
 
       expect(errors.length).toBeGreaterThan(0);
-      expect(errors).toEqual(errors.map(() => expect.objectContaining(refusal)));
+      expect(errors).toEqual(errors.map(() => expect.objectContaining(rejection)));
       expect(await paid(application, ids)).toEqual(
-        answers.map(({ status }) => (status === 'fulfilled' ? 100 : 0)),
+        results.map(({ status }) => (status === 'fulfilled' ? 100 : 0)),
       );
       expect(await Promise.all(ids.map((id) => payouts.pay(id)))).toEqual(ids.map((id) => `charge of ${id}`));
       await expectAllPaid();

@@ -28,8 +28,8 @@ export interface Starter {
 type Run = () => Promise<void>;
 
 /** For those that do not say what a job came to. */
-function promised(handOver: (run: Run) => unknown): Limited {
-  return (job) => new Promise((resolve, reject) => void handOver(() => job().then(resolve, reject)));
+function promised(submit: (run: Run) => unknown): Limited {
+  return (job) => new Promise((resolve, reject) => void submit(() => job().then(resolve, reject)));
 }
 
 const asItIs: Keep = (limiter) => limiter;

@@ -14,7 +14,7 @@ type Gateway = () => Promise<void>;
 
 /** Two ways to pay an invoice. Both read it, and save it with what has been paid. */
 interface Payments {
-  /** Asks the gateway for the money while it holds the invoice. */
+  /** Calls the gateway while it holds the invoice. */
   byCard(id: string, gateway: Gateway): Promise<void>;
   inCash(id: string): Promise<void>;
 }
@@ -91,7 +91,7 @@ class JoiningByContext implements Payments {
   }
 }
 
-/** As a client does that was told to try again later. */
+/** Retries, as a client does after a retryable error. */
 async function untilDone(pay: () => Promise<void>): Promise<void> {
   try {
     await pay();
@@ -101,7 +101,7 @@ async function untilDone(pay: () => Promise<void>): Promise<void> {
   }
 }
 
-/** The gateway is asked twice, so that the second call may have to wait behind the other request. */
+/** The gateway is called twice, so that the second call may have to wait behind the other request. */
 async function payTwice(payments: Payments, id: string, { host, guest, limited }: Crossing): Promise<void> {
   const authoriseAndCapture = async (): Promise<void> => {
     await host();

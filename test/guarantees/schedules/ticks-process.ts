@@ -10,7 +10,7 @@ import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
 
 import { plannedTick, RemembersTick } from '../../support/planned-tick.js';
 
-/** What a replica tells when it runs a job. */
+/** What a replica reports when it runs a job. */
 export interface Run {
   readonly job: 'each second' | 'interval' | 'hangs' | 'comes late';
   /** The time for which the run was planned. */
@@ -30,7 +30,7 @@ class Jobs {
   @Cron(CronExpression.EVERY_SECOND)
   @Locked('each second')
   async eachSecond(plannedAt: Date): Promise<void> {
-    this.#tell('each second', plannedAt.getTime());
+    this.#report('each second', plannedAt.getTime());
     await sleep(20);
   }
 
@@ -38,7 +38,7 @@ class Jobs {
   @RemembersTick()
   @Locked('interval')
   async interval(): Promise<void> {
-    this.#tell('interval');
+    this.#report('interval');
     return Promise.resolve();
   }
 
@@ -46,18 +46,18 @@ class Jobs {
   @Locked('hangs')
   @Cron(CronExpression.EVERY_10_SECONDS)
   async hangs(): Promise<void> {
-    if (this.#tell('hangs') === hangsIn) await once(process, 'message');
+    if (this.#report('hangs') === hangsIn) await once(process, 'message');
   }
 
   @Cron(CronExpression.EVERY_10_SECONDS)
   @RemembersTick()
   @Locked('comes late')
   async comesLate(): Promise<void> {
-    this.#tell('comes late');
+    this.#report('comes late');
     return Promise.resolve();
   }
 
-  #tell(job: Run['job'], tick = plannedTick()): number {
+  #report(job: Run['job'], tick = plannedTick()): number {
     process.send?.({ job, tick } satisfies Run);
     return tick;
   }

@@ -32,7 +32,7 @@ class Replicas {
         stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
       }),
     );
-    this.booted = Promise.all(this.#processes.map((each) => this.#follow(each)));
+    this.booted = Promise.all(this.#processes.map((each) => this.#track(each)));
   }
 
   /** The ticks that were run, in order. */
@@ -41,7 +41,7 @@ class Replicas {
     return runs.map(({ tick }) => tick).sort();
   }
 
-  tell(message: number): void {
+  broadcast(message: number): void {
     for (const each of this.#processes) if (each.connected) each.send(message);
   }
 
@@ -49,11 +49,11 @@ class Replicas {
     for (const each of this.#processes) each.kill('SIGKILL');
   }
 
-  #follow(by: ChildProcess): Promise<void> {
+  #track(by: ChildProcess): Promise<void> {
     return new Promise((resolve) => {
-      by.on('message', (told: Run | 'booted') => {
-        if (told === 'booted') resolve();
-        else this.runs.push({ ...told, by });
+      by.on('message', (message: Run | 'booted') => {
+        if (message === 'booted') resolve();
+        else this.runs.push({ ...message, by });
       });
     });
   }
@@ -111,13 +111,13 @@ describeWithServers(
       const tick = nextTick(10 * SECOND_MS);
       const runsOf = (job: Run['job']): number[][] =>
         all.map((replicas) => replicas.ticksOf(job, tick, tick + 1));
-      for (const replicas of all) replicas.tell(tick);
+      for (const replicas of all) replicas.broadcast(tick);
 
       await eventually(() => expect(runsOf('hangs')).toEqual(onEach([tick])));
       for (const { runs } of all)
         for (const run of runs) if (run.job === 'hangs' && run.tick === tick) run.by.kill('SIGKILL');
       await eventually(() => expect(runsOf('hangs')).toEqual(onEach([tick, tick])));
-      for (const replicas of all) replicas.tell(0);
+      for (const replicas of all) replicas.broadcast(0);
 
       expect(runsOf('comes late')).toEqual(onEach([]));
       await Promise.all(holds.map((lease) => lease.release()));

@@ -5,13 +5,13 @@ import { LockService } from 'nestjs-distributed-lock';
 
 import { lockStoreAt, type LockPlace } from '../store-places.js';
 
-/** What one counting process is told, as JSON in its first argument. */
+/** The input of one counting process, as JSON in its first argument. */
 export interface CountingOrder extends LockPlace {
   readonly callers: number;
   readonly increments: number;
   /** A file of that name and this process's id says that it has connected; all begin when one of that name exists. */
   readonly startFile: string;
-  /** Holds the number that everybody counts up, without any protection of its own. */
+  /** Holds the number that all processes increment, without any protection of its own. */
   readonly counterFile: string;
   /** One line of JSON for each section: see {@link CountedSection}. */
   readonly historyFile: string;

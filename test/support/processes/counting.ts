@@ -77,7 +77,7 @@ export async function countThroughRestart(
   }
 }
 
-/** Nobody begins before all have connected, which takes much longer than the counting itself. */
+/** No process begins before all have connected, which takes much longer than the counting itself. */
 async function runAll(order: CountingOrder, folder: string): Promise<void> {
   const connected = (): number => readdirSync(folder).filter((name) => name.startsWith('start.')).length;
   const start = setInterval(() => {

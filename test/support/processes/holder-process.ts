@@ -2,13 +2,13 @@ import { LockService } from 'nestjs-distributed-lock';
 
 import { lockStoreAt, type LockPlace } from '../store-places.js';
 
-/** What a process that holds a lock and stops itself is told, as JSON in its first argument. */
+/** The input of a process that holds a lock and stops itself, as JSON in its first argument. */
 export interface HolderOrder extends LockPlace {
   readonly key: string;
   readonly ttlMs: number;
 }
 
-/** What it found when it went on, before it called anybody. */
+/** What it found when it went on, before it called any server. */
 export interface HolderResponse {
   readonly token: number;
   /** Code of the error that the first read of the context met; undefined when there was none. */
@@ -44,5 +44,5 @@ function codeOf(work: () => void): string | undefined {
   }
 }
 
-const answer = await hold(JSON.parse(process.argv[2] ?? '') as HolderOrder);
-process.stdout.write(JSON.stringify(answer));
+const result = await hold(JSON.parse(process.argv[2] ?? '') as HolderOrder);
+process.stdout.write(JSON.stringify(result));

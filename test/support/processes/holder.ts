@@ -12,11 +12,11 @@ export function startHolder(order: HolderOrder): Holder {
   return startStopping<HolderResponse>(join(__dirname, 'holder-process.ts'), order);
 }
 
-/** A holder that was stopped beyond its ttl goes on: its first read tells of the loss, and `next` stays the owner. */
+/** A holder that was stopped beyond its ttl goes on: its first read reports the loss, and `next` stays the owner. */
 export async function expectLossLearned(holder: Holder, next: Lease): Promise<void> {
-  const answer = await holder.answer();
-  expect(answer).toMatchObject({ firstRead: 'LEASE_LOST', section: 'LEASE_LOST' });
-  expect(next.token).toBeGreaterThan(answer.token);
+  const result = await holder.answer();
+  expect(result).toMatchObject({ firstRead: 'LEASE_LOST', section: 'LEASE_LOST' });
+  expect(next.token).toBeGreaterThan(result.token);
   next.assertHeld();
   expect(await next.release()).toBe('released');
 }

@@ -4,17 +4,17 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 const RUNNER = join(__dirname, 'run-typescript.mjs');
 
-/** A process that stops itself, and prints its answer as JSON at its end. */
-export interface StoppingProcess<Answer> {
+/** A process that stops itself, and prints its result as JSON at its end. */
+export interface StoppingProcess<Result> {
   /** Resolves once it has stopped itself. */
   stopped(): Promise<void>;
   /** Lets it go on, to its end. */
-  answer(): Promise<Answer>;
+  answer(): Promise<Result>;
   kill(): void;
 }
 
 /** Runs a TypeScript file, which finds `order` as JSON in its first argument. */
-export function startStopping<Answer>(script: string, order: object): StoppingProcess<Answer> {
+export function startStopping<Result>(script: string, order: object): StoppingProcess<Result> {
   const child = spawn(process.execPath, [RUNNER, script, JSON.stringify(order)], {
     stdio: ['ignore', 'pipe', 'pipe'],
   });
@@ -34,7 +34,7 @@ export function startStopping<Answer>(script: string, order: object): StoppingPr
       child.kill('SIGCONT');
       await ended;
       if (child.exitCode !== 0) throw new Error(`it ended with ${child.exitCode}: ${failed}`);
-      return JSON.parse(said) as Answer;
+      return JSON.parse(said) as Result;
     },
     kill: () => void child.kill('SIGKILL'),
   };

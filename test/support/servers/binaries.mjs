@@ -164,7 +164,7 @@ const SERVERS = {
   },
 };
 
-/** Where systems keep servers that are not on the PATH of everybody. */
+/** Where systems keep servers that are not on the PATH of every user. */
 const SERVER_FOLDERS = ['/usr/sbin', '/usr/local/sbin', '/usr/libexec', '/usr/lib/chromium'];
 
 const JAR_FOLDERS = ['/usr/share/java'];

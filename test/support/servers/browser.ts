@@ -2,7 +2,7 @@ import { chromium, type Browser } from 'playwright-core';
 
 import { launch, locate } from './binaries.mjs';
 
-/** A Chromium that asks nobody but the tests. Close it when done. */
+/** A Chromium that connects only to the tests. Close it when done. */
 export function startBrowser(): Promise<Browser> {
   const found = locate('chromium');
   if (!found) throw new Error('There is no Chromium. Use describeWithServers().');

@@ -4,7 +4,7 @@ import { dirname, join } from 'node:path';
 const REPOSITORY = join(import.meta.dirname, '../../..');
 
 /**
- * The folder that fetched servers are kept in, created when missing. In the repository, unless the server, which must not
+ * The folder that fetched servers are stored in, created when missing. In the repository, unless the server, which must not
  * run as root, could not get there.
  *
  * @returns {string}
@@ -18,7 +18,7 @@ export function cacheFolder() {
 }
 
 /**
- * Programs are run from here, so nobody else may be able to put one in.
+ * Programs are run from here, so no other user may be able to put one in.
  *
  * @param {string} folder
  */

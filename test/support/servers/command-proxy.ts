@@ -8,11 +8,11 @@ export interface CommandProxy {
   readonly url: string;
   /** Paths of the commands that came by, oldest first. */
   readonly commands: readonly string[];
-  /** The command at this place in {@link commands} is carried out, and its answer never arrives: the connection breaks. */
+  /** The command at this place in {@link commands} is carried out, and its response never arrives: the connection breaks. */
   loseAnswer(place: number): void;
-  /** The command at this place arrives when the returned function is called, also when nobody waits for it any more. */
+  /** The command at this place arrives when the returned function is called, also when no client waits for it any more. */
   hold(place: number): () => void;
-  /** Resolves when all commands that came by have arrived, and been answered or broken off. */
+  /** Resolves when all commands that came by have arrived, and got a response or were aborted. */
   passed(): Promise<void>;
   stop(): Promise<void>;
 }
@@ -31,18 +31,18 @@ export async function startCommandProxy(targetUrl: string): Promise<CommandProxy
     const forwarded = request(new URL(incoming.url ?? '', targetUrl), { method, headers, agent: false });
     outgoing.on('close', () => forwarded.destroy());
     forwarded.on('error', () => outgoing.destroy());
-    forwarded.on('response', (answer) => {
-      if (place === lost) return void answer.resume().on('end', () => outgoing.destroy());
-      if (outgoing.destroyed) return void answer.resume();
-      outgoing.writeHead(answer.statusCode ?? 502, answer.headers);
-      answer.pipe(outgoing);
+    forwarded.on('response', (response) => {
+      if (place === lost) return void response.resume().on('end', () => outgoing.destroy());
+      if (outgoing.destroyed) return void response.resume();
+      outgoing.writeHead(response.statusCode ?? 502, response.headers);
+      response.pipe(outgoing);
     });
     forwarded.end(body);
     await new Promise((resolve) => forwarded.on('close', resolve));
   }
 
   const server = createServer((incoming, outgoing) => {
-    const broken = (): void => void outgoing.destroy(); // whoever asked has gone in the middle of it
+    const broken = (): void => void outgoing.destroy(); // the client has disconnected in the middle of it
     const each = pass(incoming, outgoing)
       .catch(broken)
       .finally(() => passing.delete(each));

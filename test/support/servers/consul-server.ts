@@ -5,7 +5,7 @@ import { freePort } from './free-port.js';
 import { startServer, type Place, type TestServer } from './private-server.js';
 
 export interface ConsulServer extends TestServer {
-  /** Sends one command to it, through nothing of ours; undefined for a key that is not there. @throws what it refused */
+  /** Sends one command to it, through nothing of ours; undefined for a key that is not there. @throws if it rejects the command */
   ask(method: 'GET' | 'PUT' | 'DELETE', path: string, body?: unknown, token?: string): Promise<unknown>;
 }
 
@@ -95,14 +95,14 @@ function configure(
   return file;
 }
 
-interface Question {
+interface Command {
   readonly method: string;
   readonly path: string;
   readonly body?: unknown;
   readonly token?: string | undefined;
 }
 
-async function ask(url: string, { method, path, body, token }: Question): Promise<unknown> {
+async function ask(url: string, { method, path, body, token }: Command): Promise<unknown> {
   const response = await fetch(`${url}/v1/${path}`, {
     method,
     ...(token !== undefined && { headers: { 'x-consul-token': token } }),
@@ -115,7 +115,7 @@ async function ask(url: string, { method, path, body, token }: Question): Promis
   return JSON.parse(said) as unknown;
 }
 
-/** A leader that has just been elected refuses writes for a moment. */
+/** A leader that has just been elected rejects writes for a moment. */
 async function isLed(url: string, token: string | undefined): Promise<void> {
   await ask(url, { method: 'PUT', path: 'kv/started', body: 'yes', token });
   await ask(url, { method: 'DELETE', path: 'kv/started', token });

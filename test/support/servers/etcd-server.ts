@@ -4,7 +4,7 @@ import { freePort } from './free-port.js';
 import { startServer, type TestServer } from './private-server.js';
 
 export interface EtcdServer extends TestServer {
-  /** Sends one command to this member, through nothing of ours. @throws what it refused */
+  /** Sends one command to this member, through nothing of ours. @throws if it rejects the command */
   ask(path: string, command: object): Promise<Record<string, unknown>>;
 }
 

@@ -7,7 +7,7 @@ import { promisify } from 'node:util';
 import type { Place } from './private-server.js';
 
 /** Beside what else can be made again at any time. */
-const KEPT = join(import.meta.dirname, '../../../node_modules/.cache/server-data');
+const CACHE = join(import.meta.dirname, '../../../node_modules/.cache/server-data');
 
 /**
  * Fills the folder `data` of a new server with its system tables. They take seconds to make and are the same each time: so
@@ -21,14 +21,14 @@ export async function fillWithFirstData(
   const data = join(folder, 'data');
   const { mtimeMs, size } = statSync(join(binaries.folder, program));
   const recipe = JSON.stringify([binaries.folder, program, mtimeMs, size, settings]);
-  const kept = join(KEPT, createHash('sha256').update(recipe).digest('hex').slice(0, 16));
-  if (existsSync(kept)) return copy(kept, data);
+  const cached = join(CACHE, createHash('sha256').update(recipe).digest('hex').slice(0, 16));
+  if (existsSync(cached)) return copy(cached, data);
   await make();
-  mkdirSync(dirname(kept), { recursive: true });
-  const draft = `${kept}.${process.pid}`;
+  mkdirSync(dirname(cached), { recursive: true });
+  const draft = `${cached}.${process.pid}`;
   await copy(data, draft);
   try {
-    renameSync(draft, kept); // whole or not at all
+    renameSync(draft, cached); // whole or not at all
   } catch {
     rmSync(draft, { recursive: true }); // another process was faster
   }

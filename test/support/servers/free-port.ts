@@ -8,15 +8,15 @@ const SHARES = 16;
 const given = new Set<number>();
 
 /**
- * A loopback port that nobody listens on, below the range that systems take the ports of outgoing connections from: a
- * server that is down for a moment must find its port free when it comes back. Nobody else in this test run is given
+ * A loopback port that no process listens on, below the range that systems take the ports of outgoing connections from: a
+ * server that is down for a moment must find its port free when it comes back. No other caller in this test run is given
  * it, so it is still free when it is used.
  */
 export async function freePort(): Promise<number> {
   const share = Number(process.env['JEST_WORKER_ID'] ?? 0) % SHARES;
   const port = FIRST + SHARES * randomInt((BEYOND - FIRST) / SHARES) + share;
   if (given.has(port)) return freePort();
-  given.add(port); // before the look, during which somebody else may ask
+  given.add(port); // before the check, during which another caller may request a port
   return (await canListen(port)) ? port : freePort();
 }
 

@@ -8,7 +8,7 @@ import { startProxy, type TcpProxy } from './tcp-proxy.js';
 export interface PostgresPair {
   /** For applications, who notice nothing but broken connections: the primary, and once it is promoted the standby. */
   readonly url: string;
-  /** What the log takes from the primary to the standby; answers on it are the log. */
+  /** What the log takes from the primary to the standby; responses on it are the log. */
   readonly link: TcpProxy;
   /** Resolves once the standby has all that the primary has committed. */
   caughtUp(): Promise<void>;
@@ -19,26 +19,26 @@ export interface PostgresPair {
 }
 
 export interface PostgresPairOptions {
-  /** A commit is answered when the standby has it as well. Default: it does not wait for the standby. */
+  /** A commit is acknowledged when the standby has it as well. Default: it does not wait for the standby. */
   readonly synchronous?: boolean;
 }
 
 /** A primary and a standby of your own, user and database `postgres`, no password; `stop()` them when done. */
 export async function startPostgresPair(options: PostgresPairOptions = {}): Promise<PostgresPair> {
   const started: { stop(): Promise<void> }[] = [];
-  const kept = async <T extends { stop(): Promise<void> }>(starting: Promise<T>): Promise<T> => {
+  const tracked = async <T extends { stop(): Promise<void> }>(starting: Promise<T>): Promise<T> => {
     const each = await starting;
     started.push(each);
     return each;
   };
   const stop = async (): Promise<void> => void (await Promise.all(started.map((each) => each.stop())));
   try {
-    const primary = await kept(startPostgres());
-    const link = await kept(startProxy(primary.port));
-    const standby = await kept(startPostgres({ standbyOf: link.port }));
+    const primary = await tracked(startPostgres());
+    const link = await tracked(startProxy(primary.port));
+    const standby = await tracked(startPostgres({ standbyOf: link.port }));
     if (options.synchronous) await waitForStandbys(primary);
-    await until('the standby follows', () => isFollowed(primary, options.synchronous ? 'sync' : 'async'));
-    return pairOf(primary, standby, link, await kept(startProxy(primary.port)), stop);
+    await until('the standby follows', () => hasStandby(primary, options.synchronous ? 'sync' : 'async'));
+    return pairOf(primary, standby, link, await tracked(startProxy(primary.port)), stop);
   } catch (error) {
     await stop();
     throw error;
@@ -56,13 +56,13 @@ function pairOf(
     url: `postgres://postgres@127.0.0.1:${address.port}/postgres`,
     link,
     async caughtUp() {
-      const [row] = await ask(primary, 'SELECT pg_current_wal_lsn()::text AS lsn');
+      const [row] = await query(primary, 'SELECT pg_current_wal_lsn()::text AS lsn');
       const sql = `SELECT pg_last_wal_replay_lsn() >= '${String(row?.['lsn'])}'::pg_lsn AS all`;
-      await until('the standby has caught up', async () => (await ask(standby, sql))[0]?.['all'] === true);
+      await until('the standby has caught up', async () => (await query(standby, sql))[0]?.['all'] === true);
     },
     killPrimary: () => primary.kill(),
     async promote() {
-      const [row] = await ask(standby, 'SELECT pg_promote() AS promoted');
+      const [row] = await query(standby, 'SELECT pg_promote() AS promoted');
       if (row?.['promoted'] !== true) throw new Error('the standby has not become a primary in a minute');
       address.switchTo(standby.port);
     },
@@ -72,16 +72,16 @@ function pairOf(
 
 /** Not before there is one, or nothing could be committed; and not in the copy, which has no standby of its own. */
 async function waitForStandbys(primary: PostgresServer): Promise<void> {
-  await ask(primary, `ALTER SYSTEM SET synchronous_standby_names = '*'`);
-  await ask(primary, 'SELECT pg_reload_conf()');
+  await query(primary, `ALTER SYSTEM SET synchronous_standby_names = '*'`);
+  await query(primary, 'SELECT pg_reload_conf()');
 }
 
-async function isFollowed(primary: PostgresServer, how: 'sync' | 'async'): Promise<boolean> {
-  const rows = await ask(primary, 'SELECT state, sync_state FROM pg_stat_replication');
+async function hasStandby(primary: PostgresServer, how: 'sync' | 'async'): Promise<boolean> {
+  const rows = await query(primary, 'SELECT state, sync_state FROM pg_stat_replication');
   return rows.some((row) => row['state'] === 'streaming' && row['sync_state'] === how);
 }
 
-async function ask(
+async function query(
   { port }: PostgresServer,
   sql: string,
 ): Promise<readonly Readonly<Record<string, unknown>>[]> {

@@ -18,11 +18,11 @@ export interface TestServer {
   readonly folder: string;
   /** The main process; undefined while the server is down. */
   readonly pid: number | undefined;
-  /** Starts it again after {@link kill}, on the same port and data, and resolves once it answers. */
+  /** Starts it again after {@link kill}, on the same port and data, and resolves once it responds. */
   start(): Promise<void>;
   /** SIGKILL for the server and all its processes. Data stays. Resolves when they are gone. */
   kill(): Promise<void>;
-  /** SIGSTOP for all its processes: connections stay open and nothing answers. */
+  /** SIGSTOP for all its processes: connections stay open and nothing responds. */
   pause(): void;
   resume(): void;
   /** Ends it and removes its folder. Twice is harmless. */
@@ -42,14 +42,14 @@ export interface ServerRecipe {
   url(host: string, port: number): string;
   prepare?(server: Place): Promise<void>;
   command(server: Place): Command;
-  /** Rejects, or waits no longer than a moment, until the server answers. */
+  /** Rejects, or waits no longer than a moment, until the server responds. */
   ask(host: string, port: number): Promise<void>;
 }
 
 export interface Command {
   readonly program: string;
   readonly args: readonly string[];
-  /** For servers that are not told everything by arguments. */
+  /** For servers that cannot be configured fully by arguments. */
   readonly environment?: NodeJS.ProcessEnv;
 }
 
@@ -126,7 +126,7 @@ class PrivateServer implements TestServer, Place {
       if (this.#child === child) this.#child = null;
     });
     guardServer(this.folder, child.pid ?? null);
-    await this.#untilItAnswers(child);
+    await this.#untilItResponds(child);
   }
 
   async kill(): Promise<void> {
@@ -162,7 +162,7 @@ class PrivateServer implements TestServer, Place {
 
   async run(program: string, args: readonly string[], input = ''): Promise<void> {
     const child = this.#spawn({ program, args }, 'pipe');
-    child.stdin?.on('error', () => undefined); // it may end before it has read all: its exit code is the answer
+    child.stdin?.on('error', () => undefined); // it may end before it has read all: its exit code is the result
     child.stdin?.end(input);
     const [code] = (await once(child, 'exit')) as [number | null];
     if (code !== 0) throw new Error(`${program} ended with ${String(code)}:\n${this.#log()}`);
@@ -191,7 +191,7 @@ class PrivateServer implements TestServer, Place {
     return child;
   }
 
-  async #untilItAnswers(child: ChildProcess): Promise<void> {
+  async #untilItResponds(child: ChildProcess): Promise<void> {
     const startedMs = performance.now();
     while (performance.now() - startedMs < START_LIMIT_MS) {
       if (child.exitCode !== null || child.signalCode !== null) break;

@@ -35,7 +35,7 @@ export function descendants(pid) {
 }
 
 /**
- * Whether any of `pids` still runs. A dead process that nobody has collected yet does not.
+ * Whether any of `pids` still runs. A dead process that has not been reaped yet does not.
  *
  * @param {readonly number[]} pids
  */
@@ -48,7 +48,7 @@ export function anyRuns(pids) {
  * SIGKILL for the whole tree, whether stopped or running.
  *
  * @param {number} pid
- * @returns {number[]} all that were told to end
+ * @returns {number[]} all that were signalled to end
  */
 export function killTree(pid) {
   signal(pid, 'SIGSTOP'); // it must not start another child while we count them

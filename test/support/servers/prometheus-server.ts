@@ -10,7 +10,7 @@ export interface PrometheusOptions {
   readonly rules: string;
 }
 
-/** One series of an answer, at one moment. */
+/** One series of a query result, at one point in time. */
 export interface Sample {
   readonly labels: Readonly<Record<string, string>>;
   readonly value: number;
@@ -48,11 +48,11 @@ export class PrometheusServer {
 
   /** @throws what is wrong with the query */
   async query(query: string): Promise<readonly Sample[]> {
-    const answer = await fetch(`${this.server.url}/api/v1/query`, {
+    const response = await fetch(`${this.server.url}/api/v1/query`, {
       method: 'POST',
       body: new URLSearchParams({ query }),
     });
-    const { data, error } = (await answer.json()) as {
+    const { data, error } = (await response.json()) as {
       readonly error?: string;
       readonly data?: { readonly result: { metric: Sample['labels']; value: [number, string] }[] };
     };

@@ -62,8 +62,8 @@ async function join(nodes: readonly RedisServer[]): Promise<void> {
 function complete(nodes: readonly RedisServer[]): Promise<void> {
   const whole = /cluster_state:ok[^]*cluster_slots_ok:16384[^]*cluster_known_nodes:3/;
   return until('every node knows all', async () => {
-    const told = await Promise.all(nodes.map(({ port }) => redisCommand(port, 'CLUSTER', 'INFO')));
-    return told.every((info) => whole.test(String(info)));
+    const infos = await Promise.all(nodes.map(({ port }) => redisCommand(port, 'CLUSTER', 'INFO')));
+    return infos.every((info) => whole.test(String(info)));
   });
 }
 
@@ -100,8 +100,8 @@ function clusterOf(nodes: readonly RedisServer[], stop: () => Promise<void>): Re
 }
 
 /** By the line that a node writes about itself: slots, and ranges of them. */
-function ownsSlot(nodesTold: string, slot: number): boolean {
-  const mine = nodesTold.split('\n').find((line) => line.includes('myself')) ?? '';
+function ownsSlot(clusterNodes: string, slot: number): boolean {
+  const mine = clusterNodes.split('\n').find((line) => line.includes('myself')) ?? '';
   return mine
     .split(' ')
     .slice(8)

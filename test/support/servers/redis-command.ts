@@ -2,7 +2,7 @@ import { Redis } from 'ioredis';
 
 const TIMEOUT_MS = 5_000;
 
-/** Sends one command to one server, on a connection of its own. @throws its refusal, or that nothing answers */
+/** Sends one command to one server, on a connection of its own. @throws if it rejects the command, or does not respond */
 export async function redisCommand(port: number, ...command: [string, ...string[]]): Promise<unknown> {
   const client = new Redis(port, '127.0.0.1', {
     lazyConnect: true,

@@ -23,7 +23,7 @@ export interface RedisSentinel {
 
 const NAME = 'billing';
 const SENTINELS = 3;
-/** How long a server may be silent before the sentinels vote about it: longer than a busy machine holds it up. */
+/** How long a server may be unresponsive before the sentinels vote about it: longer than a busy machine holds it up. */
 const DOWN_AFTER_MS = 2_000;
 const QUICK_SYNC = ['--repl-diskless-sync-delay', '0', '--repl-ping-replica-period', '1'];
 
@@ -109,8 +109,8 @@ async function masterAmong(servers: readonly RedisServer[], sentinel: TestServer
 
 /** Before a sentinel knows the replicas and its peers it cannot take part in a failover. */
 async function knowEachOther(sentinels: readonly TestServer[]): Promise<boolean> {
-  const told = await Promise.all(sentinels.map(({ port }) => redisCommand(port, 'INFO', 'sentinel')));
-  return told.every(
+  const infos = await Promise.all(sentinels.map(({ port }) => redisCommand(port, 'INFO', 'sentinel')));
+  return infos.every(
     (info) => String(info).includes(`status=ok`) && /slaves=2,sentinels=3/.test(String(info)),
   );
 }

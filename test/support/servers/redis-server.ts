@@ -5,7 +5,7 @@ import { startServer, type TestServer } from './private-server.js';
 export type RedisServer = TestServer;
 
 export interface RedisServerOptions {
-  /** Writes every command to a file before it answers, so that data survives `kill()`. Default: memory only. */
+  /** Writes every command to a file before it responds, so that data survives `kill()`. Default: memory only. */
   readonly appendOnly?: boolean;
   /** More of its settings, as on its command line. */
   readonly settings?: readonly string[];
@@ -26,19 +26,19 @@ function redisArguments(
   port: number,
   { appendOnly = false, settings = [] }: RedisServerOptions,
 ): string[] {
-  // Without fsync the write still reaches the operating system before the answer: it outlives SIGKILL.
+  // Without fsync the write still reaches the operating system before the response: it outlives SIGKILL.
   const persistence = appendOnly ? ['--appendonly', 'yes', '--appendfsync', 'no'] : ['--appendonly', 'no'];
   const address = ['--bind', '127.0.0.1', '--port', String(port)];
   return [...address, '--dir', folder, '--daemonize', 'no', '--save', '', ...persistence, ...settings];
 }
 
-/** Rejects unless whoever listens there answers as Redis does. */
+/** Rejects unless whoever listens there responds as Redis does. */
 export async function ping(host: string, port: number): Promise<void> {
   const socket = connect(port, host);
   try {
     socket.write('PING\r\n');
-    const [answer] = (await once(socket, 'data', { signal: AbortSignal.timeout(1_000) })) as [Buffer];
-    if (!answer.toString().startsWith('+PONG')) throw new Error(answer.toString());
+    const [response] = (await once(socket, 'data', { signal: AbortSignal.timeout(1_000) })) as [Buffer];
+    if (!response.toString().startsWith('+PONG')) throw new Error(response.toString());
   } finally {
     socket.destroy();
   }

@@ -77,7 +77,7 @@ describeWithServers(['redis'], 'a private Redis server', () => {
     await server.stop();
   });
 
-  it('keeps its data over a kill when asked to', async () => {
+  it('keeps its data over a kill if configured to', async () => {
     const server = await startRedis({ appendOnly: true });
     await withRedis(server, (client) => client.set('a', '1'));
     await server.kill();
@@ -86,17 +86,17 @@ describeWithServers(['redis'], 'a private Redis server', () => {
     await server.stop();
   });
 
-  it('answers nothing while paused, and everything once resumed', async () => {
+  it('responds to nothing while paused, and everything once resumed', async () => {
     const server = await startRedis();
     await withRedis(server, async (client) => {
       await client.ping();
       server.pause();
-      let answered = false;
-      const answer = client.set('a', '1').then(() => (answered = true));
+      let responded = false;
+      const response = client.set('a', '1').then(() => (responded = true));
       await pause(100);
-      expect(answered).toBe(false);
+      expect(responded).toBe(false);
       server.resume();
-      await answer;
+      await response;
     });
     await server.stop();
   });
@@ -128,16 +128,16 @@ describeWithServers(['postgres'], 'a private PostgreSQL server', () => {
     await server.stop();
   });
 
-  it('answers nothing while paused, also on open connections, and everything once resumed', async () => {
+  it('responds to nothing while paused, also on open connections, and everything once resumed', async () => {
     const server = await startPostgres();
     await withClient(server, async (client) => {
       server.pause();
-      let answered = false;
-      const answer = client.query('SELECT 1').then(() => (answered = true));
+      let responded = false;
+      const response = client.query('SELECT 1').then(() => (responded = true));
       await pause(100);
-      expect(answered).toBe(false);
+      expect(responded).toBe(false);
       server.resume();
-      await answer;
+      await response;
     });
     await server.stop();
   });
@@ -179,7 +179,7 @@ describeOnMySqlKin('a private server of', ({ kind, start }) => {
     expect(existsSync(server.folder)).toBe(false);
   });
 
-  it('has the defaults of a server that nobody configured, and is the one that it is called', async () => {
+  it('has the defaults of an unconfigured server, and is the one that it is called', async () => {
     const server = await start();
     const settings = await onMySql(
       server,

@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { startProxy, type TcpProxy } from './index.js';
 
-/** Answers every chunk with itself and remembers it. */
+/** Echoes every chunk and remembers it. */
 interface Echo {
   readonly port: number;
   readonly received: string[];
@@ -54,83 +54,83 @@ describe('startProxy', () => {
     return socket;
   }
 
-  async function ask(socket: Socket, text: string): Promise<string> {
-    const answer = once(socket, 'data');
+  async function request(socket: Socket, text: string): Promise<string> {
+    const response = once(socket, 'data');
     socket.write(text);
-    return String((await answer)[0]);
+    return String((await response)[0]);
   }
 
-  /** Resolves when the proxy has had the answer to `text`: one that another client asked for later has arrived. */
+  /** Resolves when the proxy has had the response to `text`: the response to a later request of another client has arrived. */
   async function echoed(text: string): Promise<void> {
     while (echo.received.at(-1) !== text) await new Promise(setImmediate);
     const other = connect(echo.port, '127.0.0.1');
     clients.push(other);
-    await ask(other, 'meanwhile');
+    await request(other, 'meanwhile');
     await new Promise(setImmediate);
   }
 
   /** What arrives within a moment; null: nothing. */
-  async function askBriefly(socket: Socket, text: string): Promise<string | null> {
-    const silence = new Promise<null>((resolve) => setTimeout(resolve, 100, null));
-    return Promise.race([ask(socket, text), silence]);
+  async function requestBriefly(socket: Socket, text: string): Promise<string | null> {
+    const timeout = new Promise<null>((resolve) => setTimeout(resolve, 100, null));
+    return Promise.race([request(socket, text), timeout]);
   }
 
   it('forwards both ways', async () => {
-    expect(await ask(await client(), 'hello')).toBe('hello');
+    expect(await request(await client(), 'hello')).toBe('hello');
   });
 
-  it('breaks connections and refuses new ones while cut, and accepts them again when healed', async () => {
+  it('breaks connections and rejects new ones while cut, and accepts them again when healed', async () => {
     const socket = await client();
-    await ask(socket, 'before');
+    await request(socket, 'before');
     const closed = closing(socket);
     proxy.cut();
     await closed;
     await expect(client()).rejects.toMatchObject({ code: 'ECONNREFUSED' });
     await proxy.heal();
-    expect(await ask(await client(), 'after')).toBe('after');
+    expect(await request(await client(), 'after')).toBe('after');
   });
 
   it('holds requests while frozen and delivers them when thawed', async () => {
     const socket = await client();
-    await ask(socket, 'before');
+    await request(socket, 'before');
     proxy.freeze();
-    const answer = ask(socket, 'frozen');
-    expect(await Promise.race([answer, new Promise((resolve) => setTimeout(resolve, 100, 'silence'))])).toBe(
-      'silence',
-    );
+    const response = request(socket, 'frozen');
+    expect(
+      await Promise.race([response, new Promise((resolve) => setTimeout(resolve, 100, 'silence'))]),
+    ).toBe('silence');
     expect(echo.received).toEqual(['before']);
     proxy.thaw();
-    expect(await answer).toBe('frozen');
+    expect(await response).toBe('frozen');
   });
 
   it('accepts connections while frozen, and serves them when thawed', async () => {
     proxy.freeze();
     const socket = await client();
-    expect(await askBriefly(socket, 'frozen')).toBeNull();
+    expect(await requestBriefly(socket, 'frozen')).toBeNull();
     proxy.thaw();
     expect(String((await once(socket, 'data'))[0])).toBe('frozen');
   });
 
-  it('drops an answer although the server has had the request, and keeps that connection silent until healed', async () => {
+  it('drops a response although the server has had the request, and keeps that connection silent until healed', async () => {
     const [unlucky, lucky] = [await client(), await client()];
     proxy.dropReplies(1);
-    const heard: string[] = [];
-    unlucky.on('data', (chunk) => heard.push(String(chunk)));
+    const delivered: string[] = [];
+    unlucky.on('data', (chunk) => delivered.push(String(chunk)));
     for (const text of ['lost', 'also']) {
       unlucky.write(text);
       await echoed(text);
     }
-    expect(await ask(lucky, 'fine')).toBe('fine');
-    expect(heard).toEqual([]);
+    expect(await request(lucky, 'fine')).toBe('fine');
+    expect(delivered).toEqual([]);
     const closed = closing(unlucky);
     await proxy.heal();
     await closed;
-    expect(await ask(lucky, 'still')).toBe('still');
+    expect(await request(lucky, 'still')).toBe('still');
   });
 
-  it('delays answers, in order', async () => {
+  it('delays responses, in order', async () => {
     const socket = await client();
-    await ask(socket, 'warm');
+    await request(socket, 'warm');
     proxy.delayReplies(300);
     const startedMs = performance.now();
     let text = '';
@@ -146,13 +146,13 @@ describe('startProxy', () => {
 
   it('breaks connections and leads to another server when it is switched to that', async () => {
     const socket = await client();
-    await ask(socket, 'to the former');
+    await request(socket, 'to the former');
     const closed = closing(socket);
     const former = echo;
     echo = await startEcho();
     proxy.switchTo(echo.port);
     await closed;
-    await ask(await client(), 'to the latter');
+    await request(await client(), 'to the latter');
     expect([former.received, echo.received]).toEqual([['to the former'], ['to the latter']]);
     former.server.close();
     await once(former.server, 'close');
@@ -160,7 +160,7 @@ describe('startProxy', () => {
 
   it('passes the end of a connection on, from either side', async () => {
     const socket = await client();
-    await ask(socket, 'hello');
+    await request(socket, 'hello');
     const closed = closing(socket);
     socket.end();
     await closed;

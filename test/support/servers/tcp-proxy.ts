@@ -6,7 +6,7 @@ import { freePort } from './free-port.js';
 export interface TcpProxy {
   /** Connect here, on 127.0.0.1, instead of to the server. */
   readonly port: number;
-  /** Breaks every connection and refuses new ones until {@link heal}. */
+  /** Breaks every connection and rejects new ones until {@link heal}. */
   cut(): void;
   /** Leads to another server from now on, as the address of a load balancer does. Connections to the former one are broken. */
   switchTo(targetPort: number): void;
@@ -16,13 +16,13 @@ export interface TcpProxy {
   freeze(): void;
   thaw(): void;
   /**
-   * The next `count` chunks of the server's answers, or those after `passing` more, never arrive, although the server has done what was asked. A connection
+   * The next `count` chunks of the server's responses, or those after `passing` more, never arrive, although the server has executed the request. A connection
    * that lost one stays silent from then on (a stream has no holes) until the client ends it, or {@link heal} does.
    */
   dropReplies(count: number, passing?: number): void;
   /** False once all that were to be dropped have been. */
   readonly dropsReplies: boolean;
-  /** Answers arrive this much later, in order, from now on. 0 ends the delay. */
+  /** Responses arrive this much later, in order, from now on. 0 ends the delay. */
   delayReplies(delayMs: number): void;
   /** Ends every fault: silent connections are broken, so that clients connect anew. Resolves when it listens again. */
   heal(): Promise<void>;
@@ -128,7 +128,7 @@ class Proxy implements TcpProxy {
       {
         drops: () => this.#drops(),
         delayMs: () => this.#replyDelayMs,
-        asked: this.onRequest,
+        requested: this.onRequest,
         ended: () => this.#links.delete(link),
       },
     );
@@ -138,11 +138,11 @@ class Proxy implements TcpProxy {
 }
 
 interface Faults {
-  /** Asked once per chunk of an answer. */
+  /** Called once per chunk of a response. */
   drops(): boolean;
   delayMs(): number;
   /** Called before a chunk of the client is passed on. */
-  asked(chunk: Buffer): void;
+  requested(chunk: Buffer): void;
   ended(): void;
 }
 
@@ -160,7 +160,7 @@ class Link {
     private readonly faults: Faults,
   ) {
     server.pause();
-    client.on('data', (chunk) => this.#ask(chunk)).on('end', () => server.end());
+    client.on('data', (chunk) => this.#forwardRequest(chunk)).on('end', () => server.end());
     server.on('data', (chunk) => this.#reply(chunk)).on('end', () => this.#post(() => client.end()));
     for (const socket of [client, server]) {
       socket.setNoDelay(true);
@@ -192,8 +192,8 @@ class Link {
     this.faults.ended();
   }
 
-  #ask(chunk: Buffer): void {
-    this.faults.asked(chunk);
+  #forwardRequest(chunk: Buffer): void {
+    this.faults.requested(chunk);
     if (this.#paused) this.client.unshift(chunk);
     else this.server.write(chunk);
   }

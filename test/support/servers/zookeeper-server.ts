@@ -64,7 +64,7 @@ function configure({ folder, port }: Place, id: number, members: readonly string
   return file;
 }
 
-/** A member that has no leader refuses to answer. */
+/** A member that has no leader does not serve requests. */
 async function isServing(host: string, port: number): Promise<void> {
   if (/^Mode: /m.test(await zookeeperWord(host, port, 'srvr'))) return;
   throw new Error('it does not serve yet');

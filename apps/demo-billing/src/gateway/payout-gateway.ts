@@ -3,7 +3,7 @@ import { BadGatewayException, ServiceUnavailableException } from '@nestjs/common
 
 import type { Money } from '../money/money.js';
 
-/** Asks the gateway to pay an invoice. */
+/** Sends the payout of an invoice to the gateway. */
 export interface ChargeRequest extends Money {
   readonly invoiceId: string;
   /** The gateway rejects a token below the highest that it has seen for the invoice. */

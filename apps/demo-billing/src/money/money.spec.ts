@@ -42,7 +42,7 @@ describe('money', () => {
     ['1.00', 'XAU', 'currency', 'not an ISO 4217'],
     ['1.00', '', 'currency', 'not an ISO 4217'],
     ['1.00', 'toString', 'currency', 'not an ISO 4217'],
-  ])('refuses "%s" "%s" because of its %s', (amount, currency, part, message) => {
+  ])('rejects "%s" "%s" because of its %s', (amount, currency, part, message) => {
     expect(() => parseMoney(amount, currency)).toThrow(
       expect.objectContaining({ part, message: expect.stringContaining(message) }),
     );

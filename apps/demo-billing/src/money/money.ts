@@ -9,7 +9,7 @@ export interface Money {
 /** Beyond any invoice, and within what a 64-bit column of the next system down the line can hold. */
 const MOST_DIGITS = 18;
 
-/** Why a text is no amount. `part` tells which of the two texts is at fault. */
+/** Why a text is not a valid amount. `part` names which of the two texts is invalid. */
 export class MoneyError extends Error {
   override readonly name = 'MoneyError';
 

@@ -23,7 +23,7 @@ export function accountJson(account: Account): string {
     doubleCharges,
     totalsMinor: Object.fromEntries([...account.totalsMinor].map(([code, minor]) => [code, String(minor)])),
     staleWritesRejected: staleWritesRejected(account),
-    rejectedByDatabase: account.refusals.databaseGuard,
+    rejectedByDatabase: account.rejections.databaseGuard,
     duplicatesPrevented,
     ...repetitions,
     takeOvers,

@@ -24,7 +24,7 @@ export function accountText(account: Account, { seed, unsafe }: { seed: number; 
 }
 
 function figures(account: Account): string[] {
-  const { leaseCheck, databaseGuard, gatewayToken } = account.refusals;
+  const { leaseCheck, databaseGuard, gatewayToken } = account.rejections;
   return [
     figure('invoices', account.invoices),
     figure('settled', account.settled),

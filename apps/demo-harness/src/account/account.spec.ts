@@ -67,7 +67,7 @@ describe('the account of a run', () => {
 
   it('ends as one line of JSON, with money as text to the last cent', () => {
     const journal = new RunJournal();
-    journal.refused('lease-check');
+    journal.rejected('lease-check');
     journal.pauses = 3;
     journal.replays = 3;
     journal.inProgress = 2;
@@ -164,7 +164,11 @@ describe('the account of a run', () => {
       { reports: { ...bank.reports, repeated: 6 } },
       'several workers wrote the same nightly reports',
     ],
-    ['nobody wrote a report', { reports: { ...bank.reports, nights: 3 } }, '1 nightly reports are missing'],
+    [
+      'no worker wrote a report',
+      { reports: { ...bank.reports, nights: 3 } },
+      '1 nightly reports are missing',
+    ],
     [
       'two led at the same time',
       { terms: bank.terms.map((term) => ({ ...term, lastRow: 10 })) },

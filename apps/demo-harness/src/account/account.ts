@@ -17,13 +17,13 @@ export interface Account {
   readonly doublyCharged: readonly { readonly invoiceId: string; readonly times: number }[];
   /** What was charged, in whole minor units per currency. */
   readonly totalsMinor: ReadonlyMap<string, bigint>;
-  /** Writes and calls of former owners that came to nothing, by who refused them. */
-  readonly refusals: {
+  /** Rejected writes and calls of former owners, by the check that rejected them. */
+  readonly rejections: {
     readonly leaseCheck: number;
     readonly databaseGuard: number;
     readonly gatewayToken: number;
   };
-  /** Calls that the gateway has answered by their idempotency key, without charging again. */
+  /** Calls that the gateway recognized by their idempotency key, and did not charge again. */
   readonly duplicatesPrevented: number;
   readonly repetitions: Repetitions;
   readonly takeOvers: number;
@@ -38,7 +38,7 @@ export interface Account {
 /** What became of messages that came again, and of payouts that were begun again. */
 export interface Repetitions {
   readonly messages: number;
-  /** Deliveries that were answered from the record. */
+  /** Deliveries whose result was replayed from the record. */
   readonly replayed: number;
   /** Deliveries that met the same payout at work elsewhere: not acknowledged, and delivered again. */
   readonly inProgress: number;
@@ -71,9 +71,9 @@ export function drawUpAccount(evidence: Evidence): Account {
     doubleCharges: ledger.charges.length - charges.size,
     doublyCharged,
     totalsMinor: totals(ledger.charges),
-    refusals: {
-      leaseCheck: journal.refusals('lease-check'),
-      databaseGuard: journal.refusals('database-guard'),
+    rejections: {
+      leaseCheck: journal.rejections('lease-check'),
+      databaseGuard: journal.rejections('database-guard'),
       gatewayToken: ledger.staleCallsRefused,
     },
     duplicatesPrevented: ledger.duplicatesPrevented,
@@ -98,8 +98,8 @@ export function addsUp({ doubleCharges, problems }: Account): boolean {
   return doubleCharges === 0 && problems.length === 0;
 }
 
-export function staleWritesRejected({ refusals }: Account): number {
-  return refusals.leaseCheck + refusals.databaseGuard + refusals.gatewayToken;
+export function staleWritesRejected({ rejections }: Account): number {
+  return rejections.leaseCheck + rejections.databaseGuard + rejections.gatewayToken;
 }
 
 function repetitionsIn({ messages, paidOut, journal }: Evidence): Repetitions {

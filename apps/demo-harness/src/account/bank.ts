@@ -17,7 +17,7 @@ export function euros(cents: number): string {
  *
  * A report may be written again if its worker lost the lock before it could say that it was done. Then there is still one for each night.
  *
- * @param strikes how many workers were paused or killed. Each may have left a report to somebody who had no time for it in the end
+ * @param strikes how many workers were paused or killed. Each may have left a report to a successor that had no time left to write it
  */
 export function bankProblems(bank: BankStatement, strikes: number): string[] {
   const { written, repeated, nights, leastCents, mostCents } = bank.reports;

@@ -27,7 +27,7 @@ export function billingApplication(
   options: AppOptions,
   { onEvent, ...more }: Additions = {},
 ): TestingModuleBuilder {
-  return silentModule({ imports: [AppModule], ...more })
+  return moduleWithoutLogs({ imports: [AppModule], ...more })
     .overrideProvider(appConfig.KEY)
     .useValue(appSettings(options))
     .overrideProvider(databaseConfig.KEY)
@@ -37,7 +37,7 @@ export function billingApplication(
 }
 
 /** Logs nothing: the caller reports a failed boot. */
-export function silentModule(metadata: ModuleMetadata): TestingModuleBuilder {
+export function moduleWithoutLogs(metadata: ModuleMetadata): TestingModuleBuilder {
   return Test.createTestingModule(metadata).setLogger(new ConsoleLogger({ logLevels: [] }));
 }
 

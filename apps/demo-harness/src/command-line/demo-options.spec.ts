@@ -71,11 +71,11 @@ describe('the options of the demo', () => {
     [['--store', 'oracle://h/db'], '--store "oracle:…" is not a store. Write sqlite:PATH'],
     [['--store', 'memory:'], 'cannot be shared by several worker processes'],
     [['--store', 'mongo://u:secret@h/db'], '--store "mongo:…" is not a store'],
-  ])('refuse %j in one line', (args, message) => {
-    const refused = (): unknown => readOptions(args);
-    expect(refused).toThrow(InputError);
-    expect(refused).toThrow(message);
-    expect(refused).toThrow(/^[^\n]+$/);
+  ])('reject %j in one line', (args, message) => {
+    const parse = (): unknown => readOptions(args);
+    expect(parse).toThrow(InputError);
+    expect(parse).toThrow(message);
+    expect(parse).toThrow(/^[^\n]+$/);
   });
 
   it('explain themselves', () => {

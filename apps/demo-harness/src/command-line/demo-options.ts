@@ -11,7 +11,7 @@ import { repositoryFile } from '../repository-file.js';
 import { InputError } from './input-error.js';
 
 /**
- * Where locks and invoices are kept. `embedded` is SQLite in a temporary folder that goes with the run; stores that keep no
+ * Where locks and invoices are stored. `embedded` is SQLite in a temporary folder that goes with the run; stores that keep no
  * invoices have these embedded beside them.
  */
 export type StoreChoice = { readonly kind: 'embedded' } | Exclude<StoreAddress, { readonly kind: 'memory' }>;
@@ -89,7 +89,7 @@ file cannot be used.
 export function readOptions(args: readonly string[]): DemoOptions | 'help' {
   const given = parse(args);
   if (given.help) return 'help';
-  refuseWhatDoesNotApply(given);
+  rejectInapplicableOptions(given);
   return {
     input: given.input ?? repositoryFile(SAMPLE_FILE),
     decimalMark: oneOf('decimal-mark', given['decimal-mark'], DECIMAL_MARKS),
@@ -109,7 +109,7 @@ export function readOptions(args: readonly string[]): DemoOptions | 'help' {
   };
 }
 
-function refuseWhatDoesNotApply(given: ReturnType<typeof parse>): void {
+function rejectInapplicableOptions(given: ReturnType<typeof parse>): void {
   const meaningless = given.serve ? (['workers', 'faults', 'seed', 'json'] as const) : (['port'] as const);
   const name = meaningless.find((each) => given[each] !== undefined);
   if (name) throw new InputError(`--${name} means nothing ${given.serve ? 'with' : 'without'} --serve`);

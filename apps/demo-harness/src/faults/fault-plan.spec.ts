@@ -2,15 +2,15 @@ import { planFaults, STEPS, type FaultPlan } from './fault-plan.js';
 
 const ids = Array.from({ length: 240 }, (_, i) => `INV-${i}`);
 
-function told(plan: FaultPlan): unknown {
+function summaryOf(plan: FaultPlan): unknown {
   return [[...plan.strikes], [...plan.lostResponses]];
 }
 
 describe('the fault plan', () => {
   it('is the same for the same seed, and another one for another seed', () => {
-    expect(told(planFaults(7, ids, 'all'))).toEqual(told(planFaults(7, ids, 'all')));
-    expect(told(planFaults(7, ids, 'all'))).not.toEqual(told(planFaults(8, ids, 'all')));
-    expect(told(planFaults(2 ** 40, ids, 'all'))).not.toEqual(told(planFaults(0, ids, 'all')));
+    expect(summaryOf(planFaults(7, ids, 'all'))).toEqual(summaryOf(planFaults(7, ids, 'all')));
+    expect(summaryOf(planFaults(7, ids, 'all'))).not.toEqual(summaryOf(planFaults(8, ids, 'all')));
+    expect(summaryOf(planFaults(2 ** 40, ids, 'all'))).not.toEqual(summaryOf(planFaults(0, ids, 'all')));
   });
 
   it('strikes every step with a pause and with a kill', () => {
@@ -32,7 +32,7 @@ describe('the fault plan', () => {
     ['pause', { pause: 12, kill: 0, others: 0 }],
     ['kill', { pause: 0, kill: 6, others: 0 }],
     ['all', { pause: 12, kill: 6, others: 8 }],
-  ] as const)('with %s strikes as asked', (choice, expected) => {
+  ] as const)('with %s strikes as requested', (choice, expected) => {
     const { strikes, lostResponses } = planFaults(5, ids, choice);
     const count = (kind: string): number => [...strikes.values()].filter((each) => each.kind === kind).length;
     const others = lostResponses.size;

@@ -29,14 +29,14 @@ export interface Fault {
 export interface FaultPlan {
   /** What happens to the worker that settles the invoice first. */
   readonly strikes: ReadonlyMap<string, Fault>;
-  /** The gateway charges, and its first answer never arrives. */
+  /** The gateway charges, and its first response never arrives. */
   readonly lostResponses: ReadonlySet<string>;
 }
 
 /** Every step is struck twice by a pause and once by a kill. */
 const PAUSES = 2 * STEPS.length;
 const KILLS = STEPS.length;
-const LOST_ANSWERS = 8;
+const LOST_RESPONSES = 8;
 /** In small files every kind of trouble has its share, as many as there are of each among so many invoices. */
 const FEWEST_FOR_ALL = 36;
 
@@ -50,7 +50,7 @@ export function planFaults(seed: number, invoiceIds: readonly string[], choice: 
   const kills = choice === 'kill' || choice === 'all' ? draw(KILLS) : [];
   return {
     strikes: new Map([...strikesOf('pause', pauses, random), ...strikesOf('kill', kills, random)]),
-    lostResponses: new Set(choice === 'all' ? draw(LOST_ANSWERS) : []),
+    lostResponses: new Set(choice === 'all' ? draw(LOST_RESPONSES) : []),
   };
 }
 

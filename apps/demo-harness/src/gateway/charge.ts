@@ -10,9 +10,9 @@ export interface Charge extends Money {
 /** What the gateway knows at the end. */
 export interface LedgerReport {
   readonly charges: readonly Charge[];
-  /** Calls that named a payment which had been made: answered, and not charged again. */
+  /** Calls that repeated a completed payment. They got its response, and were not charged again. */
   readonly duplicatesPrevented: number;
-  /** Calls that came with a lower fencing token than the invoice had seen before: refused. */
+  /** Calls that were rejected, because their fencing token was lower than one seen before for the invoice. */
   readonly staleCallsRefused: number;
 }
 

@@ -43,13 +43,13 @@ describe('the payment gateway', () => {
     ]);
   });
 
-  it('refuses a former owner', async () => {
+  it('rejects a former owner', async () => {
     await gateway.send({ ...money, invoiceId: 'A', fencingToken: 2, idempotencyKey: 'payout:A' });
     const late = gateway.send({ ...money, invoiceId: 'A', fencingToken: 1, idempotencyKey: 'payout:A' });
     await expect(late).rejects.toThrow(StaleTokenError);
   });
 
-  it('loses the first answer on demand: the caller does not know, and a second call is not charged', async () => {
+  it('loses the first response on demand: the caller does not know, and a second call is not charged', async () => {
     const charge = { ...money, invoiceId: 'lost', fencingToken: 1, idempotencyKey: 'payout:lost' };
     await expect(gateway.send(charge)).rejects.toThrow(GatewayUnreachableError);
     await gateway.send(charge);
@@ -65,9 +65,9 @@ describe('the payment gateway', () => {
     ]);
   });
 
-  it('says that it is away rather than that it refused', async () => {
-    const nobody = new HttpGateway('http://127.0.0.1:1', 5_000);
-    await expect(nobody.send({ ...money, invoiceId: 'B' })).rejects.toThrow(GatewayUnreachableError);
+  it('is reported as unreachable, not as having rejected the call', async () => {
+    const unreachable = new HttpGateway('http://127.0.0.1:1', 5_000);
+    await expect(unreachable.send({ ...money, invoiceId: 'B' })).rejects.toThrow(GatewayUnreachableError);
   });
 
   it.each([
@@ -86,7 +86,7 @@ describe('the payment gateway', () => {
     expect(await chargesOf('B')).toEqual([]);
   });
 
-  it('tells a key that names another payment from one that can be asked again', async () => {
+  it('distinguishes a key that names another payment from one that can be retried', async () => {
     await gateway.send({ ...money, invoiceId: 'C', idempotencyKey: 'payout:C' });
     const other = gateway.send({ ...money, amountMinor: 1n, invoiceId: 'C', idempotencyKey: 'payout:C' });
     await expect(other).rejects.toThrow(ChargeRejectedError);

@@ -19,22 +19,22 @@ const LARGEST_BODY = 64 * 1024;
 const KEEP_ALIVE_MS = 60_000;
 
 /**
- * The payment gateway: `POST /charges` moves money, `GET /ledger` tells what was moved, `GET /ledger?after=12&limit=100` one page of it.
+ * The payment gateway: `POST /charges` moves money, `GET /ledger` lists what was moved, `GET /ledger?after=12&limit=100` one page of it.
  *
- * `dropResponsesOf`: invoices whose first charge is made and never answered, as networks do at times. `takesMs`: how long it
+ * `dropResponsesOf`: invoices whose first charge succeeds but gets no response, as in a network fault. `takesMs`: how long it
  * thinks before it charges.
  */
 export class GatewayServer {
   readonly #server: Server;
-  readonly #losesAnswerOf: Set<string>;
+  readonly #dropsResponseOf: Set<string>;
 
   constructor(
     private readonly ledger: Ledger,
     dropResponsesOf: Iterable<string> = [],
     private readonly takesMs = 0,
   ) {
-    this.#losesAnswerOf = new Set(dropResponsesOf);
-    this.#server = createServer((request, response) => void this.#answer(request, response));
+    this.#dropsResponseOf = new Set(dropResponsesOf);
+    this.#server = createServer((request, response) => void this.#handle(request, response));
     this.#server.keepAliveTimeout = KEEP_ALIVE_MS;
   }
 
@@ -51,7 +51,7 @@ export class GatewayServer {
     await once(this.#server, 'close');
   }
 
-  async #answer(request: IncomingMessage, response: ServerResponse): Promise<void> {
+  async #handle(request: IncomingMessage, response: ServerResponse): Promise<void> {
     try {
       const { pathname, searchParams } = new URL(request.url ?? '/', 'http://gateway');
       if (request.method === 'GET' && pathname === '/ledger') {
@@ -69,9 +69,9 @@ export class GatewayServer {
   }
 
   #charge(request: ChargeRequest, response: ServerResponse): void {
-    const answer = this.ledger.charge(request);
-    if (this.#losesAnswerOf.delete(request.invoiceId)) response.destroy();
-    else send(response, STATUS[answer.kind], answer);
+    const result = this.ledger.charge(request);
+    if (this.#dropsResponseOf.delete(request.invoiceId)) response.destroy();
+    else send(response, STATUS[result.kind], result);
   }
 }
 

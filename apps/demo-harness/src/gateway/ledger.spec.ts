@@ -30,7 +30,7 @@ describe('the ledger of the gateway', () => {
     ...more,
   });
 
-  it('charges once for one idempotency key, and gives the same answer again', () => {
+  it('charges once for one idempotency key, and gives the same response again', () => {
     const ledger = openLedger();
     const first = ledger.charge(request({ fencingToken: 1, idempotencyKey: 'payout:A-1' }));
     const again = ledger.charge(request({ fencingToken: 2, idempotencyKey: 'payout:A-1' }));
@@ -40,7 +40,7 @@ describe('the ledger of the gateway', () => {
     expect(ledger.report().charges).toHaveLength(1);
   });
 
-  it('refuses a token lower than the highest one seen for that invoice, and of that invoice only', () => {
+  it('rejects a token lower than the highest one seen for that invoice, and of that invoice only', () => {
     const ledger = openLedger();
     ledger.charge(request({ fencingToken: 7, idempotencyKey: 'a' }));
     expect(ledger.charge(request({ fencingToken: 6, idempotencyKey: 'a' }))).toEqual({
@@ -54,7 +54,7 @@ describe('the ledger of the gateway', () => {
     expect(ledger.report().staleCallsRefused).toBe(1);
   });
 
-  it('remembers the token of a call that was only answered, not charged', () => {
+  it('remembers the token of a call that was only replayed, not charged', () => {
     const ledger = openLedger();
     ledger.charge(request({ fencingToken: 1, idempotencyKey: 'a' }));
     ledger.charge(request({ fencingToken: 9, idempotencyKey: 'a' }));

@@ -27,7 +27,7 @@ interface Entry {
 }
 
 /**
- * What was charged, in a file that only grows. Every answer is on disk before it is given, so that a gateway that comes
+ * What was charged, in a file that only grows. Every result is on disk before it is sent, so that a gateway that comes
  * back remembers payments, keys and tokens alike.
  */
 export class Ledger {
@@ -35,7 +35,7 @@ export class Ledger {
   readonly #byKey = new Map<string, Charge>();
   readonly #highestToken = new Map<string, number>();
   #duplicatesPrevented = 0;
-  #staleCallsRefused = 0;
+  #staleCallsRejected = 0;
   readonly #file: number;
 
   constructor(file: string) {
@@ -45,10 +45,10 @@ export class Ledger {
 
   /** Checks the token first, then the key; only a call that is neither stale nor a repetition moves money. */
   charge(request: ChargeRequest): ChargeResponse {
-    const answer = this.#decide(request);
-    const chargeId = 'charge' in answer ? answer.charge.chargeId : null;
-    this.#write({ request, outcome: answer.kind, chargeId });
-    return answer;
+    const result = this.#decide(request);
+    const chargeId = 'charge' in result ? result.charge.chargeId : null;
+    this.#write({ request, outcome: result.kind, chargeId });
+    return result;
   }
 
   /** Skips the first `after` charges, and lists at most `limit`. */
@@ -56,7 +56,7 @@ export class Ledger {
     return {
       charges: this.#charges.slice(after, after + limit),
       duplicatesPrevented: this.#duplicatesPrevented,
-      staleCallsRefused: this.#staleCallsRefused,
+      staleCallsRefused: this.#staleCallsRejected,
     };
   }
 
@@ -84,7 +84,7 @@ export class Ledger {
 
   #remember({ request, outcome, chargeId }: Entry): void {
     const { invoiceId, amountMinor, currency, fencingToken, idempotencyKey } = request;
-    if (outcome === 'stale') this.#staleCallsRefused += 1;
+    if (outcome === 'stale') this.#staleCallsRejected += 1;
     else if (fencingToken !== undefined) this.#highestToken.set(invoiceId, fencingToken);
     if (outcome === 'replayed') this.#duplicatesPrevented += 1;
     if (outcome !== 'charged' || chargeId === null) return;
@@ -94,7 +94,7 @@ export class Ledger {
   }
 }
 
-/** What stands behind the last line end was cut off by a crash, before anybody was answered: it is dropped. */
+/** Text after the last line break was cut off by a crash before any response was sent, so it is dropped. */
 function wholeLines(file: string): string[] {
   if (!existsSync(file)) return [];
   const written = readFileSync(file, 'utf8');

@@ -2,7 +2,7 @@ import { exitWithParent, ownSettings, sendToParent } from '../processes/child-si
 import { GatewayServer } from './gateway-server.js';
 import { Ledger } from './ledger.js';
 
-/** What the gateway process is told at its start. */
+/** The settings that the gateway process receives at startup. */
 export interface GatewaySettings {
   readonly ledgerFile: string;
   readonly dropResponsesOf: readonly string[];
@@ -15,9 +15,9 @@ export type FromGateway =
   | { readonly kind: 'listening'; readonly address: string }
   | { readonly kind: 'unhandled'; readonly message: string };
 
-const tell = (message: FromGateway): Promise<void> => sendToParent(message);
+const send = (message: FromGateway): Promise<void> => sendToParent(message);
 
-exitWithParent((error) => tell({ kind: 'unhandled', message: String(error) }));
+exitWithParent((error) => send({ kind: 'unhandled', message: String(error) }));
 const { ledgerFile, dropResponsesOf, takesMs } = ownSettings<GatewaySettings>();
 const gateway = new GatewayServer(new Ledger(ledgerFile), dropResponsesOf, takesMs);
-await tell({ kind: 'listening', address: await gateway.listen() });
+await send({ kind: 'listening', address: await gateway.listen() });

@@ -3,11 +3,11 @@ import 'reflect-metadata';
 import { ConsoleLogger } from '@nestjs/common';
 
 import type { AppOptions } from '../application/app-options.js';
-import { billingApplication, silentModule } from '../application/billing-application.js';
+import { billingApplication, moduleWithoutLogs } from '../application/billing-application.js';
 import { exitWithParent, ownSettings, sendToParent } from '../processes/child-side.js';
 import { UnsafePaymentsModule } from '../unsafe/unsafe-payments.module.js';
 
-/** What a replica is told at its start. */
+/** The settings that a replica receives at startup. */
 export interface ReplicaSettings extends AppOptions {
   /** On the loopback; 0 takes a free one. */
   readonly port: number;
@@ -24,19 +24,19 @@ export type FromReplica =
 /** sysexits.h: "temporary failure, the user is invited to retry". */
 const EXIT_NOT_STARTED = 75;
 
-const tell = (message: FromReplica): Promise<void> => sendToParent(message);
+const send = (message: FromReplica): Promise<void> => sendToParent(message);
 
-exitWithParent((error) => tell({ kind: 'unhandled', message: String(error) }));
+exitWithParent((error) => send({ kind: 'unhandled', message: String(error) }));
 try {
-  await tell({ kind: 'listening', address: await serve(ownSettings<ReplicaSettings>()) });
+  await send({ kind: 'listening', address: await serve(ownSettings<ReplicaSettings>()) });
 } catch (error) {
-  await tell({ kind: 'not-started', reason: (error as Error).message });
+  await send({ kind: 'not-started', reason: (error as Error).message });
   process.exit(EXIT_NOT_STARTED);
 }
 
 async function serve({ port, unsafe, ...options }: ReplicaSettings): Promise<string> {
   const builder = unsafe
-    ? silentModule({ imports: [UnsafePaymentsModule.forRun(options)] })
+    ? moduleWithoutLogs({ imports: [UnsafePaymentsModule.forRun(options)] })
     : billingApplication(options);
   const app = (await builder.compile()).createNestApplication();
   process.on('message', () => void app.close().finally(() => process.exit(0))); // the one message there is: stop

@@ -22,7 +22,7 @@ describe('the invoice file', () => {
     writeFileSync(file, content);
     return readInvoiceFile(file, conventions);
   };
-  const refusal = (content: string | Buffer): string => {
+  const errorFor = (content: string | Buffer): string => {
     try {
       read(content);
     } catch (error) {
@@ -244,12 +244,12 @@ describe('the invoice file', () => {
     ['in a CRLF file', `${HEADER}${GOOD}`.replaceAll('\n', '\r\n') + 'A-2,t\r\n', 'file:3:6: 2 columns'],
     ['two encodings', Buffer.from(`${HEADER}A-\xff1,\xc3\xa9\n`, 'latin1'), 'file:2:3: the file mixes UTF-8'],
     ['a workbook', 'PK\x03\x04', 'file:1:1: this is a workbook'],
-  ])('refuses %s with file, line and column', (_, content, message) => {
-    expect(refusal(content)).toContain(message);
+  ])('rejects %s with file, line and column', (_, content, message) => {
+    expect(errorFor(content)).toContain(message);
   });
 
-  it('never answers with more than one line', () => {
-    expect(refusal(`${HEADER}A-1,t,c,"1\n2",EUR,2025-01-01\n`)).toBe(
+  it('never reports more than one line', () => {
+    expect(errorFor(`${HEADER}A-1,t,c,"1\n2",EUR,2025-01-01\n`)).toBe(
       'file:2:9: amount "1 2" is not an amount; write digits with a point, such as 12.50',
     );
   });

@@ -6,7 +6,7 @@ export interface Position {
 
 const LINE_END = /\r\n|\n|\r/;
 
-/** Where an offset lies for somebody who looks at the text in an editor. */
+/** The position of an offset, as an editor shows it. */
 export function positionIn(text: string, offset: number): Position {
   const lines = text.slice(0, offset).split(LINE_END);
   return { line: lines.length, column: [...(lines.at(-1) as string)].length + 1 };

@@ -44,10 +44,10 @@ export class LiveSession {
   readonly #measured = new EventEmitter();
   readonly #ordered = new Set<WorkerProcess>();
   #lanes: Lane[] = [];
-  #refused = 0;
+  #rejected = 0;
   #pauses = 0;
 
-  /** @param onHopeless hears why no worker can start */
+  /** @param onHopeless receives the reason why no worker can start */
   constructor(
     private readonly settings: WorkerSettings,
     private readonly times: RunTimes,
@@ -91,7 +91,7 @@ export class LiveSession {
     this.#dispatcher.add(messages);
   }
 
-  /** What the gateway has charged since it was asked last. */
+  /** What the gateway has charged since the last query. */
   charged(charges: readonly Charge[]): void {
     this.#charges.push(...charges.filter(({ invoiceId }) => this.#invoices.has(invoiceId)));
   }
@@ -117,14 +117,14 @@ export class LiveSession {
     await this.#pool.stop(0);
   }
 
-  /** What all workers have measured. Who is stopped does not answer, and its last figures count. */
+  /** The metrics of all workers. A paused worker does not respond, so its last figures are used. */
   async metrics(): Promise<(readonly MetricObject[])[]> {
     const signal = AbortSignal.timeout(METRICS_WITHIN_MS);
-    const answers = this.#pool.ready.map((worker) => {
+    const responses = this.#pool.ready.map((worker) => {
       worker.requestMetrics();
       return once(this.#measured, worker.name, { signal });
     });
-    await Promise.allSettled(answers);
+    await Promise.allSettled(responses);
     return [...this.#metrics.values()];
   }
 
@@ -139,7 +139,7 @@ export class LiveSession {
       invoices: due.length,
       charges: this.#charges.length,
       customersChargedTwice: new Set(twice.map(({ tenant, customer }) => `${tenant}\n${customer}`)).size,
-      chargedTwice: twice.map((invoice) => this.#told(invoice.id)).reverse(),
+      chargedTwice: twice.map((invoice) => this.#invoiceView(invoice.id)).reverse(),
       money: [...charged].sort().map(([currency, amountMinor]) => {
         const owedMinor = owed.get(currency) ?? 0n;
         const text = (minor: bigint): string => formatMoney({ amountMinor: minor, currency });
@@ -151,7 +151,7 @@ export class LiveSession {
       }),
       lanes: this.#lanesNow().map((lane) => this.#laneView(lane)),
       waiting: this.#dispatcher.waiting,
-      refused: this.#refused,
+      refused: this.#rejected,
       late: this.#late,
       repeated: this.#journal.replays,
       lastRepeated: this.#lastRepeated,
@@ -173,16 +173,16 @@ export class LiveSession {
     if (invoiceId === undefined) return;
     const owner = this.#journal.lastOwnerOf(invoiceId);
     const other = owner === worker.name || owner === undefined ? null : owner;
-    const about = { worker: worker.name, other, ...this.#told(invoiceId) };
+    const about = { worker: worker.name, other, ...this.#invoiceView(invoiceId) };
     if (message.kind === 'replayed') this.#lastRepeated = about;
     if (message.kind !== 'refused') return;
-    this.#refused += 1;
+    this.#rejected += 1;
     if (message.isTransfer) this.#late.unshift({ ...about, wanted: 'transfer', other: null });
     else this.#late.unshift({ ...about, wanted: message.by === 'gateway-token' ? 'charge' : 'save' });
     this.#late.splice(LATE_CALLS_SHOWN);
   }
 
-  #told(invoiceId: string): InvoiceView {
+  #invoiceView(invoiceId: string): InvoiceView {
     const invoice = this.#invoices.get(invoiceId);
     return { invoiceId, customer: invoice?.customer ?? '', amount: invoice ? formatMoney(invoice) : '' };
   }
@@ -206,7 +206,7 @@ export class LiveSession {
       worker: name,
       instead,
       state: stateOf(worker),
-      invoice: delivery && this.#told(delivery.invoiceId),
+      invoice: delivery && this.#invoiceView(delivery.invoiceId),
       token,
       willPause: this.#ordered.has(worker),
       leaseLeftMs: Math.max(0, this.settings.leaseMs - (pausedForMs ?? 0)),

@@ -37,7 +37,7 @@ export interface Stage {
   readonly times: RunTimes;
 }
 
-/** Workers that pay invoices for as long as somebody looks. */
+/** Workers that pay invoices for as long as a viewer is connected. */
 export class LiveShow {
   readonly #closed = new ReplaySubject<void>(1);
   #session: LiveSession | undefined;
@@ -56,7 +56,7 @@ export class LiveShow {
     share({ connector: () => new ReplaySubject(1), resetOnRefCountZero: () => timer(EVERY_MS) }),
   );
 
-  /** @param onHopeless hears why the show cannot go on */
+  /** @param onHopeless receives the reason why the show cannot go on */
   constructor(
     private readonly stage: Stage,
     private readonly onHopeless: (what: string) => void,

@@ -21,23 +21,23 @@ export interface LaneView {
   readonly invoice: InvoiceView | null;
   /** Of its lock. */
   readonly token: number | null;
-  /** Somebody has asked to pause it: it happens at the next invoice that it pays. */
+  /** A viewer has requested a pause. It takes effect at the next invoice that the worker pays. */
   readonly willPause: boolean;
-  /** While it is paused, nobody renews its lease. */
+  /** While it is paused, its lease is not renewed. */
   readonly leaseLeftMs: number;
   readonly wakesInMs: number | null;
   /** Who has the lock of its invoice now. */
   readonly successor: string | null;
 }
 
-/** A worker has asked for an invoice that was paid before, and got the first receipt. */
+/** A worker tried to pay an invoice that was already paid, and got the first receipt. */
 export interface RepeatedCall extends InvoiceView {
   readonly worker: string;
-  /** Who else was at it: had paid it, or had taken over. Null: nobody. */
+  /** The other worker involved, which had paid the invoice or taken over. Null if there is none. */
   readonly other: string | null;
 }
 
-/** A worker went on when its time was over, and was refused. */
+/** A worker continued after its lease had expired, and was rejected. */
 export interface LateCall extends RepeatedCall {
   readonly wanted: 'save' | 'charge' | 'transfer';
 }
@@ -52,7 +52,7 @@ export interface MoneyView {
 /** Since the lock was chosen. */
 export interface SessionView {
   readonly unsafe: boolean;
-  /** How long a lock lasts that nobody renews. */
+  /** How long a lock lasts without renewal. */
   readonly leaseMs: number;
   /** Those that were charged at least once. */
   readonly invoices: number;
@@ -64,7 +64,7 @@ export interface SessionView {
   readonly lanes: readonly LaneView[];
   /** Messages in the queue. */
   readonly waiting: number;
-  /** How many late calls were refused. */
+  /** How many stale calls were rejected. */
   readonly refused: number;
   /** The newest first. */
   readonly late: readonly LateCall[];

@@ -15,7 +15,7 @@ const file = (name: string): string =>
   readFileSync(repositoryFile(`apps/demo-harness/browser/${name}`), 'utf8');
 const POLICY = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:";
 
-/** What somebody does to the workers, by a button of the page. */
+/** What a viewer does to the workers with a button on the page. */
 type Order =
   | { readonly do: 'pause' | 'kill'; readonly worker: string }
   | { readonly do: 'cut' }

@@ -8,7 +8,7 @@ import { lockDatabase } from '../storage/data-source-options.js';
 import { patiently } from '../storage/patiently.js';
 import type { DatabaseSettings, StorageSettings } from '../storage/storage-settings.js';
 
-/** A store that can be taken away from everybody for a while. */
+/** A store that can be made unavailable to all processes for a while. */
 export interface StoreCut {
   /** How every process has to connect for it. */
   readonly storage: StorageSettings;
@@ -17,7 +17,7 @@ export interface StoreCut {
   close(): void;
 }
 
-/** Redis gets a wire that can be cut, and a SQLite file somebody who does not let go of it. */
+/** Redis gets a proxy that can be cut, and a SQLite file gets a connection that can lock it exclusively. */
 export async function cuttable(storage: StorageSettings): Promise<StoreCut> {
   const { locks, records } = storage;
   if (locks.kind === 'sqlite') {
@@ -39,7 +39,7 @@ export async function cuttable(storage: StorageSettings): Promise<StoreCut> {
   };
 }
 
-/** Nobody else can write to the file until the transaction ends. */
+/** No other connection can write to the file until the transaction ends. */
 async function occupy(file: DatabaseSettings, forMs: number): Promise<void> {
   const connection = await new DataSource(lockDatabase(file)).initialize();
   try {

@@ -1,7 +1,7 @@
 /** Where {@link startChild} puts what the child is to know. Not in the arguments: every user of the machine can read those. */
 export const SETTINGS_VARIABLE = 'DEMO_BILLING_SETTINGS';
 
-/** For an error that nobody handled: sysexits.h calls it "internal software error". */
+/** For an unhandled error: sysexits.h calls it "internal software error". */
 const EXIT_UNHANDLED = 70;
 
 /** What the parent wants this process to know. */
@@ -21,13 +21,13 @@ export function sendToParent(message: object): Promise<void> {
 
 /**
  * Makes this process live and die with its parent: Ctrl-C at the terminal is the parent's affair, and nothing goes on
- * without it. An error that nobody handled ends the process, after the parent was told.
+ * without it. An unhandled error is reported to the parent, and then ends the process.
  */
-export function exitWithParent(tellUnhandled: (error: unknown) => Promise<void>): void {
+export function exitWithParent(reportUnhandled: (error: unknown) => Promise<void>): void {
   process.on('SIGINT', () => undefined);
   process.on('disconnect', () => process.exit(0));
   const fail = (error: unknown): void => {
-    void tellUnhandled(error).finally(() => process.exit(EXIT_UNHANDLED));
+    void reportUnhandled(error).finally(() => process.exit(EXIT_UNHANDLED));
   };
   process.on('uncaughtException', fail);
   process.on('unhandledRejection', fail);

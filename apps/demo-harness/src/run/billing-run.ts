@@ -18,7 +18,7 @@ import { WorkerDeaths } from './worker-deaths.js';
 import { WorkerPool } from './worker-pool.js';
 
 const GOODBYE_WITHIN_MS = 3_000;
-/** To store or check so many takes seconds, which would otherwise pass in silence. */
+/** To store or check so many takes seconds, which would otherwise pass without output. */
 const MANY_INVOICES = 10_000;
 
 /** One run: a gateway, a number of workers, and every invoice through their hands. */

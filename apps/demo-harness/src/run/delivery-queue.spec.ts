@@ -29,9 +29,9 @@ describe('the queue of deliveries', () => {
     expect(queue.finished).toBe(true);
   });
 
-  it('delivers again to somebody else when a worker keeps silent, and waits for the silent one in the end', () => {
+  it('redelivers to another worker when one is unresponsive, and still waits for that one in the end', () => {
     const queue = queueOf('a');
-    const silent = queue.take('w1', false, any);
+    const unresponsive = queue.take('w1', false, any);
     jest.advanceTimersByTime(VISIBILITY_MS);
     expect(changes).toBe(1);
     expect(queue.take('w1', false, any)).toBeNull();
@@ -39,7 +39,7 @@ describe('the queue of deliveries', () => {
     expect(again?.invoiceId).toBe('a');
     queue.done(again?.deliveryId as number);
     expect(queue.finished).toBe(false);
-    queue.retryLater(silent?.deliveryId as number);
+    queue.retryLater(unresponsive?.deliveryId as number);
     expect(queue.finished).toBe(true);
   });
 

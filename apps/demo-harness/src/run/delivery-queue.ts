@@ -1,8 +1,8 @@
-/** A message "settle this invoice". Delivered at least once, until somebody says that it is done. */
+/** A message "settle this invoice". Delivered at least once, until a worker reports it as done. */
 interface Message {
   readonly invoiceId: string;
-  /** The worker that had it last and did not answer. */
-  silentWorker: string | null;
+  /** The worker that had it last and did not respond. */
+  unresponsiveWorker: string | null;
   failures: number;
   waiting: boolean;
   done: boolean;
@@ -20,7 +20,7 @@ export interface TakenDelivery {
 }
 
 export interface DeliveryQueueOptions {
-  /** After this time without an answer a message is delivered again, while the first worker may still be at it. */
+  /** After this time without a response, a message is redelivered, although the first worker may still process it. */
   readonly visibilityMs: number;
   /** Called when there may be something to take, or nothing is left to wait for. */
   readonly onChange: () => void;
@@ -33,7 +33,7 @@ const LONGEST_RETRY_MS = 2_000;
 
 /**
  * The queue of messages, with the manners of the queues that people use: at least once, in no certain order, and again
- * after a failure, a death or too long a silence.
+ * after a failure, a death or a timeout.
  */
 export class DeliveryQueue {
   readonly #backlog: Iterator<string>[] = [];
@@ -58,12 +58,12 @@ export class DeliveryQueue {
     this.options.onChange();
   }
 
-  /** How many messages nobody works on. */
+  /** How many messages wait for a worker. */
   get waiting(): number {
     return this.#waiting.length + this.#backlogSize;
   }
 
-  /** True when every message is done and every worker has answered, also those that were presumed dead. */
+  /** True when every message is done and every worker has responded, also those that were presumed dead. */
   get finished(): boolean {
     return this.#backlogSize === 0 && this.#unfinished.size === 0 && this.#open.size === 0;
   }
@@ -75,12 +75,12 @@ export class DeliveryQueue {
   }
 
   /**
-   * The next message for `worker`, or null. A worker that kept silent over a message does not get it again, unless it
+   * The next message for `worker`, or null. A worker that did not respond to a message does not get it again, unless it
    * is the `only` one.
    */
   take(worker: string, only: boolean, suits: (invoiceId: string) => boolean): TakenDelivery | null {
     const fits = (message: Message): boolean =>
-      (only || message.silentWorker !== worker) && suits(message.invoiceId);
+      (only || message.unresponsiveWorker !== worker) && suits(message.invoiceId);
     let i = this.#waiting.findIndex(fits);
     while (i < 0 && this.#backlogSize > 0) {
       this.#fillTo(this.#waiting.length + WINDOW);
@@ -96,7 +96,7 @@ export class DeliveryQueue {
     return { deliveryId, invoiceId: message.invoiceId };
   }
 
-  /** The message is done, whoever did it, and however late the answer comes. */
+  /** The message is done, whoever did it, and however late the response comes. */
   done(deliveryId: number): void {
     const message = this.#close(deliveryId);
     if (message && !message.done) {
@@ -151,7 +151,13 @@ export class DeliveryQueue {
         this.#backlog.shift();
         continue;
       }
-      const message = { invoiceId: next.value, silentWorker: null, failures: 0, waiting: true, done: false };
+      const message = {
+        invoiceId: next.value,
+        unresponsiveWorker: null,
+        failures: 0,
+        waiting: true,
+        done: false,
+      };
       this.#backlogSize -= 1;
       this.#waiting.push(message);
       this.#unfinished.add(message);
@@ -165,9 +171,9 @@ export class DeliveryQueue {
     return open?.message;
   }
 
-  /** To the front: somebody has waited for it for a while. */
-  #again(message: Message, silentWorker: string | null): void {
-    message.silentWorker = silentWorker;
+  /** Requeues the message at the front, because it has already waited. */
+  #again(message: Message, unresponsiveWorker: string | null): void {
+    message.unresponsiveWorker = unresponsiveWorker;
     if (message.done || message.waiting) return;
     message.waiting = true;
     this.#waiting.unshift(message);

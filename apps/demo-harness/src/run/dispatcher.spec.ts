@@ -121,10 +121,10 @@ describe('the dispatcher', () => {
     fails(paused, { code: 'LEASE_LOST' });
     await Promise.resolve();
     expect(finished).toBe(true);
-    expect([journal.pauses, journal.refusals('lease-check')]).toEqual([1, 1]);
+    expect([journal.pauses, journal.rejections('lease-check')]).toEqual([1, 1]);
   });
 
-  it('kills where the plan says so, and delivers to somebody else', () => {
+  it('kills where the plan says so, and delivers to another worker', () => {
     dispatch(['a'], new Map([['a', KILL]]));
     const victim = holding('a');
     says(victim, { kind: 'struck', fault: KILL });
@@ -166,7 +166,7 @@ describe('the dispatcher', () => {
     expect(journal.pauses).toBe(1);
   });
 
-  it('strikes the worker that somebody has chosen, at the next invoice that comes to the step', () => {
+  it('strikes the worker that a viewer has chosen, at the next invoice that comes to the step', () => {
     dispatch([]);
     const chosen = workers[0] as Puppet;
     dispatcher.order(chosen as unknown as WorkerProcess, PAUSE);
@@ -187,7 +187,7 @@ describe('the dispatcher', () => {
     expect(workers.map(({ delivery }) => delivery?.invoiceId)).toEqual(['a', 'a', 'b', undefined]);
   });
 
-  it('never takes "in progress elsewhere" for done: it delivers again until somebody has an answer', async () => {
+  it('never takes "in progress elsewhere" for done: it delivers again until a worker has a result', async () => {
     dispatch(['a', 'a'], new Map(), 2);
     const [first, second] = workers as [Puppet, Puppet];
     fails(second, { code: 'IDEMPOTENCY_IN_PROGRESS' });

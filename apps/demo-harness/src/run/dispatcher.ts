@@ -1,5 +1,5 @@
 import type { Fault, FaultPlan } from '../faults/fault-plan.js';
-import type { Answer, FromWorker } from '../worker/messages.js';
+import type { DeliveryResult, FromWorker } from '../worker/messages.js';
 import { DeliveryQueue } from './delivery-queue.js';
 import { FaultsAhead } from './faults-ahead.js';
 import type { RunJournal } from './run-journal.js';
@@ -19,12 +19,12 @@ export interface DispatcherOptions {
   readonly onInvoiceDone?: (invoiceId: string) => void;
 }
 
-/** Hands invoices to workers, lets the planned faults strike, and hears what came of it. */
+/** Delivers invoices to workers, injects the planned faults, and records the results. */
 export class Dispatcher {
   readonly #queue: DeliveryQueue;
   readonly #faults: FaultsAhead;
   readonly #wakeUps = new Set<NodeJS.Timeout>();
-  readonly #patience = new Map<WorkerProcess, NodeJS.Timeout>();
+  readonly #timeouts = new Map<WorkerProcess, NodeJS.Timeout>();
   #onFinished: (() => void) | undefined;
   #stopped = false;
 
@@ -38,7 +38,7 @@ export class Dispatcher {
     this.#queue = new DeliveryQueue(messages, { visibilityMs, onChange: () => this.#dispatch() });
   }
 
-  /** Resolves when every message is done and every worker has answered. */
+  /** Resolves when every message is done and every worker has responded. */
   finished(): Promise<void> {
     return new Promise((resolve) => {
       this.#onFinished = resolve;
@@ -51,7 +51,7 @@ export class Dispatcher {
     if (!this.#stopped) this.#queue.add(messages);
   }
 
-  /** How many messages nobody works on. */
+  /** How many messages wait for a worker. */
   get waiting(): number {
     return this.#queue.waiting;
   }
@@ -61,12 +61,12 @@ export class Dispatcher {
     this.#faults.order(worker, fault);
   }
 
-  /** What is said from now on is heard by nobody, and starts nothing. */
+  /** From now on, messages from workers are ignored, and start nothing. */
   stop(): void {
     this.#stopped = true;
     this.#onFinished = undefined;
     this.#queue.stop();
-    for (const timer of [...this.#wakeUps, ...this.#patience.values()]) clearTimeout(timer);
+    for (const timer of [...this.#wakeUps, ...this.#timeouts.values()]) clearTimeout(timer);
   }
 
   said(worker: WorkerProcess, message: FromWorker): void {
@@ -77,7 +77,7 @@ export class Dispatcher {
       case 'acquired':
         return this.journal.acquired(message.invoiceId, worker.name, message.token);
       case 'refused':
-        return this.journal.refused(message.by);
+        return this.journal.rejected(message.by);
       case 'replayed':
         return void (this.journal.replays += 1);
       case 'attempted':
@@ -86,7 +86,7 @@ export class Dispatcher {
         return this.#strike(worker, message.fault);
       case 'settled':
       case 'failed':
-        this.#answered(worker, message);
+        this.#onResult(worker, message);
         return this.#reportIfDone(message.delivery.invoiceId);
     }
   }
@@ -119,12 +119,12 @@ export class Dispatcher {
     );
     if (!taken) return;
     const delivery = { ...taken, ...this.#faults.handTo(worker, taken.invoiceId) };
-    const patience = setTimeout(() => this.#giveUp(worker), this.options.hungAfterMs);
-    this.#patience.set(worker, patience);
+    const timeout = setTimeout(() => this.#giveUp(worker), this.options.hungAfterMs);
+    this.#timeouts.set(worker, timeout);
     worker.deliver(delivery);
   }
 
-  /** One worker always stays out of it, so that there is somebody to take over. */
+  /** One worker is always spared, so that it can take over. */
   #mayStrike(): boolean {
     return this.#faults.carriers + this.pool.missing < Math.max(1, this.pool.size - 1);
   }
@@ -144,14 +144,14 @@ export class Dispatcher {
     this.#dispatch();
   }
 
-  #answered(worker: WorkerProcess, answer: Answer): void {
+  #onResult(worker: WorkerProcess, result: DeliveryResult): void {
     this.#forget(worker);
-    const { deliveryId, invoiceId } = answer.delivery;
-    if (answer.kind === 'settled') {
-      this.journal.settled(invoiceId, answer.token);
+    const { deliveryId, invoiceId } = result.delivery;
+    if (result.kind === 'settled') {
+      this.journal.settled(invoiceId, result.token);
       return this.#queue.done(deliveryId);
     }
-    const { failure } = answer;
+    const { failure } = result;
     if (failure.code === 'IDEMPOTENCY_IN_PROGRESS') this.journal.inProgress += 1;
     if (!failure.permanent) return this.#queue.retryLater(deliveryId);
     this.journal.incidents.push(
@@ -167,7 +167,7 @@ export class Dispatcher {
 
   #forget(worker: WorkerProcess): void {
     this.#faults.leave(worker);
-    clearTimeout(this.#patience.get(worker));
-    this.#patience.delete(worker);
+    clearTimeout(this.#timeouts.get(worker));
+    this.#timeouts.delete(worker);
   }
 }

@@ -9,7 +9,7 @@ interface Carried {
   met: boolean;
 }
 
-/** The planned faults that nobody has met yet, and the workers that are on their way to one or stopped by it. */
+/** The planned faults that have not struck yet, and the workers that are on their way to one or stopped by it. */
 export class FaultsAhead {
   readonly #planned: Map<string, Fault>;
   readonly #ordered = new Map<WorkerProcess, Fault>();
@@ -23,7 +23,7 @@ export class FaultsAhead {
     return this.#planned.has(invoiceId);
   }
 
-  /** While a worker is on its way to a fault, nobody else may settle that invoice: the fault would strike no more. */
+  /** While a worker is on its way to a fault, no other worker may settle that invoice: the fault would strike no more. */
   isOnItsWayTo(invoiceId: string): boolean {
     return [...this.#carried.values()].some((carried) => carried.invoiceId === invoiceId && !carried.met);
   }
@@ -32,7 +32,7 @@ export class FaultsAhead {
     return this.#carried.size;
   }
 
-  /** Somebody wants to see this worker struck. */
+  /** A viewer has requested a fault for this worker. */
   order(worker: WorkerProcess, fault: Fault): void {
     this.#ordered.set(worker, fault);
   }
@@ -53,7 +53,7 @@ export class FaultsAhead {
     if (carried) carried.met = true;
   }
 
-  /** The worker has answered or died. A step that it never came to is struck at another try. */
+  /** The worker has responded or died. A step that it never came to is struck at another try. */
   leave(worker: WorkerProcess): void {
     const carried = this.#carried.get(worker);
     this.#carried.delete(worker);

@@ -15,7 +15,7 @@ export class GatewayProcess {
   #stopping = false;
   #address = '';
 
-  /** `onFailure` hears of it when the gateway ends on its own: without its ledger there is no account. */
+  /** `onFailure` is called when the gateway ends on its own: without its ledger there is no account. */
   constructor(settings: GatewaySettings, onFailure: (what: string) => void) {
     this.#child = startChild(GATEWAY_PROGRAM, settings);
     this.#child.on('message', (message: FromGateway) => {
@@ -46,7 +46,7 @@ export class GatewayProcess {
     }
   }
 
-  /** Nothing is lost by it: every answer was on disk before it was given. */
+  /** Nothing is lost by it: every result was on disk before it was sent. */
   async stop(): Promise<void> {
     this.#stopping = true;
     const gone = exited(this.#child);

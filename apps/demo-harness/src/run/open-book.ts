@@ -48,12 +48,12 @@ export function reasonOf(error: unknown): string {
 
 /** What the network said. A connection that failed on several addresses has it in its parts, a cluster in its last node. */
 function rootOf(error: unknown): unknown {
-  const { cause, lastNodeError, errors = [] } = (error ?? {}) as Told;
+  const { cause, lastNodeError, errors = [] } = (error ?? {}) as ErrorDetails;
   const within = errors[0] ?? lastNodeError ?? cause;
   return within == null ? error : rootOf(within);
 }
 
-interface Told {
+interface ErrorDetails {
   readonly message?: string;
   readonly cause?: unknown;
   readonly lastNodeError?: unknown;
@@ -61,5 +61,5 @@ interface Told {
 }
 
 function messageOf(error: unknown): string {
-  return ((error as Told | null)?.message ?? String(error)).replace(/\s+/g, ' ');
+  return ((error as ErrorDetails | null)?.message ?? String(error)).replace(/\s+/g, ' ');
 }

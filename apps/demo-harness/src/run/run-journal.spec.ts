@@ -9,7 +9,7 @@ describe('the journal of a run', () => {
     expect(journal.takeOvers).toBe(1);
   });
 
-  it('does not count a message that came twice, in whatever order the workers are heard', () => {
+  it('does not count a message that came twice, in whatever order the workers report', () => {
     const journal = new RunJournal();
     journal.acquired('a', 'w2', 2);
     journal.acquired('a', 'w1', 1);
@@ -36,7 +36,7 @@ describe('the journal of a run', () => {
     expect(journal.settledInvoices).toBe(1);
   });
 
-  it('does not take a worker that was only told for the one that has settled the invoice', () => {
+  it('does not take a worker that only got a replay for the one that has settled the invoice', () => {
     const journal = new RunJournal();
     journal.acquired('a', 'w1', 1);
     journal.acquired('a', 'w2', 2);
@@ -53,14 +53,14 @@ describe('the journal of a run', () => {
     expect(journal.furtherAttempts).toBe(3);
   });
 
-  it('counts refusals by who refused', () => {
+  it('counts rejections by the check that made them', () => {
     const journal = new RunJournal();
-    journal.refused('lease-check');
-    journal.refused('lease-check');
-    journal.refused('database-guard');
-    expect(journal.refusals('lease-check')).toBe(2);
-    expect(journal.refusals('database-guard')).toBe(1);
-    expect(journal.refusals('gateway-token')).toBe(0);
+    journal.rejected('lease-check');
+    journal.rejected('lease-check');
+    journal.rejected('database-guard');
+    expect(journal.rejections('lease-check')).toBe(2);
+    expect(journal.rejections('database-guard')).toBe(1);
+    expect(journal.rejections('gateway-token')).toBe(0);
   });
 });
 

@@ -1,4 +1,4 @@
-import type { Refuser } from '../worker/messages.js';
+import type { Rejecter } from '../worker/messages.js';
 
 interface Acquisition {
   readonly worker: string;
@@ -17,13 +17,13 @@ interface InvoiceHistory {
 export class RunJournal {
   pauses = 0;
   kills = 0;
-  /** Deliveries that were answered from the record. */
+  /** Deliveries whose result was replayed from the record. */
   replays = 0;
   /** Deliveries that met the same payout at work elsewhere: not acknowledged, and delivered again. */
   inProgress = 0;
   /** Things that must not happen, whatever the faults: each makes the run fail. */
   readonly incidents: string[] = [];
-  readonly #refusals = new Map<Refuser, number>();
+  readonly #rejections = new Map<Rejecter, number>();
   readonly #open = new Map<string, InvoiceHistory>();
   readonly #closed = { takeOvers: 0, furtherAttempts: 0 };
   #settledInvoices = 0;
@@ -42,7 +42,7 @@ export class RunJournal {
     return this.#closed.furtherAttempts + open;
   }
 
-  /** `token` is null when the worker was only told that the invoice is settled. */
+  /** `token` is null when the worker only got the replayed result of an earlier settlement. */
   settled(invoiceId: string, token: number | null): void {
     const history = this.#historyOf(invoiceId);
     if (!history.isSettled) this.#settledInvoices += 1;
@@ -66,12 +66,12 @@ export class RunJournal {
       ?.worker;
   }
 
-  refused(refuser: Refuser): void {
-    this.#refusals.set(refuser, this.refusals(refuser) + 1);
+  rejected(rejecter: Rejecter): void {
+    this.#rejections.set(rejecter, this.rejections(rejecter) + 1);
   }
 
-  refusals(refuser: Refuser): number {
-    return this.#refusals.get(refuser) ?? 0;
+  rejections(rejecter: Rejecter): number {
+    return this.#rejections.get(rejecter) ?? 0;
   }
 
   get settledInvoices(): number {
@@ -95,7 +95,7 @@ export class RunJournal {
   }
 }
 
-/** Tokens tell the order, since messages of two processes do not. An acquisition after an orderly end is no takeover. */
+/** Tokens give the order, since messages of two processes do not. An acquisition after an orderly end is no takeover. */
 function wasTakenOver({ acquisitions, settledUnder }: InvoiceHistory): boolean {
   const unfinished = acquisitions.filter(({ token }) => token <= (settledUnder ?? Infinity));
   return new Set(unfinished.map(({ worker }) => worker)).size > 1;

@@ -13,7 +13,7 @@ describe('the times of a run', () => {
     expect(runTimes(times).pauseMs).toBe(pauseMs);
   });
 
-  it('leave everybody the time to see a lock run out', () => {
+  it('leave every worker the time to see a lock expire', () => {
     const times = leaseTimes('consul', 1_200, 10_000);
     const { pauseMs, visibilityMs, hungAfterMs, stalledAfterMs } = runTimes(times);
     expect(times.waitMs).toBeGreaterThan(times.lapsedAfterMs);

@@ -9,7 +9,7 @@ const SUCCESSOR_MS = 2_400;
 const SLOW_MACHINE_MS = 24_000;
 
 export interface RunTimes {
-  /** Until a paused worker wakes: its lease is long over, and somebody else has been there. */
+  /** Until a paused worker wakes: its lease is long over, and another worker has taken over. */
   readonly pauseMs: number;
   /** A paused worker's message is delivered again when its lease is over. */
   readonly visibilityMs: number;

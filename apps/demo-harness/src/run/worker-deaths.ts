@@ -5,7 +5,7 @@ import type { WorkerProcess } from './worker-process.js';
 const MOST_FAILED_STARTS = 4;
 
 /**
- * Tells deaths that belong to the game from those that must not happen. A worker that cannot start while a server is
+ * Distinguishes planned deaths from those that must not happen. A worker that cannot start while a server is
  * away belongs to it, as long as one has started before.
  */
 export class WorkerDeaths {

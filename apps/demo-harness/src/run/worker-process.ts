@@ -46,7 +46,7 @@ export class WorkerProcess {
 
   deliver(delivery: Delivery): void {
     this.#delivery = delivery;
-    this.#tell({ kind: 'settle', delivery });
+    this.#send({ kind: 'settle', delivery });
   }
 
   /** Keeps account of what the worker says of itself. */
@@ -58,9 +58,9 @@ export class WorkerProcess {
     if (message.kind === 'settled' || message.kind === 'failed') this.#delivery = this.#token = null;
   }
 
-  /** Its answer comes as a message, unless it is stopped. */
+  /** The worker responds with a message, unless it is paused. */
   requestMetrics(): void {
-    this.#tell({ kind: 'tell-metrics' });
+    this.#send({ kind: 'tell-metrics' });
   }
 
   wake(): void {
@@ -72,12 +72,12 @@ export class WorkerProcess {
     this.child.kill('SIGKILL');
   }
 
-  /** Asks it to end when it has answered. */
+  /** Requests that the worker exit after its current delivery. */
   stop(): void {
-    this.#tell({ kind: 'stop' });
+    this.#send({ kind: 'stop' });
   }
 
-  #tell(message: ToWorker): void {
-    if (this.child.connected) this.child.send(message, () => undefined); // a dead worker is told by its exit
+  #send(message: ToWorker): void {
+    if (this.child.connected) this.child.send(message, () => undefined); // the exit event reports a dead worker
   }
 }

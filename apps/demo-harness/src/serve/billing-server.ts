@@ -18,15 +18,15 @@ import { invitation } from './invitation.js';
 import { ReplicaProcess } from './replica-process.js';
 
 const REPLICAS = 2;
-/** Whoever kills a replica in the middle of a payment waits this long for the answer of the other one. */
+/** Whoever kills a replica in the middle of a payment waits this long for the response of the other one. */
 const REPLICA_LEASE_MS = 5_000;
-/** So that somebody can see who is at what. */
+/** Long enough for a viewer to see what each worker does. */
 const GATEWAY_TAKES_MS = 600;
 
 export type ServeOptions = Pick<DemoOptions, 'store' | 'unsafe'> & { readonly port: number };
 
 /**
- * For whoever wants to try it by hand: a page with workers that pay invoices while somebody looks, and two replicas that take
+ * For whoever wants to try it by hand: a page with workers that pay invoices while it is open, and two replicas that take
  * payments over HTTP. All of them share one store and one gateway.
  */
 export class BillingServer {
@@ -39,7 +39,7 @@ export class BillingServer {
     private readonly print: (text: string) => void,
   ) {
     this.#ended = new Promise((_, reject) => (this.#end = reject));
-    this.#ended.catch(() => undefined); // it may be interrupted while nobody waits
+    this.#ended.catch(() => undefined); // it may be interrupted while no caller awaits it
   }
 
   /**

@@ -37,10 +37,10 @@ export class ReplicaProcess {
     return this.#exited;
   }
 
-  /** Lets it answer what it has begun; kills it when that takes too long. */
+  /** Lets it finish its running requests; kills it when that takes too long. */
   async stop(): Promise<void> {
     const limit = setTimeout(() => this.#child.kill('SIGKILL'), GOODBYE_WITHIN_MS);
-    if (this.#child.connected) this.#child.send('stop', () => undefined); // a dead one is told by its exit
+    if (this.#child.connected) this.#child.send('stop', () => undefined); // the exit event reports a dead replica
     await this.#exited;
     clearTimeout(limit);
   }

@@ -5,7 +5,7 @@ import { Rate } from '../../../demo-billing/src/bank/rate.entity.js';
 import { Report } from '../../../demo-billing/src/bank/report.entity.js';
 import { NIGHT_SECONDS } from '../application/app-options.js';
 
-/** What the tables of the bank say. Nobody else is asked. */
+/** The state of the bank, read only from its tables. */
 export interface BankStatement {
   readonly accounts: readonly { readonly id: string; readonly cents: number }[];
   readonly transfers: number;

@@ -9,7 +9,7 @@ import type { DatabaseSettings, ServerDatabase } from './storage-settings.js';
 
 const CONNECTIONS = 4;
 const CONNECT_TIMEOUT_MS = 3_000;
-/** A server that has stopped answering must not hold a worker for ever. */
+/** A server that has stopped responding must not hold a worker for ever. */
 const QUERY_TIMEOUT_MS = 5_000;
 
 interface SqliteHandle {
@@ -78,7 +78,7 @@ function urlOfSchema({ url, schema }: ServerDatabase): string {
   return Object.assign(new URL(url), { pathname: `/${schema}` }).href;
 }
 
-/** mysql2 has no limit for queries: a connection on which nothing is heard for so long ends. */
+/** mysql2 has no timeout for queries, so a connection that is idle for this long is closed. */
 function openSocket({
   config,
 }: {

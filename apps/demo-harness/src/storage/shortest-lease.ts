@@ -8,7 +8,7 @@ interface Openable {
 }
 
 /**
- * Asks the stores of locks and records, as every process of the run will, whether they can be used.
+ * Opens the stores of locks and records, as every process of the run will, to check that they can be used.
  *
  * @returns the shortest lease that they keep, in milliseconds
  * @throws what is wrong with one of them

@@ -27,7 +27,7 @@ export type LockSettings =
 export interface StorageSettings {
   readonly data: DatabaseSettings;
   readonly locks: LockSettings;
-  /** Where it is kept what was done before, and with which answer. */
+  /** Where idempotency records and their results are stored. */
   readonly records: StoreSettings;
   /** Set before every key of a lock and a record, so that runs do not meet on one server. */
   readonly namespace: string;

@@ -13,7 +13,7 @@ const RESPONSE_TIMEOUT_MS = 1_000;
 
 /**
  * The lock that many write themselves: SET NX PX, the work, a compare-and-delete. Right in the store, and wrong around
- * it: nobody tells the holder that its time is over, and nobody asks for its token.
+ * it: the holder is not notified when its lease expires, and its token is never checked.
  */
 export class BareTtlLock {
   constructor(
@@ -37,8 +37,8 @@ export class BareTtlLock {
     const { ttlMs, waitMs } = this.options;
     const givesUpAtMs = performance.now() + waitMs;
     while (performance.now() < givesUpAtMs) {
-      const answer = await this.store.tryAcquire({ key, ownerId, ttlMs }, RESPONSE_TIMEOUT_MS);
-      if (answer.kind === 'granted') return this.onAcquired(answer.token, key);
+      const response = await this.store.tryAcquire({ key, ownerId, ttlMs }, RESPONSE_TIMEOUT_MS);
+      if (response.kind === 'granted') return this.onAcquired(response.token, key);
       await sleep(POLL_MS);
     }
     throw new Error(`"${key}" is busy`);

@@ -6,7 +6,7 @@ import type { AppOptions } from '../application/app-options.js';
 import { UnsafeBillingModule } from './unsafe-billing.module.js';
 import { UnsafeBillingService } from './unsafe-billing.service.js';
 
-/** The same route without a record: whoever has no answer and asks again may pay twice. Do not copy. */
+/** The same route without a record: a client that gets no response and retries may pay twice. Do not copy. */
 @Controller('invoices')
 @UseGuards(InvoiceOwnerGuard)
 class UnsafePaymentsController {

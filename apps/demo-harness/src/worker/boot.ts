@@ -4,7 +4,7 @@ import { LockEvents } from 'nestjs-distributed-lock';
 import { TransfersService } from '../../../demo-billing/src/bank/transfers.service.js';
 import { BillingService } from '../../../demo-billing/src/billing/billing.service.js';
 import type { AppOptions } from '../application/app-options.js';
-import { billingApplication, silentModule } from '../application/billing-application.js';
+import { billingApplication, moduleWithoutLogs } from '../application/billing-application.js';
 import { UnsafeBillingModule } from '../unsafe/unsafe-billing.module.js';
 import { UnsafeBillingService } from '../unsafe/unsafe-billing.service.js';
 import { UnsafeTransfersService } from '../unsafe/unsafe-transfers.service.js';
@@ -13,7 +13,7 @@ import { MoneyMover } from './money-mover.js';
 import { strikeAround } from './strike.js';
 import type { Biller, DeskNews } from './worker-desk.js';
 
-/** What a worker process is told at its start. */
+/** The settings that a worker process receives at startup. */
 export interface WorkerSettings extends AppOptions {
   /** Settle under a bare TTL lock. */
   readonly unsafe: boolean;
@@ -24,7 +24,7 @@ export interface Booted {
   readonly biller: Biller;
 }
 
-/** Starts the Nest application of a worker. `onNews` hears what locks and records tell while it works. */
+/** Starts the Nest application of a worker. `onNews` receives the events of locks and records while it works. */
 export async function boot(
   settings: WorkerSettings,
   faults: FaultPoints,
@@ -34,7 +34,7 @@ export async function boot(
     if (key.startsWith('invoice:')) onNews({ type: 'acquired', token });
   };
   const builder = settings.unsafe
-    ? silentModule({ imports: [UnsafeBillingModule.forRun(settings, onAcquired)] })
+    ? moduleWithoutLogs({ imports: [UnsafeBillingModule.forRun(settings, onAcquired)] })
     : billingApplication({ ...settings, hasJobs: true }, { onEvent: onNews });
   const app = await (await builder.compile()).init();
   strikeAround(app, faults);

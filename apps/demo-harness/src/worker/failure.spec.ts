@@ -16,7 +16,7 @@ import {
   GatewayUnreachableError,
   StaleTokenError,
 } from '../../../demo-billing/src/gateway/payout-gateway.js';
-import { describeFailure, refuserOf } from './failure.js';
+import { describeFailure, rejecterOf } from './failure.js';
 
 const lost = (more: object = {}) => new LeaseLostError('lost', { key: 'k', reason: 'expired', ...more });
 
@@ -24,16 +24,16 @@ describe('a failed attempt', () => {
   it.each([
     ['a check that stopped the worker', lost(), 'lease-check'],
     ['the gateway, which had seen a newer token', new StaleTokenError('stale'), 'gateway-token'],
-    ['the gateway, told as the cause', lost({ cause: new StaleTokenError('stale') }), 'gateway-token'],
+    ['the gateway, given as the cause', lost({ cause: new StaleTokenError('stale') }), 'gateway-token'],
     ['the guard in the database', new FencedOutError('out', {}), 'database-guard'],
-    ['nobody, when all was done before the lease ended', lost({ value: { id: 'a' } }), null],
-    ['nobody, when the work had failed anyway', lost({ cause: new Error('disk full') }), null],
-    ['nobody, when the lock was busy', new LockTimeoutError('busy', { retryAfterMs: 1 }), null],
-    ['nobody, when the store was away', new StoreUnavailableError('away', {}), null],
-    ['nobody, when the answer was lost', new GatewayUnreachableError('gone'), null],
-    ['nobody, when something else was thrown', 'text', null],
-  ])('was refused by %s', (_, error, refusedBy) => {
-    expect(refuserOf(error)).toBe(refusedBy);
+    ['no check, when all was done before the lease ended', lost({ value: { id: 'a' } }), null],
+    ['no check, when the work had failed anyway', lost({ cause: new Error('disk full') }), null],
+    ['no check, when the lock was busy', new LockTimeoutError('busy', { retryAfterMs: 1 }), null],
+    ['no check, when the store was unavailable', new StoreUnavailableError('away', {}), null],
+    ['no check, when the response was lost', new GatewayUnreachableError('gone'), null],
+    ['no check, when something else was thrown', 'text', null],
+  ])('was rejected by %s', (_, error, rejectedBy) => {
+    expect(rejecterOf(error)).toBe(rejectedBy);
   });
 
   it.each([
@@ -53,7 +53,7 @@ describe('a failed attempt', () => {
     expect(describeFailure(error).permanent).toBe(permanent);
   });
 
-  it('is told in one line', () => {
+  it('is described in one line', () => {
     expect(describeFailure(new Error('first\nsecond'))).toMatchObject({ code: 'Error', message: 'first' });
     expect(describeFailure(lost()).code).toBe('LEASE_LOST');
   });

@@ -1,7 +1,7 @@
 import { isLockError, type LeaseLostError, type LockErrorCode } from 'nestjs-distributed-lock';
 
 import { ChargeRejectedError, StaleTokenError } from '../../../demo-billing/src/gateway/payout-gateway.js';
-import type { Failure, Refuser } from './messages.js';
+import type { Failure, Rejecter } from './messages.js';
 
 /** Mistakes in the program, or nothing without an operator: they are there at the next try as well. */
 const PERMANENT: ReadonlySet<LockErrorCode> = new Set<LockErrorCode>([
@@ -28,15 +28,15 @@ export function describeFailure(error: unknown): Failure {
 }
 
 /** Who stopped a former owner; null when the attempt failed over something else. */
-export function refuserOf(error: unknown): Refuser | null {
+export function rejecterOf(error: unknown): Rejecter | null {
   if (error instanceof StaleTokenError) return 'gateway-token';
   if (!isLockError(error)) return null;
   if (error.code === 'FENCED_OUT') return 'database-guard';
   return error.code === 'LEASE_LOST' ? refuserOfLost(error as LeaseLostError) : null;
 }
 
-/** A lost lease is told in three ways: instead of the body's value, instead of its error, or by the check that stopped it. */
-function refuserOfLost({ value, cause }: LeaseLostError): Refuser | null {
-  if (cause !== undefined) return refuserOf(cause);
+/** A lost lease is reported in three ways: instead of the body's value, instead of its error, or by the check that stopped it. */
+function refuserOfLost({ value, cause }: LeaseLostError): Rejecter | null {
+  if (cause !== undefined) return rejecterOf(cause);
   return value === undefined ? 'lease-check' : null;
 }

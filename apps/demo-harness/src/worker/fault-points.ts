@@ -4,7 +4,7 @@ import type { Fault, Step } from '../faults/fault-plan.js';
 export class FaultPoints {
   #fault: Fault | undefined;
 
-  /** `announce` tells the coordinator, which wakes this process again or kills it. */
+  /** `announce` notifies the coordinator, which wakes this process again or kills it. */
   constructor(private readonly announce: (fault: Fault) => Promise<void>) {}
 
   /** What the delivery that is worked on from now on is to meet, if anything. */

@@ -11,19 +11,19 @@ import { WorkerDesk } from './worker-desk.js';
 /** sysexits.h: "temporary failure, the user is invited to retry". */
 const EXIT_NOT_STARTED = 75;
 
-const tell = (message: FromWorker): Promise<void> => sendToParent(message);
+const send = (message: FromWorker): Promise<void> => sendToParent(message);
 
 exitWithParent((error) =>
-  tell({ kind: 'unhandled', message: error instanceof Error ? String(error.stack) : String(error) }),
+  send({ kind: 'unhandled', message: error instanceof Error ? String(error.stack) : String(error) }),
 );
 
-const faults = new FaultPoints((fault) => tell({ kind: 'struck', fault }));
-const desk = new WorkerDesk(faults, tell);
+const faults = new FaultPoints((fault) => send({ kind: 'struck', fault }));
+const desk = new WorkerDesk(faults, send);
 
 try {
-  work(await boot(ownSettings<WorkerSettings>(), faults, (news) => desk.heard(news)));
+  work(await boot(ownSettings<WorkerSettings>(), faults, (news) => desk.onEvent(news)));
 } catch (error) {
-  await tell({ kind: 'not-started', reason: String(error) });
+  await send({ kind: 'not-started', reason: String(error) });
   process.exit(EXIT_NOT_STARTED);
 }
 
@@ -33,10 +33,10 @@ function work({ app, biller }: Booted): void {
       case 'settle':
         return void desk.take(message.delivery, biller);
       case 'tell-metrics':
-        return void register.getMetricsAsJSON().then((metrics) => tell({ kind: 'metrics', metrics }));
+        return void register.getMetricsAsJSON().then((metrics) => send({ kind: 'metrics', metrics }));
       case 'stop':
         return void app.close().finally(() => process.exit(0));
     }
   });
-  void tell({ kind: 'ready' });
+  void send({ kind: 'ready' });
 }

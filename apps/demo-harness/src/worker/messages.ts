@@ -15,8 +15,8 @@ export type ToWorker =
   | { readonly kind: 'tell-metrics' }
   | { readonly kind: 'stop' };
 
-/** Who kept a former owner from doing harm. */
-export type Refuser = 'lease-check' | 'database-guard' | 'gateway-token';
+/** The check that rejected a former owner. */
+export type Rejecter = 'lease-check' | 'database-guard' | 'gateway-token';
 
 /** Why a delivery was not settled. */
 export interface Failure {
@@ -27,21 +27,21 @@ export interface Failure {
 }
 
 /**
- * How a worker answers a delivery. `token` is that of the lock under which it found or made the invoice settled; null when
- * it was only told that somebody else had.
+ * A worker's result for a delivery. `token` is that of the lock under which it found or made the invoice settled; null when
+ * it only got the replayed result of another worker.
  */
-export type Answer =
+export type DeliveryResult =
   | { readonly kind: 'settled'; readonly delivery: Delivery; readonly token: number | null }
   | { readonly kind: 'failed'; readonly delivery: Delivery; readonly failure: Failure };
 
 export type FromWorker =
-  | Answer
+  | DeliveryResult
   | { readonly kind: 'ready' }
   | { readonly kind: 'not-started'; readonly reason: string }
   | { readonly kind: 'acquired'; readonly invoiceId: string; readonly token: number }
   /** A former owner was stopped from writing or calling the gateway. */
-  | { readonly kind: 'refused'; readonly by: Refuser; readonly isTransfer?: true }
-  /** The invoice had been settled before: the answer came from the record. */
+  | { readonly kind: 'refused'; readonly by: Rejecter; readonly isTransfer?: true }
+  /** The invoice had been settled before: the result came from the record. */
   | { readonly kind: 'replayed' }
   /** It has begun an attempt at the invoice: 1 for the first one. */
   | { readonly kind: 'attempted'; readonly invoiceId: string; readonly attempt: number }

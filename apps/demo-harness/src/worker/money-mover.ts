@@ -1,8 +1,8 @@
 import { randomInt } from 'node:crypto';
 
 import { ACCOUNTS } from '../storage/bank-book.js';
-import { refuserOf } from './failure.js';
-import type { Refuser } from './messages.js';
+import { rejecterOf } from './failure.js';
+import type { Rejecter } from './messages.js';
 import type { Biller } from './worker-desk.js';
 
 /** Whoever moves money between two accounts here. */
@@ -20,8 +20,8 @@ export class MoneyMover implements Biller {
   constructor(
     private readonly billing: Biller,
     private readonly bank: Transfers,
-    /** Hears who kept a former owner from writing. */
-    private readonly onRefused: (by: Refuser) => void,
+    /** Called with the check that rejected the write of a former owner. */
+    private readonly onRejected: (by: Rejecter) => void,
   ) {}
 
   settle(invoiceId: string): Promise<unknown> {
@@ -34,8 +34,8 @@ export class MoneyMover implements Biller {
     try {
       await this.bank.transfer(ACCOUNTS[from] as string, ACCOUNTS[to] as string, randomInt(1, MOST_CENTS));
     } catch (error) {
-      const by = refuserOf(error);
-      if (by) this.onRefused(by);
+      const by = rejecterOf(error);
+      if (by) this.onRejected(by);
     }
   }
 }

@@ -31,12 +31,12 @@ describe('the desk of a worker', () => {
   const settle = (news: readonly DeskNews[], error?: Error): Promise<void> =>
     desk.take(DELIVERY, {
       settle: () => {
-        for (const each of news) desk.heard(each);
+        for (const each of news) desk.onEvent(each);
         return error ? Promise.reject(error) : Promise.resolve();
       },
     });
 
-  it('answers with the token of the lock under which it has settled the invoice', async () => {
+  it('responds with the token of the lock under which it has settled the invoice', async () => {
     await settle([claimed(1), acquired, record({ type: 'completed', attempt: 1, ranForMs: 5 })]);
     expect(said).toEqual([
       { kind: 'attempted', invoiceId: 'a', attempt: 1 },
@@ -45,7 +45,7 @@ describe('the desk of a worker', () => {
     ]);
   });
 
-  it('answers without a token when it was only given the receipt of an earlier call', async () => {
+  it('responds without a token when it was only given the receipt of an earlier call', async () => {
     await settle([acquired]);
     await settle([record({ type: 'replayed', waitedMs: 0 })]);
     expect(said.slice(-2)).toEqual([
@@ -54,7 +54,7 @@ describe('the desk of a worker', () => {
     ]);
   });
 
-  it('tells who has stopped it, also when its call then got the receipt of its successor', async () => {
+  it('reports which check rejected it, also when its call then got the receipt of its successor', async () => {
     const cause = new LeaseLostError('lost', {
       key: 'k',
       reason: 'expired',

@@ -1,8 +1,8 @@
 import type { IdempotencyEvent } from 'nestjs-distributed-lock';
 
-import { describeFailure, refuserOf } from './failure.js';
+import { describeFailure, rejecterOf } from './failure.js';
 import type { FaultPoints } from './fault-points.js';
-import type { Answer, Delivery, FromWorker, Refuser } from './messages.js';
+import type { DeliveryResult, Delivery, FromWorker, Rejecter } from './messages.js';
 
 /** Whoever settles invoices here. */
 export interface Biller {
@@ -11,10 +11,10 @@ export interface Biller {
   moveMoney?(): Promise<void>;
 }
 
-/** What locks and records tell while the invoice on the desk is settled. */
+/** The events of locks and records while the current invoice is settled. */
 export type DeskNews =
   | { readonly type: 'acquired'; readonly token: number }
-  | { readonly type: 'transfer-refused'; readonly by: Refuser }
+  | { readonly type: 'transfer-refused'; readonly by: Rejecter }
   | IdempotencyEvent;
 
 /** More transfers than that would make the demo slow. */
@@ -24,30 +24,30 @@ function isFollowedByTransfer({ deliveryId, fault }: Delivery): boolean {
   return deliveryId % DELIVERIES_FOR_A_TRANSFER === 0 || fault?.step === 'in-transfer';
 }
 
-/** Takes one delivery at a time, has it settled, and answers. */
+/** Takes one delivery at a time, has it settled, and reports the result. */
 export class WorkerDesk {
   #invoiceId = '';
   #token: number | null = null;
 
   constructor(
     private readonly faults: FaultPoints,
-    private readonly tell: (message: FromWorker) => Promise<void>,
+    private readonly send: (message: FromWorker) => Promise<void>,
   ) {}
 
   /** Passes on what the account is made of. */
-  heard(news: DeskNews): void {
+  onEvent(news: DeskNews): void {
     switch (news.type) {
       case 'acquired':
         this.#token = news.token;
-        return void this.tell({ kind: 'acquired', invoiceId: this.#invoiceId, token: news.token });
+        return void this.send({ kind: 'acquired', invoiceId: this.#invoiceId, token: news.token });
       case 'replayed':
-        return void this.tell({ kind: 'replayed' });
+        return void this.send({ kind: 'replayed' });
       case 'claimed':
-        return void this.tell({ kind: 'attempted', invoiceId: this.#invoiceId, attempt: news.attempt });
+        return void this.send({ kind: 'attempted', invoiceId: this.#invoiceId, attempt: news.attempt });
       case 'failed':
         return this.#failed(news.cause);
       case 'transfer-refused':
-        return void this.tell({ kind: 'refused', by: news.by, isTransfer: true });
+        return void this.send({ kind: 'refused', by: news.by, isTransfer: true });
     }
   }
 
@@ -55,17 +55,17 @@ export class WorkerDesk {
     this.#invoiceId = delivery.invoiceId;
     this.#token = null;
     this.faults.expect(delivery.fault);
-    await this.tell(await this.#answer(delivery, biller));
+    await this.send(await this.#resultOf(delivery, biller));
   }
 
-  /** The call may still be answered, by what a successor has done in the meantime. */
+  /** The call may still return a result: that of a successor which has finished in the meantime. */
   #failed(cause: unknown): void {
     this.#token = null;
-    const by = refuserOf(cause);
-    if (by) void this.tell({ kind: 'refused', by });
+    const by = rejecterOf(cause);
+    if (by) void this.send({ kind: 'refused', by });
   }
 
-  async #answer(delivery: Delivery, biller: Biller): Promise<Answer> {
+  async #resultOf(delivery: Delivery, biller: Biller): Promise<DeliveryResult> {
     try {
       await biller.settle(delivery.invoiceId);
       if (isFollowedByTransfer(delivery)) await biller.moveMoney?.();

@@ -192,7 +192,10 @@ async function reportedLocks({ locks, at, address }: OpenStore): Promise<readonl
 }
 
 /** The holder's own report on this lock, if there is one. */
-async function findReport({ qualifiedKey, holder }: LockStatus, store: OpenStore): Promise<HeldLock | undefined> {
+async function findReport(
+  { qualifiedKey, holder }: LockStatus,
+  store: OpenStore,
+): Promise<HeldLock | undefined> {
   return (await reportedLocks(store)).find(
     (lock) => lock.qualifiedKey === qualifiedKey && lock.holder.token === holder?.token,
   );
@@ -269,7 +272,9 @@ async function doctor({ minReplicas, fence = '' }: CliArgs, store: OpenStore): P
   if (database) findings.push(...(await findingsAt(database, { keeps: 'fences' })));
   const inspectedAddresses = [address, ...(database ? [withoutPassword(fence)] : [])].join(' and ');
   const text =
-    findings.length > 0 ? findings.map((each) => `- ${each}`).join('\n') : `${inspectedAddresses}: all is well.`;
+    findings.length > 0
+      ? findings.map((each) => `- ${each}`).join('\n')
+      : `${inspectedAddresses}: all is well.`;
   return { text, data: { findings }, isFine: findings.length === 0 };
 }
 

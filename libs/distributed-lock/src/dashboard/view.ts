@@ -16,7 +16,6 @@ import {
 } from '../core/index.js';
 import type { Snapshot } from './feed.js';
 
-
 /**
  * - `silent`: the holder has missed its renewals, so the lock expires soon.
  * - `long`: the holder renews its lock, but its work takes much longer than usual. It may hang.

@@ -4,7 +4,6 @@
 import type { LeaderStatus, LockOverview } from '../core/index.js';
 import type { ApplicationEvent } from '../nest/index.js';
 
-
 export type Labels = Readonly<Record<string, string>>;
 
 /** One value. Durations are in seconds. */

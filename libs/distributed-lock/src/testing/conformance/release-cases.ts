@@ -36,7 +36,10 @@ export const releaseCases: readonly ConformanceCase[] = [
         assert.ok((found?.heldMs ?? 0) <= TIMEOUT_MS, `held for ${found?.heldMs} ms`);
         await release(one, claim, one.keepsReleasedKeys ? LONG_MS : 0);
         const afterRelease = await other.look(claim.key, TIMEOUT_MS);
-        assert.deepEqual(afterRelease && [afterRelease.ownerId, afterRelease.token], one.keepsReleasedKeys ? ['', null] : null);
+        assert.deepEqual(
+          afterRelease && [afterRelease.ownerId, afterRelease.token],
+          one.keepsReleasedKeys ? ['', null] : null,
+        );
       }),
   },
   {

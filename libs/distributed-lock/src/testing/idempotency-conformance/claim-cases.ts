@@ -111,7 +111,9 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
         const claim = claimOn(newId());
         await take(one, claim);
         await settle(one, claim, lapsed(true));
-        assert.deepEqual(await sendClaim(other, claimOn(claim.id, { takeOver: false })), { kind: 'abandoned' });
+        assert.deepEqual(await sendClaim(other, claimOn(claim.id, { takeOver: false })), {
+          kind: 'abandoned',
+        });
         assert.deepEqual(await sendClaim(one, claimOn(claim.id)), { kind: 'abandoned' });
         assert.equal(await stateOf(one, claim.id), 'abandoned');
       }),
@@ -134,7 +136,8 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
     run: (harness) =>
       withStores(harness, async (one, other) => {
         const claim = claimOn(newId());
-        const mismatched = (): Promise<unknown> => sendClaim(other, claimOn(claim.id, { fingerprint: '1:other' }));
+        const mismatched = (): Promise<unknown> =>
+          sendClaim(other, claimOn(claim.id, { fingerprint: '1:other' }));
         await take(one, claim);
         assert.deepEqual(await mismatched(), { kind: 'mismatch' });
         await settle(one, claim, done('1'));
