@@ -162,7 +162,7 @@ describe('the stream of events', () => {
       },
       ['idempotency-claimed', 'idempotency-failed', 'idempotency-outcome-unknown'],
     ],
-  ])('reports  %s', async (_, happen, expected) => {
+  ])('reports %s', async (_, happen, expected) => {
     await happen().catch(() => undefined);
     expect(typesOfCalls()).toEqual(expected);
     expect(emitted.map(({ type }) => `idempotency-${type}`)).toEqual(expected);
@@ -170,7 +170,7 @@ describe('the stream of events', () => {
     jest.restoreAllMocks();
   });
 
-  it('reports  a purge, under a label of its own', async () => {
+  it('reports a purge, under a label of its own', async () => {
     await app.get(IdempotencyService).purge(app.get(LockService));
     expect(seen.filter(isOfCall)).toEqual([
       {

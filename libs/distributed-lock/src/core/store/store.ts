@@ -1,7 +1,7 @@
 // The interface between the core and every lock store. To write a new store:
 //
 // 1. Implement `LockStore`: `tryAcquire`, `renew`, `release` and `close`, and the properties `kind`, `minTtlMs` and
-// `keepsReleasedKeys`. All other members are optional.
+//    `keepsReleasedKeys`. All other members are optional.
 // 2. Obey the rules in its docstring, and check them with the conformance suite of `nestjs-distributed-lock/testing`.
 // 3. To add the store to this repository, continue with "Adding a store" in CONTRIBUTING.md.
 //
