@@ -1,3 +1,6 @@
+// The fence of a `FencedDatabase`, which creates it. It finds the locks that protect the database by key template,
+// because there are no entities.
+
 import {
   contextLeases,
   receivedTokens,
@@ -26,7 +29,7 @@ import { identify, type TableIdentity } from './same-database.js';
 
 export const BOOT_STEP_MS = 15_000;
 const CREATOR = '`npx nestjs-distributed-lock schema` prints the SQL';
-/** Stands where events and the dashboard name an entity. */
+/** Used where events and the dashboard show the name of an entity. */
 const NAME = 'fenced transactions';
 
 interface AdapterFenceOptions {
@@ -42,7 +45,10 @@ interface AdapterFenceOptions {
 
 export interface Owners {
   readonly owners: readonly PinOwner[];
-  /** Those of enclosing calls, which may not await this one. Their loss fails the transaction, but their release does not. */
+  /**
+   * The owners from enclosing calls, which may not await this call. Their loss fails the transaction, but their release
+   * does not.
+   */
   readonly outer?: readonly PinOwner[];
 }
 
@@ -51,7 +57,6 @@ function lockedWith(lease: Lease | undefined): readonly Lease['hold'][] {
   return lease ? (lease.hold.together?.leases ?? [lease]).map(({ hold }) => hold) : [];
 }
 
-/** The fence of a `FencedDatabase`. It knows key templates instead of entities. */
 export class AdapterFence extends DatabaseFence {
   readonly staleSessions: StaleSessions;
   readonly sessions: SessionWatch;
@@ -97,14 +102,14 @@ export class AdapterFence extends DatabaseFence {
     };
   }
 
-  /** The tokens that were handed over to the current call, and match a key. */
+  /** The received tokens of the current call that match one of the key templates. */
   receivedTokens(): readonly PinOwner[] {
     return receivedTokens()
       .filter(({ key }) => this.#templateOf(key))
       .map(({ key, token }) => ({ key, token, qualifiedKey: this.#tenantKeys.qualify(key) }));
   }
 
-  /** Checks the table on our own connections. */
+  /** Checks on our own connections that the fence table is usable, and resolves with its identity. */
   async inspect(): Promise<TableIdentity> {
     const { database, own } = this;
     const table = {

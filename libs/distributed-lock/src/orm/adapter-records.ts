@@ -1,3 +1,6 @@
+// Runs transactional idempotent calls in the transactions of a `FencedDatabase`, which sets this up if it has the
+// option `idempotency`.
+
 import { LockConfigInvalidError } from '../core/index.js';
 import type { IdempotencyService, IsolationLevel } from '../idempotency/index.js';
 import type { Dialect } from '../sql/index.js';

@@ -1,4 +1,9 @@
-/* Leads the transactions of a `FencedDatabase` through its adapter: begin, pin, work, check, commit. */
+// Runs the transactions of a `FencedDatabase` through its adapter. Each one takes these steps:
+// 1. Check that the locks are held and their fences are raised.
+// 2. Begin, set the idle limit of the session, and pin the fences.
+// 3. Run the work.
+// 4. Check that the transaction is intact and the locks are still held. Then commit.
+
 import {
   commandTimeoutMs,
   contextLeases,
@@ -29,7 +34,7 @@ import { TransactionScope } from './transaction-scope.js';
 
 interface TransactionRequest extends Owners {
   readonly isolation?: IsolationLevel | undefined;
-  /** A limit besides those that follow from `owners`. */
+  /** An idle limit that applies in addition to those of `owners`. */
   readonly idleLimitMs?: number;
   /** True if locked and idempotent calls may join it. It then needs no lock of its own. */
   readonly isOuter?: boolean;
@@ -49,7 +54,7 @@ interface OpenTransaction<Tx> {
   needsProbe: boolean;
 }
 
-/** Key templates bound the number of warnings, unless the application builds its keys by hand. */
+/** Key templates bound the number of warnings. This limit is for applications that build their keys by hand. */
 const MOST_WARNINGS = 100;
 
 /** Runs around the work of each transaction. */
@@ -106,7 +111,10 @@ export class AdapterTransactions<Tx> {
     }
   }
 
-  /** A call that resumed its lock may be a listener, whose emitter commits soon. If the transaction waits for this call, it never does. */
+  /**
+   * Waits for the end of the transactions that the lock was resumed from. The call may be an event listener whose
+   * emitter commits soon. If such a transaction awaits this call, it never ends, and the wait times out.
+   */
   async #awaitRetainers(lease: Lease): Promise<void> {
     const { hold, over } = lease;
     for (const { end } of over ? [] : this.nesting.retainersOf(lease)) {
@@ -136,7 +144,10 @@ export class AdapterTransactions<Tx> {
     assertHeld(request);
   }
 
-  /** For locks that were acquired inside the transaction. Only `release()` can end them early, and that does not fail it. */
+  /**
+   * Adds locks that were acquired inside the transaction. Only `release()` can end them early, and that does not fail
+   * the transaction.
+   */
   async #adopt(open: OpenTransaction<Tx>, leases: readonly Lease[]): Promise<void> {
     const { scope, ownSession } = open;
     this.#watchLocks(scope, { owners: leases, outer: leases });
@@ -187,7 +198,8 @@ export class AdapterTransactions<Tx> {
       });
       if (!scope.failure) scope.finish('committed');
     } catch (error) {
-      // On MySQL our own COMMIT has decided. A library whose ROLLBACK fails reports that instead of the reason, so the first error counts.
+      // On MySQL, our own COMMIT has already decided the outcome. A library whose ROLLBACK fails reports that failure
+      // instead of its cause, so the first error is the one to report.
       if (!scope.over && !scope.failure) {
         scope.commitFailed(error, this.adapter.serverCode?.(error));
         scope.fail(error);
@@ -238,7 +250,8 @@ export class AdapterTransactions<Tx> {
   async #end({ scope, ownSession }: OpenTransaction<Tx>, inner: InnerCalls, request: Owners): Promise<void> {
     try {
       await scope.drained();
-      // Also after a failure. This waits behind the statements in the library's queue, which its own ROLLBACK may overtake.
+      // This also runs after a failure. It waits behind the statements in the library's queue, which the library's own
+      // ROLLBACK may overtake.
       await this.protocol.requireIntact(ownSession);
       if (!scope.failure) await inner.beforeCommit();
       if (scope.failure) throw scope.failure.error;
@@ -258,7 +271,10 @@ export class AdapterTransactions<Tx> {
     }
   }
 
-  /** Only a statement of our own proves it: the work may have failed on another connection. But its error tells more of the cause. */
+  /**
+   * Only the failure of our own statement proves that the session has ended, because the work may have failed on
+   * another connection. The error of the work is still preferred, since it describes the cause better.
+   */
   #noteEndedSession(scope: TransactionScope, error: unknown): void {
     const first = scope.failure?.error;
     if (scope.isActive && error !== first && isSessionError(error))

@@ -1,3 +1,5 @@
+// The contract between `FencedDatabase` and a database library, and helpers for the adapters that implement it.
+
 import { LockConfigInvalidError } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
 import type { Effect } from '../sql/transaction/index.js';
@@ -22,7 +24,10 @@ export interface TransactionAdapter<Tx> {
   serverCode?(error: unknown): string | undefined;
   /** @internal True if the library's own timeout is lifted, so that even a transaction without a lock needs the idle limit. */
   readonly liftsTimeout?: boolean;
-  /** @internal The level that the library sets if none is given. MySQL does not show that of a single transaction. */
+  /**
+   * @internal The level that the library sets if none is given. MySQL does not report the level of a single
+   * transaction.
+   */
   readonly defaultIsolation?: IsolationLevel | undefined;
 }
 

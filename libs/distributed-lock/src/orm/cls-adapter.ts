@@ -1,4 +1,6 @@
-/* Connects `FencedDatabase` to the transactional plugin of nestjs-cls, which calls it. It imports nothing from that package. */
+// Connects `FencedDatabase` to the transactional plugin of nestjs-cls, which calls it. It imports nothing from that
+// package.
+
 import {
   contextChain,
   contextLeases,
@@ -17,13 +19,13 @@ export interface FencedTransactionalAdapterOptions<Tx> {
   readonly databaseToken: ProviderToken<FencedDatabase<Tx>>;
   /** The provider of your library's client or pool. Outside a transaction, `txHost.tx` is this client. */
   readonly clientToken: ProviderToken<unknown>;
-  /** For each transaction that does not set them. */
+  /** The options of each transaction that does not set its own. */
   readonly defaultTxOptions?: FencedTransactionalOptions;
 }
 
 /** Options of `@Transactional()` with {@link FencedTransactionalAdapter}. */
 export interface FencedTransactionalOptions {
-  /** Also as Prisma, Drizzle and Kysely spell it. Default: that of the library or database. */
+  /** The spellings of Prisma, Drizzle and Kysely are accepted too. Default: that of the library or database. */
   readonly isolationLevel?: IsolationLevel | Lowercase<IsolationLevel> | PrismaIsolationLevel | undefined;
 }
 
@@ -42,7 +44,7 @@ interface ConnectionMethods<Tx> {
   getFallbackInstance: () => Tx;
 }
 
-/** The public part of its `TransactionHost` that is used here. */
+/** The public members of the `TransactionHost` of nestjs-cls that are used here. */
 interface TransactionHost {
   readonly tx: unknown;
   withTransaction<T>(propagation: 'REQUIRES_NEW', options: object, work: () => Promise<T>): Promise<T>;
@@ -99,7 +101,7 @@ export class FencedTransactionalAdapter<Tx> {
 /** Keeps one `TransactionHost` and one database on the same transaction, whichever of them begins it. */
 class ClsConnection<Tx> {
   readonly #transactions = new WeakSet<object>();
-  /** By their part of the async context. The value is set once the work has failed. */
+  /** The transaction of each failed work, keyed by its part of the async context. Undefined until the work fails. */
   readonly #works = new WeakMap<object, Tx | undefined>();
   #host: TransactionHost | undefined;
   #wasClientRead = false;
@@ -158,7 +160,7 @@ class ClsConnection<Tx> {
     return this.#host ? this.#host.withTransaction('REQUIRES_NEW', { [OPEN_TX]: tx }, work) : work();
   }
 
-  /** nestjs-cls does not give an adapter its host. Ours gets its `tx` from this object. */
+  /** nestjs-cls does not give an adapter its host. We recognize ours because it gets its `tx` from this object. */
   #isOurs(host: TransactionHost): boolean {
     this.#wasClientRead = false;
     return this.#transactions.has(Object(host.tx) as object) || this.#wasClientRead;

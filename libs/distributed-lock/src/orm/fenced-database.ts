@@ -1,3 +1,6 @@
+// `FencedDatabase`, through which applications without TypeORM run fenced transactions. It validates the options and
+// connects the adapter, the fence and the idempotency records.
+
 import {
   type AmbientTransactions,
   isLockError,

@@ -1,7 +1,6 @@
-/*
- * Applies the rules of `Transaction` to the locked and idempotent calls that begin inside a fenced transaction and send statements through
- * its `tx`. `AdapterTransactions` creates one for each transaction.
- */
+// Applies the rules of `Transaction` to the locked and idempotent calls that begin inside a fenced transaction and send
+// statements through its `tx`. `AdapterTransactions` creates one for each transaction.
+
 import {
   contextLeases,
   type Lease,
@@ -40,9 +39,9 @@ export class InnerCalls {
   readonly #effects = new Map<Lease, Effect>();
   /** The locks that have been checked since the last rollback to a savepoint, which undoes pins and limits. */
   readonly #checked = new Set<Lease>();
-  /** The tokens that were handed over inside the transaction. They are pinned before COMMIT. */
+  /** The tokens that were received inside the transaction. They are pinned before COMMIT. */
   readonly #tokens: PinOwner[] = [];
-  /** Our statements go out one after the other. */
+  /** The latest check. Checks are chained, so that our statements are sent one at a time. */
   #checking: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -54,7 +53,7 @@ export class InnerCalls {
   }
 
   /**
-   * Retains the locks of the caller, and ties its records to the transaction. The checks run beside the statement, because not every
+   * Retains the locks of the caller, and ties its records to the transaction. The checks run concurrently with the statement, because not every
    * library can delay one. If they reject, the transaction is rolled back.
    *
    * @throws {OutsideTransactionError} another open transaction retains one of the locks

@@ -1,3 +1,6 @@
+// Tracks the fenced transactions of one `FencedDatabase` in the async context, and decides whether a nested call joins
+// one or resumes its lock.
+
 import {
   type Candidate,
   contextChain,
@@ -31,18 +34,18 @@ const RETAINED =
   'An open transaction of this process retains the lock until it ends. If this call belongs to it, pass its tx: as an argument of the ' +
   'locked method, or as withLock(key, { transaction: tx }, …).';
 
-/** Tracks the fenced transactions of one database in the async context, and decides whether a nested call joins one or resumes its lock. */
 export class Nesting<Tx> implements ResumeRules {
-  /** By their part of the async context. */
+  /** Keyed by their part of the async context. */
   readonly #transactions = new WeakMap<object, Enclosing<Tx>>();
-  /** By their `tx`, and by their retained locks. */
+  /** Each scope has two keys: its `tx`, and its retained locks. */
   readonly #scopes = new WeakMap<object, TransactionScope>();
   readonly #calls = new WeakSet<object>();
 
   run<T>(transaction: Enclosing<Tx>, work: () => T): T {
     const { scope } = transaction;
     const part = {
-      // A failed one stays, so that the other branches of a `Promise.all()` do not begin transactions of their own.
+      // A failed transaction stays in the context, so that the other branches of a `Promise.all()` do not begin
+      // transactions of their own.
       get over(): boolean {
         return scope.isClosed && !scope.failure;
       },
@@ -74,7 +77,10 @@ export class Nesting<Tx> implements ResumeRules {
     return contextChain.parts.flatMap((part) => (!part.over && this.#transactions.get(part)?.scope) || []);
   }
 
-  /** Without `tx`, the async context decides. Such a call can write only in that transaction, or after its end: see {@link retainersOf}. */
+  /**
+   * The transactions whose retained locks a call may resume. If it passes no `tx`, the async context decides. Such a
+   * call can write only in that transaction, or after its end: see {@link retainersOf}.
+   */
   candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[] {
     for (const given of [hint].flat()) {
       const passed = this.#scopes.get(given as object);
@@ -96,7 +102,7 @@ export class Nesting<Tx> implements ResumeRules {
     return scopes.filter(({ end }) => end.at === Infinity);
   }
 
-  /** Undefined if the call needs a new transaction. */
+  /** The transaction that a nested call joins. Undefined if the call needs a new one. */
   toJoin(owners: readonly PinOwner[], isolation: IsolationLevel | undefined): Enclosing<Tx> | undefined {
     const outer = this.#innermost();
     if (!outer) return undefined;

@@ -1,7 +1,10 @@
+// Checks that two connections reach the same table. `FencedDatabase` uses it to compare its own connections with those
+// of the adapter.
+
 import { LockConfigInvalidError } from '../core/index.js';
 import { type SqlSession, tableIn, type TablePlace } from '../sql/index.js';
 
-/** Which table a name leads to on one connection. */
+/** The table that a name resolves to on one connection. */
 export interface TableIdentity {
   /** Differs between a primary and its replica. */
   readonly server: string;

@@ -1,8 +1,9 @@
-/*
- * Notices the end of a session whose connection the library hides, as Prisma and Kysely do. `AdapterTransactions` starts it.
- *
- * A probe restarts the server's idle timer, so this also enforces the idle limit. A frozen process sends no probes, and the server ends it.
- */
+// Detects the end of a session whose connection the library hides, as Prisma and Kysely do. `AdapterTransactions`
+// starts it.
+//
+// A probe restarts the server's idle timer, so this also enforces the idle limit. A frozen process sends no probes, and
+// the server ends its session.
+
 import { runOutside } from '../core/index.js';
 import type { SqlSession } from '../sql/index.js';
 import { isSessionError, type SessionWatch } from '../sql/transaction/index.js';
@@ -26,7 +27,7 @@ export function probeSession(scope: TransactionScope, session: SqlSession, sessi
     if (idleMs >= limitMs() + intervalMs()) return sessions.ended(scope);
     if (idleMs >= intervalMs()) {
       const { usedAtMs } = scope;
-      // Neither takes a snapshot.
+      // Neither statement takes a snapshot.
       const probe = session.query(scope.dialect === 'postgres' ? 'SHOW server_version' : 'DO 0');
       await scope
         .track(probe)

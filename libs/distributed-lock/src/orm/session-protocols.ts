@@ -1,3 +1,6 @@
+// The statements that a fenced transaction sends before and after the application's work, for PostgreSQL and MySQL.
+// `AdapterTransactions` runs them.
+
 import type { Lease } from '../core/index.js';
 import {
   advisoryMarks,
@@ -23,13 +26,13 @@ export interface SessionSettings {
   readonly isPinned: boolean;
 }
 
-/** What a fenced transaction sends around the application's work. It does not see the application's statements, or their errors. */
+/** A protocol does not see the application's statements, or their errors. */
 export interface SessionProtocol {
   readonly dialect: Dialect;
   session(query: AdapterQuery): SqlSession;
   /** Resolves with whether all reads see one snapshot, if that is known. */
   begin(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
-  /** As `begin`, for the locks that the transaction has used since. */
+  /** Like `begin`, for the locks that the transaction has used since it began. */
   limit(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
   /** @throws {RolledBackAtCommitError} this is no longer the transaction that pinned the fence */
   requireIntact(session: SqlSession): Promise<void>;
@@ -95,7 +98,7 @@ export const MYSQL: SessionProtocol = {
       const { rows, affectedRows } = await query(sql, parameters);
       if (/^(?:SELECT|SHOW)/.test(sql)) return rows.map(withBuffers);
       if (!sql.includes('LAST_INSERT_ID(')) return { affectedRows };
-      // Not every library reports it.
+      // Not every library reports the insert id.
       const [last] = (await query('SELECT CAST(LAST_INSERT_ID() AS CHAR) AS id', [])).rows as {
         id: string;
       }[];
@@ -130,7 +133,7 @@ export const MYSQL: SessionProtocol = {
       const autocommit = 'CAST(IFNULL(@lock_autocommit, @@SESSION.autocommit) AS SIGNED)';
       await session.query(`${mysqlIdleLimit(undefined)}, SESSION autocommit = ${autocommit}`);
     } catch {
-      // If the connection still works, its next user would lose writes.
+      // The settings were not restored. If the connection still works, its next user would lose writes.
       await session.query('KILL CONNECTION_ID()').catch(() => undefined);
     }
   },

@@ -1,3 +1,6 @@
+// The state of one adapter transaction, and the guard that the application's statements pass through.
+// `AdapterTransactions` creates it.
+
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { OutsideTransactionError } from '../core/index.js';
@@ -8,7 +11,7 @@ import { type Effect, Transaction } from '../sql/transaction/index.js';
 type StatementCheck = (sql: string | undefined, effect: Effect | undefined) => Promise<void> | undefined;
 
 /**
- * A transaction of an adapter. It decides which of the application's statements belong to a transaction. A statement that followed COMMIT or ROLLBACK on the same
+ * Rejects statements once the transaction is ending. A statement that followed COMMIT or ROLLBACK on the same
  * connection would commit without the fence.
  */
 export class TransactionScope extends Transaction {
@@ -45,7 +48,7 @@ export class TransactionScope extends Transaction {
     return Promise.allSettled([result]).then(() => checked.then(() => result)) as T;
   };
 
-  /** As `guard`, for our own statements, which no lock or record depends on. */
+  /** Like `guard`, for our own statements, which no lock or record depends on. */
   sendOwn<T>(send: () => T, sql?: string): T {
     if (this.isClosed) throw this.#lateError();
     this.#noteUse();
@@ -84,7 +87,7 @@ export class TransactionScope extends Transaction {
     this.#close();
   }
 
-  /** Resolves when the work has ended or failed, and the connection is ours alone. */
+  /** Resolves when the work has ended or failed, and none of its statements still runs. */
   async drained(): Promise<void> {
     if (!this.isClosed) await new Promise<void>((resolve) => (this.#wake = resolve));
     await Promise.allSettled(this.#statements);

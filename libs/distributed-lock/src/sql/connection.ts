@@ -1,3 +1,6 @@
+// The interfaces through which the SQL stores and the fence reach a database. The drivers and the TypeORM integration
+// implement them.
+
 import type { TablePlace } from './dialect.js';
 import type { ServerConnection } from './server-connection.js';
 
@@ -5,7 +8,7 @@ import type { ServerConnection } from './server-connection.js';
 export interface SqlSession {
   /** Resolves with the rows. A MySQL write resolves with `{ affectedRows, insertId }`. Errors carry the driver's `code`. */
   query(sql: string, parameters?: unknown[]): Promise<unknown>;
-  /** As `query`, for a constant text that is worth planning only once per connection. */
+  /** Like `query`, for a constant text that is worth planning only once per connection. */
   prepared?(sql: string, parameters?: unknown[]): Promise<unknown>;
 }
 
@@ -13,7 +16,7 @@ export interface SqlSession {
 export interface OwnSession extends SqlSession {
   /** The driver's connection. */
   readonly connection: ServerConnection;
-  /** False once `prepared` has found that this connection cannot keep statements, as behind a pooler. */
+  /** False once `prepared` has found that this connection cannot keep prepared statements, as behind a pooler. */
   readonly keepsPlans?: boolean;
   /** Returns the connection to its pool. A second call does nothing. */
   release(): void;
@@ -32,7 +35,7 @@ export interface SqlDatabase extends TablePlace {
   readonly name: string | undefined;
   /** Whether stores create their missing tables at boot. */
   readonly createsTables: boolean;
-  /** Whether its URL asks for advisory or named locks. */
+  /** Whether its URL selects advisory or named locks. */
   readonly sessionLocks?: boolean;
   /** @internal The pool or DataSource that supplies the settings. Stores with the same one can share statements. */
   readonly origin?: object;

@@ -45,7 +45,7 @@ export { createOnce, openOwnConnection, OwnConnections } from './own-connections
 export { cut, isBehindPooler, type ServerConnection } from './server-connection.js';
 export { mayHideWrite } from './sql-effects.js';
 export { type SqlWrite, writesOf, type WriteVerb } from './sql-writes.js';
-export { isRefused, requireUsableTable } from './table-check.js';
+export { isMissingOrDenied, requireUsableTable } from './table-check.js';
 export { type Control, controlOf, endsTransaction, outlivesSession } from './transaction-control.js';
 export {
   countdown,

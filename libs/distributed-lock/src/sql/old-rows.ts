@@ -1,47 +1,52 @@
+// Deletes obsolete rows in small batches, for the purges of the lease table and the fence table.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { type Dialect, quoteName, textLiteral } from './dialect.js';
 import type { OwnConnections } from './own-connections.js';
 
-/** Rows of a table of ours that nobody needs any more. Its primary key is `key`. */
+/** Selects the obsolete rows of one of our tables. Its primary key is `key`. */
 export interface OldRows {
   readonly dialect: Dialect;
-  /** Quoted. */
+  /** The quoted name of the table. */
   readonly table: string;
-  /** A condition on the row `looked`. */
+  /** A SQL condition on the row, whose alias is `looked`. */
   readonly isOld: string;
-  /** Asked again when the row is removed, of its columns alone: somebody may have changed it meanwhile. */
+  /**
+   * The condition of the DELETE, because another session may have changed the row meanwhile. It may use only the row's
+   * own columns.
+   */
   readonly isStillOld: string;
 }
 
 const BATCH_ROWS = 1_000;
-/** Between two batches, so that other writers get their turn. */
+/** The pause between two batches, which lets other writers proceed. */
 const PAUSE_MS = 50;
 const BATCH_TIMEOUT_MS = 5_000;
 
 /**
- * Goes through the whole table in the order of its keys, and removes old rows in small batches. So it needs no index, which
- * each lock would have to keep up to date, and keeps no row for longer than a moment.
+ * Scans the whole table in key order, and deletes old rows in small batches. So it needs no index, which each
+ * acquisition would have to update, and locks each row only briefly.
  */
 export async function removeOldRows(
   own: OwnConnections,
   { dialect, table, isOld, isStillOld }: OldRows,
-  goesOn: () => boolean,
+  shouldContinue: () => boolean,
 ): Promise<void> {
   const key = quoteName(dialect, 'key');
   const literal = (id: unknown): string =>
     Buffer.isBuffer(id) ? `X'${id.toString('hex')}'` : textLiteral(dialect, String(id));
-  const ask = (sql: string): Promise<unknown> => own.run(BATCH_TIMEOUT_MS, (session) => session.query(sql));
-  for (let last: unknown = ''; goesOn();) {
-    const rows = (await ask(
+  const query = (sql: string): Promise<unknown> => own.run(BATCH_TIMEOUT_MS, (session) => session.query(sql));
+  for (let last: unknown = ''; shouldContinue();) {
+    const rows = (await query(
       `SELECT looked.${key} AS id, CASE WHEN ${isOld} THEN 1 ELSE 0 END AS old FROM ${table} AS looked ` +
         `WHERE looked.${key} > ${literal(last)} ORDER BY looked.${key} LIMIT ${BATCH_ROWS}`,
     )) as { readonly id: unknown; readonly old: unknown }[];
     const old = rows.filter((row) => Number(row.old) === 1).map(({ id }) => literal(id));
     const still = `${key} IN (${old.join(', ')}) AND ${isStillOld}`;
-    // Nobody waits for a row that is in use. MySQL waits for a second at most.
+    // PostgreSQL skips rows that are in use. MySQL waits for them for a second at most.
     const free = `${key} IN (SELECT ${key} FROM ${table} WHERE ${still} FOR UPDATE SKIP LOCKED)`;
-    if (old.length > 0) await ask(`DELETE FROM ${table} WHERE ${dialect === 'postgres' ? free : still}`);
+    if (old.length > 0) await query(`DELETE FROM ${table} WHERE ${dialect === 'postgres' ? free : still}`);
     if (rows.length < BATCH_ROWS) return;
     last = rows.at(-1)?.id;
     await sleep(PAUSE_MS, undefined, { ref: false });

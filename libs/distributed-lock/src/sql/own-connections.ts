@@ -1,3 +1,5 @@
+// Runs statements on the library's own connections, with timeouts and retries. The SQL stores and the fence use it.
+
 import { LockConfigInvalidError, systemClock, withinTime, onResponseTimeout } from '../core/index.js';
 import type { OwnSession, SqlDatabase, SqlPool } from './connection.js';
 import { prepareMysqlSession } from './drivers/index.js';
@@ -5,9 +7,9 @@ import { cut, type ServerConnection } from './server-connection.js';
 import { countdown, driverCode, isReadOnly, retryTransient } from './transient.js';
 
 export interface OwnConnectionOptions {
-  /** The most connections to a server; SQLite always has one. */
+  /** The maximum number of connections to a server. SQLite always has one. */
   readonly poolSize: number;
-  /** For all attempts to connect together. */
+  /** The timeout for all connection attempts together. */
   readonly timeoutMs?: number;
 }
 
@@ -16,20 +18,20 @@ const MIN_TIMEOUT_MS = 1_000;
 const OPEN_RETRY_MS = 2_000;
 const CREATE_TIMEOUT_MS = 30_000;
 const OPEN_TIMEOUT_MS = 15_000;
-/** Two processes created the same thing at the same moment, and the server refused one of them. */
+/** Two processes created the same object concurrently, and the server rejected one of them. */
 const CREATED_BY_OTHERS = /^(?:23505|42P07|42710|XX000|ER_TABLE_EXISTS_ERROR)$/;
 
 /**
  * A few connections of our own to the application's database, opened at the first use.
  *
- * Statements on them commit by themselves, never join a transaction of the application, and never take a connection out of
- * its pool.
+ * Statements on them autocommit, never join a transaction of the application, and never take a connection from its
+ * pool.
  */
 export class OwnConnections {
   #opened: Promise<SqlPool> | undefined;
   #closed = false;
 
-  /** @throws {LockConfigInvalidError} `poolSize` is no number of connections */
+  /** @throws {LockConfigInvalidError} `poolSize` is not a positive integer */
   constructor(
     private readonly database: SqlDatabase,
     readonly poolSize: number,
@@ -41,8 +43,8 @@ export class OwnConnections {
   }
 
   /**
-   * Runs `work` on one of them, and again while the database asks for it. The time includes the wait for a connection, and
-   * nothing is begun once it is over: nobody listens any more.
+   * Runs `work` on one connection, and retries after transient errors. The timeout includes the wait for a connection.
+   * No attempt starts after it, because the caller has stopped waiting.
    */
   async run<T>(
     timeoutMs: number,
@@ -56,7 +58,7 @@ export class OwnConnections {
     return retryTransient(remainingMs(), () => inOwnSession(opened, remainingMs(), attempt));
   }
 
-  /** Opened again when that failed. Later the pool itself replaces what breaks. */
+  /** Opens the pool, or tries again if that has failed. Once open, the pool replaces broken connections itself. */
   open(): Promise<SqlPool> {
     if (this.#closed) return Promise.reject(new Error('its connections to the database have been closed'));
     this.#opened ??= openOwnConnection(this.database, { poolSize: this.poolSize }).catch((error: unknown) => {
@@ -66,7 +68,7 @@ export class OwnConnections {
     return this.#opened;
   }
 
-  /** Twice is harmless. */
+  /** A second call does nothing. */
   async close(): Promise<void> {
     this.#closed = true;
     const opening = this.#opened;
@@ -85,7 +87,7 @@ export async function openOwnConnection(
   try {
     return await withinTime(systemClock, timeoutMs, () => opening);
   } catch (error) {
-    opening.then((late) => late.close()).catch(() => undefined); // the first error says more
+    opening.then((late) => late.close()).catch(() => undefined); // the first error is the one to report
     throw error;
   }
 }
@@ -93,9 +95,9 @@ export async function openOwnConnection(
 const usedConnections = new WeakSet<ServerConnection>();
 
 /**
- * Runs `work` on one connection of `own`. Nothing is begun once `timeoutMs` have passed, and a connection that has not
- * answered by then (after a second at the least) is dropped, so that a half-open one is not handed to the next caller;
- * `work` then rejects, and what its statement came to is unknown.
+ * Runs `work` on one connection of `own`. It does not start once `timeoutMs` has passed. A connection that has not
+ * responded by then (after at least a second) is dropped, so that the next caller does not get a half-open one. `work`
+ * then rejects, and the outcome of its statement is unknown.
  *
  * After a switchover, pooled connections still lead to the old, read-only primary. Each is dropped when it rejects a write, and
  * `work` is retried until a new connection has been tried.
@@ -110,7 +112,7 @@ async function inOwnSession<T>(
   const { connection } = session;
   const isReused = usedConnections.has(connection);
   usedConnections.add(connection);
-  const answered = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => cut(connection));
+  const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => cut(connection));
   try {
     if (remainingMs() < 0) throw new Error('no time was left when there was a connection to the database');
     return await work(session);
@@ -119,13 +121,13 @@ async function inOwnSession<T>(
     cut(connection);
     if (!isReused) throw error;
   } finally {
-    answered();
+    cancelTimeout();
     session.release();
   }
   return inOwnSession(own, remainingMs(), work);
 }
 
-/** Runs each `CREATE … IF NOT EXISTS` on a connection of its own, also where several processes start together. */
+/** Runs each `CREATE … IF NOT EXISTS` on our own connection. It is safe if several processes start together. */
 export async function createOnce(database: SqlDatabase, statements: readonly string[]): Promise<void> {
   const own = new OwnConnections(database, 1);
   const create = (statement: string): Promise<unknown> =>

@@ -1,3 +1,6 @@
+// Low-level handling of `pg` and `mysql2` connections: socket timeouts, forced closing and pooler detection. The
+// drivers, the SQL stores and the fences use it.
+
 /** Backstop for queries outside `OwnConnections.run()`. */
 export const QUERY_TIMEOUT_MS = 10_000;
 /** An unreachable server never confirms a close. Without a limit its sockets would keep the process alive. */
@@ -51,7 +54,7 @@ export function cut(connection: ServerConnection): void {
 
 /**
  * Whether a connection to PostgreSQL goes through a pooler. The server reports its process number in the handshake, and a pooler reports
- * one of its own. Asking twice would be no test: an idle pooler responds from the same session.
+ * one of its own. Querying the number twice would prove nothing: an idle pooler responds from the same session.
  *
  * @param backendPid the result of `pg_backend_pid()` on that connection
  */

@@ -1,7 +1,6 @@
-/*
- * Finds out whether a statement can change data without showing a write in its text, as a function or procedure can. The TypeORM guard
- * uses it to tie an idempotency record to a transaction.
- */
+// Finds out whether a statement can change data without showing a write in its text, as a function or procedure can.
+// The TypeORM guard and the adapters use it to tie an idempotency record to a transaction.
+
 import type { Dialect } from './dialect.js';
 import { mysqlReadings, scan, type Token } from './sql-scanner.js';
 
@@ -19,7 +18,7 @@ const KEYWORDS = `
 const TYPES =
   'numeric decimal varchar char character varying binary bit timestamp timestamptz time datetime interval';
 
-/** Built-in functions that write no row, or whose effect no rollback undoes. A name that is missing here only counts as doubtful. */
+/** Built-in functions that write no row, or whose effect no rollback undoes. A name that is missing here only counts as a possible write. */
 const FUNCTIONS = `
   count sum avg min max bool_and bool_or every array_agg string_agg group_concat row_number rank dense_rank lag lead first_value last_value
   coalesce nullif greatest least if ifnull isnull cast convert abs round floor ceil ceiling trunc sign power sqrt random rand
@@ -71,7 +70,7 @@ function callsRoutine(tokens: readonly Token[]): boolean {
   });
 }
 
-/** Empty for all that is quoted. */
+/** The word in lower case. Empty for a quoted token or a sign. */
 function wordOf(token: Token | undefined): string {
   return token?.kind === 'word' ? token.text.toLowerCase() : '';
 }

@@ -1,8 +1,14 @@
+// Splits SQL into tokens, by the quoting and comment rules of each dialect. `writesOf()` and `mayHideWrite()` read
+// them.
+
 import type { Dialect } from './dialect.js';
 
-/** A piece of SQL that means something; comments and white space are left out. */
+/** A lexical token of SQL. Comments and white space produce none. */
 export interface Token {
-  /** `text` is a literal, `name` a quoted identifier, `word` anything else that is spelled, `sign` one character. */
+  /**
+   * `text` is a string literal, `name` a quoted identifier, `word` a keyword or unquoted identifier, and `sign` any
+   * other character.
+   */
   readonly kind: 'word' | 'name' | 'text' | 'sign';
   /** Without quotes. */
   readonly text: string;
@@ -24,7 +30,7 @@ const NAME_QUOTES: Readonly<Record<ScannedDialect, Readonly<Record<string, strin
   sqlite: { '"': '"', '`': '`', '[': ']' },
 };
 
-/** Takes SQL apart, once from left to right. Something that is never closed reaches to the end. */
+/** Tokenizes SQL in one pass. An unclosed quote or comment extends to the end of the text. */
 export function* scan(dialect: ScannedDialect, sql: string): Generator<Token> {
   let at = 0;
   const through = (end: number): string => {
@@ -69,23 +75,29 @@ function endOfComment(sql: string, start: number, nests: boolean): number {
   return end;
 }
 
-/** In which quotes a backslash takes the next character with it. The sql_mode of each session decides. */
+/** The quotes inside which a backslash escapes the next character. The sql_mode of each session decides. */
 interface Backslashes {
   readonly escapes: readonly string[];
 }
 
 const USUAL: Backslashes = { escapes: ["'", '"'] };
-/** ANSI_QUOTES: what stands in double quotes is a name. NO_BACKSLASH_ESCAPES: a backslash is a character like any other. */
+/**
+ * With ANSI_QUOTES, double quotes enclose an identifier. With NO_BACKSLASH_ESCAPES, a backslash is an ordinary
+ * character.
+ */
 const UNDER_OTHER_MODES: readonly Backslashes[] = [{ escapes: ["'"] }, { escapes: [] }];
 
 /** Names may begin with a digit, so numbers are words as well. */
 const MYSQL_WORD = /[\p{L}\p{N}_$\u0080-\uffff]+/uy;
-/** Two dashes need a space behind them: `5--1` is 6. */
+/** Two dashes begin a comment only if a space follows: `5--1` is 6. */
 const MYSQL_LINE_COMMENT = /#|--(?=[\s\p{Cc}]|$)/uy;
-/** Code for versions of MySQL or MariaDB, in the clothes of a comment. */
+/** The start of an executable comment, whose content MySQL or MariaDB runs as SQL. */
 const CODE_COMMENT = /\/\*M?!\d*/y;
 
-/** The ways to read `sql`, which differ only where it has backslashes: nobody can tell here which mode the session is in. */
+/**
+ * The tokens of `sql` under each possible sql_mode, since that of the session is unknown here. They differ only if it
+ * has backslashes.
+ */
 export function mysqlReadings(sql: string): readonly (readonly Token[])[] {
   const modes = sql.includes('\\') ? [USUAL, ...UNDER_OTHER_MODES] : [USUAL];
   return modes.map((mode) => [...scanMysql(sql, mode)]);
@@ -116,33 +128,34 @@ function* scanMysql(sql: string, { escapes }: Backslashes): Generator<Token> {
     else if (sign === '`') yield { kind: 'name', text: unquoted(through(endOfQuoted(sql, at, sign)), sign) };
     else if (sign === "'" || sign === '"') {
       const end = (escapes.includes(sign) ? endOfEscaped : endOfQuoted)(sql, at, sign);
-      // Under ANSI_QUOTES it is a name, and where only a name can stand it cannot be anything else.
+      // Under ANSI_QUOTES, double quotes enclose an identifier. Where the syntax requires one, they can mean nothing
+      // else.
       yield { kind: sign === '"' ? 'name' : 'text', text: unquoted(through(end), sign) };
     } else if (word) yield { kind: 'word', text: through(at + word.length) };
     else yield { kind: 'sign', text: through(at + 1) };
   }
 }
 
-/** What `pattern`, which is sticky, matches at this place; empty when nothing. */
+/** The match of the sticky `pattern` at this position, or an empty string. */
 function matchAt(pattern: RegExp, sql: string, at: number): string {
   pattern.lastIndex = at;
   return pattern.exec(sql)?.[0] ?? '';
 }
 
-/** Where the next `end` ends, or the text. */
+/** The position after the next `end`, or the length of the text if there is none. */
 function after(sql: string, end: string, from: number): number {
   const found = sql.indexOf(end, from);
   return found < 0 ? sql.length : found + end.length;
 }
 
-/** A doubled quote inside stands for itself. */
+/** The position after the closing quote. A doubled quote is an escaped one. */
 function endOfQuoted(sql: string, start: number, quote: string): number {
   let end = after(sql, quote, start + 1);
   while (sql[end] === quote) end = after(sql, quote, end + 1);
   return end;
 }
 
-/** As {@link endOfQuoted}, where a backslash takes the next character with it. */
+/** Like {@link endOfQuoted}, but a backslash escapes the next character. */
 function endOfEscaped(sql: string, start: number, quote: string): number {
   for (let at = start + 1; at < sql.length; at += 1) {
     if (sql[at] === '\\') at += 1;

@@ -1,3 +1,6 @@
+// Finds the tables that raw SQL writes. The TypeORM guard uses it to check raw statements, and `effectOf()` to classify
+// them.
+
 import type { Dialect } from './dialect.js';
 import { mysqlReadings, scan, type Token } from './sql-scanner.js';
 
@@ -8,11 +11,14 @@ export interface SqlWrite {
   readonly verb: WriteVerb;
   /** As the database reads it, e.g. `['public', 'invoice']`. */
   readonly table: readonly string[];
-  /** True when rows that are there already may be replaced or passed over: OR REPLACE, IGNORE, ON CONFLICT, ON DUPLICATE KEY. */
+  /** True if existing rows may be replaced or skipped: OR REPLACE, IGNORE, ON CONFLICT, ON DUPLICATE KEY. */
   readonly onConflict: boolean;
 }
 
-/** SELECT … FOR [NO KEY] UPDATE, ON DUPLICATE KEY UPDATE, BEFORE INSERT OR UPDATE ON …: not a statement. */
+/**
+ * After these words, a verb begins no write: SELECT … FOR [NO KEY] UPDATE, ON DUPLICATE KEY UPDATE, BEFORE INSERT OR
+ * UPDATE ON ….
+ */
 const BEFORE_NO_WRITE = /^(?:FOR|KEY|ON|BEFORE|AFTER|OF|OR|GRANT|REVOKE)$/;
 
 /** Words that lead to a write, and what must follow them. */
@@ -28,7 +34,7 @@ const VERBS: Readonly<Record<string, { verb: WriteVerb; then?: string }>> = {
 /** A word that begins a write, or executes a text that may hide one. It also matches some names, which costs only time. */
 const MAY_WRITE = /(?:insert|update|delete|replace|merge|truncate|copy|load|prepare|execute|do)(?![a-z_])/i;
 
-/** Finds the tables that `sql` writes: all its statements, with what stands in WITH and in the body of DO. */
+/** Finds the tables that `sql` writes, in all its statements, WITH clauses and DO bodies. */
 export function writesOf(dialect: Dialect, sql: string): readonly SqlWrite[] {
   if (!MAY_WRITE.test(sql)) return [];
   return dialect === 'mysql' ? mysqlWritesOf(sql) : new WriteReader(dialect, [...scan(dialect, sql)]).read();
@@ -55,7 +61,7 @@ class WriteReader {
     return writes;
   }
 
-  /** What stands in texts may be executed: EXECUTE 'UPDATE …', format('DELETE …'). */
+  /** String literals in the body may be executed too: EXECUTE 'UPDATE …', format('DELETE …'). */
   #writesOfBody(body: string): readonly SqlWrite[] {
     const texts = [...scan(this.dialect, body)].filter(({ kind }) => kind === 'text');
     return [body, ...texts.map(({ text }) => text)].flatMap((sql) => writesOf(this.dialect, sql));
@@ -107,10 +113,12 @@ class WriteReader {
     }
   }
 
-  /** A name as the database reads it: PostgreSQL folds what is not quoted, SQLite never looks at case. */
+  /**
+   * A name as the database reads it. PostgreSQL folds unquoted names to lower case, and SQLite always ignores case.
+   */
   #name(offset: number): string | null {
     const token = this.tokens[this.#at + offset];
-    // SQLite takes a text for a name where it needs one.
+    // SQLite accepts a string literal where it expects a name.
     if (!token || token.kind === 'sign' || (token.kind === 'text' && this.dialect !== 'sqlite')) return null;
     return token.kind === 'word' || this.dialect === 'sqlite' ? token.text.toLowerCase() : token.text;
   }
@@ -133,7 +141,7 @@ class WriteReader {
 type Path = readonly string[];
 
 const MODIFIER = /^(?:LOW_PRIORITY|HIGH_PRIORITY|DELAYED|QUICK|IGNORE)$/;
-/** What a table may stand behind, in the list of an UPDATE or DELETE. */
+/** The tokens that may precede a table in the table list of an UPDATE or DELETE. */
 const BEFORE_TABLE = /^(?:,|\(|JOIN|STRAIGHT_JOIN|FROM|USING)$/;
 const NO_TABLE = /^(?:SELECT|SET|JOIN|STRAIGHT_JOIN|FROM|USING)$/;
 const LISTS: Readonly<Record<string, RegExp>> = {
@@ -142,8 +150,9 @@ const LISTS: Readonly<Record<string, RegExp>> = {
 };
 
 /**
- * Finds the tables that `sql` may write on MySQL or MariaDB. Of a statement on several tables it names all of them: which
- * one a column belongs to only the database knows. Where the sql_mode decides what is text, it takes every reading.
+ * Finds the tables that `sql` may write on MySQL or MariaDB. For a multi-table statement it returns all of them,
+ * because only the database knows which table a column belongs to. If the sql_mode affects how `sql` is parsed, it
+ * returns the tables of every mode.
  */
 function mysqlWritesOf(sql: string): readonly SqlWrite[] {
   const [usual = [], ...others] = mysqlReadings(sql).map((tokens) => new MysqlWriteReader(tokens).read());
@@ -228,7 +237,7 @@ class MysqlWriteReader {
     return { next, ignores };
   }
 
-  /** In small letters: some servers tell names of tables apart by case, others do not. */
+  /** In lower case, because table names are case-sensitive on some servers and not on others. */
   #path(offset: number): Path {
     const path: string[] = [];
     for (let next = this.#spelled(offset) === '.' ? offset + 1 : offset; ; next += 2) {
@@ -240,7 +249,7 @@ class MysqlWriteReader {
     }
   }
 
-  /** How far away `word` is in the rest of the statement; -1 when it is not there. */
+  /** The offset of `word` in the rest of the statement, or -1. */
   #find(word: string): number {
     for (let next = 1; this.#token(next) && this.#spelled(next) !== ';'; next += 1)
       if (this.#word(next) === word) return next;
@@ -256,7 +265,7 @@ class MysqlWriteReader {
     return token?.kind === 'word' ? token.text.toUpperCase() : '';
   }
 
-  /** A word or a sign, and nothing that was quoted. */
+  /** The text of a word or a sign. Empty for a quoted token. */
   #spelled(offset: number): string {
     const token = this.#token(offset);
     return token?.kind === 'sign' ? token.text : this.#word(offset);

@@ -1,7 +1,7 @@
 import { storedKey } from './dialect.js';
 
 describe('storedKey', () => {
-  it('leaves keys as people wrote them', () => {
+  it('leaves ordinary keys unchanged', () => {
     for (const key of ['invoice:42', 'счёт/№ 7', `a'; DROP TABLE x; --`, '{%7B}', ' a ', '💶']) {
       expect(storedKey(key)).toBe(key);
     }

@@ -1,3 +1,6 @@
+// Checks at boot that a table is usable, and explains how to fix it if not. The SQL stores and the fence of the
+// adapters call it.
+
 import {
   connectionFailure,
   LockConfigInvalidError,
@@ -15,8 +18,8 @@ const MISSING = /^(?:42|3F)...$|^SQLITE_ERROR$|^ER_(?:NO_SUCH_TABLE|BAD_FIELD_ER
 const DENIED = /^(?:42501|ER_\w+ACCESS_DENIED_ERROR)$/;
 const USE_PRIMARY = 'Connect to the primary';
 
-/** The database says that a table or column is missing, or denies access to it. */
-export function isRefused(error: unknown): boolean {
+/** True if the database reports that a table or column is missing, or denies access to it. */
+export function isMissingOrDenied(error: unknown): boolean {
   return MISSING.test(driverCode(error)) || DENIED.test(driverCode(error));
 }
 
@@ -54,7 +57,7 @@ export async function requireUsableTable(
   const problem = await check(BOOT_TIMEOUT_MS).catch((error: unknown) => {
     if (error instanceof LockError) throw error;
     if (isReadOnly(error)) return `this server is read-only. ${USE_PRIMARY}`;
-    if (!isRefused(error)) throw connectionFailure(`The database of the table "${name}"`, error);
+    if (!isMissingOrDenied(error)) throw connectionFailure(`The database of the table "${name}"`, error);
     // MySQL also denies access to a table that does not exist.
     if (DENIED.test(driverCode(error)))
       advice = `Grant the privileges listed in docs/store/. If it is missing, create it in a migration: ${creator}. ${schemaHint(database)}`;

@@ -1,3 +1,5 @@
+// Recognizes the statements that begin or end a transaction, for the TypeORM guard and the adapters.
+
 import type { Dialect } from './dialect.js';
 
 export type Control = 'begin' | 'commit' | 'rollback' | null;
@@ -8,7 +10,7 @@ const COMMIT = new RegExp(`${LEADING}(?:commit|end)\\b`, 'i');
 const ROLLBACK = new RegExp(`${LEADING}(?:rollback|abort)\\b(?!\\s+(?:work\\s+|transaction\\s+)?to\\b)`, 'i');
 const PREPARE = new RegExp(`${LEADING}prepare\\s+transaction\\b`, 'i');
 const XA = new RegExp(`${LEADING}xa\\s+(?:start|begin|prepare)\\b`, 'i');
-/** Before these, MySQL and MariaDB commit what is open, without being asked. */
+/** MySQL and MariaDB implicitly commit the open transaction before these statements. */
 const COMMITS_BEFORE = new RegExp(
   `${LEADING}(?:(?:create|alter|drop)\\s+(?!(?:or\\s+replace\\s+)?temporary\\b|prepare\\b)|truncate\\b|rename\\b|(?:un)?lock\\s+tables?\\b|` +
     'grant\\b|revoke\\b|(?:analyze|check|optimize|repair)\\s+(?:\\w+\\s+)?table\\b|flush\\b|(?:un)?install\\b|' +
@@ -22,7 +24,9 @@ export function controlOf(sql: string): Control {
   return ROLLBACK.test(sql) ? 'rollback' : null;
 }
 
-/** Whether `sql` makes a transaction that goes on when its connection has ended, or begins one that can be made so. */
+/**
+ * Whether `sql` prepares a two-phase transaction, which survives its connection, or begins one that can be prepared.
+ */
 export function outlivesSession(sql: string): boolean {
   return PREPARE.test(sql) || XA.test(sql);
 }

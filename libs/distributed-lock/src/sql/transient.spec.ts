@@ -1,19 +1,19 @@
 import { retryTransient } from './transient.js';
 
-describe('a statement that the database wants to have again', () => {
+describe('a statement that fails with a transient error', () => {
   const busy = Object.assign(new Error('database is locked'), { code: 'SQLITE_BUSY' });
 
-  it('is sent again until it passes', async () => {
-    const answers = [busy, busy, 'done'];
+  it('is retried until it succeeds', async () => {
+    const responses = [busy, busy, 'done'];
     const attempt = async (): Promise<unknown> => {
-      const answer = answers.shift();
-      if (answer instanceof Error) throw answer;
-      return answer;
+      const response = responses.shift();
+      if (response instanceof Error) throw response;
+      return response;
     };
     expect(await retryTransient(10_000, attempt)).toBe('done');
   });
 
-  it('fails with what the database said, also if this process was too busy to try again in time', async () => {
+  it('fails with the error of the database, also if this process was too busy to retry in time', async () => {
     let attempts = 0;
     const attempt = async (): Promise<never> => {
       attempts += 1;

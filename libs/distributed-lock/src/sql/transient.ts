@@ -1,12 +1,15 @@
+// Classifies the errors of SQL drivers, and retries after the transient ones. The SQL stores, the fence and the TypeORM
+// guard use it.
+
 import { backoffMs, jittered, type BackoffPolicy } from '../core/index.js';
 
 /**
- * The database asks for another try: serialization failure, deadlock, lock not available (PostgreSQL, MySQL), or another
- * connection is writing (SQLite). The statement changed nothing.
+ * Errors after which a retry may succeed: serialization failure, deadlock, lock not available (PostgreSQL, MySQL), or
+ * another connection is writing (SQLite). The statement changed nothing.
  */
 const TRANSIENT_CODE =
   /^(?:40001|40P01|55P03|ER_LOCK_DEADLOCK|ER_LOCK_WAIT_TIMEOUT|ER_CHECKREAD|SQLITE_(?:BUSY|LOCKED)(?:_\w+)?)$/;
-/** The transaction is over, or cannot go on from its old snapshot; another one may succeed. */
+/** The transaction was aborted, or cannot continue from its old snapshot. A new transaction may succeed. */
 const SERIALIZATION_FAILURE = /^(?:40001|ER_LOCK_DEADLOCK|ER_CHECKREAD)$/;
 const READ_ONLY =
   /^(?:25006|ER_OPTION_PREVENTS_STATEMENT|ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION|ER_READ_ONLY_MODE)$/;
@@ -33,16 +36,18 @@ export function driverCode(error: unknown): string {
   return typeof found === 'string' ? found : '';
 }
 
-/** Tells at any time how many of these milliseconds are left; less than 0 when they are over. */
+/**
+ * Starts a countdown. The returned function gives the remaining milliseconds, which are negative after the timeout.
+ */
 export function countdown(timeoutMs: number): () => number {
   const endsAtMs = performance.now() + timeoutMs;
   return () => endsAtMs - performance.now();
 }
 
 /**
- * Tries again while the database asks for it, until `timeoutMs` have passed. Then the last error stands.
+ * Retries after transient errors until `timeoutMs` has passed, and then throws the last error.
  *
- * @param mayPass true for an error that may be over at the next attempt
+ * @param isRetryable true for an error that the next attempt may not get
  *
  * The pauses are asynchronous and jittered: a synchronous driver that waited by itself would block the event loop, and
  * with it the renewals of this process.
@@ -50,7 +55,7 @@ export function countdown(timeoutMs: number): () => number {
 export async function retryTransient<T>(
   timeoutMs: number,
   attempt: () => Promise<T>,
-  mayPass = isTransient,
+  isRetryable = isTransient,
 ): Promise<T> {
   const remainingMs = countdown(timeoutMs);
   for (let retries = 0; ; retries += 1) {
@@ -58,10 +63,10 @@ export async function retryTransient<T>(
       return await attempt();
     } catch (error) {
       const pauseMs = backoffMs(RETRIES, retries);
-      if (!mayPass(error) || remainingMs() < pauseMs) throw error;
+      if (!isRetryable(error) || remainingMs() < pauseMs) throw error;
       const delayMs = jittered(pauseMs);
       await new Promise((resolve) => setTimeout(resolve, delayMs));
-      if (remainingMs() < 0) throw error; // the pause took longer than planned, and another attempt could only say that it is too late
+      if (remainingMs() < 0) throw error; // the pause took longer than planned, and another attempt could only time out
     }
   }
 }

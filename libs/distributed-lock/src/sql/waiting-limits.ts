@@ -1,40 +1,48 @@
+// Sets the server's timeouts for idle transactions and lock waits on a session. The TypeORM guard, the adapters and the
+// MySQL idempotency store use it.
+
 /**
- * SQL that returns a row for each setting that it made, for the rest of the transaction: the server ends the session when it has heard nothing
- * for `limitMs`, or when nobody reads its answer. A shorter limit that is there stays. Without `limitMs` it changes nothing.
+ * SQL that makes the server end the session if the client sends nothing for `limitMs`, or does not read a response for
+ * that long. It lasts for the rest of the transaction, and returns a row for each setting. An existing shorter limit
+ * stays. Without `limitMs` it changes nothing.
  *
- * @param columns more that is to be read by the way, after a comma
+ * @param columns further columns to select, beginning with a comma
  */
 export function postgresIdleLimit(limitMs: number | undefined, columns = ''): string {
   const wholeMs = Math.max(1, Math.floor(limitMs ?? 0));
-  const kept = limitMs === undefined ? 'true' : `CAST(setting AS bigint) BETWEEN 1 AND ${wholeMs}`;
+  const keepsSetting = limitMs === undefined ? 'true' : `CAST(setting AS bigint) BETWEEN 1 AND ${wholeMs}`;
   return (
-    `SELECT set_config(name, CASE WHEN ${kept} THEN setting ELSE '${wholeMs}' END, true)${columns} ` +
+    `SELECT set_config(name, CASE WHEN ${keepsSetting} THEN setting ELSE '${wholeMs}' END, true)${columns} ` +
     "FROM pg_settings WHERE name IN ('idle_in_transaction_session_timeout', 'tcp_user_timeout')"
   );
 }
 
-/** How long MariaDB and MySQL wait for the next statement, for the rest of one, and for who reads their answer. */
+/**
+ * How long MariaDB and MySQL wait for the next statement, for the rest of a statement, and for the client to read a
+ * response.
+ */
 const SETTINGS = ['wait_timeout', 'net_read_timeout', 'net_write_timeout'];
-/** Inside a transaction they count for more than `wait_timeout`. 0 is none. */
+/** Inside a transaction these override `wait_timeout`. 0 means no limit. */
 const OF_MARIADB = [
   'idle_transaction_timeout',
   'idle_write_transaction_timeout',
   'idle_readonly_transaction_timeout',
 ];
 
-/** A connection of mysql2, which sends one statement after the other. */
+/** A connection of mysql2, which sends its statements in order. */
 export interface MysqlConnection {
   query(sql: string, done: (error: unknown) => void): unknown;
 }
 
-/** In seconds, by connection. */
+/** The current idle limit of each connection, in seconds. */
 const limits = new WeakMap<object, number>();
 
 /**
- * Has the server end this connection, and its transaction, when the client does nothing for `limitMs`: it counts in whole seconds, one at
- * least. A shorter limit that is there stays. Nobody need wait: the statement is sent before the next one.
+ * Makes the server end this connection and its transaction if the client is idle for `limitMs`, rounded to whole
+ * seconds and at least one. An existing shorter limit stays. The caller need not wait, because the statement is sent
+ * before the next one.
  *
- * Returns what puts the former limits back; to be called before somebody else gets the connection.
+ * Returns a function that restores the previous limits. Call it before the connection returns to its pool.
  */
 export function limitMysqlIdling(connection: MysqlConnection, limitMs: number): (() => void) | undefined {
   const seconds = mysqlIdleSeconds(limitMs);
@@ -51,13 +59,16 @@ export function mysqlIdleSeconds(limitMs: number): number {
 function setLimit(connection: MysqlConnection, seconds: number | undefined): void {
   if (seconds === undefined) limits.delete(connection);
   else limits.set(connection, seconds);
-  // Boot has told where it cannot be set. A connection that is lost takes its limits with it.
+  // Errors are ignored: the boot check has reported if the limit cannot be set, and the limits of a lost connection end
+  // with it.
   connection.query(mysqlIdleLimit(seconds), () => undefined);
 }
 
-/** The session keeps its former settings in variables of its own. */
+/**
+ * SQL that sets the idle limit, and saves the previous settings in user variables. Without `seconds`, it restores them.
+ */
 export function mysqlIdleLimit(seconds: number | undefined): string {
-  const set = seconds === undefined ? putBack : (name: string) => limited(name, seconds);
+  const set = seconds === undefined ? restored : (name: string) => limited(name, seconds);
   return `SET ${SETTINGS.map(set).join(', ')} /*M!100300 , ${OF_MARIADB.map(set).join(', ')} */`;
 }
 
@@ -65,7 +76,7 @@ function limited(name: string, seconds: number): string {
   return `@lock_${name} = ${former(name)}, SESSION ${name} = LEAST(${former(name)}, ${seconds})`;
 }
 
-function putBack(name: string): string {
+function restored(name: string): string {
   return `SESSION ${name} = ${former(name)}, @lock_${name} = NULL`;
 }
 
@@ -77,7 +88,7 @@ interface Connection {
   query(sql: string): Promise<unknown>;
 }
 
-/** Has the statement wait for locks of others for `seconds` at most. MySQL takes one second for zero. */
+/** Makes the statement wait for row locks for `seconds` at most. MySQL treats zero as one second. */
 export async function withMysqlLockLimit<T>(
   connection: Connection,
   seconds: number,
@@ -88,11 +99,11 @@ export async function withMysqlLockLimit<T>(
   );
   const before = (): Promise<unknown> => connection.query('SET innodb_lock_wait_timeout = @lock_wait_before');
   try {
-    const answer = await statement();
+    const result = await statement();
     await before();
-    return answer;
+    return result;
   } catch (error) {
-    await before().catch(() => undefined); // on a broken connection, which goes with its limit: what broke it is told
+    await before().catch(() => undefined); // the connection is broken and its limit ends with it, so report the first error
     throw error;
   }
 }

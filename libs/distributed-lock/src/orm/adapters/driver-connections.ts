@@ -1,3 +1,6 @@
+// Sends statements on connections of `pg` and `mysql2`, guards them and handles their errors. The adapters of these
+// drivers, Drizzle and Kysely share it.
+
 import { type AdapterOptions, type AdapterQuery, type AdapterResult, hasMethod, sqlOf } from '../adapter.js';
 
 /** A connection of `pg` or `mysql2/promise`. */
@@ -73,7 +76,7 @@ function mysqlQueryOn(connection: MysqlConnection): AdapterQuery {
   };
 }
 
-/** The methods that send a statement, with its SQL unless that is their first argument. */
+/** The methods that send a statement, each with its SQL. Undefined means that the SQL is the first argument. */
 const SENDS: ReadonlyMap<PropertyKey, string | undefined> = new Map([
   ['query', undefined],
   ['execute', undefined],

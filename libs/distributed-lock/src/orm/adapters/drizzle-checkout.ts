@@ -1,10 +1,8 @@
+// Returns the connection of one Drizzle transaction to its pool, for `drizzleAdapter()`. Drizzle itself never releases
+// it if BEGIN fails, and releases it with an open transaction if ROLLBACK fails.
+
 import { sqlOf } from '../adapter.js';
 import { type DriverConnection, isPgPool } from './driver-connections.js';
-
-/*
- * Returns the connection of one Drizzle transaction to its pool, for drizzle.ts. Drizzle itself never releases it if BEGIN fails, and
- * releases it with an open transaction if ROLLBACK fails.
- */
 
 interface PooledConnection extends DriverConnection {
   /** Only `pg` takes the argument. */
@@ -45,7 +43,7 @@ export class DrizzleCheckout {
   }
 }
 
-/** Assignments reach `target`. */
+/** A view of `target` in which `methods` replace its own. Assignments still reach `target`. */
 function withMethods(target: object, methods: Readonly<Record<PropertyKey, unknown>>): object {
   return new Proxy(target, {
     get: (_, name): unknown => (Object.hasOwn(methods, name) ? methods[name] : Reflect.get(target, name)),

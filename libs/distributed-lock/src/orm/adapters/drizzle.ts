@@ -1,3 +1,5 @@
+// The Drizzle adapter. Applications pass it to `FencedDatabase`.
+
 import type { IsolationLevel } from '../../idempotency/index.js';
 import { type TransactionAdapter, wrongClient } from '../adapter.js';
 import {

@@ -1,3 +1,5 @@
+// The Kysely adapter. Applications pass it to `FencedDatabase`.
+
 import { randomUUID } from 'node:crypto';
 
 import type { Effect } from '../../sql/transaction/index.js';
@@ -24,7 +26,7 @@ interface KyselyTransaction {
 
 interface KyselyNode {
   readonly kind: string;
-  /** Of raw SQL: the text between its parameters. */
+  /** Only for raw SQL: the text between its parameters. */
   readonly sqlFragments?: readonly string[];
   readonly with?: { readonly expressions: readonly { readonly expression: KyselyNode }[] };
 }
@@ -45,7 +47,7 @@ export function kyselyAdapter<Tx>(
 ): TransactionAdapter<Tx> {
   if (!hasMethod(db, 'withoutPlugins') || !(isPgPool(pool) || isMysqlPool(pool)))
     throw wrongClient('kyselyAdapter', 'a Kysely instance, and the pg or mysql2 pool of its dialect');
-  // Kysely hides the connection, so our statements cannot ask for text, and pg corrupts binary tokens.
+  // Kysely hides the connection, so our statements cannot request text format, and pg corrupts binary tokens.
   if ((pool as { readonly options?: { readonly binary?: boolean } }).options?.binary)
     throw wrongClient('kyselyAdapter', 'a pg pool without binary: true');
   tolerateEndedSessions(pool);

@@ -1,3 +1,5 @@
+// The adapter for a plain `mysql2` pool. Applications pass it to `FencedDatabase`.
+
 import { hasMethod, type TransactionAdapter, wrongClient } from '../adapter.js';
 import { type DriverConnection, guarded, isMysqlPool, queryOn } from './driver-connections.js';
 

@@ -1,3 +1,5 @@
+// The adapter for a plain `pg` pool. Applications pass it to `FencedDatabase`.
+
 import { type TransactionAdapter, wrongClient } from '../adapter.js';
 import {
   type DriverConnection,

@@ -1,15 +1,13 @@
+// Sends the operations of a fenced Prisma transaction through its guard, for `prismaAdapter()`.
+//
+// A query extension would be the public way, but it changes what Prisma does: the arguments are cloned without their
+// `toJSON()`, and `$parent` moves. So this wraps internal methods of the client, before and after the application's
+// extensions. Operations outside a fenced transaction pass unchanged.
+
 import { AsyncLocalStorage } from 'node:async_hooks';
 
 import { contextChain, OutsideTransactionError } from '../../core/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, wrongClient } from '../adapter.js';
-
-/*
- * Sends the operations of a fenced Prisma transaction through its guard, for prisma.ts.
- *
- * A query extension would be the public way, but it changes what Prisma does: the arguments are cloned without their `toJSON()`, and
- * `$parent` moves. So this wraps internal methods of the client, before and after the application's extensions. Operations outside a
- * fenced transaction pass unchanged.
- */
 
 /** Prisma's handle of an interactive transaction. A nested one has a new handle with the same id. */
 interface InteractiveTransaction {
@@ -49,7 +47,7 @@ interface ClientInternals {
   $executeRawUnsafe(sql: string, ...parameters: unknown[]): LazyOperation<number>;
 }
 
-/** Sends SQL in the transaction, past the guard and the application's extensions. */
+/** Sends SQL in the transaction, bypassing the guard and the application's extensions. */
 export interface RawStatements {
   query(sql: string, parameters: unknown[]): Promise<unknown[]>;
   execute(sql: string, parameters: unknown[]): Promise<number>;
@@ -67,10 +65,10 @@ const extended = new AsyncLocalStorage<Request | undefined>();
 
 export class PrismaRequests {
   readonly #open = new Map<string, Guard>();
-  /** Outlasts the transaction, so that the guard also rejects late operations. */
+  /** An entry outlasts its transaction, so that the guard also rejects late operations. */
   readonly #guards = new WeakMap<object, Guard>();
 
-  /** By their part of the async context. */
+  /** Keyed by their part of the async context. */
   readonly #bypassListeners = new WeakMap<object, (operation: string) => void>();
   #savepoints = 0;
 

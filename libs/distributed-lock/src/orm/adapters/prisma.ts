@@ -1,3 +1,5 @@
+// The Prisma adapter. Applications pass it to `FencedDatabase`.
+
 import type { IsolationLevel } from '../../idempotency/index.js';
 import { type AdapterResult, type TransactionAdapter, wrongClient } from '../adapter.js';
 import { PrismaRequests, type RawStatements } from './prisma-requests.js';

@@ -1,10 +1,13 @@
+// Describes a store call so that `Batcher` can send it in a batch or alone. The SQL stores and the fence build these
+// calls.
+
 import type { OwnSession } from '../connection.js';
 
 export type BatchRow = Readonly<Record<string, unknown>>;
 
 /** One kind of change to one table, in a form that takes many rows. Each dialect extends it. */
 export interface Operation {
-  /** Quoted. */
+  /** The quoted name of the table. */
   readonly table: string;
   readonly keyColumn: string;
 }
@@ -19,12 +22,15 @@ export interface Step {
   readonly item: Item;
 }
 
-/** One for each step of a call. Undefined if the step was skipped. */
+/** One result for each step of a call. It is undefined if the step was skipped. */
 export type StepResults = readonly (BatchRow | undefined)[];
 
 /** A store call in two forms: as part of a batch, which never waits for a row, and alone. */
 export interface BatchCall<Result> {
-  /** Each runs only if the one before has succeeded. Only PostgreSQL takes more than one. Without any, the call runs alone. */
+  /**
+   * A step runs only if the one before it has succeeded. Only PostgreSQL takes more than one. A call without steps runs
+   * alone.
+   */
   readonly steps: readonly Step[];
   /** Undefined if the batch has not decided the call, which then runs alone. */
   read(results: StepResults): Result | undefined;

@@ -1,3 +1,5 @@
+// Collects calls into batches and decides when each batch is sent. `Batcher` has one queue for each lane.
+
 import { setImmediate } from 'node:timers';
 
 import { runOutside } from '../../core/index.js';

@@ -1,3 +1,6 @@
+// Sends concurrent calls in one statement and one commit. The lease table, the idempotency table and the fence each
+// have a `Batcher`.
+
 import { markUnsent, systemClock, TurnQueue } from '../../core/index.js';
 import type { OwnSession } from '../connection.js';
 import type { Dialect } from '../dialect.js';
@@ -26,22 +29,23 @@ interface Pending extends TimedCall<unknown> {
 }
 
 /**
- * Sends concurrent calls in one statement and one commit.
- *
  * A call runs alone if its row is locked, or if the server has rolled its batch back. So a blocked or failing key affects
  * no other. If the outcome of a batch is unknown, all its calls reject and none is repeated.
  */
 export class Batcher {
   /** How many calls the core should start at a time. */
   readonly callsAtOnce: number;
-  /** SQLite has none, since it has no round trips to save. */
+  /** Undefined on SQLite, which has no round trips to save. */
   readonly #sender: BatchSender | undefined;
   readonly #queues = new Map<unknown, BatchQueue<Pending>>();
   /** Calls that run alone may block, so they leave one connection to batches and renewals. */
   readonly #aloneTurns: TurnQueue;
   /** Tables that may be locked, because a batch has stalled and failed. Their calls run alone until one succeeds. */
   readonly #suspended = new Set<string>();
-  /** The locked table may also be that of a later step, which no call that runs alone would notice. */
+  /**
+   * Chained steps pause after a stalled batch. The locked table may be that of a later step, which a call that runs
+   * alone would not detect.
+   */
   #chainsResumeInMs = countdown(0);
 
   constructor(
@@ -59,7 +63,10 @@ export class Batcher {
     return this.#sender !== undefined;
   }
 
-  /** @param home where the call runs alone, if it belongs to another store. It must not block the connections of this one */
+  /**
+   * @param home the batcher in which the call runs alone, if it belongs to another store. The call must not block the
+   * connections of this one
+   */
   run<Result>(call: BatchCall<Result>, timeoutMs: number, home: Batcher = this): Promise<Result> {
     const sender = this.#sender;
     const operation = call.steps[0]?.operation;
@@ -140,7 +147,7 @@ export class Batcher {
     }
   }
 
-  /** @param isLone it takes the place of a batch, and so does not queue behind blocked calls */
+  /** @param isLone the call takes the place of a batch, and so does not queue behind blocked calls */
   async #runAlone<Result>(timed: TimedCall<Result>, isLone = false): Promise<Result> {
     const { call, remainingMs } = timed;
     const turns = this.#aloneTurns;

@@ -1,4 +1,6 @@
-/* How a fence and a PostgreSQL lease table share a statement, although neither knows the other. */
+// Lets the fence and a PostgreSQL lease table share one statement without importing each other. `FenceRaises` adds the
+// steps, and the lease table's store runs them.
+
 import type { Claim, LockStore } from '../../core/index.js';
 import type { OwnConnections } from '../own-connections.js';
 import type { BatchCall } from './batch-call.js';

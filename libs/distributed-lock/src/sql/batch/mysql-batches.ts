@@ -1,3 +1,5 @@
+// Sends batches to MySQL and MariaDB, for `Batcher`.
+
 import type { OwnSession, SqlSession } from '../connection.js';
 import { driverCode, isTransient } from '../transient.js';
 import {

@@ -1,3 +1,5 @@
+// Sends batches to PostgreSQL, for `Batcher`.
+
 import { type OwnSession, queryPrepared } from '../connection.js';
 import { driverCode } from '../transient.js';
 import {
@@ -42,7 +44,7 @@ const ROLLED_BACK = /^(?:(?:0A|2\w|42|44|54|55|P0)\w{3}|40001|40P01|57014)$/;
 /** Puts all operations of a batch in one statement, as data-modifying CTEs. */
 export class PostgresBatches implements BatchSender {
   readonly #ids = new Map<Operation, number>();
-  /** By the paths of their groups. The text does not depend on the number of calls, so it can be prepared. */
+  /** Keyed by the paths of their groups. The text does not depend on the number of calls, so it can be prepared. */
   readonly #statements = new Map<string, string>();
   #keepsPlans = true;
 
@@ -127,7 +129,7 @@ function isUnlocked({ table, keyColumn }: Operation): string {
 
 /**
  * The clauses of an UPDATE that match the row `held` with its `item`. A cached plan may date from when the table was empty,
- * so they leave it no other way than one lookup in the primary key for each item.
+ * so the clauses force one primary key lookup for each item.
  */
 export function matchItems(items: string, keyColumn: string, condition: string): string {
   return (

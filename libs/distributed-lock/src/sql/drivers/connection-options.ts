@@ -1,3 +1,6 @@
+// Translates the parameters of a PostgreSQL or MySQL URL, above all those for TLS, into driver options.
+// `sqlDatabase()`, the TypeORM integration and applications call it.
+
 import type { ConnectionOptions } from 'node:tls';
 
 import { mergeTls, parseStoreAddress, takeTlsParameters } from '../../addresses/index.js';
@@ -38,10 +41,10 @@ export function connectionOptions(url: string, tls?: ConnectionOptions): Databas
 
 /** The TLS parameters that `pg` reads correctly. */
 const KNOWN_TO_PG = /^(?:ssl=(?:true|1|0|no-verify)$|sslmode=[a-z-]*$|ssl(?:rootcert|cert|key)=(?!system$))/;
-/** These tune TLS, and do not ask for it. */
+/** These tune TLS, and do not enable it. */
 const TLS_TUNING = /^ssl(?:negotiation|sni|compression)$/;
 
-/** `pg` ignores `channel_binding` in a URL. To require it is to ask for TLS. */
+/** `pg` ignores `channel_binding` in a URL. Requiring it implies TLS. */
 function postgresOptions(url: URL, tls: ConnectionOptions | undefined): DatabaseConnectionOptions {
   if (url.searchParams.get('channel_binding') !== 'require') return postgresTls(url, tls);
   if (tlsParametersOf(url).length === 0 && !process.env['PGSSLMODE']) url.searchParams.set('ssl', 'true');
@@ -175,7 +178,7 @@ function canonicalQuery(parameters: readonly (readonly [string, string])[]): URL
   // Not requiring TLS does not turn it off.
   if (/^(?:false|0|no)$/i.test(query.get('requiressl') ?? '')) query.delete('requiressl');
   rename(query, 'requiressl', 'sslenabled');
-  // Not a file: it asks for TLS with the default CAs.
+  // `system` is not a file name. It requests TLS with the default CAs.
   if (query.get('sslrootcert') === 'system') rename(query, 'sslrootcert', 'sslsystemca');
   return query;
 }

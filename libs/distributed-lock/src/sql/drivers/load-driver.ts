@@ -1,3 +1,5 @@
+// Imports the optional driver package of a dialect, when a database that was given as a URL opens its pool.
+
 import { missingPackageError } from '../../addresses/index.js';
 import type { Dialect } from '../dialect.js';
 import type { MysqlDriver } from './mysql.js';
@@ -18,7 +20,7 @@ const IMPORTS: Readonly<Record<Dialect, () => Promise<{ readonly default: unknow
   sqlite: () => import('better-sqlite3'),
 };
 
-/** Prefers `mysql2`. If neither package is installed, the error names that one. */
+/** Prefers `mysql2`. If neither package is installed, the error names `mysql2`. */
 async function importMysql(): Promise<{ readonly default: unknown }> {
   try {
     return await import('mysql2');

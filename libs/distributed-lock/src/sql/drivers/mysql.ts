@@ -1,3 +1,5 @@
+// Opens a `SqlPool` on `mysql2` or `mysql`, for `sqlDatabase()` and the TypeORM integration.
+
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
 import { type ServerConnection, supervise } from '../server-connection.js';
 import { driverCode } from '../transient.js';
@@ -122,13 +124,16 @@ class MysqlSession implements OwnSession {
   }
 }
 
-/** What our statements rely on, whatever the server prefers. One second is the shortest lock wait that MySQL accepts. */
+/**
+ * The settings that our statements rely on, whatever the server's defaults are. One second is the shortest lock wait
+ * that MySQL accepts.
+ */
 const SESSION_SETTINGS =
   "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, sql_mode = 'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION'";
 
 const prepared = new WeakSet<object>();
 
-/** Gives a connection of ours its settings, once. */
+/** Applies the session settings, once for each of our connections. */
 export async function prepareMysqlSession(session: Pick<OwnSession, 'query' | 'connection'>): Promise<void> {
   if (prepared.has(session.connection)) return;
   await session.query(SESSION_SETTINGS);

@@ -1,3 +1,6 @@
+// Opens a `SqlPool` on `pg`, with prepared statements where the connection supports them. `sqlDatabase()` and the
+// TypeORM integration call it.
+
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
 import { QUERY_TIMEOUT_MS, type ServerConnection, supervise } from '../server-connection.js';
 import { driverCode } from '../transient.js';

@@ -1,3 +1,5 @@
+// Turns a URL or an application's pool into a `SqlDatabase`, for the SQL stores and `FencedDatabase`.
+
 import { unescape } from 'node:querystring';
 import type { ConnectionOptions } from 'node:tls';
 

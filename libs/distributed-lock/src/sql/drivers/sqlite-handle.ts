@@ -1,3 +1,6 @@
+// The interface of a SQLite connection, and a workaround for statements that libsql leaves open. Our SQLite pool and
+// the TypeORM guard use it.
+
 const BLANK = String.raw`^(?:\s|--[^\n]*\n|/\*[\s\S]*?\*/)*`;
 const BEGINS = new RegExp(`${BLANK}begin\\b`, 'i');
 export const ENDS = new RegExp(`${BLANK}(?:commit|end|rollback)\\b(?!.*\\bto\\b)`, 'is');
@@ -15,7 +18,7 @@ export interface SqliteHandle {
 type Execute = (...parameters: unknown[]) => unknown;
 
 export interface SqliteStatement {
-  /** True when it answers with rows, and `all` is to be used instead of `run`. */
+  /** True if the statement returns rows, and so needs `all` instead of `run`. */
   readonly reader: boolean;
   all: Execute;
   run: Execute;
@@ -24,13 +27,14 @@ export interface SqliteStatement {
 const settled = new WeakSet<SqliteHandle>();
 
 /**
- * Keeps statements of libsql from staying open.
+ * Prevents statements of libsql from staying open.
  *
- * libsql does not reset a statement that failed as busy. To SQLite it is still in progress, so from then on nothing on
- * this connection is committed that should commit by itself, no transaction can be committed, and all other processes
- * are kept from writing, until the very same statement is run again or collected as garbage. So no statement may meet a
- * busy database: the right to write is asked for with `exec`, which leaves nothing behind. A transaction takes it when it
- * begins. better-sqlite3 resets its statements and is left as it is.
+ * libsql does not reset a statement that failed with SQLITE_BUSY. SQLite considers it still in progress, so the
+ * connection can neither autocommit nor commit a transaction, and other processes cannot write. That lasts until the
+ * same statement runs again or is garbage collected.
+ *
+ * So no prepared statement may find the database busy. Each transaction takes the write lock when it begins, through
+ * `exec`, which leaves no statement open. better-sqlite3 resets its statements, and is not patched.
  */
 export function settleStatements(handle: SqliteHandle): void {
   const prepare = handle.prepare.bind(handle);

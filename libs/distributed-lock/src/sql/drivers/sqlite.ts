@@ -1,3 +1,5 @@
+// Opens a `SqlPool` on `better-sqlite3` or `libsql`, for `sqlDatabase()` and the TypeORM integration.
+
 import { mkdir } from 'node:fs/promises';
 import { dirname } from 'node:path';
 

@@ -1,3 +1,6 @@
+// The base class of the fences of SQL databases. The TypeORM guard and `FencedDatabase` extend it, and the core calls
+// it through the `Fence` interface.
+
 import {
   type Claim,
   type Fence,
@@ -32,9 +35,11 @@ import { TokenAcceptance } from './token-acceptance.js';
 /** Batches need one connection. The others are opened on demand, for raises that wait for a locked row. */
 const POOL_SIZE = 10;
 
-/** How long the name of the newest owner may take. It is only for events. */
-const LOOK_MS = 1_000;
-/** A forced release takes the fence for blocked after this long. */
+/**
+ * The timeout for reading the newest owner, which only events need. It also limits the lock wait of a health probe.
+ */
+const LOOKUP_TIMEOUT_MS = 1_000;
+/** A forced release reports the fence as blocked after this long. */
 const EVICT_MS = 1_000;
 
 type CheckedKey = Pick<TokenCheck, 'key' | 'store'>;
@@ -45,7 +50,7 @@ export interface ProtectedData {
   readonly template: KeyTemplate;
 }
 
-/** A lease, or a token that was handed over, which has no owner id. */
+/** A lease, or a received token, which has no owner id. */
 export type PinOwner = Pick<Lease, 'key' | 'qualifiedKey' | 'token'> &
   Partial<Pick<Lease, 'store' | 'ownerId'>>;
 
@@ -76,8 +81,8 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   protected readonly own: OwnConnections;
   protected readonly rows: FenceRows;
   protected readonly raisedAt = new WeakMap<Lease, number>();
-  /** What is being raised before a statement. */
-  readonly #rising = new WeakMap<Lease, Promise<void>>();
+  /** The raises that `upFor()` has in flight. */
+  readonly #pendingRaises = new WeakMap<Lease, Promise<void>>();
   readonly #raises: FenceRaises;
   readonly #acceptance: TokenAcceptance;
   readonly #options: DatabaseFenceOptions<Entity>;
@@ -120,13 +125,16 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     if (this.#options.onAcquire) await this.raiseNow(lease, remainingMs());
   }
 
-  /** Writes that match no row still need the table, the privileges and a primary. One tenant's outage is not the application's. */
+  /**
+   * A write that matches no row still needs the table, the privileges and a primary. A tenant's database is skipped,
+   * because its outage is not that of the application.
+   */
   async probe(timeoutMs: number): Promise<void> {
     const { entities, tenantKeys, onAcquire } = this.#options;
     if (entities.length === 0 || tenantKeys.tenant !== undefined || !onAcquire) return;
     await this.verify();
     const table = fenceTable(this.database);
-    const limitMs = Math.max(1, Math.floor(Math.min(timeoutMs, LOOK_MS)));
+    const limitMs = Math.max(1, Math.floor(Math.min(timeoutMs, LOOKUP_TIMEOUT_MS)));
     const limit = this.database.dialect === 'postgres' ? `SET LOCAL lock_timeout = ${limitMs}; ` : '';
     await this.own.run(timeoutMs, async (session) => {
       await session.query(`${limit}INSERT INTO ${table} SELECT * FROM ${table} WHERE FALSE`);
@@ -144,9 +152,11 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     return this.concerns(lock) ? this.#entitiesOf(lock.key).map(({ name }) => name) : [];
   }
 
-  /** Who has the key, or had it last. Null if the table has no row of it. */
+  /** The current or last owner of the key. Null if the table has no row for it. */
   newestOwner(qualifiedKey: string): Promise<FenceRow | null> {
-    return this.own.run(LOOK_MS, (session, limitMs) => this.rows.readWithin(session, qualifiedKey, limitMs));
+    return this.own.run(LOOKUP_TIMEOUT_MS, (session, limitMs) =>
+      this.rows.readWithin(session, qualifiedKey, limitMs),
+    );
   }
 
   async evict(token: TokenCheck, timeoutMs: number): Promise<'fenced' | 'blocked'> {
@@ -173,12 +183,12 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     if (!this.concerns(token)) return;
     await this.requireVerified(token);
     try {
-      const answer = await this.#ask(token, timeoutMs, (session, remainingMs) =>
+      const outcome = await this.#runOnOwnConnection(token, timeoutMs, (session, remainingMs) =>
         this.#options.staleSessions.unblockFence(session, this.#withTemplate(token), graceMs, () =>
           this.#acceptance.accept(session, token, remainingMs),
         ),
       );
-      if (answer === 'raised') this.emitRaised(this.#withTemplate(token));
+      if (outcome === 'raised') this.emitRaised(this.#withTemplate(token));
     } catch (error) {
       const [entity] = this.#entitiesOf(token.key);
       if (hasCode(error, 'FENCED_OUT') && entity) await this.reportStale(entity, token);
@@ -187,10 +197,10 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   /**
-   * Called before a statement that is sent under `leases`. Undefined when the fence was raised for all of them before. It was not for a
-   * lock that was taken before this database was guarded, or with `fenceOnAcquire: false`.
+   * Raises the fences of `leases` before a statement is sent under them. Undefined if all are raised already. A fence
+   * is not yet raised if its lock was acquired before this database was guarded, or with `fenceOnAcquire: false`.
    *
-   * @throws {FencedOutError} a newer owner is there
+   * @throws {FencedOutError} there is a newer owner
    */
   upFor(leases: readonly Lease[]): Promise<unknown> | undefined {
     const late = leases.filter(
@@ -199,7 +209,10 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     return late.length > 0 ? Promise.all(late.map((lease) => this.#raiseAtUse(lease))) : undefined;
   }
 
-  /** Since when late writes of the former owner are refused. What was read before may have been changed by one. */
+  /**
+   * The sequence number since which stale writes of the previous owner are rejected. Such a write may have changed what
+   * was read earlier.
+   */
   upSince(lease: Lease): number {
     return this.raisedAt.get(lease) ?? lease.hold.takenAt;
   }
@@ -214,7 +227,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     );
   }
 
-  /** Closes our own connections. Twice is harmless. */
+  /** Closes our own connections. A second call does nothing. */
   async close(): Promise<void> {
     await this.own.close();
     await this.#options.staleSessions.close();
@@ -230,17 +243,18 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
         ),
       );
     } catch (error) {
-      throw this.#explained(lease, error);
+      throw this.#translateError(lease, error);
     }
-    if (!raised) throw await this.#ask(lease, remainingMs(), (session) => this.rejection(session, lease));
+    if (!raised)
+      throw await this.#runOnOwnConnection(lease, remainingMs(), (session) => this.rejection(session, lease));
     this.raisedAt.set(lease, nextSequenceNumber());
     this.emitRaised(lease);
   }
 
-  /** Called before each token that goes into the fence. */
+  /** Called before each token is written to the fence. */
   protected requireVerified(about: CheckedKey): Promise<void> {
     return this.verify().catch((error: unknown) => {
-      throw this.#explained(about, error);
+      throw this.#translateError(about, error);
     });
   }
 
@@ -273,30 +287,30 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   #raiseAtUse(lease: Lease): Promise<void> {
-    let rising = this.#rising.get(lease);
-    if (!rising) {
-      rising = this.#options.locks.fences
+    let pending = this.#pendingRaises.get(lease);
+    if (!pending) {
+      pending = this.#options.locks.fences
         .raiseAtUse(this, lease, (timeoutMs) => this.raiseNow(lease, timeoutMs))
-        .finally(() => this.#rising.delete(lease));
-      this.#rising.set(lease, rising);
+        .finally(() => this.#pendingRaises.delete(lease));
+      this.#pendingRaises.set(lease, pending);
     }
-    return rising;
+    return pending;
   }
 
-  /** On one of our own connections, so that no transaction of the application can roll it back. */
-  async #ask<T>(
+  /** Runs on one of our own connections, so that no transaction of the application can roll it back. */
+  async #runOnOwnConnection<T>(
     about: CheckedKey,
     timeoutMs: number,
-    question: (session: OwnSession, remainingMs: number) => Promise<T>,
+    work: (session: OwnSession, remainingMs: number) => Promise<T>,
   ): Promise<T> {
     try {
-      return await this.own.run(timeoutMs, question);
+      return await this.own.run(timeoutMs, work);
     } catch (error) {
-      throw this.#explained(about, error);
+      throw this.#translateError(about, error);
     }
   }
 
-  #explained(about: CheckedKey, error: unknown): unknown {
+  #translateError(about: CheckedKey, error: unknown): unknown {
     return isMissingTable(error) ? tableMissing(about, error, this.#options.creator) : error;
   }
 

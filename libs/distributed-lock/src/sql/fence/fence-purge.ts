@@ -1,3 +1,6 @@
+// Removes old rows from `lock_fence` without letting a stale owner back in. `FenceRows` calls it before and after each
+// raise.
+
 import { isLive, type Lease, runOutside } from '../../core/index.js';
 import {
   countdown,
@@ -16,8 +19,8 @@ import { KEY_PLACEHOLDER, keyParameter, type StoredFence } from './fence-table.j
 import { isOrderedAcrossKeys, type OrderedToken } from './token-order.js';
 
 /**
- * The rows of one lock store may have been removed up to this token. So a key without a row may have had an owner with any token up to
- * it.
+ * The token up to which the rows of one lock store may have been purged. A key without a row may have had an owner with
+ * any token up to it.
  */
 export interface Floor {
   readonly token: number;
@@ -25,50 +28,53 @@ export interface Floor {
   readonly knownUntilMicros: number;
 }
 
-/** A floor that this process remembers. Its times are by the clock of this process, because that of the database may be set back. */
+/** A cached floor. Its timers use the clock of this process, because that of the database may be set back. */
 interface KnownFloor extends Floor {
   readonly purgeDueInMs: () => number;
   readonly freshForMs: () => number;
   readonly knownForMs: () => number;
 }
 
-/** The row in which a lock store has its floor: `\=redis:default`. */
+/** The row that stores the floor of a lock store, under a key such as `\=redis:default`. */
 interface FloorRow {
   readonly nowMicros: number;
-  /** The floor. Null before the first purge, and {@link REPLACED} once the fences were handed over to another store. */
+  /** The floor. Null before the first purge, and {@link REPLACED} once the fences have been moved to another store. */
   readonly token: number | null;
-  /** The next floor, and since when the present one is there: `1797623008814000 1797626608814000`. It stands in the column of the owner. */
+  /**
+   * The next floor, and the time at which the current one was set: `1797623008814000 1797626608814000`. It is stored in
+   * `owner_id`.
+   */
   readonly next: string;
 }
 
 type StoredToken = Pick<StoredFence, 'key'> & OrderedToken;
 
-/** The purge runs once in this time. A row goes when its token is two to three periods old. */
+/** The purge runs once in each period. A row is removed when its token is two to three periods old. */
 const PERIOD_MICROS = 12 * 3_600_000_000;
 const KNOWN_FOR_MICROS = PERIOD_MICROS / 2;
 const HOUR_MS = 3_600_000;
-/** So many fences are raised before somebody looks whether a purge is due. */
-const LOOK_EVERY = 100;
+/** After this many raises, the process checks whether a purge is due. */
+const CHECK_EVERY_RAISES = 100;
 const STEP_TIMEOUT_MS = 5_000;
 
-/** Before the id of a lock store, in the key of the row with its floor. No other key begins so. */
+/** The key of a floor row is this prefix and the id of the lock store. No other key has this prefix. */
 const FLOOR = '\\=';
-/** Before a key, in the key of the row that spares it. No other key begins so. */
+/** A row with this prefix before a key exempts the row of that key from the purge. No other key has this prefix. */
 const SPARED = '\\~';
 
 const REPLACED = Number.MAX_SAFE_INTEGER;
 const NO_FLOOR: Floor = { token: 0, knownUntilMicros: Number.MAX_SAFE_INTEGER };
 
 /**
- * Removes the rows of keys that nobody has locked for a day. It runs twice a day, in small batches.
+ * Removes the rows of keys that have not been locked for a day. It runs twice a day, in small batches.
  *
- * **The problem:** A late owner must not find a gap where the row of the next owner was. It would write its old token there, and go on.
+ * **The problem:** If the row of its successor is gone, a stale owner would insert its old token and continue.
  *
- * **The floor** solves it. It is one token for each lock store. Rows are removed only up to the floor. If a token is not above the floor,
- * and its key has no row, the lock store is asked whether it still belongs to the owner.
+ * **The floor** prevents that. It is one token for each lock store, and rows are removed only up to it. If a token is
+ * not above the floor and its key has no row, the lock store must confirm that its owner still holds the lock.
  *
- * **Each purge** removes the rows up to the floor that it finds. It also raises the floor, to the token that was the newest one at the
- * last purge. So every process has half a day to hear of a new floor before rows are removed up to it.
+ * **Each purge** removes the rows up to the floor that it finds. It also raises the floor to the token that was the
+ * newest at the previous purge. So every process has half a day to read a new floor before rows are removed up to it.
  */
 export class FencePurge {
   readonly #floors = new Map<string, KnownFloor>();
@@ -77,8 +83,8 @@ export class FencePurge {
   /** Holds that may last so long that their rows have to be spared. */
   readonly #longHolds = new WeakSet<Lease['hold']>();
   #raises = 0;
-  /** Where locks are rare, one look in an hour. */
-  #nextLookMs = countdown(HOUR_MS);
+  /** If locks are rare, the first raise after an hour also checks whether a purge is due. */
+  #nextCheckInMs = countdown(HOUR_MS);
   #isPurging = false;
   private readonly dialect: Dialect;
 
@@ -93,7 +99,7 @@ export class FencePurge {
     this.#text = (text) => textLiteral(dialect, text);
   }
 
-  /** Undefined when this process does not remember the floor, and has to read it. */
+  /** Undefined if the floor is not cached, and has to be read. */
   knownFloor(token: OrderedToken): Floor | undefined {
     if (!isOrderedAcrossKeys(token)) return NO_FLOOR;
     const known = this.#floors.get(token.storeId);
@@ -103,7 +109,7 @@ export class FencePurge {
   async readFloor(runner: SqlSession, token: OrderedToken): Promise<Floor> {
     if (!isOrderedAcrossKeys(token)) return NO_FLOOR;
     const row = await this.#read((sql) => runner.query(sql), token.storeId);
-    return this.#remember(token.storeId, row);
+    return this.#cache(token.storeId, row);
   }
 
   /** Called whenever a fence was raised. Starts a purge if one is due, and does not wait for it. */
@@ -111,23 +117,23 @@ export class FencePurge {
     const floor = this.#floors.get(token.storeId);
     if (!floor) return;
     if (hold && hold.maxHoldMs * 1_000 > PERIOD_MICROS) this.#spareWhileHeld(token, hold);
-    const looks = (this.#raises += 1) % LOOK_EVERY === 0 || this.#nextLookMs() <= 0;
-    if (!looks || this.#isPurging || floor.purgeDueInMs() > 0) return;
-    this.#nextLookMs = countdown(HOUR_MS);
+    const shouldCheck = (this.#raises += 1) % CHECK_EVERY_RAISES === 0 || this.#nextCheckInMs() <= 0;
+    if (!shouldCheck || this.#isPurging || floor.purgeDueInMs() > 0) return;
+    this.#nextCheckInMs = countdown(HOUR_MS);
     this.#isPurging = true;
     void runOutside(() => this.#purge(token))
       .catch(() => undefined) // the next purge removes the same rows
       .finally(() => (this.#isPurging = false));
   }
 
-  /** For a token that is still in use: its row is spared if it may not be above the floor. */
+  /** Exempts the row of a token that is still in use from the purge, if the token is not above the floor. */
   async spareIfOld(session: SqlSession, token: StoredToken): Promise<void> {
     const known = isOrderedAcrossKeys(token) ? this.#floors.get(token.storeId) : undefined;
     const floor = known && known.freshForMs() > 0 ? known : await this.readFloor(session, token);
     if (token.token <= floor.token) await this.spare(session, token);
   }
 
-  /** Writes a second row, `\~<key>`. While it is there, for a day, the purge leaves the row of the key alone. */
+  /** Writes a second row, `\~<key>`, which lasts for a day. While it exists, the purge skips the row of the key. */
   async spare(session: SqlSession, token: StoredToken): Promise<void> {
     const [key, at] = [this.#name('key'), this.#name('token')];
     const again =
@@ -141,7 +147,7 @@ export class FencePurge {
     );
   }
 
-  /** Looks every hour. */
+  /** Checks every hour whether the floor has reached the token of a long hold, and spares its row if so. */
   #spareWhileHeld(token: StoredToken, hold: Lease['hold']): void {
     if (this.#longHolds.has(hold)) return;
     this.#longHolds.add(hold);
@@ -166,11 +172,12 @@ export class FencePurge {
 
   async #purge(token: StoredToken): Promise<void> {
     const own = new OwnConnections(this.database, 1);
-    const ask = (sql: string): Promise<unknown> => own.run(STEP_TIMEOUT_MS, (session) => session.query(sql));
+    const query = (sql: string): Promise<unknown> =>
+      own.run(STEP_TIMEOUT_MS, (session) => session.query(sql));
     try {
-      const row = await this.#read(ask, token.storeId);
+      const row = await this.#read(query, token.storeId);
       const upTo = await own.run(STEP_TIMEOUT_MS, (session) => this.#raiseFloor(session, row, token));
-      this.#remember(token.storeId, await this.#read(ask, token.storeId));
+      this.#cache(token.storeId, await this.#read(query, token.storeId));
       if (upTo === null) return;
       await removeOldRows(own, this.#oldRows(token.storeId, upTo, row.nowMicros), this.isOpen);
     } finally {
@@ -179,9 +186,10 @@ export class FencePurge {
   }
 
   /**
-   * Puts the next floor in the place of the present one, and gives the present one: rows up to it may be removed now.
+   * Replaces the current floor with the next one, and resolves with the replaced floor: rows up to it may be removed
+   * now.
    *
-   * Null when it is too early, or when another process was faster.
+   * Null if it is too early, or if another process was faster.
    */
   async #raiseFloor(
     session: SqlSession,
@@ -200,7 +208,7 @@ export class FencePurge {
     }
     const [nextToken = 0, sinceMicros = 0] = next.split(' ').map(Number);
     if (token === REPLACED || Math.abs(nowMicros - sinceMicros) < PERIOD_MICROS) return null;
-    // If the clock was ahead at the last purge, nobody can tell how old the floor is. Then it stays for another period.
+    // If the clock was ahead at the last purge, the age of the floor is unknown. It then stays for another period.
     const wasAhead = nowMicros < sinceMicros;
     const raised = wasAhead ? token : Math.max(token, nextToken);
     const sql =
@@ -213,10 +221,10 @@ export class FencePurge {
     return changed === 1 && !wasAhead ? token : null;
   }
 
-  async #read(ask: (sql: string) => Promise<unknown>, storeId: string): Promise<FloorRow> {
+  async #read(query: (sql: string) => Promise<unknown>, storeId: string): Promise<FloorRow> {
     const [key, store, token] = [this.#name('key'), this.#name('store_id'), this.#name('token')];
     const floor = `CASE WHEN ${store} = ${this.#text(storeId)} THEN ${token} ELSE ${REPLACED} END`;
-    const [row] = (await ask(
+    const [row] = (await query(
       `SELECT ${NOW_MICROS[this.dialect]} AS now_micros, CAST(${floor} AS CHAR(20)) AS floor, ${this.#name('owner_id')} AS next ` +
         `FROM (SELECT 1 AS one) AS one LEFT JOIN ${this.table} ON ${key} = ${this.#text(FLOOR + storeId)}`,
     )) as Readonly<Record<string, unknown>>[];
@@ -228,7 +236,7 @@ export class FencePurge {
     };
   }
 
-  #remember(storeId: string, { nowMicros, token, next }: FloorRow): KnownFloor {
+  #cache(storeId: string, { nowMicros, token, next }: FloorRow): KnownFloor {
     const sinceMicros = Number(next.split(' ')[1] ?? -Infinity);
     const restMicros = sinceMicros + PERIOD_MICROS - nowMicros;
     // If the clock was ahead at the last purge, a new one is due now. Otherwise none would come until the clock has caught up.
@@ -250,17 +258,17 @@ export class FencePurge {
     const [key, store, token] = [this.#name('key'), this.#name('store_id'), this.#name('token')];
     const isSpared = `SELECT 1 FROM ${table} AS spared WHERE spared.${key} = ${this.#sparedKey(`looked.${key}`)}`;
     const isFloor = `substr(${key}, 1, 2) = ${this.#text(FLOOR)}`;
-    const sparesNobody = `${store} = 'spared' AND ${token} < ${nowMicros - 2 * PERIOD_MICROS}`;
+    const isExpiredExemption = `${store} = 'spared' AND ${token} < ${nowMicros - 2 * PERIOD_MICROS}`;
     const isBelow = `${store} = ${this.#text(storeId)} AND ${token} <= ${upTo} AND NOT ${isFloor}`;
     return {
       dialect,
       table,
-      isOld: `${sparesNobody} OR (${isBelow} AND NOT EXISTS (${isSpared}))`,
-      isStillOld: `(${sparesNobody} OR (${isBelow}))`,
+      isOld: `${isExpiredExemption} OR (${isBelow} AND NOT EXISTS (${isSpared}))`,
+      isStillOld: `(${isExpiredExemption} OR (${isBelow}))`,
     };
   }
 
-  /** MySQL has room for 512 bytes. Two keys that are equal up to there spare each other. */
+  /** A key has at most 512 bytes on MySQL. Two keys that differ only after that spare each other. */
   #sparedKey(key: string): string {
     const prefix = this.#text(SPARED);
     return this.dialect === 'mysql' ? `LEFT(CONCAT(${prefix}, ${key}), 512)` : `${prefix} || ${key}`;

@@ -1,3 +1,6 @@
+// Raises fences in batches, for `DatabaseFence`. If the lease table is in the same PostgreSQL database, the statement
+// that grants a lease also raises its fence.
+
 import { type Claim, type Lease, runOutside } from '../../core/index.js';
 import {
   type BatchCall,
@@ -21,10 +24,13 @@ interface ChainingStore extends Pick<Lease, 'storeId' | 'token'> {
   readonly nextCheckInMs: () => number;
 }
 
-/** Either address may lead to another server later. Until that is noticed, guarded writes miss their fence and are rejected. */
+/**
+ * The address of the store or of the fence may later lead to another server. Until that is detected, guarded writes do
+ * not find their fence and are rejected.
+ */
 const CHECK_EVERY_MS = 5_000;
 const CHECK_TIMEOUT_MS = 2_000;
-/** Grants that are never used leave entries behind. Forgetting one only costs a statement. */
+/** Grants that are never used leave entries behind. Dropping an entry only costs one more statement. */
 const MOST_REMEMBERED = 10_000;
 
 /** Equal for two sessions that write the same table on the same running server, with the same role and durability. */
@@ -32,7 +38,6 @@ const IDENTITY = `
   SELECT json_build_array(extract(epoch FROM pg_postmaster_start_time()), current_database(), to_regclass($1)::oid,
     current_user, current_setting('synchronous_commit'))::text AS identity`;
 
-/** Raises fences in batches. If the lease table is in the same PostgreSQL database, the statement that grants a lease does it. */
 export class FenceRaises {
   readonly atOnce: number;
   readonly #table: string;
@@ -84,7 +89,7 @@ export class FenceRaises {
   }
 
   /**
-   * As `FenceRows.raise()`. A batch only ever confirms a raise.
+   * Like `FenceRows.raise()`. A batch only ever confirms a raise.
    *
    * @param alone decides all other cases: a locked row, a newer owner, or a token that is not above the purge floor
    */
@@ -123,7 +128,10 @@ export class FenceRaises {
     return read;
   }
 
-  /** Runs in the background. Equal URLs would prove nothing, and different ones may lead to one database. */
+  /**
+   * Checks in the background whether the store reaches the fence table. Equal URLs would prove nothing, and different
+   * ones may lead to one database.
+   */
   #checkStoreOf({ store, storeId, token, hold }: Lease): void {
     const theirs = this.#raiseAfterGrant && chainingStores.get(hold.lockStore);
     if (!theirs || (this.#stores.get(store)?.nextCheckInMs() ?? 0) > 0) return;

@@ -1,3 +1,5 @@
+// Reads, raises and pins the rows of `lock_fence`. `DatabaseFence` is its main caller.
+
 import type { Lease } from '../../core/index.js';
 import { type Dialect, storedKey, type SqlDatabase, type SqlSession } from '../index.js';
 import { FencePurge, type Floor } from './fence-purge.js';
@@ -12,9 +14,9 @@ import {
 import { type OrderedToken } from './token-order.js';
 
 /**
- * An owner whose token goes into the fence: a lease, or a token that was handed over.
+ * An owner whose token is written to the fence: a lease, or a received token.
  *
- * Nobody knows the owner of a token that was handed over. Then `ownerId` is empty, and there is no `hold`.
+ * The owner of a received token is unknown. Its `ownerId` is empty, and it has no `hold`.
  */
 export type NewOwner = Pick<Lease, 'qualifiedKey' | 'storeId' | 'token' | 'ownerId'> & OrderedToken;
 
@@ -29,7 +31,10 @@ const STORE_TIMEOUT_MS = 1_000;
 export class FenceRows {
   readonly #statements: FenceStatements;
   readonly purge: FencePurge;
-  /** Has a mode from a failed or overdue statement until the table has been reached again. */
+  /**
+   * The lock modes of statements that have failed or are overdue. A mode is removed once the table can be locked in it
+   * again.
+   */
   readonly #mayBeBlocked = new Set<LockMode>();
 
   private readonly dialect: Dialect;
@@ -53,14 +58,14 @@ export class FenceRows {
     return this.#raise(runner, owner);
   }
 
-  /** As {@link raise}, on one of our own connections. The server gives up after `timeoutMs`. */
+  /** Like {@link raise}, on one of our own connections. The server gives up after `timeoutMs`. */
   async raiseWithin(session: SqlSession, owner: NewOwner, timeoutMs: number): Promise<boolean> {
     const limitMs = Math.max(SHORTEST_LIMIT_MS, Math.floor(timeoutMs));
     if (this.dialect !== 'postgres') return this.#raise(session, owner, limitMs);
     return this.#unlessBlocked(session, limitMs, 'ROW EXCLUSIVE', () => this.#raise(session, owner, limitMs));
   }
 
-  /** As {@link read}, on one of our own connections. */
+  /** Like {@link read}, on one of our own connections. */
   readWithin(session: SqlSession, qualifiedKey: string, timeoutMs: number): Promise<FenceRow | null> {
     return this.#readWithin(session, timeoutMs, () => this.read(session, qualifiedKey));
   }
@@ -98,7 +103,7 @@ export class FenceRows {
     }
   }
 
-  /** Removes what stores have left that had the names of `storeIds`, and were of another kind. */
+  /** Removes the rows of earlier stores that had the same name as one of `storeIds`, but another kind. */
   async forgetOtherStores(runner: SqlSession, storeIds: readonly string[]): Promise<void> {
     for (const id of storeIds) await runner.query(this.#statements.forgetOthers(id));
   }
@@ -108,7 +113,7 @@ export class FenceRows {
   }
 
   /**
-   * Nobody can change the row until the transaction of `runner` has ended. False when the row has another owner than this one.
+   * Locks the row against changes until the transaction of `runner` ends. False if the row has a different owner.
    *
    * SQLite cannot lock a row. There the transaction becomes the only writer of the whole database.
    */
@@ -122,7 +127,7 @@ export class FenceRows {
     return row?.token === token && (ownerId === undefined || row.ownerId === ownerId);
   }
 
-  /** For a token that is still in use. If it is so old that the purge would remove its row, the row is spared. */
+  /** Exempts the row of a token that is still in use from the purge, if it is old enough to be removed. */
   spareIfOld(session: SqlSession, token: Pick<NewOwner, 'qualifiedKey'> & OrderedToken): Promise<void> {
     const { qualifiedKey, storeId, tokenOrder, hold } = token;
     return this.purge.spareIfOld(session, {
@@ -137,7 +142,7 @@ export class FenceRows {
   async #raise(runner: SqlSession, owner: NewOwner, limitMs?: number): Promise<boolean> {
     const known = this.purge.knownFloor(owner);
     if (known && (await this.#raiseAbove(known, runner, owner, limitMs))) return true;
-    // The floor that we remember may be out of date.
+    // The cached floor may be out of date.
     return this.#raiseAbove(await this.purge.readFloor(runner, owner), runner, owner, limitMs);
   }
 
@@ -148,12 +153,12 @@ export class FenceRows {
       if (!(await this.#isNewest(runner, owner))) return false;
       await this.purge.spare(runner, { key, storeId, token }); // otherwise the next purge would remove its row at once
     }
-    const answer = (await runner.query(
+    const response = (await runner.query(
       this.#raiseSql(owner, floor, limitMs),
       keyParameter(this.dialect, key),
     )) as Rows;
     if (this.dialect !== 'mysql') {
-      if (answer.length !== 1) return false;
+      if (response.length !== 1) return false;
     } else {
       // A locking read, because a plain one may show an old snapshot.
       const row = await this.#select(runner, this.#statements.pin, key);
@@ -169,22 +174,22 @@ export class FenceRows {
       knownUntilMicros,
       this.dialect === 'postgres' ? limitMs : undefined,
     );
-    // Only MariaDB reads this comment. On MySQL all our connections have a limit for locks, and that has to do.
+    // Only MariaDB executes this comment. On MySQL, the lock wait timeout of our connections has to suffice.
     return this.dialect === 'mysql' && limitMs
       ? `/*M! SET STATEMENT max_statement_time = ${limitMs / 1_000} FOR */ ${sql}`
       : sql;
   }
 
   /**
-   * For a token that is not above the floor. If its key has no row, that of a newer owner may have been removed, so the lock store is
-   * asked.
+   * Checks a token that is not above the floor. If its key has no row, that of a newer owner may have been purged, so
+   * the lock store must confirm the lease.
    */
   async #isNewest(runner: SqlSession, { qualifiedKey, token, hold }: NewOwner): Promise<boolean> {
     const row = await this.read(runner, qualifiedKey);
     if (row) return row.token <= token;
     if (!hold) return false;
-    const [answer] = await hold.lockStore.renew([hold.claim], STORE_TIMEOUT_MS);
-    return answer === 'renewed';
+    const [response] = await hold.lockStore.renew([hold.claim], STORE_TIMEOUT_MS);
+    return response === 'renewed';
   }
 
   async #select(runner: SqlSession, sql: string, key: string): Promise<FenceRow | null> {

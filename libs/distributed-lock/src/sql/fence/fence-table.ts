@@ -1,3 +1,6 @@
+// The definition of the table `lock_fence`, and its SQL for each dialect. `FenceRows` and `FenceRaises` send these
+// statements.
+
 import {
   derivedTable,
   type Dialect,
@@ -11,7 +14,7 @@ import {
 
 export const FENCE_TABLE = 'lock_fence';
 
-/** The name of the table in SQL, such as `"billing"."lock_fence"`. Without a schema, the session decides where it is. */
+/** The name of the table in SQL, such as `"billing"."lock_fence"`. Without a schema, the session's default applies. */
 export function fenceTable(place: TablePlace): string {
   return tableIn(place, FENCE_TABLE);
 }
@@ -34,7 +37,7 @@ const COLUMNS: Readonly<Record<Dialect, (table: string) => string>> = {
   // Rows change often, and no column that changes has an index. With free space in its page, such an update is cheap.
   postgres: (table) => `${standardColumns(table)} WITH (fillfactor = 70)`,
   sqlite: standardColumns,
-  // Bytes, because every collation takes some different texts for equal. A stored key has 512 bytes at most.
+  // Binary columns, because every collation treats some different texts as equal. A stored key has at most 512 bytes.
   mysql: (table) =>
     `${table} (\`key\` varbinary(512) NOT NULL PRIMARY KEY, \`store_id\` varbinary(255) NOT NULL, ` +
     '`token` bigint NOT NULL, `owner_id` varbinary(64) NOT NULL) ENGINE = InnoDB',
@@ -44,12 +47,12 @@ export function fenceTableSql(place: TablePlace): readonly string[] {
   return [`CREATE TABLE IF NOT EXISTS ${COLUMNS[place.dialect](fenceTable(place))}`];
 }
 
-/** What the fence knows of a key: its newest owner. */
+/** The newest owner of a key, as the fence stores it. */
 export interface FenceRow {
-  /** The lock store that the token is from. Tokens of two stores do not compare. */
+  /** The lock store that issued the token. Tokens of two stores cannot be compared. */
   readonly storeId: string;
   readonly token: number;
-  /** Empty when only the token was handed over. */
+  /** Empty for a received token, whose owner is unknown. */
   readonly ownerId: string;
 }
 
@@ -61,18 +64,19 @@ export interface StoredFence extends FenceRow {
 /** The SQL for the fence table, in the dialect of one database. Statements about one key take {@link keyParameter}. */
 export interface FenceStatements {
   /**
-   * Writes the row if its token is newer than the one that is there. Does nothing from `untilMicros` on, by the clock of the database.
+   * Writes the row if its token is newer than the stored one. Does nothing from `untilMicros` on, by the clock of the
+   * database.
    *
-   * On PostgreSQL and SQLite it answers with a row if the fence has this owner now. On MySQL the row has to be read afterwards.
+   * On PostgreSQL and SQLite it returns a row if the fence has this owner now. On MySQL the row has to be read afterwards.
    *
    * @param lockTimeoutMs PostgreSQL only. It ends with the statement's own transaction, also behind a pooler
    */
   raise(fence: FenceRow, untilMicros: number, lockTimeoutMs?: number): string;
-  /** Gives `store_id`, `token` and `owner_id`. Some drivers give them as bytes. */
+  /** Selects `store_id`, `token` and `owner_id`. Some drivers return them as bytes. */
   readonly read: string;
-  /** As {@link read}. Nobody else can write the row before the transaction ends. */
+  /** Like {@link read}. No other session can write the row until the transaction ends. */
   readonly pin: string;
-  /** Changes nothing, but makes the transaction the writer of the database. For SQLite, which cannot lock a row. */
+  /** Changes nothing, but takes the write lock of the database. For SQLite, which cannot lock a row. */
   readonly touch: string;
   /** Removes the rows of stores with the same name and another kind: for `redis:default`, those of `memory:default`. */
   forgetOthers(storeId: string): string;
@@ -82,7 +86,7 @@ export function fenceStatements(dialect: Dialect, table: string): FenceStatement
   return dialect === 'mysql' ? mysqlStatements(table) : standardStatements(dialect, table);
 }
 
-/** `:default` of `redis:default`. */
+/** Returns `:default` for `redis:default`. */
 function nameIn(storeId: string): string {
   return storeId.slice(storeId.indexOf(':'));
 }
@@ -113,7 +117,7 @@ function standardStatements(dialect: Dialect, table: string): FenceStatements {
 function mysqlStatements(table: string): FenceStatements {
   const text = (value: string): string => textLiteral('mysql', value);
   const key = KEY_PLACEHOLDER.mysql;
-  // The token as text: the application may have configured its driver to give numbers in another way.
+  // The token is read as text, because the application may have configured how its driver converts numbers.
   const read = `SELECT \`store_id\`, CAST(\`token\` AS CHAR) AS \`token\`, \`owner_id\` FROM ${table} WHERE \`key\` = ${key}`;
   return {
     read,

@@ -1,10 +1,16 @@
+// The rules that fenced transactions follow with every database library: pin before the work, the idle limit and the
+// isolation level. The TypeORM guard and the adapters use them.
+
 import { type Lease, LockConfigInvalidError } from '../../core/index.js';
 import { isSerializationFailure } from '../index.js';
 
-/** Two thirds of the usual ttl. For owners that have no ttl, or one that is not known here. */
+/** Two thirds of the usual TTL. For owners that have no TTL, or one that is not known here. */
 export const USUAL_IDLE_LIMIT_MS = 10_000;
 
-/** How long an owner may be silent inside a transaction: two thirds of its ttl. Nobody else gets its lock earlier. */
+/**
+ * How long an owner may be idle inside a transaction: two thirds of its TTL. No successor gets the lock earlier than
+ * that.
+ */
 export function maxIdleMs({ hold }: Lease): number {
   return (hold.claim.ttlMs * 2) / 3;
 }
@@ -44,17 +50,17 @@ export function runPinned<Tx, T>(steps: PinnedSteps<Tx, T>): Promise<T> {
   });
 }
 
-export function requireLevel(caller: string, asked: string | undefined, open: string | undefined): void {
-  if (asked === undefined || asked === open) return;
+export function requireLevel(caller: string, requested: string | undefined, open: string | undefined): void {
+  if (requested === undefined || requested === open) return;
   throw new LockConfigInvalidError(
-    `${caller} requested ${asked} inside a transaction that began with ${open ?? 'the default level'}, and ` +
+    `${caller} requested ${requested} inside a transaction that began with ${open ?? 'the default level'}, and ` +
       'a level cannot be changed any more. The work did not run. Omit isolation here, or give it to the outer one.',
   );
 }
 
 /**
- * The database rolled back what was to be committed, because a statement of it had failed and the error was
- * swallowed. Nothing was written.
+ * The database rolled the transaction back instead of committing it, because one of its statements had failed and the
+ * error was swallowed. Nothing was written.
  *
  * @example
  * await fencedTransaction(async (manager) => {

@@ -1,10 +1,10 @@
-/*
- * A transaction on PostgreSQL shows under which locks it runs, so that the next owner can prove that it is stale:
- *
- *   application_name = 'billing lock:3q2_7wAA.hp7ce1rb4k'     (hash of the key, fencing token in base 36)
- *
- * The name has room for two keys. With more it ends in `+`, and each further key is a pair of shared advisory locks.
- */
+// Marks a PostgreSQL transaction with the locks that it runs under, so that the next owner can prove that it is stale.
+// The TypeORM guard and the adapters write the marks, and `StaleSessions` reads them:
+//
+//   application_name = 'billing lock:3q2_7wAA.hp7ce1rb4k'     (hash of the key, fencing token in base 36)
+//
+// The name has room for two keys. With more it ends in `+`, and each further key is a pair of shared advisory locks.
+
 import { type Lease, sha256 } from '../../core/index.js';
 import { textLiteral } from '../dialect.js';
 
@@ -27,7 +27,7 @@ const READ_NAME = 'SHOW application_name';
 const MARK = /(?:^| )lock:[\w-]{8}\.\w+(?:,[\w-]{8}\.\w+)?\+?$|(?:^| )lock:$/;
 
 /**
- * Takes no snapshot, so it can travel with BEGIN. But SET takes no expression, so the caller has to assume `applicationName`. The response
+ * Takes no snapshot, so it can be sent with BEGIN. But SET takes no expression, so the caller has to assume `applicationName`. The response
  * shows the real one: see {@link replacedName}.
  */
 export function nameMark(applicationName: string, owners: readonly Owner[]): string {
@@ -90,7 +90,7 @@ function classesOf(owner: Owner): readonly [number, number] {
   return [hash.readUInt32BE(0), hash.readUInt32BE(4)];
 }
 
-/** With the store, because tokens of two stores do not compare. */
+/** The hash includes the store, because tokens of two stores cannot be compared. */
 function hashOf({ store, qualifiedKey }: Owner): string {
   return sha256(`${store}\n${qualifiedKey}`);
 }

@@ -1,3 +1,5 @@
+// Repeats a check while a statement is slow. `StaleSessions` uses it to look for the sessions that block a statement.
+
 import { AsyncResource } from 'node:async_hooks';
 
 /** `isRunning` turns false when the statement has ended. */

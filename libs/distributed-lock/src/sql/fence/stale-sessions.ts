@@ -1,3 +1,6 @@
+// Terminates the PostgreSQL sessions of stale owners that block their successor. The fence and the TypeORM guard call
+// it.
+
 import { type LockEventHub, runOutside } from '../../core/index.js';
 import { OwnConnections, storedKey, type OwnSession, type SqlDatabase, type SqlSession } from '../index.js';
 import { fenceTable } from './fence-table.js';
@@ -20,7 +23,7 @@ interface IdleLimits {
 interface Session extends MarkedSession {
   readonly pid: number;
   readonly began: string;
-  /** Set if it keeps the fence from being raised: the token that it has written or pinned under. */
+  /** Set if it blocks the raise of the fence: the token that it has written or pinned under. */
   readonly fenceToken?: string | null;
 }
 
@@ -31,7 +34,7 @@ SELECT pid, application_name AS name, extract(epoch FROM xact_start)::text AS be
     WHERE application_name LIKE '%+' AND held.pid = activity.pid AND locktype = 'advisory' AND objsubid = 2) AS advisory${columns}
 FROM pg_stat_activity AS activity WHERE usename = session_user AND datname = current_database()`;
 
-/** Those that block session `$1`, directly or through others, and have waited for their client for `$2` ms. */
+/** The sessions that block session `$1`, directly or through others, and have waited for their client for `$2` ms. */
 const blockers = (columns = ''): string => `
 WITH RECURSIVE blocking(pid) AS (SELECT unnest(pg_blocking_pids($1)) UNION SELECT unnest(pg_blocking_pids(pid)) FROM blocking)
 ${sessions(columns)} AND pid IN (SELECT pid FROM blocking)
@@ -39,8 +42,9 @@ ${sessions(columns)} AND pid IN (SELECT pid FROM blocking)
     AND greatest(state_change, query_start) < clock_timestamp() - $2 * interval '1 millisecond')`;
 
 /**
- * Only guarded writes and pins take a share lock on a fence row, so that lock is a mark too. Earlier releases and handed-over tokens
- * have no other. A session that changes the table itself, such as a migration, has stronger locks.
+ * Only guarded writes and pins take a share lock on a fence row, so that lock is a mark too. Sessions of earlier
+ * releases, and those under a received token, have no other mark. A session that changes the table itself, such as a
+ * migration, has stronger locks.
  */
 const fenceToken = (table: string): string => `,
   (SELECT token::text FROM ${table} WHERE key = $3 AND activity.pid = ANY (pg_blocking_pids($1))
@@ -52,13 +56,13 @@ const TERMINATE =
   'SELECT pg_terminate_backend(pid) AS ended FROM pg_stat_activity WHERE pid = $1 AND extract(epoch FROM xact_start)::text = $2';
 
 /**
- * Terminates the PostgreSQL sessions of stale owners: those marked with a lower fencing token for a key that is held here.
+ * A session is stale if it is marked with a lower fencing token for a key that this process holds.
  *
- * A frozen or partitioned owner keeps its row locks until TCP gives up, which can take hours. Other databases and poolers do not show
- * who blocks; see `IdleLimits`.
+ * A frozen or partitioned owner keeps its row locks until TCP times out, which can take hours. Other databases and
+ * poolers do not show which session blocks; see `IdleLimits`.
  */
 export class StaleSessions {
-  /** Not a connection of the fence: all of those may be waiting. */
+  /** Separate from the connections of the fence, which may all be waiting. */
   readonly #own: OwnConnections;
   readonly #slow = new SlowStatements(POLL_MS);
   readonly #fenceTable: string;
@@ -88,7 +92,7 @@ export class StaleSessions {
     return this.#poll(runner, statement, (pid) => this.#terminate(owners(), blockers(), [pid, idleMs]));
   }
 
-  /** As {@link unblock}, for the statement that raises the fence. With `idleMs` 0, busy sessions are terminated too. */
+  /** Like {@link unblock}, for the statement that raises the fence. With `idleMs` 0, busy sessions are terminated too. */
   unblockFence<T>(
     runner: BlockedSession,
     owner: Owner,

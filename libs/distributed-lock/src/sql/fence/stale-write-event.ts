@@ -1,10 +1,11 @@
-/* Builds the event for a write with a stale token. The TypeORM guard and the fence of the adapters emit it. */
+// Builds the event for a write with a stale token. The TypeORM guard and the fence of the adapters emit it.
+
 import { type Lease, type LockEvent, nameIn } from '../../core/index.js';
 import type { FenceRow } from './fence-table.js';
 
 interface StaleWrite extends Pick<Lease, 'key' | 'template' | 'store' | 'token'> {
   readonly entity: string;
-  /** Null for a token that was handed over. */
+  /** Null for a received token. */
   readonly ownerId: string | null;
   readonly heldMs: number | null;
 }

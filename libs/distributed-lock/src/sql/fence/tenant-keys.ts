@@ -1,13 +1,13 @@
+// Decides by their tenant which locks protect rows of one database. The fence and the TypeORM guard call it.
+
 import { isLockError, type Lease, LockConfigInvalidError, type LockService } from '../../core/index.js';
 
 /**
- * Knows which locks protect rows of this database.
- *
- * Two tenants may lock `invoice:7` at the same time, and mean different rows. Their locks have the same key and different qualified keys.
+ * Two tenants may lock `invoice:7` at the same time, for different rows. Their locks have the same key and different qualified keys.
  */
 export class TenantKeys {
   /**
-   * @param tenant whose database this is; undefined when all tenants share it
+   * @param tenant the tenant that owns this database; undefined if all tenants share it
    * @throws {LockConfigInvalidError} the database has a tenant, and locks have none
    */
   constructor(
@@ -21,7 +21,7 @@ export class TenantKeys {
     );
   }
 
-  /** The qualified key, with the tenant of this database. If it has none, with that of the present call. */
+  /** The key, qualified with the tenant of this database, or else with that of the current call. */
   qualify(key: string): string {
     return this.locks.qualify(key, this.tenant);
   }
@@ -32,17 +32,21 @@ export class TenantKeys {
     return [...new Set([this.qualify(key), this.locks.qualify(key, null)])];
   }
 
-  /** True when this database has to hear of the lock. One without a tenant hears of the locks of all. */
+  /**
+   * True if the lock's token belongs in the fence of this database. A shared database records the locks of all tenants.
+   */
   concern({ key, qualifiedKey }: Pick<Lease, 'key' | 'qualifiedKey'>): boolean {
     return this.tenant === undefined || this.qualify(key) === qualifiedKey;
   }
 
-  /** True when the lock protects rows that the present call may write. That of another tenant or application protects others. */
+  /**
+   * True if the lock protects rows that the current call may write. A lock of another tenant or application does not.
+   */
   protect({ key, qualifiedKey }: Pick<Lease, 'key' | 'qualifiedKey'>): boolean {
     try {
       return this.all(key).includes(qualifiedKey);
     } catch (error) {
-      if (!isLockError(error)) throw error; // the present call has no tenant, so only a lock without one counts
+      if (!isLockError(error)) throw error; // the current call has no tenant, so only a lock without one counts
       return this.locks.qualify(key, null) === qualifiedKey;
     }
   }

@@ -1,19 +1,22 @@
-/* Decides whether the fence rows of a lock store may be purged. `fence-purge.ts` calls it. */
+// Decides whether the fence rows of a lock store may be purged. `FencePurge` calls it.
+
 import type { Hold, LockStore } from '../../core/index.js';
 
-/** A token, with what is known of its store. A lease has a hold; a received token has the order itself. */
+/**
+ * A token, with what is known about its store. A lease supplies its `hold`, and a received token supplies `tokenOrder`.
+ */
 export interface OrderedToken extends Pick<LockStore, 'tokenOrder'> {
   readonly storeId: string;
   readonly token: number;
   readonly hold?: Hold | undefined;
 }
 
-/** In microseconds, September 2001. Tokens that are times are higher than this. */
+/** September 2001, in microseconds. Tokens that are timestamps are higher than this. */
 const FIRST_TIME = 1e15;
 
 /**
- * Releases before `LockStore.tokenOrder` purged the rows of these kinds. Their floors still count where the store does not state an order,
- * as a wrapper that copies only `kind` does not. The list never grows.
+ * Releases that predate `LockStore.tokenOrder` purged the rows of these kinds of store. Their floors still apply if a
+ * store states no order, such as a wrapper that copies only `kind`. The list never grows.
  */
 const ORDER_OF_RELEASED_KINDS: ReadonlyMap<string, LockStore['tokenOrder']> = new Map([
   ['memory', 'time'],

@@ -1,4 +1,6 @@
-/* The errors of the transaction rules, and what a driver's error proves. For `Transaction` and the classes that drive it. */
+// The errors of the transaction rules, and what a driver's error proves. `Transaction`, the TypeORM guard and the
+// adapters use them.
+
 import { type Lease, LockInsideTransactionError, rootCauseMessage } from '../../core/index.js';
 import { driverCode } from '../index.js';
 

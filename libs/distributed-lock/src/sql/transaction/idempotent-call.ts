@@ -1,4 +1,6 @@
-/* Ties the record of an idempotent call to the older transactions that it writes in. The fences of TypeORM and of the adapters use it. */
+// Ties the record of an idempotent call to the older transactions that it writes in. The fences of TypeORM and of the
+// adapters use it.
+
 import { nextSequenceNumber, type OuterTransaction, type WarnOnce } from '../../core/index.js';
 import { type Dialect, mayHideWrite, writesOf } from '../index.js';
 import { KEEPS_RECORD, writeInOlderTransaction } from './errors.js';
@@ -34,7 +36,7 @@ export class IdempotentCall {
     }
   }
 
-  /** A rollback frees the record after a certain write, and leaves the decision to `onCrash` after a doubtful one. */
+  /** If the call has certainly written, a rollback frees the record. If it only may have, `onCrash` decides. */
   join(transaction: Transaction, isCertain: boolean): void {
     const outer = (this.#outer ??= new Map<Transaction, Participant>());
     const participant = outer.get(transaction) ?? transaction.end.join(this.begunAt, 'unknown');

@@ -1,4 +1,6 @@
-/* Notices that the session of a transaction has ended, and finds out whether our idle limit was the cause. For the guard and the adapters. */
+// Detects that the session of a transaction has ended, and finds out whether our idle limit was the cause. The TypeORM
+// guard and the adapters use it.
+
 import type { EventEmitter } from 'node:events';
 
 import type { LockEventHub } from '../../core/index.js';
@@ -18,7 +20,10 @@ const POSTGRES_IDLE_TIMEOUT = '25P03';
 /** MySQL rounds the limit to whole seconds. */
 const ROUNDING_MS = 500;
 
-/** Only the owner of a session can know that the idle limit has ended it, so a frozen one reports when it continues. */
+/**
+ * Only the process that owns a session can know that the idle limit has ended it, so a frozen process reports this when
+ * it resumes.
+ */
 export class SessionWatch {
   constructor(private readonly events: LockEventHub) {}
 

@@ -1,4 +1,6 @@
-/* The locks and idempotency records that wait for the end of a transaction. Each `Transaction` has one. */
+// The locks and idempotency records that wait for the end of a transaction. Each `Transaction` has one
+// `TransactionEnd`.
+
 import {
   type CommitHook,
   nextSequenceNumber,
@@ -41,18 +43,18 @@ export class TransactionEnd {
   readonly locks = new RetainedLocks();
   /** Run synchronously at the end, before the connection returns to the pool. */
   readonly cleanups: (() => void)[] = [];
-  /** Called after a rollback to a savepoint, with the moment of that savepoint. */
+  /** Called after a rollback to a savepoint, with the sequence number of that savepoint. */
   readonly savepointListeners: ((since: number) => void)[] = [];
   /** Set while records and locks are being settled. Never rejects. */
   settling: Promise<unknown> | undefined;
-  /** See `nextSequenceNumber()`. */
+  /** The sequence number at which the transaction ended. Infinity until then. */
   at = Infinity;
   readonly #participants = new Set<Participant>();
   readonly #savepoints = new Map<string, number>();
 
   /**
    * @param since when the work began: a rollback to an earlier savepoint undoes it
-   * @param afterRollback what the work is told of a rollback
+   * @param afterRollback the outcome that a rollback reports to the work
    */
   join(since: number, afterRollback: TransactionOutcome = 'rolled-back'): Participant {
     const participant = new Participant(since, afterRollback);
@@ -68,7 +70,7 @@ export class TransactionEnd {
     for (const { hook } of this.#participants) hook?.beforeCommit();
   }
 
-  /** Follows savepoints. True when `sql` has rolled back to one. */
+  /** Tracks savepoints. True if `sql` has rolled back to one. */
   afterStatement(sql: string): boolean {
     const [, verb, name] = SAVEPOINT.exec(sql)?.map((part) => part.toLowerCase()) ?? [];
     if (!name) return false;
@@ -86,13 +88,13 @@ export class TransactionEnd {
       this.settling = this.#settleSince(0, outcome).then(() => this.locks.release());
   }
 
-  #rolledBackTo(moment: number): void {
-    for (const listener of this.savepointListeners) listener(moment);
-    this.settling = this.#settleSince(moment, 'rolled-back');
+  #rolledBackTo(sequenceNumber: number): void {
+    for (const listener of this.savepointListeners) listener(sequenceNumber);
+    this.settling = this.#settleSince(sequenceNumber, 'rolled-back');
   }
 
-  #settleSince(moment: number, outcome: TransactionOutcome): Promise<unknown> {
-    const ended = [...this.#participants].filter(({ since }) => since > moment);
+  #settleSince(sequenceNumber: number, outcome: TransactionOutcome): Promise<unknown> {
+    const ended = [...this.#participants].filter(({ since }) => since > sequenceNumber);
     for (const participant of ended) this.#participants.delete(participant);
     return Promise.all(ended.map((participant) => participant.settle(outcome)));
   }

@@ -1,11 +1,10 @@
-/*
- * One database transaction, and the rules that tie locks and idempotency records to its end. It knows no ORM: the TypeORM guard and
- * `FencedDatabase` extend it, and report what they send. See ADR 37.
- *
- *   beginning → open → committing   → committed | unknown
- *                 ↓        ↓ the server rejects COMMIT
- *                 └→ rolling-back   → rolled-back
- */
+// One database transaction, and the rules that tie locks and idempotency records to its end. It knows no ORM: the
+// TypeORM guard and `FencedDatabase` extend it, and report what they send. See ADR 37.
+//
+//   beginning → open → committing   → committed | unknown
+//                 ↓        ↓ the server rejects COMMIT
+//                 └→ rolling-back   → rolled-back
+
 import {
   type Hold,
   type Lease,
@@ -19,7 +18,7 @@ import { TransactionEnd } from './transaction-end.js';
 
 export type TransactionState = 'beginning' | 'open' | 'committing' | 'rolling-back' | TransactionOutcome;
 
-/** When it sent statements. A transaction has this only while an idle limit applies. */
+/** When a transaction sent statements. It is recorded only while an idle limit applies. */
 export interface Activity {
   limitMs: number;
   sentAtMs: number;
@@ -50,7 +49,7 @@ export class Transaction {
   readonly owners = new Set<Lease>();
   /** The locks that were acquired after BEGIN, and last until its end. */
   readonly retained = new Set<Lease>();
-  /** For each retained lock, the last moment at which another connection may have written under it. */
+  /** For each retained lock, the sequence number until which another connection may have written under it. */
   readonly freshSince = new Map<Hold, number>();
   /** True when all its reads show the data of one point in time. Undefined while that is not known. */
   oneSnapshot: boolean | undefined;
@@ -67,7 +66,7 @@ export class Transaction {
     return this.#state;
   }
 
-  /** False until the server has responded to BEGIN. Code that starts before that runs beside the transaction, not in it. */
+  /** False until the server has responded to BEGIN. Code that starts before that runs outside the transaction. */
   get hasBegun(): boolean {
     return this.confirmedAt !== Infinity;
   }
@@ -123,7 +122,7 @@ export class Transaction {
     setTimeout(() => this.#abandonWork(), UNWIND_MS);
   }
 
-  /** Nothing waits for its work any longer. Locked calls that have used it and still run lose their locks. */
+  /** Stops waiting for the work. Locked calls that have used this transaction and still run lose their locks. */
   #abandonWork(): void {
     this.#isAbandoned = true;
     for (const listener of this.#onAbandon?.splice(0) ?? []) listener();
@@ -204,7 +203,7 @@ export class Transaction {
     return this.hasOneSnapshot(server);
   }
 
-  /** The level may be a default of the server, the user or the session. On SQLite nobody else writes during a transaction. */
+  /** The level may be a default of the server, the user or the session. On SQLite no other connection writes during a transaction. */
   async hasOneSnapshot({ dialect, query }: Server): Promise<boolean> {
     if (dialect === 'sqlite') return false;
     if (this.oneSnapshot !== undefined) return this.oneSnapshot;

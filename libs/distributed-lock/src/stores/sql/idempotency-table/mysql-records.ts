@@ -1,3 +1,5 @@
+// The statements of the idempotency table on MySQL and MariaDB, for `RecordTableStore`.
+
 import {
   type ClaimAnswer,
   type FinalAnswer,
@@ -14,7 +16,7 @@ import {
   withMysqlLockLimit,
 } from '../../../sql/index.js';
 import {
-  answerOf,
+  claimResponseOf,
   type BatchedRecords,
   type Completion,
   LONGEST_BATCHED_BODY,
@@ -28,10 +30,10 @@ import {
 const NOW = NOW_MICROS.mysql;
 const EXPIRED = `expires_at_us <= ${NOW}`;
 const LIVE = `expires_at_us > ${NOW}`;
-/** How long an expired row stays, so that a row made anew gets a higher fence. */
+/** How long an expired row stays, so that a recreated row gets a higher fence. */
 const PURGE_MARGIN_US = 50_000;
 
-/** Texts come as bytes, whatever character set the connection has. */
+/** Texts are read as bytes, so the character set of the connection does not matter. */
 const COLUMNS_BUT_BODY =
   'state, CAST(owner_id AS BINARY) AS owner_id, CAST(fence AS CHAR) AS fence, attempt, taken_over, ' +
   'CAST(fingerprint AS BINARY) AS fingerprint, CAST(label AS BINARY) AS label, ' +
@@ -42,14 +44,16 @@ const COLUMNS = `${COLUMNS_BUT_BODY}, CAST(body AS BINARY) AS body`;
 type Changes = readonly [set: string, parameters: readonly unknown[]];
 
 /**
- * MySQL and MariaDB. Columns as on PostgreSQL, with times as numbers, and texts that are compared by their bytes: other
- * collations find different texts equal.
+ * The columns are those of PostgreSQL, but times are numbers, and texts have binary collations, since others treat
+ * different texts as equal.
  *
- * A claim is an insert; where a row is in the way, a look; and where that row may be taken, an update that takes it as it was
- * found, and another look. These databases answer no update with the row that it has changed.
+ * An UPDATE cannot return its row on these databases, so a claim has up to three steps:
+ * 1. Insert the record.
+ * 2. If the row exists, read it.
+ * 3. If it may be claimed, update it on the condition that it is unchanged, and read it again.
  */
 export function mysqlRecords(table: string, name: string): RecordStatements {
-  const withoutWaiting = hardlyWaiting();
+  const withoutWaiting = shortestLockWait();
   const change = async (
     session: Session,
     [set, values]: Changes,
@@ -65,7 +69,7 @@ export function mysqlRecords(table: string, name: string): RecordStatements {
     const [found] = await rowsOf<Record<string, unknown>>(session, sql, [Buffer.from(id)]);
     return found && asRow(found);
   };
-  /** The fence of the new record; null when there is one already. */
+  /** Resolves with the fence of the new record, or null if the record exists. */
   const insert = async (session: Session, claim: RecordClaim, prefix: string): Promise<number | null> => {
     const { id, ownerId, fingerprint, label } = claim;
     const sql =
@@ -86,10 +90,10 @@ export function mysqlRecords(table: string, name: string): RecordStatements {
     if (fence !== null) return { kind: 'claimed', fence, attempt: 1, takenOver: false };
     const found = await find(session, wanted.id);
     const step = stepFor(found, wanted);
-    if (!step) return answerOf(found, wanted);
+    if (!step) return claimResponseOf(found, wanted);
     const [where, more] = [`id = ? AND ${step.where}`, [Buffer.from(wanted.id), ...step.more]];
     if (!(await change(session, step.changes, where, more, prefix))) return null;
-    return answerOf(await find(session, wanted.id), wanted);
+    return claimResponseOf(await find(session, wanted.id), wanted);
   };
   return {
     create: [createStatement(table)],
@@ -262,7 +266,10 @@ interface ClaimStep {
   readonly more: readonly unknown[];
 }
 
-/** What is to become of the row that was found; undefined when it may not be claimed. Its condition is looked at again. */
+/**
+ * The update that claims or abandons the row that was read. Undefined if it may not be changed. The UPDATE checks the
+ * condition again.
+ */
 function stepFor(found: RecordRow | undefined, claim: RecordClaim): ClaimStep | undefined {
   const { ownerId, fingerprint, label, takeOver, maxAttempts } = claim;
   const owner = Buffer.from(ownerId);
@@ -277,16 +284,16 @@ function stepFor(found: RecordRow | undefined, claim: RecordClaim): ClaimStep | 
     return { changes: begin('attempt + 1', 0), where: `${LIVE} AND state = 'absent'`, more: [] };
   if (found.state !== 'running') return undefined;
   if (found.owner_id === ownerId) {
-    const anew = `leased_until_us = ${NOW} + ?, expires_at_us = ${NOW} + ?`;
+    const renewal = `leased_until_us = ${NOW} + ?, expires_at_us = ${NOW} + ?`;
     return {
-      changes: [anew, times(claim)],
+      changes: [renewal, times(claim)],
       where: `${LIVE} AND state = 'running' AND owner_id = ?`,
       more: [owner],
     };
   }
   if ((found.lease_ms ?? 0) > 0) return undefined;
   const asFound = `${LIVE} AND state = 'running' AND leased_until_us <= ${NOW} AND fence = ? AND attempt = ?`;
-  const more = [found.fence, found.attempt]; // and so the very request that was found
+  const more = [found.fence, found.attempt]; // so it is still the request that was read
   if (takeOver && found.attempt < maxAttempts)
     return {
       changes: begin('attempt + 1', sameRequest(found.fingerprint, fingerprint) ? 1 : 2),
@@ -300,7 +307,7 @@ function stepFor(found: RecordRow | undefined, claim: RecordClaim): ClaimStep | 
 function changesAt(ending: RecordEnding | FinalAnswer): Changes {
   const keepUs = 'keepMs' in ending ? micros(ending.keepMs) : 0;
   const uncounted = 'countsAttempt' in ending && !ending.countsAttempt ? 1 : 0;
-  const nobodys = 'owner_id = NULL, leased_until_us = NULL';
+  const unowned = 'owner_id = NULL, leased_until_us = NULL';
   switch (ending.kind) {
     case 'done': {
       const { outcome, codec, body } = ending.result;
@@ -315,13 +322,13 @@ function changesAt(ending: RecordEnding | FinalAnswer): Changes {
       const set =
         `attempt = attempt - ?, state = IF(taken_over, state, 'absent'), fingerprint = IF(taken_over, fingerprint, ''), ` +
         `owner_id = NULL, leased_until_us = IF(taken_over, ${NOW}, NULL), ` +
-        `expires_at_us = IF(attempt > 0 OR taken_over, ${NOW} + ?, ${NOW})`; // of the attempt that was just set
+        `expires_at_us = IF(attempt > 0 OR taken_over, ${NOW} + ?, ${NOW})`; // `attempt` already has its new value here
       return [set, [uncounted, keepUs]];
     }
     case 'lapsed':
       return [`owner_id = NULL, leased_until_us = ${NOW}, attempt = attempt - ?`, [uncounted]];
     case 'abandoned':
-      return [`state = 'abandoned', ${nobodys}, expires_at_us = ${NOW} + ?`, [keepUs]];
+      return [`state = 'abandoned', ${unowned}, expires_at_us = ${NOW} + ?`, [keepUs]];
   }
 }
 
@@ -353,7 +360,7 @@ function micros(durationMs: number): number {
   return Math.ceil(durationMs * 1_000);
 }
 
-/** Decimals come as text, and numbers as they are configured. */
+/** Drivers return decimals as text, and other numbers in whichever form they are configured to. */
 function asRow(found: Readonly<Record<string, unknown>>): RecordRow {
   const text = (column: string): string | null => {
     const value = found[column];
@@ -376,22 +383,24 @@ function asRow(found: Readonly<Record<string, unknown>>): RecordRow {
   };
 }
 
-function affectedRows(answer: unknown): number {
-  return Number((answer as { readonly affectedRows?: unknown }).affectedRows);
+function affectedRows(response: unknown): number {
+  return Number((response as { readonly affectedRows?: unknown }).affectedRows);
 }
 
-/** Only MariaDB reads it. */
+/** Only MariaDB executes this comment. */
 const WITHOUT_WAITING = '/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ ';
-/** The shortest that MySQL has, and none for one statement: the session is limited, and then as before. */
+/**
+ * The shortest lock wait on MySQL. It cannot be set for one statement, so it is set on the session and then restored.
+ */
 const SHORTEST_SECONDS = 1;
 
-type HardlyWaiting = <T>(session: Session, work: (prefix: string) => Promise<T>) => Promise<T>;
+type WithShortestLockWait = <T>(session: Session, work: (prefix: string) => Promise<T>) => Promise<T>;
 
 /**
- * Has the statements of `work`, each behind the prefix that it is given, wait for no other transaction; on MySQL for a
- * second at most, which takes two more statements.
+ * Keeps the statements of `work` from waiting for other transactions. Each must begin with the prefix that `work` is
+ * given. On MySQL they wait for up to a second, and setting that limit takes two more statements.
  */
-export function hardlyWaiting(): HardlyWaiting {
+export function shortestLockWait(): WithShortestLockWait {
   let onMariaDb: boolean | undefined; // one store is on one server
   return async (session, work) => {
     onMariaDb ??= await isMariaDb(session);

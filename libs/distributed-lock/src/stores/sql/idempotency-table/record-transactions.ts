@@ -1,3 +1,6 @@
+// Claims and completes a record in a transaction of the application, whichever library begins it. The TypeORM guard and
+// `FencedDatabase` extend the class.
+
 import type {
   ClaimAnswer,
   Claimed,
@@ -10,10 +13,10 @@ import type {
 import { isSerializationFailure, isTransient, type SqlSession } from '../../../sql/index.js';
 import type { RecordStatements } from './records.js';
 
-/** Rolls back, and is no error. */
+/** Thrown to roll the transaction back. It never reaches the caller. */
 class RollBack extends Error {}
 
-/** Each of these lost races was won by somebody else. */
+/** How often a claim is attempted. Each lost race means that another caller has made progress. */
 const MOST_RACES = 50;
 
 export interface RecordTransaction {
@@ -24,7 +27,6 @@ export interface RecordTransaction {
   readonly oneSnapshot: boolean | undefined;
 }
 
-/** Completes a record in a transaction of the application, whichever library begins it. */
 export abstract class SqlRecordTransactions implements RecordTransactions {
   constructor(private readonly statements: RecordStatements) {}
 
@@ -45,16 +47,16 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
     work: (manager: unknown) => Promise<RecordEnding>,
   ): Promise<'settled' | 'refused'> {
     const { id, ownerId, remainingMs } = owned;
-    const refused = new RollBack();
+    const rejected = new RollBack();
     try {
       await this.transaction(isolation, remainingMs, async ({ session, manager, oneSnapshot }) => {
         if (oneSnapshot) owned.stopRenewing();
         const ending = await work(manager);
-        if (!(await this.statements.settle(session, id, ownerId, ending))) throw refused;
+        if (!(await this.statements.settle(session, id, ownerId, ending))) throw rejected;
       });
       return 'settled';
     } catch (error) {
-      if (error === refused) return 'refused';
+      if (error === rejected) return 'refused';
       throw error;
     }
   }
@@ -65,13 +67,13 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
     work: (claimed: Claimed, manager: unknown) => Promise<RecordEnding>,
   ): Promise<ClaimAnswer> {
     for (let race = 0; race < MOST_RACES; race += 1) {
-      const answer = await this.#claimOnce(claim, isolation, work);
-      if (answer) return answer;
+      const response = await this.#claimOnce(claim, isolation, work);
+      if (response) return response;
     }
     throw new Error(`another caller was faster ${MOST_RACES} times in a row`);
   }
 
-  /** Null when somebody was faster. */
+  /** Null if another caller won the race. */
   async #claimOnce(
     claim: RecordClaim,
     isolation: IsolationLevel | undefined,
@@ -81,17 +83,17 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
     let entered = false;
     try {
       return await this.transaction(isolation, leaseMs, async ({ session, manager }) => {
-        const answer = await this.statements.claimWithin(session, claim);
-        if (answer?.kind !== 'claimed') return answer;
+        const response = await this.statements.claimWithin(session, claim);
+        if (response?.kind !== 'claimed') return response;
         entered = true;
-        const ending = await work(answer, manager);
-        if (await this.statements.settle(session, id, ownerId, ending)) return answer;
+        const ending = await work(response, manager);
+        if (await this.statements.settle(session, id, ownerId, ending)) return response;
         throw new Error('The record that this transaction has claimed could not be settled by it.');
       });
     } catch (error) {
       if (entered) throw error;
       if (isSerializationFailure(error)) return null;
-      if (isTransient(error)) return { kind: 'running', retryAfterMs: null }; // somebody kept the row, or the file
+      if (isTransient(error)) return { kind: 'running', retryAfterMs: null }; // another transaction has locked the row, or the SQLite file
       throw error;
     }
   }

@@ -1,3 +1,6 @@
+// The interface that each dialect implements for the idempotency table, and the decoding of its rows.
+// `RecordTableStore` and the dialects use it.
+
 import {
   type ClaimAnswer,
   claimedFrom,
@@ -11,24 +14,30 @@ import {
 } from '../../../idempotency/index.js';
 import type { Step } from '../../../sql/index.js';
 
-/** One connection: of our own, where every statement commits by itself, or of a transaction. */
+/** One of our own connections, on which statements autocommit, or the connection of a transaction. */
 export interface Session {
   query(sql: string, parameters?: unknown[]): Promise<unknown>;
 }
 
-/** What the store does to the table of records, in the words of one dialect. */
+/** The operations on the idempotency table, in the SQL of one dialect. */
 export interface RecordStatements {
   readonly create: readonly string[];
-  /** Rejects as the database does when the table cannot hold records; resolves with a reason of ours, or null. */
+  /**
+   * Checks that the table can hold records. Rejects with the database's error, or resolves with a problem that we
+   * found, or null.
+   */
   check(session: Session): Promise<string | null>;
-  /** Null when somebody was faster: ask again. */
+  /** Null if another caller won the race. The claim must then be retried. */
   claim(session: Session, claim: RecordClaim): Promise<ClaimAnswer | null>;
-  /** As the first statement of a transaction: `running` where another one has the record, without waiting for it. */
+  /**
+   * Claims as the first statement of a transaction. If another transaction has the record, it responds `running`
+   * without waiting.
+   */
   claimWithin(session: Session, claim: RecordClaim): Promise<ClaimAnswer | null>;
   renew(session: Session, renewal: RecordRenewal): Promise<boolean>;
   /** True only for the statement that has changed the record. */
   settle(session: Session, id: string, ownerId: string, ending: RecordEnding | FinalAnswer): Promise<boolean>;
-  /** Whether this owner has completed the record, with a statement before. */
+  /** Whether an earlier statement of this owner has completed the record. */
   wasCompleted(session: Session, id: string, ownerId: string): Promise<boolean>;
   resolve(session: Session, id: string, result: StoredResult, keepMs: number): Promise<boolean>;
   forget(session: Session, id: string): Promise<'forgotten' | 'running' | 'absent'>;
@@ -51,7 +60,10 @@ export interface BatchedRecords {
 /** A longer result is stored and replayed alone, so that it neither delays a batch nor exceeds the server's packet size. */
 export const LONGEST_BATCHED_BODY = 16_384;
 
-/** One record, as every dialect selects it. Fences come as text: drivers round large numbers, as they are configured. */
+/**
+ * One record, as every dialect selects it. The fence is text, because a driver may be configured to round large
+ * numbers.
+ */
 export interface RecordRow {
   readonly state: 'absent' | 'running' | 'done' | 'abandoned';
   readonly owner_id: string | null;
@@ -76,7 +88,10 @@ export async function rowsOf<Row>(
   return (await session.query(...withoutNumbers(sql, parameters))) as readonly Row[];
 }
 
-/** `?1` becomes `?`, with a value for each place: better-sqlite3 refuses numbers, and libsql takes both. */
+/**
+ * Replaces each `?1` with `?`, and repeats the values to match. better-sqlite3 rejects numbered placeholders, and
+ * libsql takes both kinds.
+ */
 function withoutNumbers(sql: string, parameters: readonly unknown[]): [string, unknown[]] {
   const values: unknown[] = [];
   const text = sql.replace(/\?(\d+)/g, (_, number: string) => {
@@ -86,8 +101,11 @@ function withoutNumbers(sql: string, parameters: readonly unknown[]): [string, u
   return values.length > 0 ? [text, values] : [sql, [...parameters]];
 }
 
-/** Null for a row that says what can no longer be true: it was read before the change that was in the way. */
-export function answerOf(row: RecordRow | undefined, claim: RecordClaim): ClaimAnswer | null {
+/**
+ * The response to a claim. Null if the row is out of date, because it was read before the change that the claim
+ * conflicted with.
+ */
+export function claimResponseOf(row: RecordRow | undefined, claim: RecordClaim): ClaimAnswer | null {
   if (!row || row.state === 'absent') return null;
   if (row.state === 'running' && row.owner_id === claim.ownerId)
     return claimedFrom(row.taken_over, Number(row.fence), row.attempt);

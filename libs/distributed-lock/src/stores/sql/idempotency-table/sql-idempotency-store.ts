@@ -1,3 +1,6 @@
+// The idempotency store on a SQL table. `sqlIdempotencyStore()` and `typeormIdempotencyStore()` create it, and the core
+// calls it through `IdempotencyStore`.
+
 import { LockConfigInvalidError, type LockStore, remakable } from '../../../core/index.js';
 import type {
   ClaimAnswer,
@@ -26,7 +29,7 @@ import {
 import { LeaseTableStore } from '../lease-table/index.js';
 import { mysqlRecords } from './mysql-records.js';
 import {
-  answerOf,
+  claimResponseOf,
   LONGEST_BATCHED_BODY,
   type RecordRow,
   type RecordStatements,
@@ -35,9 +38,9 @@ import {
 import { postgresRecords, sqliteRecords } from './standard-records.js';
 
 const DEFAULT_POOL_SIZE = 4;
-/** Shorter leases would be over before a busy database has answered. */
+/** A shorter lease would expire before a busy database has responded. */
 const MIN_LEASE_MS = 20;
-/** Each race has a winner, so a call that keeps losing them meets somebody new each time. */
+/** How often a claim is attempted. Each lost race means that another caller has made progress. */
 const MOST_RACES = 50;
 
 interface RecordTableOptions {
@@ -47,7 +50,7 @@ interface RecordTableOptions {
   readonly transactions?: (statements: RecordStatements) => RecordTransactions;
 }
 
-/** Keeps each idempotency record as a row of a table. */
+/** Stores each idempotency record as a row of a table. */
 export function recordTableStore(
   database: SqlDatabase,
   { table = DEFAULT_IDEMPOTENCY_TABLE, poolSize = DEFAULT_POOL_SIZE, transactions }: RecordTableOptions = {},
@@ -122,7 +125,9 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
   }
 
   renew(renewal: RecordRenewal, timeoutMs: number): Promise<'renewed' | 'lost'> {
-    return this.#word(timeoutMs, 'renewed', 'lost', (session) => this.statements.renew(session, renewal));
+    return this.#runForOutcome(timeoutMs, 'renewed', 'lost', (session) =>
+      this.statements.renew(session, renewal),
+    );
   }
 
   settle(
@@ -142,7 +147,7 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
   ): Promise<'resolved' | 'refused'> {
     const resolve = (session: Session): Promise<boolean> =>
       this.statements.resolve(session, id, result, keepMs);
-    return this.#word(timeoutMs, 'resolved', 'refused', resolve);
+    return this.#runForOutcome(timeoutMs, 'resolved', 'refused', resolve);
   }
 
   forget(id: string, timeoutMs: number): Promise<'forgotten' | 'running' | 'absent'> {
@@ -164,11 +169,11 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
   #claimCall(claim: RecordClaim): BatchCall<ClaimAnswer> {
     return {
       steps: this.statements.batched?.claim(claim) ?? [],
-      read: ([row]) => answerOf(row?.['record'] as RecordRow | undefined, claim) ?? undefined,
+      read: ([row]) => claimResponseOf(row?.['record'] as RecordRow | undefined, claim) ?? undefined,
       alone: async (session) => {
         for (let race = 0; race < MOST_RACES; race += 1) {
-          const answer = await this.statements.claim(session, claim);
-          if (answer) return answer;
+          const response = await this.statements.claim(session, claim);
+          if (response) return response;
         }
         throw new Error(`another caller was faster ${MOST_RACES} times in a row`);
       },
@@ -201,7 +206,7 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     };
   }
 
-  async #word<Yes, No>(
+  async #runForOutcome<Yes, No>(
     timeoutMs: number,
     yes: Yes,
     no: No,

@@ -1,3 +1,6 @@
+// The statements of the idempotency table on PostgreSQL and SQLite, which share most of their SQL. `RecordTableStore`
+// runs them.
+
 import type { ClaimAnswer, FinalAnswer, RecordClaim, RecordEnding } from '../../../idempotency/index.js';
 import {
   type BatchRow,
@@ -9,7 +12,7 @@ import {
   stepsOf,
 } from '../../../sql/index.js';
 import {
-  answerOf,
+  claimResponseOf,
   type BatchedRecords,
   LONGEST_BATCHED_BODY,
   recordOf,
@@ -19,10 +22,10 @@ import {
   type Session,
 } from './records.js';
 
-/** Not now(), which stands still in a transaction, nor clock_timestamp(), which moves within a statement. */
+/** Not now(), which is frozen during a transaction, nor clock_timestamp(), which advances within a statement. */
 const NOW = 'statement_timestamp()';
 
-const POSTGRES: SqlSpeech = {
+const POSTGRES: SqlSyntax = {
   now: NOW,
   nowMicros: `floor(extract(epoch FROM ${NOW}) * 1000000)::bigint`,
   larger: 'greatest',
@@ -35,14 +38,15 @@ const POSTGRES: SqlSpeech = {
 /** `table` is quoted, with its schema where there is one. */
 export function postgresRecords(table: string, name: string): RecordStatements {
   const sql = new RecordSql(table, POSTGRES);
-  // The row that was made or changed; or the one that stood in the way, unless it is newer than the snapshot.
+  // Returns the inserted or updated row. Otherwise it returns the conflicting row, unless that is newer than the
+  // snapshot.
   const claim = `
     WITH step AS (${sql.upsert} RETURNING ${sql.columns})
     SELECT * FROM step UNION ALL ${sql.select()} AND NOT EXISTS (SELECT FROM step)`;
   const changed = (statement: string): string => `WITH changed AS (${statement}) SELECT id FROM changed`;
   const claimed = async (session: Session, wanted: RecordClaim): Promise<ClaimAnswer | null> => {
     const [row] = await rowsOf<RecordRow>(session, claim, claimParameters(wanted));
-    return answerOf(row, wanted);
+    return claimResponseOf(row, wanted);
   };
   return {
     ...sharedStatements(sql, changed, 'FOR UPDATE SKIP LOCKED'),
@@ -69,7 +73,7 @@ export function postgresRecords(table: string, name: string): RecordStatements {
     claim: claimed,
     batched: batchedRecords(table),
     async claimWithin(session, wanted) {
-      // The claim itself would wait for the other transaction, and keep a connection for as long.
+      // The claim itself would wait for the other transaction, and occupy a connection meanwhile.
       const [lock] = await rowsOf<{ readonly free: boolean }>(session, TRY_LOCK, [lockNumber(wanted.id)]);
       return lock?.free ? claimed(session, wanted) : { kind: 'running', retryAfterMs: null };
     },
@@ -125,7 +129,7 @@ function batchedRecords(table: string): BatchedRecords {
 
 const TRY_LOCK = 'SELECT pg_try_advisory_xact_lock($1::bigint) AS free';
 
-/** Ids are digests: two that share these 64 bits only tell each other to come again. */
+/** Ids are digests. If two share these 64 bits, the only effect is that one of the calls must retry. */
 function lockNumber(id: string): string {
   return Buffer.from(id, 'base64url').readBigInt64BE(0).toString();
 }
@@ -133,7 +137,7 @@ function lockNumber(id: string): string {
 /** Any other kind of time would depend on the session's time zone. */
 const TIME = 'timestamp with time zone';
 
-const SQLITE: SqlSpeech = {
+const SQLITE: SqlSyntax = {
   now: NOW_MS.sqlite,
   nowMicros: NOW_MICROS.sqlite,
   larger: 'max',
@@ -148,12 +152,12 @@ export function sqliteRecords(table: string, name: string): RecordStatements {
   const sql = new RecordSql(table, SQLITE);
   const upsert = `${sql.upsert} RETURNING ${sql.columns}`;
   const claim = async (session: Session, wanted: RecordClaim): Promise<ClaimAnswer | null> => {
-    // Looking first keeps replays, and those who wait, from queueing for the right to write.
+    // Read first, so that replays and waiting calls do not queue for the write lock.
     const [found] = await rowsOf<RecordRow>(session, sql.select(), [wanted.id]);
-    const answer = answerOf(found, wanted);
-    if (answer && answer.kind !== 'claimed') return answer;
+    const response = claimResponseOf(found, wanted);
+    if (response && response.kind !== 'claimed') return response;
     const [row] = await rowsOf<RecordRow>(session, upsert, claimParameters(wanted));
-    return answerOf(row, wanted);
+    return claimResponseOf(row, wanted);
   };
   return {
     ...sharedStatements(sql, (statement) => statement, ''),
@@ -171,13 +175,15 @@ export function sqliteRecords(table: string, name: string): RecordStatements {
       return primaryKey?.names === 'id' ? null : 'its primary key is not the column id';
     },
     claim,
-    claimWithin: claim, // whoever has begun has the whole file
+    claimWithin: claim, // the transaction has the write lock of the whole file
   };
 }
 
 type Shared = Omit<RecordStatements, 'create' | 'check' | 'claim' | 'claimWithin'>;
 
-/** Everything but the claim. `changed` makes the rows of a changing statement an answer like any other. */
+/**
+ * All statements but the claim. `changed` wraps a write so that the driver returns its rows like those of a SELECT.
+ */
 function sharedStatements(sql: RecordSql, changed: (statement: string) => string, locking: string): Shared {
   const count = async (session: Session, statement: string, parameters: unknown[]): Promise<number> =>
     (await rowsOf(session, changed(statement), parameters)).length;
@@ -213,13 +219,13 @@ function claimParameters(claim: RecordClaim): unknown[] {
   return [id, ownerId, fingerprint, ...times, takeOver ? 1 : 0, maxAttempts, label];
 }
 
-/** What PostgreSQL and SQLite say differently. */
-interface SqlSpeech {
-  /** The same throughout a statement, so that no clause of it finds another time than the one before. */
+/** The SQL fragments that differ between PostgreSQL and SQLite. */
+interface SqlSyntax {
+  /** The current time. It is constant within a statement, so that all its clauses agree. */
   readonly now: string;
   readonly nowMicros: string;
   readonly larger: 'greatest' | 'max';
-  /** The parameter of that number, as text or as a number. */
+  /** The placeholder with that number, typed as text or as a number. */
   readonly text: (number: number) => string;
   readonly number: (number: number) => string;
   /** The time that many milliseconds from now. */
@@ -233,20 +239,20 @@ interface Sql {
   readonly parameters: unknown[];
 }
 
-/** How long an expired row stays, so that a row made anew in the same tick of the clock still gets a higher fence. */
+/** How long an expired row stays, so that a row that is recreated in the same clock tick still gets a higher fence. */
 const PURGE_MARGIN_MS = 50;
 
 /** The statements that PostgreSQL and SQLite share. */
 class RecordSql {
   constructor(
     private readonly table: string,
-    private readonly speech: SqlSpeech,
+    private readonly syntax: SqlSyntax,
     /** In a batch, the relation that has the parameters. */
     private readonly items?: string,
   ) {}
 
   get columns(): string {
-    const { msUntil } = this.speech;
+    const { msUntil } = this.syntax;
     return (
       `state, owner_id, CAST(fence AS TEXT) AS fence, attempt, taken_over, fingerprint, label, ` +
       `${msUntil('leased_until')} AS lease_ms, ${msUntil('expires_at')} AS expires_in_ms, outcome, codec, body`
@@ -255,7 +261,7 @@ class RecordSql {
 
   /** Parameters: id, owner, fingerprint, lease, lease and keep, take over (1 or 0), most attempts, label. */
   get upsert(): string {
-    const { now, nowMicros, larger, text, number, after } = this.speech;
+    const { now, nowMicros, larger, text, number, after } = this.syntax;
     const from = this.items && `FROM ${this.items} AS item`;
     const onConflict = (value: string): string =>
       from ? `(SELECT ${value} ${from} WHERE item.key = excluded.id)` : value;
@@ -284,18 +290,18 @@ class RecordSql {
       WHERE ${expired} OR held.state = 'absent' OR ${mine} OR ${lapsed}`;
   }
 
-  select(id = this.speech.text(1)): string {
-    return `SELECT ${this.columns} FROM ${this.table} WHERE id = ${id} AND expires_at > ${this.speech.now}`;
+  select(id = this.syntax.text(1)): string {
+    return `SELECT ${this.columns} FROM ${this.table} WHERE id = ${id} AND expires_at > ${this.syntax.now}`;
   }
 
   /** Parameters: id, owner, lease, lease and keep. */
   get renew(): string {
-    const { number, after } = this.speech;
+    const { number, after } = this.syntax;
     return this.#change(`leased_until = ${after(number(3))}, expires_at = ${after(number(4))}`, this.#owned);
   }
 
   settle(id: string, ownerId: string, ending: RecordEnding | FinalAnswer): Sql {
-    const { now, text, number, after } = this.speech;
+    const { now, text, number, after } = this.syntax;
     const keepMs = 'keepMs' in ending ? Math.ceil(ending.keepMs) : 0;
     const uncounted = 'countsAttempt' in ending && !ending.countsAttempt ? 1 : 0;
     const left = `attempt - ${uncounted}`;
@@ -303,7 +309,7 @@ class RecordSql {
       sql: this.#change(set, where),
       parameters: [id, ownerId, ...more],
     });
-    const nobodys = 'owner_id = NULL, leased_until = NULL';
+    const unowned = 'owner_id = NULL, leased_until = NULL';
     switch (ending.kind) {
       case 'done': {
         const { outcome, codec, body } = ending.result;
@@ -328,7 +334,7 @@ class RecordSql {
       case 'lapsed':
         return change(`owner_id = NULL, leased_until = ${now}, attempt = ${left}`, []);
       case 'abandoned':
-        return change(`state = 'abandoned', ${nobodys}, expires_at = ${after(number(3))}`, [keepMs]);
+        return change(`state = 'abandoned', ${unowned}, expires_at = ${after(number(3))}`, [keepMs]);
     }
   }
 
@@ -339,7 +345,7 @@ class RecordSql {
 
   /** Parameters: id, keep, outcome, codec, body. */
   get resolve(): string {
-    const { now, text, number, after } = this.speech;
+    const { now, text, number, after } = this.syntax;
     const result = `outcome = ${text(3)}, codec = ${text(4)}, body = ${text(5)}`;
     return this.#change(
       `state = 'done', owner_id = NULL, leased_until = NULL, expires_at = ${after(number(2))}, ${result}`,
@@ -348,9 +354,9 @@ class RecordSql {
     );
   }
 
-  /** Parameters: id. The row stays until it is purged, for its fence alone. */
+  /** Parameters: id. The row stays until it is purged, only to preserve its fence. */
   get forget(): string {
-    const { now, text } = this.speech;
+    const { now, text } = this.syntax;
     const nothing = `owner_id = NULL, leased_until = NULL, label = '', fingerprint = '', outcome = NULL, codec = NULL, body = NULL`;
     return this.#change(
       `state = 'absent', attempt = 0, ${nothing}, expires_at = ${now}`,
@@ -358,10 +364,10 @@ class RecordSql {
     );
   }
 
-  /** Parameters: the most rows. `locking` keeps two purges from waiting for each other. */
+  /** Parameters: the maximum number of rows. `locking` keeps two purges from waiting for each other. */
   purge(locking = ''): string {
-    const expired = `expires_at <= ${this.speech.after(`(-${PURGE_MARGIN_MS})`)}`;
-    const oldest = `SELECT id FROM ${this.table} WHERE ${expired} ORDER BY expires_at LIMIT ${this.speech.number(1)}`;
+    const expired = `expires_at <= ${this.syntax.after(`(-${PURGE_MARGIN_MS})`)}`;
+    const oldest = `SELECT id FROM ${this.table} WHERE ${expired} ORDER BY expires_at LIMIT ${this.syntax.number(1)}`;
     // PostgreSQL may run a plain subquery again for each row, and so exceed the limit. It runs a locking CTE once.
     const batch = `WITH batch AS (${oldest} ${locking}) SELECT id FROM batch`;
     return `DELETE FROM ${this.table} WHERE ${expired} AND id IN (${batch}) RETURNING id`;
@@ -377,7 +383,7 @@ class RecordSql {
 
   /** Parameters: id, owner. */
   #ownedAs(state: 'running' | 'done'): string {
-    const { now, text } = this.speech;
+    const { now, text } = this.syntax;
     return `id = ${text(1)} AND owner_id = ${text(2)} AND state = '${state}' AND expires_at > ${now}`;
   }
 

@@ -1,25 +1,28 @@
+// Removes old rows from the lease table in the background. The lease table store and the session lock store report each
+// grant to it.
+
 import { newOwnerId, runOutside } from '../../../core/index.js';
 import { countdown, OwnConnections, removeOldRows, type SqlDatabase } from '../../../sql/index.js';
 import type { LeaseStatements } from './lease-statements.js';
 
-/** No key is stored with such a beginning. */
+/** No stored key begins like this. */
 const PURGE_KEY = '\\purge';
 const EVERY_MS = 12 * 3_600_000;
-const LOOK_EVERY = 100;
-const LOOK_EVERY_MS = 3_600_000;
+const CHECK_EVERY_GRANTS = 100;
+const CHECK_EVERY_MS = 3_600_000;
 const TIMEOUT_MS = 5_000;
 
 /**
- * Removes the rows of keys that nobody has locked for a day, twice a day. A key that is locked again gets the time as its
- * token, so it needs no row to be higher than before.
+ * Twice a day, removes the rows of keys that have not been locked for a day. A key that is locked again gets the
+ * current time as its token, so its token increases even without the old row.
  *
- * Each hundredth lock looks whether a purge is due, and where locks are rare one in an hour. The row of a lock of its own says
- * so, and keeps all other processes out.
+ * Every hundredth grant checks whether a purge is due, and so does the first grant after an hour. The check tries to
+ * acquire a special lock, which lasts until the next purge is due and so excludes all other processes.
  */
 export class LeasePurge {
   #granted = 0;
-  #nextLookMs = countdown(LOOK_EVERY_MS);
-  #restMs = countdown(0);
+  #nextCheckInMs = countdown(CHECK_EVERY_MS);
+  #purgeDueInMs = countdown(0);
   #running: OwnConnections | undefined;
   #closed = false;
 
@@ -28,11 +31,11 @@ export class LeasePurge {
     private readonly statements: LeaseStatements,
   ) {}
 
-  /** Told of each lock that was granted. Nobody waits for what becomes of it. */
+  /** Called for each granted lock. It may start a purge, and does not wait for it. */
   granted(): void {
-    const looks = (this.#granted += 1) % LOOK_EVERY === 0 || this.#nextLookMs() <= 0;
-    if (!looks || this.#running || this.#restMs() > 0 || this.#closed) return;
-    this.#nextLookMs = countdown(LOOK_EVERY_MS);
+    const shouldCheck = (this.#granted += 1) % CHECK_EVERY_GRANTS === 0 || this.#nextCheckInMs() <= 0;
+    if (!shouldCheck || this.#running || this.#purgeDueInMs() > 0 || this.#closed) return;
+    this.#nextCheckInMs = countdown(CHECK_EVERY_MS);
     const own = new OwnConnections(this.database, 1);
     this.#running = own;
     void runOutside(() => this.#purge(own))
@@ -40,7 +43,7 @@ export class LeasePurge {
         this.#running = undefined;
         await own.close();
       })
-      .catch(() => undefined); // the next one makes up for it
+      .catch(() => undefined); // the next purge removes the same rows
   }
 
   async close(): Promise<void> {
@@ -50,9 +53,9 @@ export class LeasePurge {
 
   async #purge(own: OwnConnections): Promise<void> {
     const claim = { key: PURGE_KEY, ownerId: newOwnerId(), ttlMs: EVERY_MS };
-    const answer = await own.run(TIMEOUT_MS, (session) => this.statements.tryAcquire(session, claim));
-    const due = answer.kind === 'granted';
-    this.#restMs = countdown(due ? EVERY_MS : (answer.retryAfterMs ?? EVERY_MS));
+    const response = await own.run(TIMEOUT_MS, (session) => this.statements.tryAcquire(session, claim));
+    const due = response.kind === 'granted';
+    this.#purgeDueInMs = countdown(due ? EVERY_MS : (response.retryAfterMs ?? EVERY_MS));
     if (due) await removeOldRows(own, this.statements.oldRows, () => !this.#closed);
   }
 }

@@ -1,3 +1,6 @@
+// The interface that each dialect implements for the lease table, and the decoding of its rows. The lease table store
+// and the session lock stores use it.
+
 import {
   type Busy,
   type Claim,
@@ -10,24 +13,27 @@ import {
 } from '../../../core/index.js';
 import { type Dialect, NOW_MICROS, type OldRows, type Step } from '../../../sql/index.js';
 
-/** One connection of our own: every statement commits by itself. */
+/** One of our own connections, on which statements autocommit. */
 export interface Session {
   query(sql: string, parameters?: unknown[]): Promise<unknown>;
 }
 
-/** What the store does to the lease table, in the words of one dialect. Keys are given as they are stored. */
+/** The operations on the lease table, in the SQL of one dialect. Keys are passed in their stored form. */
 export interface LeaseStatements {
   readonly create: readonly string[];
-  /** Rejects as the database does when the table cannot hold leases; resolves with a reason of ours, or null. */
+  /**
+   * Checks that the table can hold leases. Rejects with the database's error, or resolves with a problem that we found,
+   * or null.
+   */
   check(session: Session): Promise<string | null>;
   tryAcquire(session: Session, claim: Claim): Promise<Grant | Busy>;
   /** The claims that were renewed, as {@link grantName}. */
   renew(session: Session, claims: readonly Claim[]): Promise<ReadonlySet<string>>;
-  /** True when the grant was there and has ended. */
+  /** True if the grant existed and is now released. */
   release(session: Session, request: ReleaseRequest): Promise<boolean>;
   look(session: Session, key: string): Promise<Holder | null>;
   updateWaitQueue(session: Session, change: WaitQueueChange): Promise<WaitQueueState>;
-  /** Free, with a token that is older than {@link RETENTION_MICROS}. */
+  /** The rows of free keys whose token is older than {@link RETENTION_MICROS}. */
   readonly oldRows: OldRows;
   readonly batched?: BatchedLeases;
 }
@@ -44,7 +50,7 @@ export function acquireResponseOf(row: Row | undefined): Grant | Busy {
   return row?.['token'] ? grantOf(row['token'], row['waiters']) : busyFor(row?.['remaining_ms']);
 }
 
-/** A day: longer than a clock is set back, which must not make a token fall whose row is gone. */
+/** One day. It must exceed any step back of the clock, or else a key whose row was purged could get a lower token. */
 export const RETENTION_MICROS = 86_400_000_000;
 
 export interface Row {
@@ -64,7 +70,10 @@ export function grantName(ownerId: unknown, key: unknown): string {
   return `${String(ownerId)} ${String(key)}`;
 }
 
-/** Tokens are read as text: drivers round large numbers or give them back as strings, as they are configured. */
+/**
+ * Tokens are read as text, because drivers round large numbers or return them as strings, depending on their
+ * configuration.
+ */
 export function grantOf(token: unknown, waiters: unknown): Grant {
   const number = Number(token);
   if (typeof token === 'string' && Number.isSafeInteger(number) && number > 0)
@@ -74,7 +83,10 @@ export function grantOf(token: unknown, waiters: unknown): Grant {
   );
 }
 
-/** SQL for {@link holderIn}. `remainingMs` is an expression. Numbers as text, because drivers read them as they are configured. */
+/**
+ * SQL for {@link holderIn}. `remainingMs` is an expression. Numbers are read as text, so the driver's configuration
+ * does not affect them.
+ */
 export function lookStatement(dialect: Dialect, table: string, remainingMs: string): string {
   const text = (expression: string): string =>
     `CAST(${expression} AS ${dialect === 'mysql' ? 'CHAR' : 'TEXT'})`;
@@ -85,7 +97,7 @@ export function lookStatement(dialect: Dialect, table: string, remainingMs: stri
   );
 }
 
-/** Null when the key is free: there is no row, or its time is over. */
+/** Null if the key is free: there is no row, or it has expired. */
 export function holderIn([row]: readonly Row[]): Holder | null {
   const remainingMs = Number(row?.['remaining_ms']);
   if (!row || remainingMs <= 0) return null;
@@ -99,7 +111,10 @@ export function holderIn([row]: readonly Row[]): Holder | null {
   };
 }
 
-/** A snapshot may be older than the grant that stood in the way; what it says of the past tells nothing about the future. */
+/**
+ * The snapshot may be older than the conflicting grant. An expiry in the past therefore says nothing about when to
+ * retry.
+ */
 export function busyFor(remainingMs: unknown): Busy {
   return {
     kind: 'busy',

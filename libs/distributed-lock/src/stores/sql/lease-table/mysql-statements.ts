@@ -1,3 +1,5 @@
+// The statements of the lease table on MySQL and MariaDB. The lease table store and the named lock store run them.
+
 import type { Claim, ReleaseRequest } from '../../../core/index.js';
 import { type MysqlOperation, NOW_MICROS, stepsOf } from '../../../sql/index.js';
 import {
@@ -16,7 +18,10 @@ import { updateWaitQueue, waitersOf } from './wait-queue.js';
 const NOW = NOW_MICROS.mysql;
 const MICROS_PER_MS = 1_000;
 
-/** Columns as on PostgreSQL, with the time as a number. Keys and owner ids are bytes: collations find different texts equal. */
+/**
+ * The columns are those of PostgreSQL, with the time as a number. Keys and owner ids are bytes, since collations treat
+ * different texts as equal.
+ */
 export function mysqlStatements(name: string): LeaseStatements {
   const table = `\`${name}\``;
   const isOld = `expires_at_us <= ${NOW} AND token < ${NOW} - ${RETENTION_MICROS}`;
@@ -58,7 +63,7 @@ export function mysqlStatements(name: string): LeaseStatements {
     },
     async release(session, request) {
       const keepUs = microsOf(request.keepForMs);
-      // A freed row gets a time that is past by any clock, so that a clock which is set back does not take the key again.
+      // A released row expires at time 0, so that it does not count as held again if the clock is set back.
       const sql =
         `UPDATE ${table} SET owner_id = NULL, expires_at_us = ${keepUs > 0 ? `${NOW} + ${keepUs}` : '0'} ` +
         `WHERE \`key\` = ? AND owner_id = ? AND expires_at_us > ${NOW}`;
@@ -120,8 +125,8 @@ const CHECK =
   "AND k.CONSTRAINT_NAME = 'PRIMARY' WHERE t.TABLE_SCHEMA = DATABASE() AND t.TABLE_NAME = ? GROUP BY t.ENGINE";
 
 /**
- * A duplicate is assigned from left to right: the token and the owner look at the time that was there, and the time at the
- * owner that is there now.
+ * ON DUPLICATE KEY UPDATE assigns from left to right. So the token and the owner see the old expiry, and the expiry
+ * sees the new owner.
  */
 function acquireStatement(table: string, count: number): string {
   const values = Array<string>(count).fill(`(?, ?, ${NOW}, ${NOW} + ?)`);
@@ -146,7 +151,7 @@ function parametersOf(claim: Claim): unknown[] {
   return [...namesOf(claim), microsOf(claim.ttlMs)];
 }
 
-/** As bytes, which the driver writes in hexadecimal: no character set and no escaping comes between. */
+/** As bytes, which the driver writes in hexadecimal, so that neither a character set nor escaping affects them. */
 function namesOf({ key, ownerId }: Pick<Claim, 'key' | 'ownerId'>): Buffer[] {
   return [Buffer.from(key), Buffer.from(ownerId)];
 }
@@ -155,6 +160,6 @@ function microsOf(durationMs: number): number {
   return Math.ceil(durationMs * MICROS_PER_MS);
 }
 
-function affectedRows(answer: unknown): number {
-  return Number((answer as { readonly affectedRows?: unknown }).affectedRows);
+function affectedRows(response: unknown): number {
+  return Number((response as { readonly affectedRows?: unknown }).affectedRows);
 }

@@ -1,7 +1,6 @@
-/*
- * Release notifications of the SQL store on PostgreSQL: one LISTEN connection per lease table. Expired leases are not notified. Behind a
- * pooler, which may run LISTEN on any session, there are no notifications.
- */
+// Release notifications on PostgreSQL, for `LeaseTableStore`: one LISTEN connection per lease table. An expiry sends no
+// notification. Behind a pooler, which may run LISTEN on any session, there are none at all.
+
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -78,20 +77,23 @@ export class PostgresListener {
       if (channel === CHANNEL) this.#subscription.waiters.wake(payload);
     });
     if (signal.aborted) return;
-    const [row] = await ask(session, 'SELECT pg_backend_pid() AS pid');
+    const [row] = await query(session, 'SELECT pg_backend_pid() AS pid');
     if (isBehindPooler(connection, row?.pid)) return this.close(); // a pooler
-    await ask(session, UNLIMITED_IDLENESS);
-    await ask(session, `EXPLAIN SELECT ${noticeOfRelease(this.table, "''")}`); // refused to us, it is to who releases
-    await ask(session, `LISTEN ${CHANNEL}`);
-    await ask(session, `SELECT pg_advisory_lock_shared(${listenersOf(this.table)})`);
+    await query(session, UNLIMITED_IDLENESS);
+    await query(session, `EXPLAIN SELECT ${noticeOfRelease(this.table, "''")}`); // if we may not notify, neither may the releasing process
+    await query(session, `LISTEN ${CHANNEL}`);
+    await query(session, `SELECT pg_advisory_lock_shared(${listenersOf(this.table)})`);
     subscribed();
     do
       await sleep(PING_MS, undefined, { ref: false, signal }); // rejects when the connection has to close
-    while ((await ask(session, STILL_PRIMARY)).length > 0);
+    while ((await query(session, STILL_PRIMARY)).length > 0);
   }
 }
 
-/** A shorter limit than that of our pings would end the connection again and again. Servers before 14 have none. */
+/**
+ * An idle timeout shorter than our ping interval would end the connection repeatedly. Servers before 14 have no such
+ * setting.
+ */
 const UNLIMITED_IDLENESS =
   "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout'";
 
@@ -104,16 +106,18 @@ interface Notice {
 }
 
 /**
- * SQL that, in the statement of a release, tells whoever waits; `name` stands for {@link noticeName}. Notices of all
- * transactions queue up behind each other, so none is sent while nobody listens: who listens shares a lock that this asks
- * for, and waits for it as long as a release that has not seen him is under way.
+ * SQL for the release statement that notifies the waiters. `name` is an expression for {@link noticeName}.
+ *
+ * Transactions that notify commit one at a time, so nothing is sent while there is no listener. Each listener holds a
+ * shared advisory lock, which this tries to take exclusively. A new listener therefore waits for each running release
+ * that has not seen it.
  */
 export function noticeOfRelease(table: string, name: string): string {
-  const nobodyListens = `pg_try_advisory_xact_lock(${listenersOf(table)})`;
-  return `CASE WHEN NOT ${nobodyListens} THEN pg_notify('${CHANNEL}', ${name}) END`;
+  const hasNoListener = `pg_try_advisory_xact_lock(${listenersOf(table)})`;
+  return `CASE WHEN NOT ${hasNoListener} THEN pg_notify('${CHANNEL}', ${name}) END`;
 }
 
-/** Keys are longer than notices may be, and not for everybody's eyes. */
+/** A digest, because a key may be too long for a notification, and other sessions should not see it. */
 export function noticeName(table: string, key: string): string {
   return digest(`${table}:${key}`).toString('base64url');
 }
@@ -126,7 +130,7 @@ function digest(text: string): Buffer {
   return createHash('sha256').update(`nestjs-distributed-lock release:${text}`).digest();
 }
 
-async function ask(session: SqlSession, sql: string): Promise<readonly { readonly pid?: unknown }[]> {
+async function query(session: SqlSession, sql: string): Promise<readonly { readonly pid?: unknown }[]> {
   return withinTime(
     systemClock,
     RESPONSE_TIMEOUT_MS,

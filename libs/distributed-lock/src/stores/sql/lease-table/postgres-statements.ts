@@ -1,3 +1,5 @@
+// The statements of the lease table on PostgreSQL. The lease table store and the advisory lock store run them.
+
 import { driverCode, matchItems, type PostgresOperation, stepsOf } from '../../../sql/index.js';
 import { noticeName, noticeOfRelease } from './postgres-listener.js';
 import {
@@ -15,12 +17,15 @@ import { updateWaitQueue, waitersOf } from './wait-queue.js';
 /** Never now(): that is the time at which a transaction began, which may be long ago. */
 const NOW = 'clock_timestamp()';
 const NOW_MICROS = `floor(extract(epoch FROM ${NOW}) * 1000000)::bigint`;
-/** A row that was freed has a time in the infinite past. */
+/** A released row expires at `-infinity`. */
 const REMAINING_MS = `CASE WHEN isfinite(expires_at) THEN extract(epoch FROM expires_at - ${NOW}) * 1000 ELSE 0 END`;
-/** The queue of notices is full, because a session that listens has been in one transaction for very long. */
+/** The notification queue is full, because a listening session has been in one transaction for very long. */
 const QUEUE_FULL = '54000';
-/** Nothing of the statement was done: the role may not notify or not ask for the lock of listeners, or the server knows neither. */
-const UNTELLABLE = new RegExp(`^(?:42501|42883|0A000|${QUEUE_FULL})$`);
+/**
+ * The release could not notify, and has changed nothing: the role may not notify or take the listeners' lock, or the
+ * server supports neither.
+ */
+const CANNOT_NOTIFY = new RegExp(`^(?:42501|42883|0A000|${QUEUE_FULL})$`);
 const COLUMN_TYPES: Readonly<Record<string, string>> = {
   key: 'text',
   owner_id: 'text',
@@ -28,14 +33,14 @@ const COLUMN_TYPES: Readonly<Record<string, string>> = {
   expires_at: 'timestamp with time zone', // any other kind of time would depend on the session's time zone
 };
 
-/** `owner_id` is null when nobody holds the key; until `expires_at` it is taken all the same. */
+/** `owner_id` is null if the key has no owner. The key is still unavailable until `expires_at`. */
 export function postgresStatements(table: string): LeaseStatements {
   const acquire = acquireStatement(table);
   const notice = noticeOfRelease(table, '$4::text');
-  let tells = true;
+  let canNotify = true;
   function withoutNotice<T>(error: unknown, release: () => Promise<T>): Promise<T> {
-    if (!UNTELLABLE.test(driverCode(error))) throw error;
-    tells = driverCode(error) === QUEUE_FULL;
+    if (!CANNOT_NOTIFY.test(driverCode(error))) throw error;
+    canNotify = driverCode(error) === QUEUE_FULL;
     return release();
   }
   const isOld = `expires_at <= ${NOW} AND token < ${NOW_MICROS} - ${RETENTION_MICROS}`;
@@ -46,7 +51,7 @@ export function postgresStatements(table: string): LeaseStatements {
       `CREATE TABLE IF NOT EXISTS ${table} (key text PRIMARY KEY, owner_id text, token bigint NOT NULL, ` +
         'expires_at timestamptz NOT NULL) WITH (fillfactor = 70)',
     ],
-    batched: batchedLeases(table, () => tells),
+    batched: batchedLeases(table, () => canNotify),
     async check(session) {
       const columns = Object.keys(COLUMN_TYPES);
       const types = columns.map(
@@ -77,19 +82,22 @@ export function postgresStatements(table: string): LeaseStatements {
     },
     async release(session, { key, ownerId, keepForMs }) {
       const parameters = [key, ownerId, keepForMs];
-      const silently = (): Promise<readonly unknown[]> =>
+      const releaseOnly = (): Promise<readonly unknown[]> =>
         rowsOf(session, releaseStatement(table, 'NULL'), parameters);
-      const told = (): Promise<readonly unknown[]> =>
+      const releaseAndNotify = (): Promise<readonly unknown[]> =>
         rowsOf(session, releaseStatement(table, notice), [...parameters, noticeName(table, key)]);
-      const rows = await (tells
-        ? told().catch((error: unknown) => withoutNotice(error, silently))
-        : silently());
+      const rows = await (canNotify
+        ? releaseAndNotify().catch((error: unknown) => withoutNotice(error, releaseOnly))
+        : releaseOnly());
       return rows.length === 1;
     },
   };
 }
 
-/** One row with the token; or one with the remaining time of the holder; or none when the holder is newer than the snapshot. */
+/**
+ * Returns a row with the token, or a row with the remaining time of the holder, or no row if the holder is newer than
+ * the snapshot.
+ */
 function acquireStatement(table: string): string {
   return `
     WITH taken AS (
@@ -137,7 +145,7 @@ function takeIfFree(expiresAt: string): string {
       WHERE held.expires_at <= ${NOW} OR held.owner_id = excluded.owner_id`;
 }
 
-/** A freed row gets a time that is past by any clock, so that a clock which is set back does not take the key again. */
+/** A released row expires at `-infinity`, so that it does not count as held again if the clock is set back. */
 function freed(keepForMs: string): string {
   return `owner_id = NULL, expires_at = CASE WHEN ${keepForMs} > 0 THEN ${after(keepForMs)} ELSE '-infinity' END`;
 }
@@ -161,11 +169,11 @@ function batchedLeases(table: string, notifies: () => boolean): BatchedLeases {
       `UPDATE ${table} AS held SET ${freed('item.ms')} ${matchItems(items, 'key', isOwner)} RETURNING held.key, ${notice}`,
     result: 'changed.key IS NOT NULL AS ok',
   });
-  const [notifying, silent] = [release(noticeOfRelease(table, 'item.notice')), release('NULL')];
+  const [notifying, plain] = [release(noticeOfRelease(table, 'item.notice')), release('NULL')];
   return {
     acquire: ({ key, ownerId, ttlMs }) => stepsOf(acquire, { key, owner: ownerId, ms: ttlMs }),
     release: ({ key, ownerId, keepForMs }) =>
-      stepsOf(notifies() ? notifying : silent, {
+      stepsOf(notifies() ? notifying : plain, {
         key,
         owner: ownerId,
         ms: keepForMs,

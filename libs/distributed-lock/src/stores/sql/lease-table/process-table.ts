@@ -1,10 +1,13 @@
+// The table `lock_process`, in which each process publishes a report of its locks. The SQL lock stores offer it to the
+// core as their `ProcessRegistry`.
+
 import {
   type ProcessRegistry,
   LockConfigInvalidError,
   type PostedReport,
   type ProcessReport,
 } from '../../../core/index.js';
-import { type Dialect, isRefused, NOW_MICROS, tableIn, type TablePlace } from '../../../sql/index.js';
+import { type Dialect, isMissingOrDenied, NOW_MICROS, tableIn, type TablePlace } from '../../../sql/index.js';
 import { rowsOf, type Session } from './lease-statements.js';
 
 export const PROCESS_TABLE = 'lock_process';
@@ -24,15 +27,14 @@ export function processTableSql(place: TablePlace): readonly string[] {
 }
 
 const MICROS_PER_MS = 1_000;
-/** Each process replaces its own row. Those of processes that have gone are removed now and then. */
+/** Each process replaces its own row. After this many reports, it also deletes the expired rows of other processes. */
 const POSTS_PER_PURGE = 60;
 
-/** A row for each process in the table `lock_process`. */
 export class ProcessTable implements ProcessRegistry {
   readonly #table: string;
   #posts = 0;
 
-  /** @param run runs a statement that commits by itself */
+  /** @param run runs statements that autocommit */
   constructor(
     private readonly place: TablePlace,
     private readonly run: <T>(timeoutMs: number, work: (session: Session) => Promise<T>) => Promise<T>,
@@ -73,7 +75,7 @@ export class ProcessTable implements ProcessRegistry {
     try {
       return await this.run(timeoutMs, work);
     } catch (cause) {
-      if (!isRefused(cause)) throw cause;
+      if (!isMissingOrDenied(cause)) throw cause;
       throw new LockConfigInvalidError(
         `The table "${PROCESS_TABLE}", in which processes publish their locks, cannot be used: ${String(cause)}. ` +
           'Create it in a migration: await createLockTables(runner)',

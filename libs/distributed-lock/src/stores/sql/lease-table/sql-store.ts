@@ -1,3 +1,6 @@
+// The lock store on a SQL table, with one row for each key. `sqlStore()` and `typeormStore()` create it, and the core
+// calls it through `LockStore`.
+
 import {
   newOwnerId,
   probeLock,
@@ -39,10 +42,10 @@ import { processTableSql, ProcessTable } from './process-table.js';
 import { sqliteStatements } from './sqlite-statements.js';
 
 const DEFAULT_POOL_SIZE = 4;
-/** Shorter leases would be over before a busy database has answered. */
+/** A shorter lease would expire before a busy database has responded. */
 const MIN_TTL_MS = 20;
 
-/** Keeps each lock as a row of the lease table. */
+/** Stores each lock as a row of the lease table. */
 export function leaseTableStore(
   database: SqlDatabase,
   table = DEFAULT_LEASE_TABLE,
@@ -59,7 +62,7 @@ export class LeaseTableStore implements LockStore {
   readonly batchesAcquires = true;
   readonly batcher: Batcher;
   readonly triesAtOnce: number;
-  /** PostgreSQL alone can tell. */
+  /** Only PostgreSQL has release notifications. */
   readonly watch?: (key: string, wake: () => void) => KeyWatch;
   readonly #statements: LeaseStatements;
   readonly #listener: PostgresListener | undefined;
@@ -153,7 +156,10 @@ const IDENTIFIER = /^[A-Za-z_][A-Za-z0-9_]{0,62}$/;
 
 const BOOT_KEY = 'distributed-lock:boot';
 
-/** The boot check: looks at the table and then takes a real lock. SQLite has no privileges or standbys to find that way. */
+/**
+ * The boot check. It inspects the table, and then acquires a real lock. SQLite skips that, since it has no privileges
+ * or standbys to detect.
+ */
 export function openLeaseTable(
   store: LockStore,
   database: SqlDatabase,

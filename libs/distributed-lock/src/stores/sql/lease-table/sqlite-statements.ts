@@ -1,3 +1,5 @@
+// The statements of the lease table on SQLite, for `LeaseTableStore`.
+
 import { NOW_MS } from '../../../sql/index.js';
 import {
   busyFor,
@@ -32,7 +34,7 @@ export function sqliteStatements(table: string): LeaseStatements {
       return primaryKey?.['names'] === 'key' ? null : 'its primary key is not the column key';
     },
     async tryAcquire(session, { key, ownerId, ttlMs }) {
-      // Looking first keeps those who wait for the key from queueing for the right to write.
+      // Read first, so that calls that wait for the key do not queue for the write lock.
       const [holder] = await rowsOf(session, holderStatement(table), [key, ownerId]);
       if (holder) return busyFor(holder['remaining_ms']);
       const [row] = await rowsOf(session, acquire, [key, ownerId, Math.ceil(ttlMs), key]);
@@ -85,7 +87,7 @@ function renewStatement(table: string): string {
     RETURNING key, owner_id`;
 }
 
-/** A freed row gets a time that is past by any clock, so that a clock which is set back does not take the key again. */
+/** A released row expires at time 0, so that it does not count as held again if the clock is set back. */
 function releaseStatement(table: string): string {
   return `
     UPDATE ${table} SET

@@ -1,11 +1,11 @@
+// Reads and updates the wait queue of a key, for the lease statements of all dialects.
+//
+// The queue is one more row of the lease table, with the waiters in `owner_id`. No lock is stored under a key with its
+// prefix. Its token is 0, so the purge of any version removes it once it has expired.
+
 import type { WaitQueueChange, WaitQueueState } from '../../../core/index.js';
 import { type Dialect, NOW_MICROS, NOW_MS } from '../../../sql/index.js';
 import { rowsOf, type Session } from './lease-statements.js';
-
-/*
- * The wait queue of a key is one more row of the lease table, with the waiters in `owner_id`. No lock is stored under a key with its prefix.
- * Its token is 0, so the purge of any version removes it once it has expired.
- */
 
 const PREFIX = '\\queue:';
 /** The size of `owner_id` on MySQL. */
@@ -92,18 +92,18 @@ function upsert(dialect: Dialect, table: string, { add, remove, ttlMs }: WaitQue
   const expiresAt = `${now} + ${ttlMs} * ${ms}`;
   const row = `(${key}, owner_id, token, ${expiry}) VALUES (${queueKey(parameter)}, '${add}', 0, ${expiresAt})`;
   const old = dialect === 'mysql' ? table : 'queue';
-  const kept = remove.reduce(
+  const remaining = remove.reduce(
     (waiters, id) => `replace(${waiters}, '${id}', '')`,
     `CASE WHEN ${old}.${expiry} > ${now} THEN ${old}.owner_id ELSE '' END`,
   );
-  const isMissing = `replace(${kept}, '${add}', '') = ${kept}`;
+  const isMissing = `replace(${remaining}, '${add}', '') = ${remaining}`;
   if (dialect === 'mysql') {
-    const fits = `LENGTH(${kept}) <= ${MYSQL_QUEUE_BYTES - add.length}`;
+    const fits = `LENGTH(${remaining}) <= ${MYSQL_QUEUE_BYTES - add.length}`;
     return `INSERT INTO ${table} ${row} ON DUPLICATE KEY UPDATE
-      owner_id = CONCAT(${kept}, IF(${isMissing} AND ${fits}, '${add}', '')), ${expiry} = ${expiresAt}`;
+      owner_id = CONCAT(${remaining}, IF(${isMissing} AND ${fits}, '${add}', '')), ${expiry} = ${expiresAt}`;
   }
   // The order of waiters is not worth a disk flush.
   const unflushed = dialect === 'postgres' ? "RETURNING set_config('synchronous_commit', 'off', true)" : '';
   return `INSERT INTO ${table} AS queue ${row} ON CONFLICT (key) DO UPDATE SET
-    owner_id = ${kept} || CASE WHEN ${isMissing} THEN '${add}' ELSE '' END, ${expiry} = ${expiresAt} ${unflushed}`;
+    owner_id = ${remaining} || CASE WHEN ${isMissing} THEN '${add}' ELSE '' END, ${expiry} = ${expiresAt} ${unflushed}`;
 }

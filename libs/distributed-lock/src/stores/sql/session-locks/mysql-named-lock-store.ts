@@ -1,3 +1,6 @@
+// The named locks (`GET_LOCK`) of MySQL and MariaDB, as the session locks of a `SessionLockStore`. `sqlStore()` and
+// `mysqlNamedLockStore()` create it.
+
 import { createHash } from 'node:crypto';
 
 import {
@@ -36,17 +39,17 @@ export function namedLockStore(database: SqlDatabase, table = DEFAULT_LEASE_TABL
   );
 }
 
-/** MySQL takes 64 characters, and looks at no case. */
+/** A lock name on MySQL has at most 64 characters, and is case-insensitive. */
 const DIGEST_CHARACTERS = 60;
-/** In seconds. A limit on silent connections would end this one, and with it its locks. */
-const LONGEST_SILENCE = 2_000_000;
-/** A connection that has said nothing for so long, although its lease is over, belongs to a process that is stopped. */
-const SILENT_SECONDS = 1;
+/** The `wait_timeout` of the session. A shorter one would end the idle connection, and with it its locks. */
+const LONGEST_IDLE_SECONDS = 2_000_000;
+/** A connection that has been idle for this long, although its lease has expired, belongs to a frozen process. */
+const IDLE_SECONDS = 1;
 const MICROS_PER_MS = 1_000;
 const NEVER_LEASED_MS = -Number.MAX_SAFE_INTEGER;
-const NOT_ASKED = -1;
+const NOT_TRIED = -1;
 
-/** Named locks of one server. Their names say what database, table and key they are for. */
+/** Named locks are server-wide, so each name is a digest of the database, the table and the key. */
 class NamedLocks implements SessionLocks {
   readonly #waits: NamedLockWaits;
 
@@ -57,18 +60,18 @@ class NamedLocks implements SessionLocks {
     this.#waits = new NamedLockWaits(database);
   }
 
-  /** Nobody has this name by chance, so whoever has the lock uses this library. */
+  /** No other program uses such a name by chance, so the holder of the lock is a user of this library. */
   nameOf(key: string): string {
     const text = `${this.database.name ?? ''}\0${this.table}\0${key}`;
     return `ll:${createHash('sha256').update(text).digest('hex').slice(0, DIGEST_CHARACTERS)}`;
   }
 
   async prepare(session: LockSession): Promise<void> {
-    session.connection.stream?.setTimeout?.(0); // each step has its own limit, and between them silence means nothing
+    session.connection.stream?.setTimeout?.(0); // each step has its own timeout, and the connection may be idle between steps
     await requireOwnThread(session);
     await requireOneNode(session);
     await prepareMysqlSession(session);
-    await session.query(`SET SESSION wait_timeout = ${LONGEST_SILENCE}`);
+    await session.query(`SET SESSION wait_timeout = ${LONGEST_IDLE_SECONDS}`);
   }
 
   async look(session: LockSession, name: string, { key, ownerId }: Claim): Promise<Look> {
@@ -84,15 +87,15 @@ class NamedLocks implements SessionLocks {
   }
 
   async keep(session: LockSession, names: readonly string[]): Promise<ReadonlySet<string>> {
-    const asked = [...new Set(names)];
-    if (asked.length === 0) return new Set();
+    const requested = [...new Set(names)];
+    if (requested.length === 0) return new Set();
     const rows = await rowsOf(
       session,
-      asked.map(() => KEEP).join(' UNION ALL '),
-      asked.flatMap((name) => [name, name]),
+      requested.map(() => KEEP).join(' UNION ALL '),
+      requested.flatMap((name) => [name, name]),
     );
     for (const row of rows) gotOf(row['got']);
-    return new Set(asked);
+    return new Set(requested);
   }
 
   async unlock(session: LockSession, name: string): Promise<boolean> {
@@ -101,7 +104,7 @@ class NamedLocks implements SessionLocks {
   }
 
   async evictIdle(session: LockSession, name: string): Promise<boolean> {
-    const [row] = await rowsOf(session, SILENT_HOLDER, [name, SILENT_SECONDS]);
+    const [row] = await rowsOf(session, IDLE_HOLDER, [name, IDLE_SECONDS]);
     if (!row) return false;
     await session.query(`KILL ${Number(row['id'])}`).catch((error: unknown) => {
       if (driverCode(error) !== 'ER_NO_SUCH_THREAD') throw error; // it has ended by itself
@@ -118,11 +121,11 @@ class NamedLocks implements SessionLocks {
   }
 }
 
-/** Not asked for while the row belongs to somebody else: a try that succeeds would be in the way of its holder. */
+/** Does not try the lock while another owner has the row, because a successful attempt would block that owner. */
 function lookStatement(table: string): string {
   return `
     SELECT held.owner_id, held.remaining_us, @@global.read_only AS read_only,
-      CASE WHEN held.remaining_us > 0 AND NOT (held.owner_id <=> ?) THEN ${NOT_ASKED} ELSE GET_LOCK(?, 0) END AS got
+      CASE WHEN held.remaining_us > 0 AND NOT (held.owner_id <=> ?) THEN ${NOT_TRIED} ELSE GET_LOCK(?, 0) END AS got
     FROM (SELECT 1 AS one) AS one LEFT JOIN (
       SELECT owner_id, expires_at_us - ${NOW_MICROS.mysql} AS remaining_us
       FROM \`${table}\` WHERE \`key\` = ?
@@ -131,19 +134,19 @@ function lookStatement(table: string): string {
 
 const KEEP = 'SELECT IF(IS_USED_LOCK(?) = CONNECTION_ID(), 1, GET_LOCK(?, 0)) AS got';
 
-/** Without special rights a user sees, and may kill, only connections of his own. */
-const SILENT_HOLDER = `
+/** Without special privileges, a user can see and kill only its own connections. */
+const IDLE_HOLDER = `
   SELECT ID AS id FROM information_schema.PROCESSLIST
   WHERE ID = IS_USED_LOCK(?) AND COMMAND = 'Sleep' AND TIME >= ? AND USER = SUBSTRING_INDEX(USER(), '@', 1)`;
 
-/** NULL is neither yes nor no: the server broke the call off. */
-function gotOf(answer: unknown): boolean | null {
-  if (answer == null)
+/** NULL means that the server aborted GET_LOCK, so its outcome is unknown. */
+function gotOf(response: unknown): boolean | null {
+  if (response == null)
     throw new Error('GET_LOCK was broken off by the server. Whether the lock was taken is unknown');
-  return Number(answer) === NOT_ASKED ? null : Number(answer) === 1;
+  return Number(response) === NOT_TRIED ? null : Number(response) === 1;
 }
 
-/** The server tells its thread when a connection begins; a proxy tells a number of its own. */
+/** The server reports its thread id in the handshake. A proxy reports an id of its own. */
 async function requireOwnThread(session: LockSession): Promise<void> {
   const [row] = await rowsOf(session, 'SELECT CONNECTION_ID() AS id');
   const { threadId } = session.connection as { readonly threadId?: unknown };
@@ -170,11 +173,16 @@ async function requireOneNode(session: LockSession): Promise<void> {
 const NODE_SETTINGS =
   "SHOW VARIABLES WHERE Variable_name IN ('wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode')";
 
-/** How many locks may be waited for at the same time, each on a connection. Who waits for more asks now and then. */
+/** How many locks can be waited for at the same time, each on its own connection. Further waiters poll. */
 const WAITS = 4;
-/** In seconds: the server ends a wait by itself, so that nobody waits on for a process that has gone. */
+/**
+ * The server ends each wait after this many seconds, so that it does not keep waiting for a process that has exited.
+ */
 const LONGEST_WAIT = 2;
-/** A lock may be free while the row keeps the key: then there is nothing to wait for. */
+/**
+ * The pause between two waits. A named lock may be free while the row still blocks the key, and a wait then returns at
+ * once.
+ */
 const BETWEEN_WAITS_MS = 250;
 
 interface Waited {
@@ -182,7 +190,7 @@ interface Waited {
   blocked: boolean;
 }
 
-/** Who waits for a lock of others has the server wait for it, takes it for an instant, and wakes the waiter. */
+/** Release notifications for named locks: it waits in GET_LOCK, releases the lock at once, and wakes the waiters. */
 class NamedLockWaits {
   readonly #waited = new Map<string, Waited>();
   readonly #waiters = new Waiters({
@@ -216,12 +224,12 @@ class NamedLockWaits {
     const waited = { blocked: false };
     this.#waited.set(name, waited);
     this.#busy += 1;
-    void this.#follow(name, waited)
-      .catch(() => undefined) // the core asks by itself meanwhile
+    void this.#waitForReleases(name, waited)
+      .catch(() => undefined) // the core falls back to polling
       .finally(() => (this.#busy -= 1));
   }
 
-  async #follow(name: string, waited: Waited): Promise<void> {
+  async #waitForReleases(name: string, waited: Waited): Promise<void> {
     const session = await this.#session();
     try {
       while (this.#waited.get(name) === waited) {
@@ -246,7 +254,7 @@ class NamedLockWaits {
   }
 }
 
-/** Also when it was free from the beginning. */
+/** Also true if the lock was free from the start. */
 async function becameFree(session: OwnSession, name: string): Promise<boolean> {
   const [row] = await rowsOf(session, 'SELECT GET_LOCK(?, ?) AS got', [name, LONGEST_WAIT]);
   if (Number(row?.['got']) !== 1) return false;

@@ -1,3 +1,5 @@
+// Manages the one connection that holds the advisory or named locks of this process, for `SessionLockStore`.
+
 import { type Claim, type KeyWatch, onResponseTimeout } from '../../../core/index.js';
 import {
   countdown,
@@ -12,59 +14,65 @@ import {
 } from '../../../sql/index.js';
 import type { Session } from '../lease-table/index.js';
 
-/** The connection that has the locks, as the dialects use it. */
+/** The connection that holds the locks, as the dialects use it. */
 export interface LockSession extends Session {
   readonly connection: ServerConnection;
   readonly ended: boolean;
 }
 
-/** What one look at the lease row and one try for the lock of the session came to. */
+/** The result of reading the lease row and trying the session lock once. */
 export interface Look {
-  /** Null: it was not asked for, because the row says that somebody else has the lease. */
+  /** Whether the session lock was acquired. Null if it was not tried, because another owner has the lease. */
   readonly got: boolean | null;
   readonly ownerId: string | null;
-  /** Not positive: the lease is over, or there never was one. */
+  /** Zero or negative if the lease has expired, or never existed. */
   readonly remainingMs: number;
   /** The server is no longer the primary, so the row may be outdated. */
   readonly readOnly: boolean;
 }
 
-/** What the store asks of the locks that a database server keeps for a connection, in the words of one dialect. */
+/** The operations on the locks that a database server holds for a session, in the SQL of one dialect. */
 export interface SessionLocks {
-  /** The name by which the server knows the lock of a key. Two keys with one name only wait for each other. */
+  /** The server's name for the lock of a key. If two keys get the same name, they only wait for each other. */
   nameOf(key: string): string;
   /**
-   * Makes a new connection ready.
+   * Prepares a new connection.
    *
-   * @throws {LockConfigInvalidError} the connection is shared with others, or its locks are not known to the whole database
+   * @throws {LockConfigInvalidError} the connection is shared with other clients, or its locks apply to only one node
    */
   prepare(session: LockSession): Promise<void>;
-  /** The lease row as it is, and the lock if the row leaves it free. Keys are given as they are stored. */
+  /**
+   * Reads the lease row, and tries the lock unless another owner has the lease. Keys are passed in their stored form.
+   */
   look(session: LockSession, name: string, claim: Claim): Promise<Look>;
   /**
-   * Asks for all of these locks. Left out are those that somebody outside this library has; another session of this library
-   * can only be the one that this process had before, which the server still believes in.
+   * Ensures that these locks are held, and resolves with their names, except those that a client outside this library
+   * holds. If another session of this library holds one, it can only be this process's previous session, whose end the
+   * server has not yet detected.
    */
   keep(session: LockSession, names: readonly string[]): Promise<ReadonlySet<string>>;
-  /** False when the session did not have it, which should not be. Wakes those who wait for it. */
+  /** Releases the lock and wakes its waiters. False if the session did not hold it, which should not happen. */
   unlock(session: LockSession, name: string): Promise<boolean>;
-  /** Wakes those who wait for a lock that went with a former connection. Absent where they wait for the lock itself. */
+  /** Wakes the waiters of a lock that ended with a previous connection. Absent if they wait on the lock itself. */
   notifyReleased?(session: LockSession, name: string): Promise<void>;
-  /** Ends the connection that has the lock if it is one of ours and says nothing, as that of a stopped process. */
+  /**
+   * Terminates the session that holds the lock, if it belongs to this library and is idle, like that of a frozen
+   * process.
+   */
   evictIdle(session: LockSession, name: string): Promise<boolean>;
   watch(name: string, wake: () => void): KeyWatch;
   close(): Promise<void>;
 }
 
 const OPEN_TIMEOUT_MS = 3_000;
-/** An administrator, or a successor, has ended the connection before it did what it was asked. */
+/** An administrator or a successor has terminated the connection before it ran the statement. */
 const UNDONE = /^(?:57P01|ER_CONNECTION_KILLED)$/;
 
 /**
- * Keeps the one connection that has the locks of this process, out of a pool of its own, so that nobody else borrows it.
+ * Keeps the connection in a pool of its own, so that no other code can borrow it.
  *
- * After anything that leaves doubt it is destroyed, and the next step opens another: the server gives back the locks of the
- * old one, while the lease rows still keep others out.
+ * Whenever its state is uncertain, the connection is destroyed, and the next step opens another. The server releases
+ * the locks of the old one, while the lease rows still exclude other owners.
  */
 export class SessionPin {
   #live: Promise<PinnedSession> | undefined;
@@ -76,7 +84,7 @@ export class SessionPin {
     private readonly onLeaseExpired: LeaseExpired,
   ) {}
 
-  /** Nothing is begun once `timeoutMs` have passed: nobody listens any more. */
+  /** The work does not start once `timeoutMs` has passed, because the caller has stopped waiting. */
   async run<T>(
     timeoutMs: number,
     work: (session: PinnedSession, remainingMs: () => number) => Promise<T>,
@@ -124,7 +132,9 @@ export class SessionPin {
     }
   }
 
-  /** A server that is silent while a connection begins is worth another one, long before the driver gives it up. */
+  /**
+   * If the server is unresponsive during the handshake, a new attempt is worthwhile long before the driver times out.
+   */
   #connect(): Promise<SqlPool> {
     return openOwnConnection(this.database, { poolSize: 1, timeoutMs: OPEN_TIMEOUT_MS });
   }
@@ -133,7 +143,7 @@ export class SessionPin {
     try {
       return await PinnedSession.on(own, this.onLeaseExpired);
     } catch (error) {
-      await own.close().catch(() => undefined); // the first error says more
+      await own.close().catch(() => undefined); // the first error is the one to report
       throw error;
     }
   }
@@ -142,7 +152,7 @@ export class SessionPin {
 /** Dropping the connection costs more than waiting for a server that is only slow. */
 const MIN_TIMEOUT_MS = 1_000;
 
-/** A connection and the locks that it has. Both end together. */
+/** A connection and the locks that it holds. Both end together. */
 export class PinnedSession implements LockSession {
   readonly held: HeldLocks;
   #lastTurn: Promise<unknown> = Promise.resolve();
@@ -158,7 +168,7 @@ export class PinnedSession implements LockSession {
     for (const event of ['error', 'end']) connection.on(event, () => void this.end());
   }
 
-  /** @param own has room for one connection, and ends with it */
+  /** @param own a pool of one connection, which is closed with the session */
   static async on(own: SqlPool, onLeaseExpired: LeaseExpired): Promise<PinnedSession> {
     const session = await own.acquire();
     return new PinnedSession(own, session, session.connection, onLeaseExpired);
@@ -173,16 +183,16 @@ export class PinnedSession implements LockSession {
   }
 
   /**
-   * Runs `work` when all steps before it are over, unless its time is over by then. A step that fails or is not answered in
-   * time leaves doubt about what this connection has: it is destroyed.
+   * Runs `work` after all earlier steps, unless it has timed out by then. If a step fails or gets no response in time,
+   * it is unknown which locks this connection holds, so the connection is destroyed.
    */
   inTurn<T>(remainingMs: () => number, work: () => Promise<T>): Promise<T> {
     const turn = this.#lastTurn.then(() => this.#step(remainingMs(), work));
-    this.#lastTurn = turn.catch(() => undefined); // its caller hears of it
+    this.#lastTurn = turn.catch(() => undefined); // the caller gets the error
     return turn;
   }
 
-  /** Destroys the connection. Never rejects; twice is harmless. */
+  /** Destroys the connection. It never rejects, and a second call does nothing. */
   end(): Promise<void> {
     this.#ended ??= this.#destroy();
     return this.#ended;
@@ -192,14 +202,14 @@ export class PinnedSession implements LockSession {
     if (this.ended)
       throw new Error('the connection that has the locks has ended. The next command opens another');
     if (timeoutMs <= 0) throw new Error('the connection that has the locks was busy for too long');
-    const answered = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => void this.end());
+    const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => void this.end());
     try {
       return await work();
     } catch (error) {
       void this.end();
       throw error;
     } finally {
-      answered();
+      cancelTimeout();
     }
   }
 
@@ -211,21 +221,23 @@ export class PinnedSession implements LockSession {
   }
 }
 
-/** Nobody renewed the lease that a lock is had for. */
+/** Called when the lease for which a session lock is held has expired without renewal. */
 export type LeaseExpired = (session: PinnedSession, name: string, grant: string) => void;
 
-/** The locks that one connection has, and the leases for which it has them. They end with it. */
+/** The locks that one connection holds, and the leases that need each of them. They end with the connection. */
 class HeldLocks {
   readonly #users = new Map<string, Map<string, NodeJS.Timeout>>();
 
-  /** @param onExpired hears of a lease that nobody has renewed: its lock must not outlive it */
+  /** @param onExpired called for a lease that was not renewed, because its session lock must not outlive it */
   constructor(private readonly onExpired: (name: string, grant: string) => void) {}
 
   has(name: string): boolean {
     return this.#users.has(name);
   }
 
-  /** The lock `name` is had for `grant`, for so long unless it is kept again. */
+  /**
+   * Records that the lock `name` is held for `grant`. The entry expires after `ttlMs`, unless this is called again.
+   */
   keep(name: string, grant: string, ttlMs: number): void {
     const grants = this.#users.get(name) ?? new Map<string, NodeJS.Timeout>();
     clearTimeout(grants.get(grant));
@@ -233,7 +245,7 @@ class HeldLocks {
     this.#users.set(name, grants.set(grant, timer.unref()));
   }
 
-  /** @returns true when that was the last lease which needed the lock: it has to be given back */
+  /** @returns true if that was the last lease that needed the lock, which must now be released */
   drop(name: string, grant: string): boolean {
     const grants = this.#users.get(name);
     if (!grants?.has(grant)) return false;
@@ -248,5 +260,5 @@ class HeldLocks {
   }
 }
 
-/** Node fires a longer timer at once. A lock that is given back early is taken again by the next renewal. */
+/** Node fires a longer timer at once. A lock that is released early is acquired again by the next renewal. */
 const LONGEST_TIMER_MS = 2 ** 31 - 1;

@@ -1,3 +1,6 @@
+// PostgreSQL's advisory locks, as the session locks of a `SessionLockStore`. `sqlStore()` and the TypeORM integration
+// create it.
+
 import { createHash } from 'node:crypto';
 
 import {
@@ -27,17 +30,19 @@ export function advisoryLockStore(database: SqlDatabase, table = DEFAULT_LEASE_T
 }
 
 const CHANNEL = 'nestjs_distributed_lock';
-/** By this, and by its role, a session that may be ended is told from others that ask for the same number. */
+/**
+ * This name and the role distinguish our sessions, which may be terminated, from others that use the same lock number.
+ */
 const SESSION_NAME = 'nestjs-distributed-lock session';
-/** A session that has said nothing for so long, although its lease is over, belongs to a process that is stopped. */
-const SILENT_MS = 500;
+/** A session that has been idle for this long, although its lease has expired, belongs to a frozen process. */
+const IDLE_MS = 500;
 const NEVER_LEASED_MS = -Number.MAX_SAFE_INTEGER;
 
 /** Advisory locks of one database, each under 64 bits of a digest. */
 export class AdvisoryLocks implements SessionLocks {
   readonly #table: string;
-  readonly #waiters = new Waiters({ hears: () => this.#hears() });
-  #hears: () => boolean = () => false;
+  readonly #waiters = new Waiters({ hears: () => this.#isSubscribed() });
+  #isSubscribed: () => boolean = () => false;
 
   constructor(database: SqlDatabase, table: string) {
     this.#table = tableIn(database, table);
@@ -53,11 +58,11 @@ export class AdvisoryLocks implements SessionLocks {
     requireOwnBackend(session, Number(row?.['pid'])); // before anything is set, which a pooler would keep for others
     await session.query(PREPARE, [SESSION_NAME]);
     const client = session.connection;
-    client.on('notification', (told: { readonly channel: string; readonly payload?: string }) => {
-      if (told.channel === CHANNEL) this.#waiters.wake(told.payload ?? '');
+    client.on('notification', (notification: { readonly channel: string; readonly payload?: string }) => {
+      if (notification.channel === CHANNEL) this.#waiters.wake(notification.payload ?? '');
     });
     await session.query(`LISTEN ${CHANNEL}`);
-    this.#hears = () => !session.ended;
+    this.#isSubscribed = () => !session.ended;
     this.#waiters.wakeAll();
   }
 
@@ -88,7 +93,7 @@ export class AdvisoryLocks implements SessionLocks {
   }
 
   async evictIdle(session: LockSession, name: string): Promise<boolean> {
-    const rows = await rowsOf(session, EVICT, [name, SESSION_NAME, SILENT_MS]);
+    const rows = await rowsOf(session, EVICT, [name, SESSION_NAME, IDLE_MS]);
     return rows.length > 0;
   }
 
@@ -97,7 +102,7 @@ export class AdvisoryLocks implements SessionLocks {
   }
 
   close(): Promise<void> {
-    return Promise.resolve(); // what it hears, it hears on the session
+    return Promise.resolve(); // notifications arrive on the pinned session, so there is nothing to close
   }
 }
 
@@ -107,7 +112,7 @@ const PREPARE = `
     set_config('default_transaction_isolation', 'read committed', false),
     (SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout')`;
 
-/** Not asked for while the row belongs to somebody else: a try that succeeds would be in the way of its holder. */
+/** Does not try the lock while another owner has the row, because a successful attempt would block that owner. */
 function lookStatement(table: string): string {
   return `
     SELECT held.owner_id, held.remaining_ms, current_setting('transaction_read_only') AS read_only,
@@ -130,7 +135,9 @@ const KEEP = `
   SELECT name::text, CASE WHEN name IN (SELECT name FROM held) THEN true ELSE pg_try_advisory_lock(name) END AS got
   FROM unnest($1::bigint[]) AS asked (name)`;
 
-/** Only sessions of this library, and only those that this role may end: of the same role. */
+/**
+ * Terminates only sessions of this library, and only those of the same role, since this role may not terminate others.
+ */
 const EVICT = `
   SELECT pg_terminate_backend(activity.pid) FROM pg_locks AS held JOIN pg_stat_activity AS activity USING (pid)
   WHERE held.locktype = 'advisory' AND held.objsubid = 1 AND held.granted AND activity.datname = current_database()

@@ -1,3 +1,6 @@
+// A lock store that combines a lease row with a session lock of the server. The advisory lock store (PostgreSQL) and
+// the named lock store (MySQL) supply the dialect.
+
 import type {
   ProcessRegistry,
   Busy,
@@ -31,20 +34,24 @@ export interface SessionLockStoreSetup {
   readonly locks: SessionLocks;
 }
 
-/** Shorter leases would be over before a busy database has answered. */
+/** A shorter lease would expire before a busy database has responded. */
 const MIN_TTL_MS = 50;
 const UNLOCK_TIMEOUT_MS = 2_000;
-/** The lease is over and its lock not free yet: its holder gives it back now, or is taken for stopped after this. */
+/** How long a holder has to release its session lock after its lease has ended. After that it counts as frozen. */
 const LATE_UNLOCK_MS = 250;
-/** How soon to ask again for a lock that is about to be free, and for one that somebody outside this library has. */
+/** When to retry a lock that is about to be free, and one that a client outside this library holds. */
 const SOON_MS = 25;
 const LATER_MS = 250;
 
 /**
- * A lease is a row, and its holder has a lock of the server's as well. The lock alone would be free the moment its connection
- * breaks, while its holder may be alive and at work; the row alone would not keep out those who ask for the lock by other means.
+ * A session lock alone would be free as soon as its connection breaks, although its holder may still be working. A row
+ * alone would not exclude clients that take the session lock directly.
  *
- * Order: look at the row and take the lock, then write the row; to give back, free the row, then the lock.
+ * To acquire:
+ * 1. Read the row, and take the session lock unless another owner has the lease.
+ * 2. Write the row.
+ *
+ * To release, free the row and then the session lock.
  */
 export class SessionLockStore implements LockStore {
   readonly kind: string;
@@ -55,16 +62,16 @@ export class SessionLockStore implements LockStore {
   readonly #leases: LeaseStatements;
   readonly #locks: SessionLocks;
   readonly #purge: LeasePurge;
-  /** A question that fails must not end the connection that has the locks. */
-  readonly #questions: OwnConnections;
+  /** For queries that need no session lock. Their failure must not end the connection that holds the locks. */
+  readonly #queryPool: OwnConnections;
   readonly board: ProcessRegistry;
 
   constructor(private readonly setup: SessionLockStoreSetup) {
     this.kind = setup.kind;
     this.#leases = setup.leases;
     this.#purge = new LeasePurge(setup.database, setup.leases);
-    this.#questions = new OwnConnections(setup.database, 1);
-    this.board = new ProcessTable(setup.database, (timeoutMs, work) => this.#questions.run(timeoutMs, work));
+    this.#queryPool = new OwnConnections(setup.database, 1);
+    this.board = new ProcessTable(setup.database, (timeoutMs, work) => this.#queryPool.run(timeoutMs, work));
     this.#locks = setup.locks;
     this.#pin = new SessionPin(setup.database, setup.locks, (session, name, grant) => {
       const step = (): Promise<void> => this.#drop(session, name, grant);
@@ -86,7 +93,7 @@ export class SessionLockStore implements LockStore {
       if (readOnly) throw Object.assign(new Error('the server is read-only'), { code: '25006' });
       if (got === null) return busyFor(leftMs);
       if (got) return this.#leaseUnderLock(session, name, stored, remainingMs());
-      // Sent twice, and the connection that took the first is not gone yet.
+      // This claim was sent twice, and the connection that handled the first attempt still holds the session lock.
       if (ownerId === stored.ownerId && leftMs > 0) return this.#row(session, stored, remainingMs());
       const soon = leftMs >= -LATE_UNLOCK_MS || (await this.#locks.evictIdle(session, name));
       return { kind: 'busy', retryAfterMs: soon ? SOON_MS : LATER_MS };
@@ -121,11 +128,11 @@ export class SessionLockStore implements LockStore {
 
   updateWaitQueue(change: WaitQueueChange, timeoutMs: number): Promise<WaitQueueState> {
     const stored = { ...change, key: storedKey(change.key) };
-    return this.#questions.run(timeoutMs, (session) => this.#leases.updateWaitQueue(session, stored));
+    return this.#queryPool.run(timeoutMs, (session) => this.#leases.updateWaitQueue(session, stored));
   }
 
   look(key: string, timeoutMs: number): Promise<Holder | null> {
-    return this.#questions.run(timeoutMs, (session) => this.#leases.look(session, storedKey(key)));
+    return this.#queryPool.run(timeoutMs, (session) => this.#leases.look(session, storedKey(key)));
   }
 
   watch(key: string, wake: () => void): KeyWatch {
@@ -133,7 +140,7 @@ export class SessionLockStore implements LockStore {
   }
 
   async close(): Promise<void> {
-    await Promise.all([this.#pin.close(), this.#locks.close(), this.#purge.close(), this.#questions.close()]);
+    await Promise.all([this.#pin.close(), this.#locks.close(), this.#purge.close(), this.#queryPool.close()]);
   }
 
   async #leaseUnderLock(
@@ -142,9 +149,9 @@ export class SessionLockStore implements LockStore {
     stored: Claim,
     timeoutMs: number,
   ): Promise<Grant | Busy> {
-    const answer = await this.#lease(session, name, stored, timeoutMs);
-    if (answer.kind === 'busy') await this.#unlock(session, name);
-    return answer;
+    const response = await this.#lease(session, name, stored, timeoutMs);
+    if (response.kind === 'busy') await this.#unlock(session, name);
+    return response;
   }
 
   async #lease(
@@ -153,34 +160,34 @@ export class SessionLockStore implements LockStore {
     stored: Claim,
     timeoutMs: number,
   ): Promise<Grant | Busy> {
-    const answer = await this.#row(session, stored, timeoutMs);
-    if (answer.kind === 'granted') {
+    const response = await this.#row(session, stored, timeoutMs);
+    if (response.kind === 'granted') {
       session.held.keep(name, grantName(stored.ownerId, stored.key), stored.ttlMs);
       this.#purge.granted();
     }
-    return answer;
+    return response;
   }
 
   #row(session: PinnedSession, stored: Claim, timeoutMs: number): Promise<Grant | Busy> {
     return retryTransient(timeoutMs, () => this.#leases.tryAcquire(session, stored));
   }
 
-  /** A lease without its lock is no longer what was promised, so it counts as lost. */
+  /** A lease without its session lock no longer gives this store's guarantee, so it counts as lost. */
   async #settle(
     session: PinnedSession,
     stored: readonly Claim[],
     names: readonly string[],
     isHeld: (i: number) => boolean,
   ): Promise<readonly RenewalAnswer[]> {
-    const answers: RenewalAnswer[] = [];
+    const responses: RenewalAnswer[] = [];
     for (const [i, { ownerId, key, ttlMs }] of stored.entries()) {
       const name = names[i] as string;
       const grant = grantName(ownerId, key);
       if (isHeld(i)) session.held.keep(name, grant, ttlMs);
       else await this.#drop(session, name, grant);
-      answers.push(isHeld(i) ? 'renewed' : 'lost');
+      responses.push(isHeld(i) ? 'renewed' : 'lost');
     }
-    return answers;
+    return responses;
   }
 
   async #drop(session: PinnedSession, name: string, grant: string): Promise<void> {
@@ -189,6 +196,6 @@ export class SessionLockStore implements LockStore {
 
   async #unlock(session: PinnedSession, name: string): Promise<void> {
     if (await this.#locks.unlock(session, name)) return;
-    await session.end(); // whatever else it does not have will be taken again by the next renewal
+    await session.end(); // the session may lack other locks too, and the next renewal acquires them again
   }
 }

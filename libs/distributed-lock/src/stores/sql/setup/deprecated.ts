@@ -1,3 +1,6 @@
+// The deprecated option `idempotency` of the functions that create and drop the tables, which call
+// `includesRecordTable()`.
+
 import { warnDeprecated } from '../../../core/index.js';
 
 /** @deprecated `createLockTables()` creates all tables. */

@@ -1,3 +1,6 @@
+// The fence of a database whose entities are unknown, as on the command line. `storesInDatabase()` creates it, and it
+// only serves `forceRelease()`.
+
 import type { OwnFence } from '../../../addresses/index.js';
 import {
   isLockError,
@@ -8,14 +11,10 @@ import {
 import { FenceRows } from '../../../sql/fence/index.js';
 import { OwnConnections, type SqlDatabase, type SqlSession } from '../../../sql/index.js';
 
-/** Of the time that the lock service waits. So we can still say why it failed. */
+/** The share of the lock service's timeout that we use. The rest leaves time to report why it failed. */
 const SHARE = 0.9;
 
-/**
- * The fence of a database whose entities are not known, as for the command line. It only serves `forceRelease()`.
- *
- * The holder has written its token into `lock_fence` when it took the lock. Here the row gets a higher one.
- */
+/** The holder wrote its token into `lock_fence` when it acquired the lock. This replaces it with a higher one. */
 export class ForceReleaseFence implements OwnFence {
   readonly #own: OwnConnections;
   readonly #rows: FenceRows;
@@ -25,16 +24,16 @@ export class ForceReleaseFence implements OwnFence {
     this.#rows = new FenceRows(database, () => false);
   }
 
-  /** No lock is taken here. */
+  /** Does nothing, because no lock is acquired through this fence. */
   raise(): Promise<void> {
     return Promise.resolve();
   }
 
   /**
-   * Resolves when the database refuses all tokens below this one.
+   * Resolves when the database rejects all tokens below this one.
    *
    * @throws {LockConfigInvalidError} the database does not know the lock, or knows it from another store
-   * @throws {StoreUnavailableError} the database did not do it
+   * @throws {StoreUnavailableError} the database failed to raise the fence
    */
   async accept(token: TokenCheck, timeoutMs: number): Promise<void> {
     const { key, store } = token;
@@ -65,7 +64,7 @@ export class ForceReleaseFence implements OwnFence {
         { key, store },
       );
     }
-    // The application has its own name for the store, and the row has it.
+    // The application may have another name for the store, so use the id in the row.
     const { storeId } = row;
     if (kindOf(storeId) !== kindOf(token.storeId)) {
       throw new LockConfigInvalidError(

@@ -1,9 +1,12 @@
+// Finds settings, missing tables and missing privileges that make locks or fences unsafe in a database. It is the
+// `inspect()` of `storesInDatabase()`.
+
 import type { InspectionTerms, ServerReport } from '../../../addresses/index.js';
 import { systemClock } from '../../../core/index.js';
 import { FENCE_TABLE } from '../../../sql/fence/index.js';
 import {
   type Dialect,
-  isRefused,
+  isMissingOrDenied,
   NOW_MS,
   OwnConnections,
   tableIn,
@@ -15,20 +18,20 @@ import { PROCESS_TABLE } from '../lease-table/index.js';
 
 const QUERY_TIMEOUT_MS = 5_000;
 
-/** `open()` of the store looks at the table of the locks itself. */
+/** The lease table is absent, because the store's `open()` checks it. */
 const TABLES = {
   locks: [PROCESS_TABLE, FENCE_TABLE, DEFAULT_IDEMPOTENCY_TABLE],
   fences: [FENCE_TABLE],
 } as const;
 
-/** What is asked of a server. `lax`: it corrects bad values, where it has to refuse them. */
+/** The settings to read from a server. `lax` means that it corrects invalid values instead of rejecting them. */
 const SETTINGS: Readonly<Record<Dialect, string>> = {
   postgres: "current_setting('transaction_read_only') = 'on' AS standby, pg_backend_pid() AS pid",
   mysql: "@@global.read_only AS standby, INSTR(@@global.sql_mode, 'STRICT_') = 0 AS lax",
   sqlite: '0 AS standby',
 };
 
-/** Looks for what makes locks or fences unsafe in a database, beyond what `open()` of the store refuses. */
+/** Reports only problems that the store's `open()` does not already reject. */
 export async function inspectDatabase(
   database: SqlDatabase,
   address: string,
@@ -50,22 +53,22 @@ async function inspect(
 ): Promise<ServerReport> {
   const dialect = database.dialect;
   const sentAtMs = systemClock.wallMs();
-  const [told = {}] = (await session.query(
+  const [settings = {}] = (await session.query(
     `SELECT ${NOW_MS[dialect]} AS now_ms, ${SETTINGS[dialect]}`,
   )) as Readonly<Record<string, unknown>>[];
-  const clockAheadMs = Number(told['now_ms']) - (sentAtMs + systemClock.wallMs()) / 2;
+  const clockAheadMs = Number(settings['now_ms']) - (sentAtMs + systemClock.wallMs()) / 2;
   const findings: string[] = [];
-  if (keeps === 'fences' && Number(told['standby']) === 1) {
+  if (keeps === 'fences' && Number(settings['standby']) === 1) {
     findings.push(`${address} is read-only. It cannot record new owners. Connect to the primary.`);
   }
   const { processID } = session.connection;
-  if (dialect === 'postgres' && told['pid'] !== processID) {
+  if (dialect === 'postgres' && settings['pid'] !== processID) {
     findings.push(
       `${address} is a pooler. Waiting calls get no release notifications there, and poll instead. Give the locks an address that ` +
         'leads to the server itself.',
     );
   }
-  if (Number(told['lax']) === 1) {
+  if (Number(settings['lax']) === 1) {
     findings.push(
       `${address} corrects bad values (sql_mode is not strict). It has to reject them, and stale writes with them. Add ` +
         'STRICT_TRANS_TABLES to sql_mode.',
@@ -78,7 +81,7 @@ async function inspect(
         `await createLockTables(runner), or the SQL of: npx nestjs-distributed-lock schema ${dialect}`,
     );
   }
-  const isWritable = dialect !== 'sqlite' && Number(told['standby']) !== 1;
+  const isWritable = dialect !== 'sqlite' && Number(settings['standby']) !== 1;
   for (const table of isWritable ? TABLES[keeps].filter((each) => !missing.includes(each)) : []) {
     const denied = await deniedPrivileges(session, database, table);
     if (denied.length > 0)
@@ -105,7 +108,7 @@ async function deniedPrivileges(
   const denied: string[] = [];
   for (const [privilege, rest] of Object.entries(writes))
     await session.query(`${privilege} ${rest} WHERE FALSE`).catch((error: unknown) => {
-      if (!isRefused(error)) throw error;
+      if (!isMissingOrDenied(error)) throw error;
       denied.push(privilege);
     });
   return denied;
@@ -119,7 +122,7 @@ async function missingTables(
   const missing: string[] = [];
   for (const table of tables) {
     await session.query(`SELECT 1 FROM ${tableIn(database, table)} LIMIT 0`).catch((error) => {
-      if (!isRefused(error)) throw error;
+      if (!isMissingOrDenied(error)) throw error;
       missing.push(table);
     });
   }

@@ -1,3 +1,6 @@
+// The SQL that creates and drops the tables of this package. Applications, the `schema` command and the TypeORM
+// integration use it.
+
 import { FENCE_TABLE, fenceTableSql } from '../../../sql/fence/index.js';
 import { type Dialect, tableIn } from '../../../sql/index.js';
 import { DEFAULT_IDEMPOTENCY_TABLE, idempotencyTableSql } from '../idempotency-table/index.js';
@@ -16,7 +19,7 @@ export interface LockTablesSqlOptions extends LockTablesOptions {
  * @example
  * console.log(createLockTablesSql('postgres').join(';\n'));
  *
- * @param dialect `mysql` stands for MariaDB as well
+ * @param dialect `mysql` includes MariaDB
  */
 export function createLockTablesSql(
   dialect: Dialect,

@@ -1,3 +1,6 @@
+// The public factories of the SQL stores, for applications that do not use TypeORM. They validate the options and
+// choose the implementation.
+
 import { LockConfigInvalidError, type LockStore, readOptions } from '../../../core/index.js';
 import type { IdempotencyStore } from '../../../idempotency/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSource } from '../../../sql/index.js';
@@ -21,7 +24,7 @@ export interface SqlStoreOptions {
 }
 
 /**
- * Keeps locks in a table of PostgreSQL, MySQL, MariaDB or SQLite, and needs only the driver. It opens connections of its own.
+ * Stores locks in a table of PostgreSQL, MySQL, MariaDB or SQLite, and needs only the driver. It opens connections of its own.
  * Processes with this store and with `typeormStore()` exclude each other.
  *
  * @example
@@ -51,7 +54,7 @@ export function lockStoreIn(
 
 /** Options of {@link sqlIdempotencyStore}. */
 export interface SqlIdempotencyStoreOptions {
-  /** As in `sqlStore()`. */
+  /** A URL, your pool, or `sqlDatabase()`, as in `sqlStore()`. */
   readonly database: SqlSource;
   /** The table of records. Default `idempotency_record`. */
   readonly table?: string;

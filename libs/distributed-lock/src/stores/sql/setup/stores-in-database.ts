@@ -1,3 +1,5 @@
+// Creates the stores for a database URL. `storesAt()` loads it for a PostgreSQL, MySQL or SQLite address.
+
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { StoresAt, StoresAtOptions } from '../../../addresses/index.js';
@@ -36,11 +38,11 @@ function withoutLogin(place: DatabaseAddress): string {
   return `${protocol}//${host}${pathname}`;
 }
 
-const LOOK_AGAIN_MS = 250;
+const RETRY_MS = 250;
 
 /**
- * Nest opens the stores while TypeORM runs the migrations of the application (`migrationsRun: true`). If the boot failed meanwhile, it would
- * take the migration down with it, at each start anew.
+ * Retries `open()` for `migrationMs`. Nest opens the stores while TypeORM runs the application's migrations
+ * (`migrationsRun: true`). If the boot failed meanwhile, it would abort the migration, and would do so at every start.
  */
 function opensWhenMigrated<Store extends { open?(): Promise<void> }>(
   store: Store,
@@ -55,7 +57,7 @@ function opensWhenMigrated<Store extends { open?(): Promise<void> }>(
       } catch (error) {
         if (!hasCode(error, 'LOCK_CONFIG_INVALID') || remainingMs() <= 0) throw error;
       }
-      await sleep(LOOK_AGAIN_MS);
+      await sleep(RETRY_MS);
     }
   };
   return Object.assign(store, { open });
