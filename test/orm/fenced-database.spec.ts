@@ -219,7 +219,7 @@ describeOnDatabases(['postgres'], 'FencedDatabase', () => {
     ]);
   });
 
-  it('fences by a token that was handed over', async () => {
+  it('fences by a received token', async () => {
     const { locks, key, pay, balance } = await setUp();
     const tokens = { [key]: await locks.withLock(key, ({ token }) => token) };
     await withExpectedLockToken(tokens, () => pay());

@@ -19,7 +19,7 @@ const TTL_MS = 2_000;
 const WAIT_MS = 60_000;
 const LONGEST_SECTION_MS = 60;
 const SECTIONS = 12;
-/** What an owner may be told in trouble: that its lease is lost, or that nobody knows. */
+/** The errors that an owner may get during a fault: its lease is lost, or its state is unknown. */
 const TROUBLE = /^(?:LEASE_LOST|STORE_UNAVAILABLE|LOCK_TIMEOUT)$/;
 
 const kinds = [
@@ -54,13 +54,13 @@ describeWithServers(
       { limitMs: 240_000, together: 5 },
     );
 
-    it('are seen to be several where nothing keeps them apart (positive control)', async () => {
+    it('are seen to overlap when no lock excludes them (positive control)', async () => {
       const history = new SectionHistory();
       const services = [memoryStore(), memoryStore()].map(serviceOn);
       const done = new AbortController();
       const owners = services.map((service) => new Owner(service, 'k', history));
       const work = owners.map((owner) => owner.workUntil(done.signal));
-      await (owners[0] as Owner).stayInside(() => history.grownBy(1)); // who enters then is the other one
+      await (owners[0] as Owner).stayInside(() => history.grownBy(1)); // the next one to enter is then the other owner
       done.abort();
       await Promise.all(work);
       expect(history.faults().join('\n')).toMatch(/two owners/);
@@ -112,7 +112,7 @@ async function cutOff(_server: TestServer, proxy: TcpProxy): Promise<void> {
 }
 
 class Owner {
-  /** Ends what it is inside of; undefined when its sections end by themselves. */
+  /** Ends the current critical section. Undefined if its sections end by themselves. */
   #leave: AbortSignal | undefined;
   #entered: () => void = () => undefined;
 
@@ -138,7 +138,7 @@ class Owner {
     }
   }
 
-  /** Is inside when `trouble` begins, and as long as its lease holds until it is over. */
+  /** Is in a critical section when `trouble` begins, and stays until that ends or its lease is lost. */
   async stayInside(trouble: () => Promise<void>): Promise<void> {
     const over = new AbortController();
     const entered = new Promise<void>((resolve) => (this.#entered = resolve));

@@ -13,7 +13,7 @@ import { sessionLocks } from '../../support/stores.js';
 const TTL_MS = 2_000;
 
 describe.each(sessionLocks)('processes with $title', (kind) => {
-  describeWithServers([kind.kind], 'and their troubles', () => {
+  describeWithServers([kind.kind], 'under faults', () => {
     let server: TestServer;
     let raw: DataSource;
     let successor: LockService;
@@ -51,7 +51,7 @@ describe.each(sessionLocks)('processes with $title', (kind) => {
       await expectLossLearned(holder, next);
     });
 
-    it('that count under one lock lose nothing when the server is killed and comes back, and none ends badly', async () => {
+    it('that count under one lock lose nothing when the server is killed and restarts, and none fails', async () => {
       const counting = startCounting({ place: kind.place(server.port) }, { callers: 3, increments: 4 });
       let ended = false;
       const watched = counting.ended.finally(() => (ended = true));

@@ -17,17 +17,17 @@ const TTL_MS = 3_000;
 const SHORT_TTL_MS = 1_500;
 /** Longer than a test may take. */
 const LONG_TTL_MS = 300_000;
-/** More than the answers of taking, renewing and giving back a lock, the first connection included. */
-const ANSWERS = 24;
+/** More than the number of responses needed to connect, and to acquire, renew and release a lock. */
+const RESPONSES = 24;
 
-describe.each(sessionLocks)('with $title, the way to the server', (kind) => {
+describe.each(sessionLocks)('with $title, the connection to the server', (kind) => {
   describeWithServers([kind.kind], 'may fail', () => {
     let server: TestServer;
     let raw: DataSource;
     let proxy: TcpProxy;
     /** Behind the proxy. */
     let service: LockService;
-    /** Another process, with a way of its own. */
+    /** Another process, with its own connection. */
     let other: LockService;
 
     beforeAll(async () => {
@@ -50,7 +50,7 @@ describe.each(sessionLocks)('with $title, the way to the server', (kind) => {
       await proxy.stop();
     });
 
-    it('keeps a lease over a link that was cut and came back, and lets nobody in between', async () => {
+    it('keeps a lease over a link that was cut and restored, and admits no other owner meanwhile', async () => {
       const lease = await service.acquire('k', { ttlMs: LONG_TTL_MS });
       proxy.cut();
       await until('the server gives the lock back', noLocks);
@@ -58,13 +58,13 @@ describe.each(sessionLocks)('with $title, the way to the server', (kind) => {
       await proxy.heal();
       await eventually(() => lease.extend(LONG_TTL_MS));
       await until('the next renewal takes it again', oneLock);
-      await eventually(() => lease.assertHeld()); // the answer may still be on its way; a lease that is lost stays lost
+      await eventually(() => lease.assertHeld()); // the response may still be in flight; a lost lease stays lost
       await expectTaken(other, 'k');
       expect(await lease.release()).toBe('released');
       await until('no lock is left', noLocks);
     });
 
-    it('tells the holder at the end of its lease when the link stays cut, and lets the next one in not before', async () => {
+    it('notifies the holder at the end of its lease when the link stays cut, and admits no successor earlier', async () => {
       let endedAtMs = Infinity;
       let next: Promise<{ readonly lease: Lease; readonly atMs: number }> | undefined;
       const work = service.withLock('k', { ttlMs: SHORT_TTL_MS }, async ({ signal }) => {
@@ -81,7 +81,7 @@ describe.each(sessionLocks)('with $title, the way to the server', (kind) => {
       expect(await successor?.lease.release()).toBe('released');
     });
 
-    it('ends a release that nobody answers, whose lock then ends with the connection', async () => {
+    it('times out a release that gets no response, whose lock then ends with the connection', async () => {
       const lease = await service.acquire('k', { ttlMs: TTL_MS });
       proxy.freeze();
       await expect(lease.release()).rejects.toMatchObject({
@@ -93,27 +93,27 @@ describe.each(sessionLocks)('with $title, the way to the server', (kind) => {
       await (await other.acquire('k', { waitMs: 60_000 })).release();
     });
 
-    it('takes, keeps and gives back a lock whichever answer of the server is lost', async () => {
-      const places = Array.from({ length: ANSWERS }, (_, place) => place);
+    it('acquires, renews and releases a lock whichever response of the server is lost', async () => {
+      const places = Array.from({ length: RESPONSES }, (_, place) => place);
       await Promise.all(places.map(useWithout));
       await until('no lock is left', noLocks);
     });
 
-    it('is kept over a restart of the server by the row, though the lock is gone, and tokens rise', async () => {
+    it('keeps a lease by its row when a server restart ends the session lock, and tokens increase', async () => {
       const lease = await service.acquire('k', { ttlMs: LONG_TTL_MS });
       await server.kill();
       await server.start();
       const next = other.acquire('k', { waitMs: 60_000 });
       await eventually(() => lease.extend(LONG_TTL_MS));
       await until('the lock is taken again', oneLock);
-      await eventually(() => lease.assertHeld()); // the answer may still be on its way; a lease that is lost stays lost
+      await eventually(() => lease.assertHeld()); // the response may still be in flight; a lost lease stays lost
       await lease.release();
       const successor = await next;
       expect(successor.token).toBeGreaterThan(lease.token);
       await successor.release();
     });
 
-    it('loses its leases when the server is frozen for two ttls, one owner after the other, and goes on by itself', async () => {
+    it('loses its leases when the server is frozen for two ttls, one owner after the other, and recovers by itself', async () => {
       const held = service.withLock('k', { ttlMs: SHORT_TTL_MS }, async ({ token, signal }) => {
         server.pause();
         await new Promise((resolve) => signal.addEventListener('abort', resolve));
@@ -132,7 +132,9 @@ describe.each(sessionLocks)('with $title, the way to the server', (kind) => {
       await until('no lock is left', noLocks);
     });
 
-    /** Takes, renews and gives back where the server's answer at one place is lost; others are kept out meanwhile. */
+    /**
+     * Acquires, renews and releases while one response of the server is lost. Other owners stay excluded meanwhile.
+     */
     async function useWithout(place: number): Promise<void> {
       const key = `lost:${place}`;
       const losing = await startProxy(server.port);

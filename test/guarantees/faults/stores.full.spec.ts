@@ -24,13 +24,13 @@ const TTL_MS = 3_000;
 /** Longer than a test may take. */
 const LONG_TTL_MS = 120_000;
 
-/** What one test has of its own, so that it can run beside the others. */
+/** The resources of one test, so that tests can run concurrently. */
 interface Bench {
   readonly proxy: TcpProxy;
   /** Behind the proxy. */
   readonly service: LockService;
   readonly events: LockEvent[];
-  /** Another process, with a way of its own. */
+  /** Another process, with its own connection. */
   readonly other: LockService;
   readonly key: string;
   /** Behind the proxy too, and on `clock`. */
@@ -42,7 +42,7 @@ type Test = readonly [name: string, run: (bench: Bench) => Promise<void>];
 
 const tests: readonly Test[] = [
   ...['before it ever connected', 'after it had connected'].map((when): Test => [
-    `answers STORE_UNAVAILABLE when the time is over if everything is swallowed ${when}`,
+    `fails with STORE_UNAVAILABLE at the timeout if all traffic is dropped ${when}`,
     async ({ proxy, timed, clock, key }) => {
       if (when === 'after it had connected') await timed.open();
       proxy.freeze();
@@ -65,7 +65,7 @@ const tests: readonly Test[] = [
     },
   ],
   [
-    'ends a release that nobody answers within a third of the ttl',
+    'times out a release that gets no response within a third of the ttl',
     async ({ proxy, timed, clock, key }) => {
       const lease = await advanceUntilSettled(clock, timed.acquire(key, { ttlMs: TTL_MS, waitMs: 30_000 }));
       proxy.freeze();
@@ -80,7 +80,7 @@ const tests: readonly Test[] = [
     },
   ],
   [
-    'takes a lock although the answer to the first try was lost, and leaves no grant behind',
+    'acquires a lock although the response to the first attempt was lost, and leaves no grant behind',
     async ({ proxy, service, other, events, key }) => {
       await service.open();
       proxy.dropReplies(1);
@@ -92,12 +92,12 @@ const tests: readonly Test[] = [
     },
   ],
   [
-    'keeps a lease although the answer to a renewal was lost',
+    'keeps a lease although the response to a renewal was lost',
     async ({ proxy, service, other, events, key }) => {
       const lease = await service.acquire(key, { ttlMs: 3 * TTL_MS });
       proxy.dropReplies(1);
       await until('the answer is lost', () => !proxy.dropsReplies);
-      // By another try it is confirmed, of the store or of the service.
+      // A retry by the store or the service confirms it.
       const lostAfter = events.length;
       await until('it is renewed', () => typesOf(events.slice(lostAfter)).includes('renewed'));
       lease.assertHeld();
@@ -106,14 +106,14 @@ const tests: readonly Test[] = [
     },
   ],
   [
-    'has freed the key although the answer to the release was lost',
+    'has freed the key although the response to the release was lost',
     async ({ proxy, service, other, key }) => {
       const lease = await service.acquire(key, { ttlMs: 4 * TTL_MS });
       proxy.dropReplies(1);
-      const answer = await lease.release().catch((error: unknown) => error);
+      const outcome = await lease.release().catch((error: unknown) => error);
       expect(proxy.dropsReplies).toBe(false);
-      // After a third of the ttl, unless the store has asked again by then.
-      expect(answer === 'released' || hasCode(answer, 'STORE_UNAVAILABLE')).toBe(true);
+      // After a third of the ttl, unless the store has retried by then.
+      expect(outcome === 'released' || hasCode(outcome, 'STORE_UNAVAILABLE')).toBe(true);
       const next = await other.acquire(key, { ttlMs: LONG_TTL_MS, waitMs: 2 * TTL_MS });
       await pause(500); // the release is sent again meanwhile, and must not free the successor
       next.assertHeld();
@@ -122,7 +122,7 @@ const tests: readonly Test[] = [
     },
   ],
   [
-    'tells the holder of a lease in time that nothing is known of it any more, and lets the next one in',
+    'notifies the holder in time that its lease is uncertain, and admits the successor',
     async ({ proxy, timed, clock, other, key }) => {
       let lateMs = NaN;
       const work = timed.withLock(key, { ttlMs: TTL_MS, waitMs: 30_000 }, async (lease) => {

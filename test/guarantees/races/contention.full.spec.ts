@@ -8,7 +8,7 @@ import { Owners } from '../../support/owners.js';
 const CROWD = 1_000;
 
 describeOnEachDialect('A thousand locks at once', (start, dialect) => {
-  if (dialect === 'sqlite') return; // a file is never far away
+  if (dialect === 'sqlite') return; // a file has no network latency
 
   let owners: Owners;
   let proxy: TcpProxy;

@@ -39,19 +39,21 @@ const ORDINARY_USER: Readonly<Record<Kind, readonly string[]>> = {
   mariadb: ["CREATE USER billing@'%'", "GRANT ALL ON app.* TO billing@'%'"],
   mysql: ["CREATE USER billing@'%'", "GRANT ALL ON app.* TO billing@'%'"],
 };
-/** Side by side on MariaDB and MySQL, the transactions of idempotent calls would wait for the gaps between their records. */
+/**
+ * Run concurrently on MariaDB and MySQL, the transactions of idempotent calls would wait for each other's gap locks.
+ */
 const LAST_ONLY: readonly SectionName[] = ['a large answer', 'a transactional idempotent call'];
-/** MariaDB and MySQL count no shorter limit. */
+/** MariaDB and MySQL support no shorter limit. */
 const SHORTEST_MS = 1_000;
 /** The limit of successors: this process may be slow. */
-const PATIENT_MS = 3_000;
+const SUCCESSOR_LIMIT_MS = 3_000;
 /** Its last statement is COMMIT. */
 const CONTROL = { section: 'transaction()', statement: 3 } as const;
-/** In this time a large answer has begun, and is not over. */
+/** After this long, a large response has begun and is not complete. */
 const READING_MS = 10;
 
-/** An owner stands still before it sends this statement of its section, and after the one before it was answered. */
-interface Moment {
+/** An owner freezes before it sends this statement of its section, and after the response to the previous one. */
+interface CrashPoint {
   readonly id: string;
   readonly name: string;
   readonly section: SectionName;
@@ -60,7 +62,7 @@ interface Moment {
 
 /** A server with a successor on it, and with old owners that reach it over a network that can freeze. */
 class Scene {
-  readonly moments: Moment[] = [];
+  readonly crashPoints: CrashPoint[] = [];
   readonly #leases: Lease[] = [];
   readonly #parties: Party[] = [];
   readonly #store: LockStore = memoryStore();
@@ -99,8 +101,8 @@ class Scene {
     return party;
   }
 
-  /** Every statement that a section sends, once it has its lock, is a moment to stand still. */
-  async findMoments(party: Party): Promise<void> {
+  /** Each statement that a section sends under its lock is a crash point. */
+  async findCrashPoints(party: Party): Promise<void> {
     for (const section of sectionNames) {
       const statements: string[] = [];
       const id = await this.insert(`whole-${sectionNames.indexOf(section)}`);
@@ -113,7 +115,12 @@ class Scene {
       for (const [statement, sql] of statements.entries()) {
         if (statement < first) continue;
         const name = `${this.kind}: ${section}, before statement ${statement + 1}, ${sql.slice(0, 20)}`;
-        this.moments.push({ id: await this.insert(`${this.moments.length}`), name, section, statement });
+        this.crashPoints.push({
+          id: await this.insert(`${this.crashPoints.length}`),
+          name,
+          section,
+          statement,
+        });
       }
     }
   }
@@ -123,9 +130,9 @@ class Scene {
     return id;
   }
 
-  /** Resolves when all stand still. `ended` resolves after {@link thaw}. */
+  /** Resolves when all owners are frozen. `ended` resolves after {@link thaw}. */
   async standStill(
-    owners: readonly (readonly [Party, Moment])[],
+    owners: readonly (readonly [Party, CrashPoint])[],
   ): Promise<{ readonly ended: Promise<unknown> }> {
     const begun = new Meeting(owners.length);
     const still = new Meeting(owners.length);
@@ -134,7 +141,7 @@ class Scene {
       this.proxy.freeze();
     });
     const attempts: Promise<unknown>[] = [];
-    // One lock after the other: all at once would have to share the time that each has for its fence.
+    // One lock at a time: concurrent acquisitions would share the timeout for raising their fences.
     for (const [party, { id, section, statement }] of owners) {
       let left = statement;
       const watcher = async (sql: string): Promise<void> => {
@@ -147,7 +154,7 @@ class Scene {
           await begun.come();
         };
         const late = elsewhere(() => watching(watcher, () => party.run(section, id, LATE, begin)));
-        // On a busy machine the limit may end it before all are there.
+        // On a busy machine, the idle limit may end it before all owners have arrived.
         const given = late.catch(() => {
           if (left >= 0) void still.come();
         });
@@ -158,7 +165,7 @@ class Scene {
     return { ended: Promise.all(attempts) };
   }
 
-  /** The store gives the keys away, as it does after the ttl. */
+  /** Expires the leases in the store, as the TTL would. */
   async giveAway(): Promise<void> {
     for (const { qualifiedKey: key, ownerId } of this.#leases)
       await this.#store.release({ key, ownerId, keepForMs: 0 }, 1_000);
@@ -168,11 +175,11 @@ class Scene {
     this.proxy.thaw();
   }
 
-  /** What the rows of all moments say, by the names of these. */
+  /** The status of the row of each crash point, by its name. */
   async statuses(): Promise<Readonly<Record<string, string>>> {
     const rows = await this.admin.getRepository(Invoice).find();
     const statusOf = new Map(rows.map(({ id, status }) => [id, status]));
-    return Object.fromEntries(this.moments.map(({ id, name }) => [name, statusOf.get(id) ?? 'gone']));
+    return Object.fromEntries(this.crashPoints.map(({ id, name }) => [name, statusOf.get(id) ?? 'gone']));
   }
 
   async statusOf(id: string): Promise<string> {
@@ -204,7 +211,7 @@ function connect(type: Kind, options: object): Promise<DataSource> {
   }).initialize();
 }
 
-describeWithServers(KINDS, 'An owner that stands still in the middle of anything', () => {
+describeWithServers(KINDS, 'An owner that freezes at any statement', () => {
   let scenes: readonly Scene[] = [];
 
   beforeAll(async () => {
@@ -217,16 +224,20 @@ describeWithServers(KINDS, 'An owner that stands still in the middle of anything
     async () => {
       const statuses = await Promise.all(
         scenes.map(async (scene) => {
-          const successor = await scene.party('direct', PATIENT_MS);
-          await scene.findMoments(successor);
-          const { moments } = scene;
+          const successor = await scene.party('direct', SUCCESSOR_LIMIT_MS);
+          await scene.findCrashPoints(successor);
+          const { crashPoints } = scene;
           const [old, unlimited] = [
             await scene.party('frozen', SHORTEST_MS),
             await scene.party('frozen', false),
           ];
-          const control = { ...(moments.at(-1) as Moment), id: await scene.insert('control'), ...CONTROL };
+          const control = {
+            ...(crashPoints.at(-1) as CrashPoint),
+            id: await scene.insert('control'),
+            ...CONTROL,
+          };
           const { ended } = await scene.standStill([
-            ...moments.map((moment) => [old, moment] as const),
+            ...crashPoints.map((crashPoint) => [old, crashPoint] as const),
             [unlimited, control],
           ]);
           await scene.giveAway();
@@ -235,7 +246,7 @@ describeWithServers(KINDS, 'An owner that stands still in the middle of anything
             () => (entered = true),
           );
           await Promise.all(
-            moments.map(({ id, section }) => again(() => successor.run(section, id, 'NEXT'))),
+            crashPoints.map(({ id, section }) => again(() => successor.run(section, id, 'NEXT'))),
           );
           // Without the limit it waits for the old owner. On PostgreSQL it has ended its session.
           if (scene.kind !== 'postgres') expect(entered).toBe(false);
@@ -244,7 +255,7 @@ describeWithServers(KINDS, 'An owner that stands still in the middle of anything
           return scene.statuses();
         }),
       );
-      const next = scenes.flatMap(({ moments }) => moments.map(({ name }) => [name, 'NEXT']));
+      const next = scenes.flatMap(({ crashPoints }) => crashPoints.map(({ name }) => [name, 'NEXT']));
       expect(Object.assign({}, ...statuses)).toEqual(Object.fromEntries(next));
     },
     LIMIT_MS,

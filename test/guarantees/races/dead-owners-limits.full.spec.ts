@@ -15,7 +15,7 @@ const underLock = <T>(
   work: (manager: EntityManager) => Promise<T>,
 ): Promise<T> => locks.withLock('invoice:1', { ttlMs: TTL_MS }, () => dataSource.transaction(work));
 
-describeOnMySqlDatabases('An owner may be silent inside a transaction', (start) => {
+describeOnMySqlDatabases('An owner may be idle inside a transaction', (start) => {
   let owners: Owners;
   beforeAll(async () => (owners = await Owners.on(await start())));
   afterAll(() => owners.stop());
@@ -66,7 +66,7 @@ describeOnMySqlDatabases('An owner may be silent inside a transaction', (start) 
     expect(await underLock(free, limitOf)).toBeGreaterThan(TTL_MS / 1_000);
   });
 
-  it('for ever in a prepared transaction, which is refused', async () => {
+  it('for ever in a prepared transaction, which is rejected', async () => {
     const owner = await owners.add();
     const prepared = owner.locks.withLock('invoice:1', () => owner.dataSource.query("XA START 'payment'"));
     await expect(prepared).rejects.toMatchObject({
@@ -80,7 +80,7 @@ describeOnMySqlDatabases('An owner may be silent inside a transaction', (start) 
     const owner = await owners.add({}, { poolSize: 1 });
     const connection = (await owner.dataSource.createQueryRunner().connect()) as Connection;
     const query = connection.query.bind(connection);
-    // As a proxy that answers by itself.
+    // Like a proxy that responds without forwarding the statement.
     connection.query = (sql, ...rest) => query(sql.startsWith('SET @lock_') ? 'DO 0' : sql, ...rest);
     connection.release();
     await owner.locks.withLock('invoice:1', () => undefined);
@@ -115,7 +115,7 @@ describeWithServers(['postgres'], 'On PostgreSQL', () => {
     return row?.idle;
   };
 
-  it('successors end a silent owner; behind a pooler, which hides who blocks, the server does', async () => {
+  it('successors terminate an idle owner; behind a pooler, which hides the blocking session, the server does', async () => {
     for (const [port, limit] of [
       [server.port, '0'],
       [pooler.port, '1min'],
@@ -131,7 +131,7 @@ describeWithServers(['postgres'], 'On PostgreSQL', () => {
     }
   });
 
-  it('nobody prepares a transaction under a lock', async () => {
+  it('a transaction under a lock cannot be prepared', async () => {
     const owners = await Owners.on(at(server.port));
     const owner = await owners.add();
     const prepared = underLock(owner, (manager) => manager.query("PREPARE TRANSACTION 'payment'"));

@@ -8,7 +8,7 @@ import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 
 const TTL_MS = 2_000;
 
-/** Saves the same invoice in each database, and stops itself when all that is missing is COMMIT. */
+/** Saves the same invoice in each database, and stops itself just before COMMIT. */
 async function run(sources: readonly DataSourceOptions[]): Promise<void> {
   const [ready, still] = [new Meeting(sources.length), new Meeting(sources.length)];
   const stopped = still.complete.then(() => process.kill(process.pid, 'SIGSTOP'));

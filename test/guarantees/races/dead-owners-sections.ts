@@ -17,12 +17,12 @@ import { Invoice } from '../../support/invoices.js';
 
 /** What the old owner writes. */
 export const LATE = 'LATE';
-/** No socket keeps all of it. */
+/** Larger than any socket buffer. */
 export const LARGE = "SELECT repeat('x', 1000000) FROM information_schema.columns LIMIT 60";
-/** Longer than anybody may be blocked, on a busy machine too. */
+/** Longer than any session may be blocked, even on a busy machine. */
 const LONG_MS = 60_000;
 
-/** Resolves for all once as many have come as are expected. */
+/** A barrier: resolves for all callers once the expected number has arrived. */
 export class Meeting {
   #come!: () => void;
   readonly complete = new Promise<void>((resolve) => (this.#come = resolve));
@@ -50,7 +50,7 @@ export class Party {
     guardDataSource(dataSource, this.locks, { idleLimitMs });
   }
 
-  /** Writes `status` into the invoice, and nothing else, under its lock, which `begin` is told of. */
+  /** Writes only `status` into the invoice, under its lock, and reports that lock to `begin`. */
   async run(
     section: SectionName,
     id: string,
@@ -121,12 +121,12 @@ export const sectionNames = Object.keys(SECTIONS) as SectionName[];
 type Watcher = (sql: string) => Promise<void>;
 const watchers = new AsyncLocalStorage<Watcher>();
 
-/** Tells of each statement that `work` sends through a watched DataSource, before it is sent. */
+/** Reports each statement that `work` sends through a watched DataSource, before it is sent. */
 export function watching<T>(watcher: Watcher, work: () => T): T {
   return watchers.run(watcher, work);
 }
 
-/** To be called before the guards are put on, so that it stands behind them. */
+/** Call it before the guards are installed, so that it sees statements after them. */
 export function watch({ driver }: DataSource): void {
   const create = driver.createQueryRunner.bind(driver);
   driver.createQueryRunner = (mode) => {

@@ -16,10 +16,12 @@ import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { elsewhere } from '../../support/owners.js';
 
 const KEY = 'invoice:1';
-/** A lock is taken within a third of its ttl, and the old session is ended a second after it fell silent. */
+/** A lock is acquired within a third of its TTL, and the old session is terminated after a second of idling. */
 const TTL_MS = 6_000;
 
-/** Where the old owner stands when the network to its database freezes: its locks are held, and nobody will say more. */
+/**
+ * What the old owner is doing when the network to its database freezes. It holds its locks, and sends nothing more.
+ */
 const STANDSTILLS: Readonly<
   Record<string, (manager: EntityManager, freeze: () => void) => Promise<unknown>>
 > = {
@@ -31,7 +33,7 @@ const STANDSTILLS: Readonly<
     await manager.findOne(Invoice, { where: { id: '1' }, lock: { mode: 'pessimistic_write' } });
     freeze();
   },
-  'while it reads a large answer': async (manager, freeze) => {
+  'while it reads a large response': async (manager, freeze) => {
     await manager.update(Invoice, { id: '1' }, { status: 'OLD' });
     freeze();
     await manager.query("SELECT repeat('x', 1000000) FROM generate_series(1, 100)");
@@ -111,7 +113,7 @@ describeWithServers(
         () => 'refused',
       );
       await standsStill;
-      // The store gives the key away, as it does after the ttl.
+      // Expire the lease in the store, as the TTL would.
       await store.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 1_000);
       await next.locks.withLock(KEY, { ttlMs: TTL_MS }, async () => {
         await next.dataSource.transaction(async (manager) => {
@@ -128,8 +130,11 @@ describeWithServers(
       }
     });
 
-    describe('leaves the living alone', () => {
-      /** Longer than a dead owner of the fence gets, and shorter than anybody gets who locked a row. */
+    describe('does not terminate live sessions', () => {
+      /**
+       * Longer than the limit of a dead owner that pins the fence, and shorter than that of a session that has locked a
+       * row.
+       */
       const PAUSE_MS = 2_000;
       let dataSource: DataSource;
       let locks: LockService;
@@ -152,7 +157,7 @@ describeWithServers(
           dataSource.getRepository(Invoice).update({ id: '1' }, { status: 'NEXT' }),
         );
 
-      it('who keep a row and call another service meanwhile', async () => {
+      it('that lock a row and call another service meanwhile', async () => {
         let written!: Promise<unknown>;
         await dataSource.transaction(async (manager) => {
           await manager.findOne(Invoice, { where: { id: '1' }, lock: { mode: 'pessimistic_write' } });
@@ -163,7 +168,7 @@ describeWithServers(
         await written;
       });
 
-      it('who only read, while a migration waits for them and all others for the migration', async () => {
+      it('that only read, while a migration waits for them and all others for the migration', async () => {
         await write(); // the self-test needs the table, too
         let written!: Promise<unknown>;
         let migrated!: Promise<unknown>;
@@ -178,7 +183,7 @@ describeWithServers(
         await Promise.all([written, migrated]);
       });
 
-      it('who change the table, and compute something meanwhile', async () => {
+      it('that change the table, and compute something meanwhile', async () => {
         await write();
         let written!: Promise<unknown>;
         await plain.query('ALTER TABLE invoice OWNER TO billing');

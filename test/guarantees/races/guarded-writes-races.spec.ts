@@ -4,7 +4,7 @@ import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice } from '../../support/invoices.js';
 import { elsewhere, Owners, type Owner } from '../../support/owners.js';
 
-/** Where in the successor's take-over the late statement is sent, and whether it may still be carried out. */
+/** The step of the successor's takeover at which the stale statement is sent, and whether it may still be executed. */
 const POINTS = {
   'done before he comes': 'passes',
   'just before the key is free': 'may pass',
@@ -16,7 +16,7 @@ const POINTS = {
 type Point = keyof typeof POINTS;
 const points = Object.keys(POINTS) as Point[];
 
-const TOLD_BY: Readonly<Record<string, Point>> = {
+const POINT_OF_EVENT: Readonly<Record<string, Point>> = {
   acquired: 'when the store has given him the key',
   'fence-raised': 'when his fence is raised',
 };
@@ -26,7 +26,10 @@ const ROUNDS = points.length * TURNS_LATER.length;
 
 type Write = (owner: Owner, id: string) => Promise<unknown>;
 
-/** Each writes row `id` in one statement, if it is let; `unguarded` is what a lock without a fence lets through. */
+/**
+ * Each writes row `id` in one statement, unless it is rejected. `unguarded` is what a lock without a fence lets
+ * through.
+ */
 const lateWrites: Readonly<Record<string, { readonly guarded: Write; readonly unguarded: Write }>> = {
   delete: {
     guarded: (owner, id) => fenced(owner.repository(Invoice)).delete(id),
@@ -45,13 +48,13 @@ const lateWrites: Readonly<Record<string, { readonly guarded: Write; readonly un
 interface Round {
   readonly point: Point;
   readonly turns: number;
-  /** `written`, or the code of the refusal. */
-  readonly answer: string;
+  /** `written`, or the code of the rejection. */
+  readonly result: string;
   /** True when the row is no longer what the successor has read. */
   readonly surprised: boolean;
 }
 
-describeOnEachDatabase('A late statement that races with the successor', (start) => {
+describeOnEachDatabase('A stale statement that races with the successor', (start) => {
   let owners: Owners;
   let late: Owner;
   let successor: Owner;
@@ -74,11 +77,11 @@ describeOnEachDatabase('A late statement that races with the successor', (start)
     let writing: Promise<string> | undefined;
     const reach = (reached: Point): void => {
       if (reached !== point) return;
-      writing = elsewhere(() => stale.run(() => answerTo(laterBy(turns, () => write(late, id)))));
+      writing = elsewhere(() => stale.run(() => resultOf(laterBy(turns, () => write(late, id)))));
     };
     const unsubscribe = successor.locks.events.subscribe(({ type }) => {
-      const told = TOLD_BY[type];
-      if (told) reach(told);
+      const reached = POINT_OF_EVENT[type];
+      if (reached) reach(reached);
     });
     reach('done before he comes');
     await writing;
@@ -87,12 +90,12 @@ describeOnEachDatabase('A late statement that races with the successor', (start)
     reach('when he has the lock');
     const read = await row(successor, id);
     reach('after he has read');
-    const answer = (await writing) ?? 'never sent';
+    const result = (await writing) ?? 'never sent';
     const surprised = (await row(successor, id)) !== read;
     unsubscribe();
     await current.release();
     await stale.release();
-    return { point, turns, answer, surprised };
+    return { point, turns, result, surprised };
   }
 
   async function playAll(write: Write, delays = TURNS_LATER): Promise<readonly Round[]> {
@@ -105,7 +108,7 @@ describeOnEachDatabase('A late statement that races with the successor', (start)
     it(`fenced ${name}: comes before the successor reads, or not at all, in ${ROUNDS} rounds`, async () => {
       const rounds = await playAll(guarded);
       expect(rounds.filter(({ surprised }) => surprised)).toEqual([]);
-      expect(rounds.filter(({ point, answer }) => !mayAnswer(point, answer))).toEqual([]);
+      expect(rounds.filter(({ point, result }) => !isAllowedResult(point, result))).toEqual([]);
     });
 
     it(`positive control: an unguarded ${name} surprises every successor who had read when it was sent`, async () => {
@@ -113,18 +116,18 @@ describeOnEachDatabase('A late statement that races with the successor', (start)
         (owner, id) => unfenced('as if there were no guards', () => unguarded(owner, id)),
         [0],
       );
-      expect(rounds.filter(({ answer }) => answer !== 'written')).toEqual([]);
-      const surprisesAt = (asked: Point): Set<boolean> =>
-        new Set(rounds.filter(({ point }) => point === asked).map(({ surprised }) => surprised));
+      expect(rounds.filter(({ result }) => result !== 'written')).toEqual([]);
+      const surprisesAt = (wanted: Point): Set<boolean> =>
+        new Set(rounds.filter(({ point }) => point === wanted).map(({ surprised }) => surprised));
       expect(surprisesAt('after he has read')).toEqual(new Set([true]));
       expect(surprisesAt('done before he comes')).toEqual(new Set([false]));
     });
   }
 });
 
-function mayAnswer(point: Point, answer: string): boolean {
-  if (answer === 'written') return POINTS[point] !== 'refused';
-  return answer === 'FENCED_OUT' && POINTS[point] !== 'passes';
+function isAllowedResult(point: Point, result: string): boolean {
+  if (result === 'written') return POINTS[point] !== 'refused';
+  return result === 'FENCED_OUT' && POINTS[point] !== 'passes';
 }
 
 async function laterBy<T>(turns: number, work: () => Promise<T>): Promise<T> {
@@ -132,7 +135,7 @@ async function laterBy<T>(turns: number, work: () => Promise<T>): Promise<T> {
   return work();
 }
 
-function answerTo(write: Promise<unknown>): Promise<string> {
+function resultOf(write: Promise<unknown>): Promise<string> {
   return write.then(
     () => 'written',
     (error: unknown) => (error as { code?: string }).code ?? String(error),

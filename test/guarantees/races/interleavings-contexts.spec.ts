@@ -33,7 +33,7 @@ describeOnEachDialect('Work that outlives its call, or runs beside many others',
     await owner.repository(Invoice).save(invoice);
   };
 
-  it('is refused once its call has ended, in the name of the lock it outlived', async () => {
+  it('is rejected once its call has ended, in the name of the lock it outlived', async () => {
     const over = promised();
     let slow: Promise<unknown> = Promise.resolve();
     const call = first.locks.withLock(`invoice:${id}`, async () => {
@@ -52,7 +52,7 @@ describeOnEachDialect('Work that outlives its call, or runs beside many others',
     await current.release();
   });
 
-  it('takes the lock anew as a handler that outlives its emitter, and writes under its own token', async () => {
+  it('acquires the lock again as a handler that outlives its emitter, and writes under its own token', async () => {
     const emitter = new EventEmitter();
     const over = promised();
     let handled: Promise<unknown> = Promise.resolve();
@@ -77,7 +77,7 @@ describeOnEachDialect('Work that outlives its call, or runs beside many others',
     const tokens = new Map<string, number>();
     const allAreIn = promised();
     const bodies: Promise<unknown>[] = [];
-    // They come in one by one, for all at once would have to share the time that each has for its fence.
+    // They enter one at a time: concurrent acquisitions would share the timeout for raising their fences.
     for (const each of ids) {
       const isIn = promised();
       const body = first.locks.withLock(`invoice:${each}`, { ttlMs: 120_000 }, async (lease) => {
@@ -99,7 +99,7 @@ describeOnEachDialect('Work that outlives its call, or runs beside many others',
     expect(tokens.size).toBe(ids.length);
   });
 
-  it('lets only the current owner delete the children that TypeORM takes for orphans', async () => {
+  it('lets only the current owner delete the children that TypeORM treats as orphans', async () => {
     await unfenced('a second line', () =>
       first.repository(InvoiceLine).insert({ invoice: { id }, text: 'second' }),
     );

@@ -6,10 +6,12 @@ import { Invoice } from '../../support/invoices.js';
 import { Owners, type Owner } from '../../support/owners.js';
 import { waitingSessionsOf } from '../../support/waiting-sessions.js';
 
-/** What is to be known of a database, to play on it. */
+/** What the interleavings need to know about a database. */
 interface Setting {
   readonly levels: readonly WayOfWorking['isolation'][];
-  /** Those at which the database itself lets nobody overwrite what has changed since it was read in the same transaction. */
+  /**
+   * The levels at which the database itself rejects a write to a row that has changed since the transaction read it.
+   */
   readonly safeInside: readonly WayOfWorking['isolation'][];
 }
 
@@ -24,8 +26,8 @@ const SETTINGS: Readonly<Record<TestDatabase['dialect'], Setting>> = {
     safeInside: ['SERIALIZABLE'],
   },
 };
-/** What a late owner may be told: that it is late, or that its snapshot is. */
-const REFUSALS = ['FENCED_OUT', '40001', 'ER_LOCK_DEADLOCK'];
+/** The errors that a stale owner may get: its token or its snapshot is stale. */
+const REJECTIONS = ['FENCED_OUT', '40001', 'ER_LOCK_DEADLOCK'];
 
 const DEFAULT_LEVEL = { sqlite: 'SERIALIZABLE', postgres: 'READ COMMITTED', mysql: 'REPEATABLE READ' };
 
@@ -74,7 +76,7 @@ export function describeInterleavings(part: 'basic' | 'remaining'): void {
             );
             expect(lost).toEqual([]);
             expect(
-              played.flatMap(({ failures }) => failures).filter((code) => !REFUSALS.includes(code)),
+              played.flatMap(({ failures }) => failures).filter((code) => !REJECTIONS.includes(code)),
             ).toEqual([]);
           });
 
@@ -85,14 +87,15 @@ export function describeInterleavings(part: 'basic' | 'remaining'): void {
             it(`leave the row of a serial run, at ${isolation}, read ${reads} ${begins}`, async () => {
               const played = await playAll({ isolation, reads, begins, guards: true });
               expect(played.filter(({ row, committed }) => row !== committed)).toEqual([]);
-              // The newest owner gets through, and whoever was done before it; but for both having read under share locks.
-              const kept = ({ committed, failures }: Played): boolean =>
+              // The newest owner succeeds, and so does one that finished before it, unless both have read under share
+              // locks.
+              const isExpected = ({ committed, failures }: Played): boolean =>
                 committed.endsWith('B') ||
                 (isolation === 'SERIALIZABLE' && failures[1] === 'ER_LOCK_DEADLOCK');
-              expect(played.filter((each) => !kept(each))).toEqual([]);
+              expect(played.filter((each) => !isExpected(each))).toEqual([]);
               expect(played[0]).toMatchObject({ order: 'AAAABBBB', row: 'AB' });
               const said = played.flatMap(({ failures }) => failures);
-              expect(said.filter((code) => !REFUSALS.includes(code))).toEqual([]);
+              expect(said.filter((code) => !REJECTIONS.includes(code))).toEqual([]);
               expect(said.length).toBeGreaterThan(10);
             });
           }

@@ -18,7 +18,7 @@ export interface WayOfWorking {
   /** Whether the row is read in the transaction that writes it, or before that begins. */
   readonly reads: 'inside' | 'before';
   readonly begins: 'transaction()' | 'fencedTransaction()' | 'before the lock' | 'and reads before the lock';
-  /** Without guards, the same steps show what they are for. */
+  /** Without guards, the same steps show the fault that guards prevent. */
   readonly guards: boolean;
   readonly path?: ReadModifyWrite;
 }
@@ -33,14 +33,14 @@ const APPEND_NAME: ReadModifyWrite = {
   write: (manager, id, seen, name) => manager.update(Invoice, { id }, { status: seen + name }),
 };
 
-/** What came of it: the row at the end, and who was told that it had committed. */
+/** The result: the final row, and the owners whose commit succeeded. */
 export interface Played {
   readonly row: string;
   readonly committed: string;
   readonly failures: readonly string[];
 }
 
-/** Most steps are done by then, and nobody has to ask the database whether they wait. */
+/** Most steps finish within this time, which saves querying the database for blocked sessions. */
 const LOOK_EVERY_MS = 4;
 const STEPS_EACH = 4; // acquire, read, write, commit
 
@@ -63,7 +63,7 @@ class Player {
   #wake: () => void = () => undefined;
   #idle: () => void = () => undefined;
 
-  /** True while a step was begun and is not finished: because it waits in the database, or is still on its way. */
+  /** True while a step has begun and not finished, because it is blocked in the database or still in flight. */
   get busy(): boolean {
     return !this.#ended && this.#taken > this.#finished;
   }
@@ -98,7 +98,7 @@ export class Stage {
   constructor(
     private readonly owners: Owners,
     private readonly pair: Readonly<Record<Name, Owner>>,
-    /** Tells how many sessions of the database wait for another one; null where only one transaction can be open. */
+    /** Counts the sessions that wait for another one. Null if only one transaction can be open. */
     private readonly waiting: (() => Promise<number>) | null,
   ) {}
 
@@ -195,7 +195,7 @@ function begin(
   return fencedTransaction(work, { dataSource, isolation });
 }
 
-/** The code of ours or of the driver; the whole error when there is none. */
+/** Our error code or the driver's, or the whole error if there is none. */
 function nameOf(error: unknown): string {
   const { code, driverError } = error as { code?: string; driverError?: { code?: string } };
   return code ?? driverError?.code ?? String(error);

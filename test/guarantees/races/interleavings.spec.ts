@@ -41,7 +41,7 @@ describeOnEachDatabase('Two owners of one lock', (start, dialect) => {
     await current.release();
   });
 
-  it('lose no update with guards: the late one is refused, whichever comes first', async () => {
+  it('lose no update with guards: the stale one is rejected, whichever comes first', async () => {
     const stale = await owners.hold(first, `invoice:${id}`);
     const current = await owners.takeOver(stale, second);
     const late = stale.run(() => pay(first, 5, () => current.run(() => pay(second, 7))));
@@ -51,7 +51,7 @@ describeOnEachDatabase('Two owners of one lock', (start, dialect) => {
     await current.release();
   });
 
-  it('refuse a copy that was loaded before the successor updated by query builder, without a version to tell', async () => {
+  it('reject a copy that was loaded before the successor updated by query builder, without a version column', async () => {
     const stale = await owners.hold(first, `invoice:${id}`);
     const copy = await read(first);
     const current = await owners.takeOver(stale, second);
@@ -64,7 +64,7 @@ describeOnEachDatabase('Two owners of one lock', (start, dialect) => {
     await current.release();
   });
 
-  it('refuse both of two saves that no lock protects', async () => {
+  it('reject both of two saves that no lock protects', async () => {
     const copies = [await read(first), await read(second)];
     for (const copy of copies) {
       const save = first.repository(Invoice).save(Object.assign(copy, { paid: 5 }));
@@ -73,7 +73,7 @@ describeOnEachDatabase('Two owners of one lock', (start, dialect) => {
     expect((await read()).paid).toBe(0);
   });
 
-  it('take turns: fifty payments through every kind of write add up, and one path without a lock is refused', async () => {
+  it('take turns: fifty payments through every kind of write add up, and one path without a lock is rejected', async () => {
     const kinds = [
       (owner: Owner) => pay(owner, 1),
       (owner: Owner) => owner.repository(Invoice).increment({ id }, 'paid', 1),
@@ -104,7 +104,8 @@ describeOnEachDatabase('Two owners of one lock', (start, dialect) => {
     first.dataSource.subscribers.push({ beforeQuery: ({ query }) => void sent.push(query) });
     const invoice = await read(first);
     const late = first.locks.withLock(`invoice:${id}`, { ttlMs: 60_000 }, async (lease) => {
-      // Shortened only now, since to take it may last longer. Where even this does, the lease is lost already.
+      // Shortened only now, because acquiring may take longer than the short TTL. If extending does too, the lease is
+      // already lost.
       await lease.extend(150).catch(() => undefined);
       const wakesAtMs = performance.now() + 3 * 150;
       while (performance.now() < wakesAtMs); // as SIGSTOP does: no timer fires, no renewal is sent
@@ -129,7 +130,7 @@ describeOnEachDatabase('Two owners of one lock', (start, dialect) => {
     first.dataSource.subscribers.pop();
   });
 
-  it('wait for a successor whose fence is raised and not committed yet, and are refused then', async () => {
+  it('wait for a successor whose fence is raised and not committed yet, and are then rejected', async () => {
     if (dialect === 'sqlite') return; // one writer at a time: the raise is committed, or has not begun
     const stale = await owners.hold(first, `invoice:${id}`);
     const plain = await owners.add({ plain: true });
@@ -196,8 +197,8 @@ function counting(tokens: readonly number[]): LockStore {
     minTtlMs: honest.minTtlMs,
     keepsReleasedKeys: true,
     tryAcquire: async (claim, timeoutMs) => {
-      const answer = await honest.tryAcquire(claim, timeoutMs);
-      return answer.kind === 'busy' ? answer : { kind: 'granted', token: tokens[next++] ?? Number.NaN };
+      const response = await honest.tryAcquire(claim, timeoutMs);
+      return response.kind === 'busy' ? response : { kind: 'granted', token: tokens[next++] ?? Number.NaN };
     },
     renew: (claims, timeoutMs) => honest.renew(claims, timeoutMs),
     release: (request, timeoutMs) => honest.release(request, timeoutMs),

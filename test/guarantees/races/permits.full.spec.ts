@@ -12,7 +12,7 @@ const PROCESSES = 12;
 const KILLED = 5;
 const TTL_MS = 4_000;
 const KEY = 'tenant:7';
-/** The control: it lets in one more. */
+/** The positive control: it admits one holder too many. */
 const ROOMY_KEY = 'tenant:8';
 const KEYS = { [KEY]: 5, [ROOMY_KEY]: 6 };
 const LIMIT_MS = 300_000;
@@ -44,7 +44,9 @@ describeWithServers(['redis'], 'Five permits, and twelve processes that are kill
     children.set(name, spawn(process.execPath, args, { stdio: 'inherit' }));
   }
 
-  /** Who is inside by the history that the processes write, and how many were there at the same time. */
+  /**
+   * The current holders according to the history that the processes write, and the most that held a permit at once.
+   */
   async function visitsTo(key: string, from = 0) {
     const [inside, dead, visitors] = [new Set<string>(), new Set<string>(), new Set<string>()];
     let most = 0;
@@ -60,7 +62,7 @@ describeWithServers(['redis'], 'Five permits, and twelve processes that are kill
     return { inside: [...inside], most, visitors: visitors.size, length: history.length };
   }
 
-  /** The history says it first, so that nobody counts as inside who is dead. */
+  /** The history records the death first, so that a dead process does not count as a holder. */
   async function kill(name: string): Promise<void> {
     for (const key of Object.keys(KEYS)) await redis.rpush(`history of ${key}`, `dies ${name}`);
     children.get(name)?.kill('SIGKILL');
@@ -68,7 +70,7 @@ describeWithServers(['redis'], 'Five permits, and twelve processes that are kill
   }
 
   it(
-    'never have more than five inside, and all five come back',
+    'never have more than five holders, and all five become free again',
     async () => {
       for (let i = 0; i < KILLED; i += 1) {
         await sleep(Math.random() * 100);
@@ -85,7 +87,7 @@ describeWithServers(['redis'], 'Five permits, and twelve processes that are kill
   );
 
   it(
-    'have a sixth inside when one of them was paused for longer than its ttl, until it goes on',
+    'have a sixth holder when one of them was paused for longer than its ttl, until it resumes',
     async () => {
       const paused = await pauseInside();
       await until('somebody has taken its place', async () => (await visitsTo(KEY)).most === 6, SOON_MS);

@@ -73,47 +73,47 @@ describeOnEachDialect('Twenty locked calls with transactions at once', (start, d
       expect(await lines.count()).toBe(0);
     });
 
-    if (dialect === 'sqlite') continue; // one connection for all: there is no beside
+    if (dialect === 'sqlite') continue; // all share one connection, so there is no second one to request
 
-    it(`fail instead of deadlocking, and name the pool of ${poolSize}, when each asks for another connection beside its transaction`, async () => {
+    it(`fail instead of deadlocking, and name the pool of ${poolSize}, when each requests another connection outside its transaction`, async () => {
       const owner = await ownerWith(poolSize);
-      const allKept = promised();
-      let keeping = 0;
+      const allCheckedOut = promised();
+      let checkedOut = 0;
       const calls = ids.map((id) =>
         locked(owner, id, () =>
           owner.dataSource.transaction(async (manager) => {
             await manager.update(Invoice, { id }, { paid: 1 });
-            if ((keeping += 1) === poolSize) allKept.keep();
-            await allKept.kept;
+            if ((checkedOut += 1) === poolSize) allCheckedOut.keep();
+            await allCheckedOut.kept;
             return owner.repository(Invoice).findOneByOrFail({ id }); // not the manager's: another connection
           }),
         ),
       );
-      const refused = (await Promise.allSettled(calls)).filter((outcome) => outcome.status === 'rejected');
-      for (const { reason } of refused) {
+      const rejected = (await Promise.allSettled(calls)).filter((outcome) => outcome.status === 'rejected');
+      for (const { reason } of rejected) {
         expect(reason).toMatchObject({
           code: 'OUTSIDE_TRANSACTION',
           message: expect.stringContaining(`all ${poolSize} connections of the pool`) as string,
         });
       }
-      if (poolSize === 1) expect(refused).toHaveLength(ids.length);
-      expect(refused.length).toBeGreaterThan(0);
-      expect(await owner.repository(Invoice).countBy({ paid: 1 })).toBe(ids.length - refused.length);
+      if (poolSize === 1) expect(rejected).toHaveLength(ids.length);
+      expect(rejected.length).toBeGreaterThan(0);
+      expect(await owner.repository(Invoice).countBy({ paid: 1 })).toBe(ids.length - rejected.length);
     });
 
-    it(`refuse nobody whom a queue has started in a transaction that does not wait for him, with a pool of ${poolSize}`, async () => {
+    it(`reject no call that a queue has started in a transaction that does not await it, with a pool of ${poolSize}`, async () => {
       const owner = await ownerWith(poolSize);
-      const allKept = promised();
-      let keeping = 0;
+      const allCheckedOut = promised();
+      let checkedOut = 0;
       const guests: Promise<Invoice>[] = [];
       const hosts = ids.slice(0, poolSize).map((id) =>
         locked(owner, id, () =>
           owner.dataSource.transaction(async (manager) => {
             await manager.update(Invoice, { id }, { paid: 1 });
-            if ((keeping += 1) === poolSize) allKept.keep();
-            await allKept.kept;
+            if ((checkedOut += 1) === poolSize) allCheckedOut.keep();
+            await allCheckedOut.kept;
             guests.push(owner.repository(Invoice).findOneByOrFail({ id }));
-            await pause(100); // all connections are kept, each by a chain in which somebody waits for one
+            await pause(100); // all connections are checked out, each by a chain in which a call waits for another one
           }),
         ),
       );
@@ -124,9 +124,9 @@ describeOnEachDialect('Twenty locked calls with transactions at once', (start, d
 });
 
 describeOnEachDialect('A query runner that is released with its transaction open', (start, dialect) => {
-  if (dialect === 'sqlite') return; // one query runner for all, which nobody owns
+  if (dialect === 'sqlite') return; // all share one query runner, which no caller owns
 
-  it('leaves nothing of it in the pool: no lock, no pin, no write that a later commit would bring', async () => {
+  it('leaves nothing of it in the pool: no lock, no pin, no write that a later commit would apply', async () => {
     await withOwners(start, async (owners) => {
       const [first, second] = [await owners.add({}, { poolSize: 1 }), await owners.add()];
       await seed(first, '1');

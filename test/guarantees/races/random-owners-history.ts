@@ -8,7 +8,7 @@ export interface Accepted {
   readonly token: number;
 }
 
-/** What becomes part of the history, and how its key and token are called there. */
+/** The tables that the history records, and the names of their key and token columns. */
 interface Source {
   readonly table: string;
   readonly event: string;
@@ -24,7 +24,7 @@ const SOURCES: readonly Source[] = [
   ]),
 ];
 
-/** Has the database itself write down what it accepts, in the order in which it does, and only if it commits. */
+/** Makes the database itself log the writes that it accepts, in order, and only if they commit. */
 export async function recordHistory(
   plain: DataSource,
   dialect: TestDatabase['dialect'],
@@ -81,7 +81,7 @@ export async function acceptedSince(
   return rows.map(({ seq, token }) => ({ seq: Number(seq), token: Number(token) }));
 }
 
-/** What was accepted although something with a higher token had been accepted before. */
+/** The writes that were accepted after one with a higher token. */
 export function stepsBack(history: readonly Accepted[], highestBefore: number): readonly Accepted[] {
   return history.filter(({ token }, i) => token < highest(history.slice(0, i), highestBefore));
 }

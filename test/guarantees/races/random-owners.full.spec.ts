@@ -65,7 +65,7 @@ const step: fc.Arbitrary<Step> = fc.record({
   }),
 });
 
-/** One takes the lock, and at some time the other one; what else happens is anybody's guess. */
+/** One owner acquires the lock, and later the other one does. All other steps are random. */
 const sequences = fc
   .tuple(fc.nat(6), fc.array(step, { minLength: 1, maxLength: LONGEST }))
   .map(([pause, steps]): readonly Step[] => [
@@ -80,7 +80,7 @@ describeOnEachDatabase('Two owners at random', (start, dialect) => {
   let plain: DataSource;
   let accepted: Accepted;
   let acquiring: Promise<void>;
-  let answers: Record<string, number>;
+  let results: Record<string, number>;
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
@@ -91,7 +91,7 @@ describeOnEachDatabase('Two owners at random', (start, dialect) => {
     accepted = { seq: 0, token: 0 };
     acquiring = Promise.resolve();
   });
-  beforeEach(() => (answers = {}));
+  beforeEach(() => (results = {}));
   afterAll(() => owners.stop());
 
   /** Both owners take their steps side by side. Resolves with what the database accepted under a lower token than before. */
@@ -117,7 +117,7 @@ describeOnEachDatabase('Two owners at random', (start, dialect) => {
     }
   }
 
-  /** Whoever was succeeded writes once more, so that in each sequence somebody surely is late. */
+  /** The previous owner writes once more, so that each sequence has a stale write. */
   async function writeLate([first, second]: Leases, write: Write): Promise<void> {
     if (!first || !second) throw new Error('somebody never had the lock');
     const [index, lease] = first.token < second.token ? ([0, first] as const) : ([1, second] as const);
@@ -128,7 +128,7 @@ describeOnEachDatabase('Two owners at random', (start, dialect) => {
     await lease.run(write).then(() => note('accepted'), note);
   }
 
-  /** For the store, the ttl of whoever has the lock is over. */
+  /** Expires the lease of the current holder in the store. */
   async function acquire(index: 0 | 1, leases: Leases): Promise<void> {
     await leases[index]?.release();
     const other = leases[1 - index];
@@ -137,10 +137,10 @@ describeOnEachDatabase('Two owners at random', (start, dialect) => {
       : elsewhere(() => owners.hold(pair[index], KEY)));
   }
 
-  function note(answer: unknown): void {
-    const { code, driverError } = answer as { code?: string; driverError?: { code?: string } };
-    const word = typeof answer === 'string' ? answer : (code ?? driverError?.code ?? String(answer));
-    answers[word] = (answers[word] ?? 0) + 1;
+  function note(result: unknown): void {
+    const { code, driverError } = result as { code?: string; driverError?: { code?: string } };
+    const word = typeof result === 'string' ? result : (code ?? driverError?.code ?? String(result));
+    results[word] = (results[word] ?? 0) + 1;
   }
 
   const count = SEQUENCES[dialect];
@@ -149,9 +149,9 @@ describeOnEachDatabase('Two owners at random', (start, dialect) => {
       expect(await play(steps, (owner, path) => (PATHS[path] as Path)(owner))).toEqual([]);
     });
     await fc.assert(property, { seed: SEED, numRuns: count });
-    expect(Object.keys(answers).sort()).toEqual(['FENCED_OUT', 'LEASE_LOST', 'accepted']);
-    for (const often of Object.values(answers)) expect(often).toBeGreaterThan(count / 25);
-    const { FENCED_OUT = 0, LEASE_LOST = 0 } = answers;
+    expect(Object.keys(results).sort()).toEqual(['FENCED_OUT', 'LEASE_LOST', 'accepted']);
+    for (const often of Object.values(results)) expect(often).toBeGreaterThan(count / 25);
+    const { FENCED_OUT = 0, LEASE_LOST = 0 } = results;
     expect(FENCED_OUT + LEASE_LOST).toBeGreaterThanOrEqual(count);
   }, 900_000);
 

@@ -45,7 +45,7 @@ describeOnDatabases(['postgres'], 'A session that blocks a lock owner', (start) 
   const transaction = (work: Work) => first.dataSource.transaction(work);
   const under = (lease: Lease) => (work: Work) => lease.run(() => transaction(work));
 
-  /** Resolves once the transaction is idle. The result lets it commit, and tells whether it could. */
+  /** Resolves once the transaction is idle. The result lets it commit, and reports whether it could. */
   async function freeze(begin: (work: Work) => Promise<unknown>, step = pay) {
     const [idle, resume] = [promised(), promised()];
     const outcome = begin((manager) => step(manager).then(() => (idle.keep(), resume.kept)));

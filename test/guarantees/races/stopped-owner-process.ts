@@ -8,7 +8,7 @@ import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import type { Owner } from '../../support/owners.js';
 import { guardedPaths, keyOf } from './stopped-owner.js';
 
-/** What the process that gets stopped is told, as JSON in its first argument. */
+/** The input of the process that gets stopped, as JSON in its first argument. */
 export interface StoppedOwnerOrder {
   readonly source: DataSourceOptions;
   readonly ttlMs: number;
@@ -18,13 +18,13 @@ export interface StoppedOwnerOrder {
   readonly guarded: boolean;
 }
 
-/** To take all locks, and to raise all fences, may take longer than a short lease lasts. */
+/** Acquiring all locks and raising all fences may take longer than a short lease lasts. */
 const TAKEN_FOR_MS = 60_000;
 
-/** Codes of the errors that one path met after the process went on; none where nothing was thrown. */
+/** The codes of the errors that one path got after the process resumed. Empty if nothing was thrown. */
 export interface Outcome {
   readonly path: string;
-  /** Of the first question to the lease, before anything else was called. */
+  /** The error of the first check of the lease, before any other call. */
   readonly firstRead: string | undefined;
   readonly write: string | undefined;
   /** Of the whole section under the lock, which the write is a part of. */
@@ -49,7 +49,7 @@ async function run(order: StoppedOwnerOrder): Promise<void> {
   for (const index of guardedPaths.keys()) {
     leases.push(await locks.acquire(keyOf(index), { ttlMs: TAKEN_FOR_MS, waitMs: 0 }));
   }
-  // Where even this takes longer than the lease that it asks for, that is lost already.
+  // If even this takes longer than the requested TTL, the lease is already lost.
   await Promise.allSettled(leases.map((lease) => lease.extend(order.ttlMs)));
   if (order.stopsAt === 'holding') process.kill(process.pid, 'SIGSTOP');
   const outcomes = await Promise.all(leases.map((lease, index) => attempt(owner, lease, index, gate)));
@@ -91,14 +91,14 @@ async function codeOf(work: () => unknown): Promise<string | undefined> {
   }
 }
 
-/** Stops the process once a write of every path has come this far, and then lets them all go on. */
+/** Stops the process once a write of every path has reached this point, and then lets them all continue. */
 class Gate {
   #arrived = 0;
   #isOpen = false;
   #open: () => void = () => undefined;
   readonly #opened = new Promise<void>((resolve) => (this.#open = resolve));
 
-  /** To be made before the guards are put on, so that it stands behind them. */
+  /** Create it before the guards are installed, so that it sees statements after them. */
   constructor({ driver }: DataSource) {
     const create = driver.createQueryRunner.bind(driver);
     driver.createQueryRunner = (mode) => {

@@ -15,7 +15,7 @@ const SCRIPT = join(__dirname, 'stopped-owner-process.ts');
 
 type Stop = Pick<StoppedOwnerOrder, 'stopsAt' | 'guarded' | 'ttlMs'>;
 
-/** What the process said of its writes, and the rows before and after it. */
+/** What the process reported about its writes, and the rows before and after it. */
 interface Witnessed {
   readonly outcomes: readonly Outcome[];
   readonly before: object;
@@ -27,9 +27,9 @@ const HOLDING: Stop = { stopsAt: 'holding', guarded: true, ttlMs: 1_500 };
 const SENDING: Stop = { stopsAt: 'sending', guarded: true, ttlMs: LIMIT_MS };
 const UNGUARDED: Stop = { ...SENDING, guarded: false };
 
-describeOnEachDialect('A process that was stopped beyond its leases and goes on', (start, dialect) => {
+describeOnEachDialect('A process that was stopped beyond its leases and resumes', (start, dialect) => {
   // On SQLite a process that is stopped between BEGIN and COMMIT keeps all others out of the file, and on MariaDB and
-  // MySQL these many open transactions wait for each other's gap locks. guarded-writes-races.spec.ts has late
+  // MySQL these many open transactions wait for each other's gap locks. guarded-writes-races.spec.ts has stale
   // statements on all of them.
   const stops = dialect === 'postgres' ? [HOLDING, SENDING, UNGUARDED] : [HOLDING];
   const witnessed = new Map<Stop, Witnessed>();
@@ -47,7 +47,7 @@ describeOnEachDialect('A process that was stopped beyond its leases and goes on'
     return found;
   };
 
-  it('reads that its lease is lost before it calls anybody, and changes no row by any guarded path', () => {
+  it('reads that its lease is lost before it sends anything, and changes no row by any guarded path', () => {
     const { outcomes, before, after } = of(HOLDING);
     expect(outcomes).toEqual(
       guardedPaths.map(({ name }) => ({ path: name, firstRead: 'LEASE_LOST', section: 'LEASE_LOST' })),
@@ -57,7 +57,7 @@ describeOnEachDialect('A process that was stopped beyond its leases and goes on'
 
   if (dialect !== 'postgres') return;
 
-  it('changes no row by writes that had passed all its own checks before it was stopped: the database refuses them', () => {
+  it('changes no row by writes that had passed all its own checks before it was stopped: the database rejects them', () => {
     const { outcomes, before, after } = of(SENDING);
     expect(outcomes.filter(({ write }) => write === undefined)).toEqual([]);
     expect(outcomes.filter(({ write }) => write === 'FENCED_OUT').length).toBeGreaterThan(0);
@@ -98,7 +98,7 @@ async function witness(database: TestDatabase, stop: Stop): Promise<Witnessed> {
   }
 }
 
-/** What the process says of its writes, when a successor has taken all its locks meanwhile and written nothing yet. */
+/** What the process reports about its writes, when a successor has taken all its locks meanwhile and written nothing yet. */
 async function afterAStop(successor: Owner, stop: Stop): Promise<Outcome[]> {
   const { url, database } = successor.dataSource.options as { url?: string; database?: string };
   const source = { type: successor.dataSource.options.type, url, database, enableWAL: true };
@@ -108,7 +108,7 @@ async function afterAStop(successor: Owner, stop: Stop): Promise<Outcome[]> {
     await process.stopped();
     if (stop.stopsAt === 'sending')
       await successor.dataSource.query(`UPDATE lock_lease SET expires_at = '-infinity'`);
-    // One after the other: all at once would have to share the time that each has for its fence.
+    // One at a time: concurrent acquisitions would share the timeout for raising their fences.
     for (const index of guardedPaths.keys())
       await successor.locks.acquire(keyOf(index), { ttlMs: LIMIT_MS, waitMs: LIMIT_MS });
     return await process.answer();

@@ -6,7 +6,7 @@ import { until } from '../../support/eventually.js';
 import { describeOnMySqlKin, type TestServer } from '../../support/servers/index.js';
 import { itConforms } from '../run-conformance.js';
 
-/** Cases run beside each other, and each store keeps a connection. */
+/** Cases run concurrently, and each store holds a connection. */
 const POOL_SIZE = 40;
 
 describeOnMySqlKin('the named locks of', ({ kind, start }) => {
@@ -44,7 +44,7 @@ describeOnMySqlKin('the named locks of', ({ kind, start }) => {
         'its connection ends',
         async () => (await dataSource.query<unknown[]>(list, [row.id])).length === 0,
       );
-      await new Promise(setImmediate); // the news reaches its holder, in this process, with the answer to that
+      await new Promise(setImmediate); // the holder, in this process, sees its connection end together with that response
     },
     restart: async () => {
       await server.kill();

@@ -35,7 +35,7 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
     await server.stop();
   });
 
-  it('outlive a wait_timeout that is shorter than the silence between two renewals', async () => {
+  it('outlive a wait_timeout that is shorter than the idle time between two renewals', async () => {
     await raw.query('SET GLOBAL wait_timeout = 1');
     try {
       const [store, other] = [storeOn(), storeOn()];
@@ -64,12 +64,12 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
   it('are granted once to thirty calls on one connection, and none is left behind', async () => {
     const store = storeOn();
     const claims = Array.from({ length: 30 }, (_, i) => ({ ...claim, ownerId: `owner ${i}` }));
-    const answers = await Promise.all(claims.map((each) => store.tryAcquire(each, TIMEOUT_MS)));
-    expect(answers.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
+    const responses = await Promise.all(claims.map((each) => store.tryAcquire(each, TIMEOUT_MS)));
+    expect(responses.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
     const released = await Promise.all(
       claims.map((each) => store.release({ ...each, keepForMs: 0 }, TIMEOUT_MS)),
     );
-    expect(released.filter((answer) => answer === 'released')).toHaveLength(1);
+    expect(released.filter((response) => response === 'released')).toHaveLength(1);
     expect(await holder()).toBeNull();
   });
 
@@ -89,7 +89,7 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
     await until('their connections end', async () => (await connections()) <= before);
   });
 
-  it('and the lease table keep each other out on one table, with one order of tokens', async () => {
+  it('and the lease table exclude each other on one table, with one order of tokens', async () => {
     const [named, table] = [storeOn(), typeormStore({ dataSource: raw })];
     const tokens: number[] = [];
     for (const [store, next] of [
@@ -97,8 +97,8 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
       [table, named],
       [named, table],
     ] as const) {
-      const answer = await store.tryAcquire(claim, TIMEOUT_MS);
-      if (answer.kind === 'granted') tokens.push(answer.token);
+      const response = await store.tryAcquire(claim, TIMEOUT_MS);
+      if (response.kind === 'granted') tokens.push(response.token);
       expect(await next.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS)).toMatchObject({ kind: 'busy' });
       await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     }
@@ -119,7 +119,7 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
     await proxy.stop();
   });
 
-  it('say at boot that nothing answers, and that the table is missing', async () => {
+  it('report an unreachable server and a missing table at boot', async () => {
     const nowhere = storeOn(new DataSource({ type: kind, host: '127.0.0.1', port: await freePort() }));
     await expect(nowhere.open?.()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
     const missing = mysqlNamedLockStore({ dataSource: dataSource(), table: 'missing' });

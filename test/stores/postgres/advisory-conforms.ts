@@ -7,7 +7,7 @@ import { until } from '../../support/eventually.js';
 import { describeWithServers, startPostgres, type PostgresServer } from '../../support/servers/index.js';
 import { itConforms } from '../run-conformance.js';
 
-/** Cases run beside each other, and each store keeps a connection. */
+/** Cases run concurrently, and each store holds a connection. */
 const POOL_SIZE = 40;
 
 /** @param options server settings for each session */
@@ -53,7 +53,7 @@ export function advisoryLocksConform(title: string, options: string): void {
             'its lock ends',
             async () => (await dataSource.query<unknown[]>(held, number)).length === 0,
           );
-          await new Promise(setImmediate); // the news reaches its holder, in this process, with the answer to that
+          await new Promise(setImmediate); // the holder, in this process, sees its connection end together with that response
         },
         restart: async () => {
           await server.kill();

@@ -54,7 +54,7 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     await pooler.stop();
   });
 
-  it('say at boot that nothing answers, and that the table is missing', async () => {
+  it('report an unreachable server and a missing table at boot', async () => {
     const nowhere = storeOn(dataSource({ url: undefined, host: '127.0.0.1', port: await freePort() }));
     await expect(nowhere.open?.()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
     const missing = postgresAdvisoryStore({ dataSource: dataSource(), table: 'missing' });
@@ -79,17 +79,17 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
   it('are granted once to thirty calls on one connection, and none is left behind', async () => {
     const store = storeOn(dataSource({ poolSize: 3 }));
     const claims = Array.from({ length: 30 }, (_, i) => ({ ...claim, ownerId: `owner ${i}` }));
-    const answers = await Promise.all(claims.map((each) => store.tryAcquire(each, TIMEOUT_MS)));
-    expect(answers.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
+    const responses = await Promise.all(claims.map((each) => store.tryAcquire(each, TIMEOUT_MS)));
+    expect(responses.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
     expect(await holders()).toHaveLength(1);
     const released = await Promise.all(
       claims.map((each) => store.release({ ...each, keepForMs: 0 }, TIMEOUT_MS)),
     );
-    expect(released.filter((answer) => answer === 'released')).toHaveLength(1);
+    expect(released.filter((response) => response === 'released')).toHaveLength(1);
     expect(await holders()).toEqual([]);
   });
 
-  it('take no connection of a pool that is used up, and one for all: ten locked transactions pass a pool of one', async () => {
+  it('take no connection of an exhausted pool, and one for all: ten locked transactions pass a pool of one', async () => {
     const small = await dataSource({ poolSize: 1 }).initialize();
     const service = serviceOn(storeOn(small));
     const pay = (id: number): Promise<unknown> =>
@@ -100,7 +100,7 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     await small.destroy();
   });
 
-  it('wake a waiter in another process when they are given back, without a try in between', async () => {
+  it('wake a waiter in another process when they are released, without polling', async () => {
     const [holder, listening] = [serviceOn(storeOn(dataSource())), storeOn(dataSource())];
     const waiter = new LockService({ stores: { default: listening }, clock: clockWithoutPolling });
     const attempts: number[] = [];
@@ -131,14 +131,14 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     expect(await store.tryAcquire(claim, TIMEOUT_MS)).toEqual(granted);
   });
 
-  it('stay with somebody outside who asked for the same number first, who is waited for and not ended', async () => {
+  it('stay with an outside client that locked the same number first, which is waited for and not terminated', async () => {
     const store = storeOn(dataSource());
     const number = await numberOf(store, claim.key);
     const outsider = await dataSource().initialize();
     const session = outsider.createQueryRunner();
     await session.query('SELECT pg_advisory_lock($1)', [number]);
     const late = { ...claim, ttlMs: 600 };
-    await pause(600); // silent for long enough to be taken for stopped
+    await pause(600); // idle for long enough to count as frozen
     expect(await store.tryAcquire(late, TIMEOUT_MS)).toEqual({ kind: 'busy', retryAfterMs: 250 });
     expect((await session.query('SELECT pg_advisory_unlock($1) AS freed', [number]))[0]).toEqual({
       freed: true,
@@ -148,7 +148,7 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     await outsider.destroy();
   });
 
-  it('count as lost when somebody outside got the number while the connection was away', async () => {
+  it('count as lost when an outside client locked the number while the connection was down', async () => {
     const store = storeOn(dataSource());
     const number = await numberOf(store, claim.key);
     await store.tryAcquire(claim, TIMEOUT_MS);
@@ -163,7 +163,7 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     await outsider.destroy();
   });
 
-  it('and the lease table keep each other out on one table, with one order of tokens', async () => {
+  it('and the lease table exclude each other on one table, with one order of tokens', async () => {
     const [advisory, table] = [storeOn(dataSource()), typeormStore({ dataSource: raw })];
     const tokens: number[] = [];
     for (const [store, next] of [
@@ -171,10 +171,10 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
       [table, advisory],
       [advisory, table],
     ] as const) {
-      const answer = await store.tryAcquire({ ...claim, key: 'moved' }, TIMEOUT_MS);
-      if (answer.kind === 'granted') tokens.push(answer.token);
-      const refused = await next.tryAcquire({ ...claim, key: 'moved', ownerId: 'b' }, TIMEOUT_MS);
-      expect(refused).toMatchObject({ kind: 'busy' });
+      const response = await store.tryAcquire({ ...claim, key: 'moved' }, TIMEOUT_MS);
+      if (response.kind === 'granted') tokens.push(response.token);
+      const competing = await next.tryAcquire({ ...claim, key: 'moved', ownerId: 'b' }, TIMEOUT_MS);
+      expect(competing).toMatchObject({ kind: 'busy' });
       await store.release({ key: 'moved', ownerId: claim.ownerId, keepForMs: 0 }, TIMEOUT_MS);
     }
     expect(tokens).toHaveLength(3);

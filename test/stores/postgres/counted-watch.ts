@@ -1,13 +1,13 @@
 import type { LockStore } from 'nestjs-distributed-lock';
 
-/** What a waiter hears of the releases of a key, and how often it was woken. */
+/** Whether a waiter is subscribed to the releases of a key, and how often it was woken. */
 interface CountedWatch {
   readonly hears: boolean;
   readonly wakes: number;
   stop(): void;
 }
 
-/** @throws that the store cannot tell of releases */
+/** @throws if the store has no release notifications */
 export function watchOf(store: LockStore, key: string): CountedWatch {
   let wakes = 0;
   const watch = store.watch?.(key, () => (wakes += 1));

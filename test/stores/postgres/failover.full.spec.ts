@@ -58,7 +58,7 @@ describeWithServers(['postgres'], 'a failover of PostgreSQL to its standby', () 
       expect(await held.release()).toBe('released');
     });
 
-    it('grants again what the standby had not received; the fence refuses the older owner, in the same database and in another', async () => {
+    it('grants again what the standby had not received; the fence rejects the older owner, in the same database and in another', async () => {
       const { same, other } = await rivalsBeforeLoss(store, { clockSetBack: false });
       const [lost, lostElsewhere] = [await same.begin(), await other.begin()];
       await failOver();
@@ -70,7 +70,7 @@ describeWithServers(['postgres'], 'a failover of PostgreSQL to its standby', () 
       await other.expectSuccession(lostElsewhere);
     });
 
-    it('lets tokens fall when they are ahead of the clock; the fence of the same database refuses the older owner all the same, one elsewhere the newer until an operator raises them', async () => {
+    it('lets tokens fall when they are ahead of the clock; the fence of the same database still rejects the older owner, and a fence elsewhere rejects the newer one until an operator raises them', async () => {
       const { same, other } = await rivalsBeforeLoss(store, { clockSetBack: true });
       for (const rivals of [same, other, other]) await (await rivals.begin()).release();
       const [lost, lostElsewhere] = [await same.begin(), await other.begin()];
@@ -122,7 +122,7 @@ describeWithServers(['postgres'], 'a failover of PostgreSQL to its standby', () 
     return new Owner(serviceOn(store), rows);
   }
 
-  /** The network of the primary goes with it: what was under way to the standby is lost. */
+  /** The network of the primary fails too, so the log that was in flight to the standby is lost. */
   async function failOver(): Promise<void> {
     pair.link.cut();
     await pair.killPrimary();
@@ -149,7 +149,7 @@ async function createTables(url: string): Promise<void> {
   await dataSource.destroy();
 }
 
-/** Past all guards. */
+/** Bypasses all guards. */
 async function asOperator(url: string, sql: string): Promise<readonly Readonly<Record<string, unknown>>[]> {
   const dataSource = await databaseAt(url).initialize();
   try {

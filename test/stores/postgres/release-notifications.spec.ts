@@ -40,7 +40,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     await server.stop();
   });
 
-  it('wake who waits in other processes, once heard, and nobody who waits for another key', async () => {
+  it('wake subscribed waiters in other processes, and none that waits for another key', async () => {
     const holder = storeAt(server.port);
     await holder.tryAcquire(claim, TIMEOUT_MS);
     const [same, other] = [watchOf(storeAt(server.port), claim.key), watchOf(storeAt(server.port), 'k')];
@@ -51,31 +51,31 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     expect(other.wakes).toBe(ofOther);
   });
 
-  it('send nothing while nobody waits, since notices of all transactions queue up behind each other', async () => {
+  it('send nothing while there is no waiter, since transactions that notify commit one at a time', async () => {
     const outside = raw.createQueryRunner();
-    const heard: unknown[] = [];
+    const received: unknown[] = [];
     const connection = (await outside.connect()) as {
       on(event: string, listener: (n: unknown) => void): void;
     };
-    connection.on('notification', (notice) => heard.push(notice));
+    connection.on('notification', (notice) => received.push(notice));
     await outside.query(`LISTEN ${CHANNEL}`);
     const holder = storeAt(server.port);
     for (let i = 0; i < 20; i += 1) {
       await holder.tryAcquire(claim, TIMEOUT_MS);
       await release(holder);
     }
-    await outside.query('SELECT 1'); // notices come before answers
-    expect(heard).toEqual([]);
+    await outside.query('SELECT 1'); // notifications arrive before responses
+    expect(received).toEqual([]);
     await holder.tryAcquire(claim, TIMEOUT_MS);
     const watch = watchOf(storeAt(server.port), claim.key);
     await until('somebody waits', () => watch.hears);
     await release(holder);
-    await until('it is told', async () => (await outside.query('SELECT 1')) && heard.length > 0);
+    await until('it is told', async () => (await outside.query('SELECT 1')) && received.length > 0);
     await outside.query('UNLISTEN *');
     await outside.release();
   });
 
-  it(`are not missed by who begins to wait at that moment, in ${ROUNDS} rounds`, async () => {
+  it(`are not missed by a waiter that subscribes concurrently, in ${ROUNDS} rounds`, async () => {
     const holder = storeAt(server.port);
     const missed: number[] = [];
     const round = async (nr: number): Promise<void> => {
@@ -93,7 +93,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     expect(missed).toEqual([]);
   });
 
-  it('are heard again when the connection that listens was ended', async () => {
+  it('are received again after the listening connection was terminated', async () => {
     const holder = storeAt(server.port);
     await holder.tryAcquire(claim, TIMEOUT_MS);
     const watch = watchOf(storeAt(server.port), claim.key);
@@ -107,7 +107,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
   });
 
   it.each(NEEDED)(
-    'happen also where the role may not call %s: nobody is told, and nobody listens in vain',
+    'succeed if the role may not call %s, without a notification or a listener',
     async (forbidden) => {
       const role = await roleWith({ forbidden });
       const holder = storeAt(server.port, role);
@@ -124,7 +124,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     },
   );
 
-  it('are not relied on while the server is frozen, and are heard again when it goes on', async () => {
+  it('are not relied on while the server is frozen, and are received again when it resumes', async () => {
     const holder = storeAt(server.port);
     await holder.tryAcquire(claim, TIMEOUT_MS);
     const watch = watchOf(storeAt(server.port), claim.key);
@@ -141,7 +141,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     await until('the release is heard', () => watch.wakes > before);
   });
 
-  it('are heard on one connection, whatever limit a role has for idle ones', async () => {
+  it('are received on one connection, whatever idle timeout the role has', async () => {
     const role = await roleWith({ idleMs: 500 });
     const watch = watchOf(storeAt(server.port, role), claim.key);
     await until('it listens', () => watch.hears);
@@ -151,7 +151,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     expect([watch.hears, watch.wakes]).toEqual([true, 1]);
   });
 
-  it('are not listened for with a crowd of tries when there is no connection left', async () => {
+  it('cause no flood of subscription attempts when the server has no free connection', async () => {
     const role = await roleWith({ connections: 0 });
     const tries = jest.spyOn(pg.Client.prototype, 'connect');
     const watch = watchOf(storeAt(server.port, role), claim.key);
@@ -163,7 +163,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     await until('it listens', () => watch.hears);
   });
 
-  it('are not listened for through a pooler, which would keep the lock of who listens: the core asks in short intervals', async () => {
+  it('are not listened for through a pooler, which would keep the lock of the listener: the core polls instead', async () => {
     const pooler = await startPooler(server.port, processNumberOfPostgres);
     const [holder, behind] = [storeAt(server.port), storeAt(pooler.port)];
     const service = new LockService({ stores: { default: behind } });
@@ -171,7 +171,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     const watch = watchOf(behind, claim.key);
     const waiting = service.acquire(claim.key, { waitMs: TIMEOUT_MS });
     for (let i = 0; i < 20; i += 1) {
-      await pause(50); // in less it listens without a pooler
+      await pause(50); // without a pooler, it subscribes in less time
       expect([watch.hears, await listeners()]).toEqual([false, []]);
     }
     await release(holder);
@@ -205,7 +205,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     return row?.begun ?? 0;
   }
 
-  /** Processes of the server that have the lock of those who listen. */
+  /** The backend processes that hold the listeners' lock. */
   async function listeners(): Promise<number[]> {
     const sql = `SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted ORDER BY pid`;
     return (await raw.query<{ pid: number }[]>(sql)).map(({ pid }) => pid);
@@ -222,7 +222,7 @@ interface RoleLimits {
   readonly connections?: number;
 }
 
-/** Tries when it is woken, and at no other time; false when that was in vain for too long. */
+/** Tries to acquire only when it is woken. False if it has not succeeded in time. */
 function grantedByWakes(store: LockStore, mine: typeof claim): Promise<boolean> {
   return new Promise((resolve) => {
     const limit = setTimeout(() => resolve(false), TIMEOUT_MS);

@@ -72,20 +72,20 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
       'CREATE TABLE odd (key text, owner_id text, token bigint, expires_at timestamptz)',
       /no unique or exclusion constraint/,
     ],
-  ])('is refused at boot when it is %s', async (_what, ddl, message) => {
+  ])('is rejected at boot when it is %s', async (_what, ddl, message) => {
     await raw.query(ddl);
     try {
-      const refusal = await refused(storeOn(dataSource(), { table: 'odd' }).open?.());
-      expect(refusal).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
-      expect(String(refusal)).toMatch(message);
+      const rejection = await rejectionOf(storeOn(dataSource(), { table: 'odd' }).open?.());
+      expect(rejection).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+      expect(String(rejection)).toMatch(message);
     } finally {
       await raw.query('DROP TABLE IF EXISTS odd');
     }
   });
 
-  it('calls a database that does not answer unavailable, at boot as later', async () => {
+  it('reports an unresponsive database as unavailable, at boot and later', async () => {
     const nowhere = new DataSource({ type: 'postgres', host: '127.0.0.1', port: await freePort() });
-    expect(await refused(storeOn(nowhere).open?.())).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+    expect(await rejectionOf(storeOn(nowhere).open?.())).toMatchObject({ code: 'STORE_UNAVAILABLE' });
   });
 
   it('lies in the schema of the DataSource, also when its name needs quotes', async () => {
@@ -110,14 +110,14 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
 
   it('keeps its rows, with readable keys and the last token, and frees them for good', async () => {
     const store = storeOn(dataSource());
-    const answer = await store.tryAcquire(claim, TIMEOUT_MS);
+    const response = await store.tryAcquire(claim, TIMEOUT_MS);
     await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     const sql = `SELECT key, owner_id, token::text, expires_at = '-infinity' AS free FROM lock_lease`;
-    const token = answer.kind === 'granted' ? String(answer.token) : '';
+    const token = response.kind === 'granted' ? String(response.token) : '';
     expect(await raw.query(sql)).toEqual([{ key: claim.key, owner_id: null, token, free: true }]);
   });
 
-  it('refuses to count beyond what a double holds, rather than repeat a token', async () => {
+  it('fails beyond the largest safe integer, rather than repeat a token', async () => {
     await raw.query(`INSERT INTO lock_lease VALUES ($1, NULL, 9007199254740990, '-infinity')`, [claim.key]);
     const store = storeOn(dataSource({ parseInt8: true }));
     expect(await store.tryAcquire(claim, TIMEOUT_MS)).toEqual({
@@ -141,8 +141,8 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
         await holder.tryAcquire(held, TIMEOUT_MS);
         for (const other of inZones) {
           process.env['TZ'] = zones[(i + 1) % zones.length];
-          const answer = await other.tryAcquire({ ...held, ownerId: 'b' }, TIMEOUT_MS);
-          const remainingMs = answer.kind === 'busy' ? (answer.retryAfterMs ?? 0) : 0;
+          const response = await other.tryAcquire({ ...held, ownerId: 'b' }, TIMEOUT_MS);
+          const remainingMs = response.kind === 'busy' ? (response.retryAfterMs ?? 0) : 0;
           expect(remainingMs).toBeGreaterThan(claim.ttlMs / 2);
           expect(remainingMs).toBeLessThanOrEqual(claim.ttlMs);
         }
@@ -170,7 +170,7 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
     }
   });
 
-  it('takes no connection of a pool that is used up: ten locked transactions pass through a pool of one', async () => {
+  it('takes no connection of an exhausted pool: ten locked transactions pass through a pool of one', async () => {
     const small = await dataSource({ poolSize: 1 }).initialize();
     const service = new LockService({ stores: { default: storeOn(small) } });
     const pay = (id: number): Promise<unknown> =>
@@ -198,7 +198,7 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
     await users.destroy();
   });
 
-  it('goes on when an administrator ends all its sessions', async () => {
+  it('recovers when an administrator ends all its sessions', async () => {
     const store = storeOn(dataSource({ applicationName: 'ended' }));
     await store.tryAcquire(claim, TIMEOUT_MS);
     await raw.query(
@@ -223,6 +223,6 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
   }
 });
 
-function refused(call: Promise<void> | undefined): Promise<unknown> {
+function rejectionOf(call: Promise<void> | undefined): Promise<unknown> {
   return Promise.resolve(call).catch((error: unknown) => error);
 }

@@ -62,7 +62,7 @@ describeOnEachDialect('SQL stores without an ORM', (start, dialect) => {
 });
 
 describeOnDatabases(['postgres'], 'the pg driver', (start) => {
-  it("follows a search_path that the pool's connect listener sets", async () => {
+  it("uses a search_path that the pool's connect listener sets", async () => {
     const { place } = opened.server(await start());
     const pool = new pg.Pool({ connectionString: place });
     opened.atEnd(() => pool.end());

@@ -37,7 +37,7 @@ describe('the lease table in SQLite', () => {
     return new DataSource({ type: 'better-sqlite3', driver, database: join(folder, name), enableWAL: true });
   }
 
-  it('is refused at boot when it is missing or has other columns', async () => {
+  it('is rejected at boot when it is missing or has other columns', async () => {
     const empty = typeormStore({ dataSource: fileAt('empty.db') });
     await expect(empty.open?.()).rejects.toMatchObject({
       code: 'LOCK_CONFIG_INVALID',
@@ -50,7 +50,7 @@ describe('the lease table in SQLite', () => {
     await odd.close();
   });
 
-  it('refuses a database in memory, of which a second connection would see another', () => {
+  it('rejects an in-memory database, which a second connection would not share', () => {
     const inMemory = new DataSource({ type: 'better-sqlite3', driver, database: ':memory:' });
     expect(() => typeormStore({ dataSource: inMemory })).toThrow(
       expect.objectContaining({ code: 'LOCK_CONFIG_INVALID' }),
@@ -58,9 +58,9 @@ describe('the lease table in SQLite', () => {
   });
 
   it('keeps its row and its token after a release', async () => {
-    const answer = await store.tryAcquire(claim, TIMEOUT_MS);
+    const response = await store.tryAcquire(claim, TIMEOUT_MS);
     await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
-    const token = answer.kind === 'granted' ? answer.token : 0;
+    const token = response.kind === 'granted' ? response.token : 0;
     expect(await users.query('SELECT * FROM lock_lease')).toEqual([
       { key: claim.key, owner_id: null, token, expires_at_ms: 0 },
     ]);
@@ -93,7 +93,7 @@ describe('the lease table in SQLite', () => {
     await service.close(0);
   });
 
-  it('calls a file that another writer keeps locked unavailable, not busy, when the time is over', async () => {
+  it('reports a file that another writer keeps locked as unavailable, not busy, at the timeout', async () => {
     const clock = new ManualClock();
     const service = new LockService({ stores: { default: store }, clock });
     await store.open?.();
@@ -116,15 +116,15 @@ describe('the lease table in SQLite', () => {
     const clock = jest.spyOn(Date, 'now').mockImplementation(() => now() + skewMs);
     const other = typeormStore({ dataSource: users });
     try {
-      const answer = await other.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS);
-      expect(answer.kind === 'busy' && answer.retryAfterMs).toBeLessThanOrEqual(claim.ttlMs);
+      const response = await other.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS);
+      expect(response.kind === 'busy' && response.retryAfterMs).toBeLessThanOrEqual(claim.ttlMs);
     } finally {
       clock.mockRestore();
       await other.close();
     }
   });
 
-  /** Another connection that holds the right to write. */
+  /** Another connection that holds the write lock. */
   async function startWriting(): Promise<{ rollbackTransaction(): Promise<void> }> {
     const session = users.createQueryRunner();
     await session.startTransaction();
