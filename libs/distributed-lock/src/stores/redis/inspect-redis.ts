@@ -1,3 +1,6 @@
+// Reports Redis settings that make locks unsafe. The CLI's `doctor` command calls it, through `inspect` of
+// `storesAt()`.
+
 import type { InspectionTerms, ServerReport } from '../../addresses/index.js';
 import { systemClock } from '../../core/index.js';
 import {
@@ -22,7 +25,7 @@ export async function inspectRedis(
 ): Promise<readonly ServerReport[]> {
   const link = connectTo(place, 'redisStore');
   try {
-    await readInfo(link); // a cluster learns of its masters by the first command
+    await readInfo(link); // a cluster client discovers its masters with the first command
     return await Promise.all(linksToMasters(link).map((master) => inspectMaster(master, minReplicas)));
   } finally {
     await link.close();
@@ -34,9 +37,9 @@ async function inspectMaster(
   minReplicas: number,
 ): Promise<ServerReport> {
   const { address } = master;
-  const { aof_enabled: isWritten, connected_slaves: replicas = '0' } = await readInfo(master);
+  const { aof_enabled: aofEnabled, connected_slaves: replicas = '0' } = await readInfo(master);
   const findings: string[] = [];
-  if (isWritten === '0') {
+  if (aofEnabled === '0') {
     findings.push(
       `Redis at ${address} does not write locks to disk (appendonly no). After a restart all locks are gone, and a second owner ` +
         'begins while the first one is still running. Set appendonly yes.',

@@ -1,14 +1,14 @@
-/*
- * Detects that Redis has lost its data. The idempotency store runs its claim scripts through it.
- *
- * `idempotency:generation` holds the server time at which it was created, in microseconds. It is written if it is missing, and never changed.
- * So another value before its expiry means that the key was deleted, and the records with it.
- */
+// Detects that Redis has lost its data. The Redis idempotency store runs its claim scripts through it.
+//
+// `idempotency:generation` holds the server time at which it was created, in microseconds. It is written if it is
+// missing, and never changed. So another value before its expiry means that the key was deleted, and the records with
+// it.
+
 import { runOutside, systemClock, withinTime, type Timer } from '../../core/index.js';
 import { messageOf, script, spreadTags, type RedisScript, type ScriptRunner } from './server/index.js';
 
 const GENERATION_TTL_MS = 30 * 86_400_000;
-/** On a cluster. Each master that has a contiguous 16th of the slots has one. */
+/** The number of generation keys on a cluster. Each master that serves a contiguous 16th of the slots stores one. */
 const CLUSTER_KEYS = 16;
 const CLUSTER_CHECK_INTERVAL_MS = 5_000;
 const CHECK_TIMEOUT_MS = 5_000;
@@ -37,7 +37,7 @@ function withGeneration({ text }: RedisScript): RedisScript {
 
 interface Generation {
   readonly createdAtUs: number;
-  /** Of the generation before it. A reply from that time may still be processed after a newer one. */
+  /** The creation time of the previous generation. A reply from that time may still be processed after a newer one. */
   readonly previousUs: number | undefined;
   seenAtMs: number;
 }
@@ -85,7 +85,7 @@ export class LossDetector {
         return replies;
       },
       async (error: unknown) => {
-        // A cluster behind one address shows itself only by this error. The caller then sends each claim alone.
+        // A cluster behind a proxy can be detected only by this error. The caller then sends each claim separately.
         if (messageOf(error).startsWith('CROSSSLOT')) this.isSharded = true;
         if (!messageOf(error).startsWith('NOPERM')) throw error;
         // The script has not run. If it runs without the generation key, only that key is forbidden.

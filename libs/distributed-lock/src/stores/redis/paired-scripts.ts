@@ -1,3 +1,6 @@
+// Claims a record and acquires a lock in one Redis command, and later releases and settles them in one. The Redis
+// idempotency store creates it in `pairWith()` if the lock store uses the same server.
+
 import type { Busy, Claim, Grant, LockStore, ReleaseRequest } from '../../core/index.js';
 import type {
   ClaimAndAcquireResponse,
@@ -46,7 +49,7 @@ export interface RecordScripts {
   readClaim(reply: unknown, key: string): ClaimAnswer;
 }
 
-/** Without clusters, where a lock and a record are in different slots. */
+/** Excludes stores on a cluster, where a lock and a record are in different slots. */
 export const pairableLockStores = new WeakMap<LockStore, LockScripts>();
 
 /** Equal for two targets that certainly reach the same database with the same credentials. */
@@ -106,7 +109,7 @@ const releaseAndSettleScript = (release: RedisScript, settle: RedisScript): Redi
 export class RedisPairedStores implements PairedStores {
   readonly #claims: ScriptBatches;
   readonly #releases: ScriptBatches;
-  /** A cluster behind one address shows itself only by rejecting a command. */
+  /** A cluster behind a proxy can be detected only when it rejects a command. */
   #isSharded = false;
 
   constructor(
@@ -138,17 +141,17 @@ export class RedisPairedStores implements PairedStores {
 
   claimAndAcquire(record: RecordClaim, lock: Claim, timeoutMs: number): Promise<ClaimAndAcquireResponse> {
     const { locks, records } = this;
-    const alone = async (): Promise<ClaimAndAcquireResponse> => ({
+    const unpaired = async (): Promise<ClaimAndAcquireResponse> => ({
       record: await records.store.claim(record, timeoutMs),
     });
-    if (this.#isSharded || locks.waitsForReplicas) return alone();
+    if (this.#isSharded || locks.waitsForReplicas) return unpaired();
     const ownerKey = locks.ownerKey(lock.key);
     const args = [records.claimTerms(record), ownerKey, lock.ownerId, wholeMs(lock.ttlMs)];
     const read = (reply: unknown, key: string): ClaimAndAcquireResponse => {
       const [claimed, acquired] = reply as unknown[];
       return { record: records.readClaim(claimed, key), lock: this.#grantIn(acquired, ownerKey) };
     };
-    return this.#orAlone(this.#claims.ask(records.recordKey(record.id), args, timeoutMs, read), alone);
+    return this.#orUnpaired(this.#claims.submit(records.recordKey(record.id), args, timeoutMs, read), unpaired);
   }
 
   releaseAndSettle(
@@ -157,10 +160,10 @@ export class RedisPairedStores implements PairedStores {
     timeoutMs: number,
   ): Promise<ReleaseAndSettleResponse> {
     const { locks, records } = this;
-    const alone = async (): Promise<ReleaseAndSettleResponse> => ({
+    const unpaired = async (): Promise<ReleaseAndSettleResponse> => ({
       lock: await locks.store.release(lock, timeoutMs),
     });
-    if (this.#isSharded) return alone();
+    if (this.#isSharded) return unpaired();
     const [result = '', how = ''] = records.resultTexts(ending.result);
     const args = [
       records.recordKey(id),
@@ -171,7 +174,7 @@ export class RedisPairedStores implements PairedStores {
       result,
       how,
     ];
-    return this.#orAlone(this.#releases.ask(locks.ownerKey(lock.key), args, timeoutMs, readRelease), alone);
+    return this.#orUnpaired(this.#releases.submit(locks.ownerKey(lock.key), args, timeoutMs, readRelease), unpaired);
   }
 
   #grantIn(reply: unknown, ownerKey: string): Grant | Busy | undefined {
@@ -182,12 +185,12 @@ export class RedisPairedStores implements PairedStores {
     }
   }
 
-  /** Redis raises both errors before it runs the script. */
-  #orAlone<T>(paired: Promise<T>, alone: () => Promise<T>): Promise<T> {
+  /** Falls back to an unpaired command after CROSSSLOT or NOPERM. Redis raises both before it runs the script. */
+  #orUnpaired<T>(paired: Promise<T>, unpaired: () => Promise<T>): Promise<T> {
     return paired.catch((error: unknown) => {
       if (messageOf(error).startsWith('CROSSSLOT')) this.#isSharded = true;
       else if (!messageOf(error).startsWith('NOPERM')) throw error;
-      return alone();
+      return unpaired();
     });
   }
 }

@@ -1,3 +1,5 @@
+// The Lua scripts for semaphore permits. The Redis lock store delegates every claim that has `permits` to them.
+
 import {
   heldSince,
   type Busy,
@@ -11,18 +13,19 @@ import {
 import { releaseChannel, script, wholeMs, type RedisScript, type ScriptRunner } from './server/index.js';
 
 /*
- * While two calls have one of the five permits of tenant 7, Redis keeps them where it would keep the owner of a lock:
+ * Permits are stored under the owner key of the lock. Here, two calls hold one of the five permits of tenant 7 each:
  *
  *   lock:{tenant:7}:owner   <owner id>  1797622991055467 1797623006055467 5
  *                           <owner id>  1797622993120114 1797623008120114 5
  *
- * It is a hash. Its values are the token, the end of the lease, and how many permits there are. Both times are microseconds of the server.
- * A field that is named after its token has no owner: it is kept after the release, for `minHoldMs`.
+ * The key is a hash. Each value has the token, the lease's expiry and the total number of permits. The token and the
+ * expiry are server times in microseconds. A field that is named after its token has no owner: the permit was released,
+ * and stays taken for `minHoldMs`.
  */
 
 /**
- * All scripts begin with it. It reads the permits of the key, and drops those that have ended. KEYS: the owner key. ARGV: an owner id, and for
- * how many ms its permit is to be kept.
+ * The prelude of all scripts. It reads the permits of the key, and deletes the expired ones. KEYS: the owner key. ARGV:
+ * an owner id, and for how many ms to store its permit.
  */
 const READ = `
   local call, key, owner, keepMs = redis.call, KEYS[1], ARGV[1], tonumber(ARGV[2])
@@ -54,7 +57,10 @@ const READ = `
   end
 `;
 
-/** ARGV, too: how many permits there are. Answers the token; or `busy` and the remaining ms; or `other` and the permits of the others. */
+/**
+ * Further ARGV: the total number of permits. Returns the token; or `busy` and the remaining ms; or `other` and the
+ * number of permits that the current holders use (`lock` for a plain lock).
+ */
 const ACQUIRE = script(`${READ}
   local permits = ARGV[3]
   if all.err then return {'other lock'} end
@@ -76,7 +82,7 @@ const RENEW = script(`${READ}
   return {'renewed'}
 `);
 
-/** ARGV, too: the channel for those who wait. A user who may not publish can still release. */
+/** Further ARGV: the release channel. A user who may not publish can still release. */
 const RELEASE = script(`${READ}
   if not mine then return {'not-owner'} end
   call('HDEL', key, owner)
@@ -86,14 +92,14 @@ const RELEASE = script(`${READ}
   return {'released'}
 `);
 
-/** Runs a script. Its reply is a list with one answer, which is an `Error` if too few replicas have confirmed it. */
+/** Runs a script. Its reply is a list with one entry, which is an `Error` if too few replicas have acknowledged it. */
 type RunScript = (script: RedisScript, keys: string[], args: string[], timeoutMs: number) => Promise<unknown>;
 
-/** Takes, renews and gives back permits, one in each command. */
+/** Acquires, renews and releases permits, with one command for each. */
 export class RedisPermits {
   constructor(
     private readonly scripts: ScriptRunner,
-    /** Waits for replicas, too. */
+    /** Runs a script, and waits for replicas if `minReplicas` is set. */
     private readonly confirmed: RunScript,
   ) {}
 
@@ -103,17 +109,17 @@ export class RedisPermits {
     timeoutMs: number,
   ): Promise<Grant | Busy> {
     const args = [ownerId, wholeMs(ttlMs), String(permits)];
-    const answer = answerIn(await this.confirmed(ACQUIRE, [ownerKey], args, timeoutMs));
-    const [word, told] = answer.split(' ');
-    if (word === 'busy') return { kind: 'busy', retryAfterMs: Number(told) };
+    const response = responseIn(await this.confirmed(ACQUIRE, [ownerKey], args, timeoutMs));
+    const [word, detail] = response.split(' ');
+    if (word === 'busy') return { kind: 'busy', retryAfterMs: Number(detail) };
     if (word === 'other')
-      return { kind: 'busy', retryAfterMs: null, permits: told === 'lock' ? null : Number(told) };
-    return { kind: 'granted', token: Number(answer) };
+      return { kind: 'busy', retryAfterMs: null, permits: detail === 'lock' ? null : Number(detail) };
+    return { kind: 'granted', token: Number(response) };
   }
 
   async renew(ownerKey: string, { ownerId, ttlMs }: Claim, timeoutMs: number): Promise<RenewalAnswer> {
     const reply = await this.confirmed(RENEW, [ownerKey], [ownerId, wholeMs(ttlMs)], timeoutMs);
-    return answerIn(reply) === 'renewed' ? 'renewed' : 'lost';
+    return responseIn(reply) === 'renewed' ? 'renewed' : 'lost';
   }
 
   async release(
@@ -123,17 +129,17 @@ export class RedisPermits {
   ): Promise<ReleaseAnswer> {
     const args = [ownerId, wholeMs(keepForMs), releaseChannel(ownerKey)];
     const reply = await this.scripts.run(RELEASE, [ownerKey], args, timeoutMs);
-    return answerIn(reply) === 'released' ? 'released' : 'not-owner';
+    return responseIn(reply) === 'released' ? 'released' : 'not-owner';
   }
 }
 
-function answerIn(reply: unknown): string {
-  const [answer] = reply as readonly unknown[];
-  if (answer instanceof Error) throw answer;
-  return String(answer);
+function responseIn(reply: unknown): string {
+  const [response] = reply as readonly unknown[];
+  if (response instanceof Error) throw response;
+  return String(response);
 }
 
-/** Reads the hash. Who has had a permit the longest comes first. */
+/** Parses the hash of permits. The oldest holder comes first. */
 export function permitHolders(hash: readonly unknown[], nowMicros: number): Holder | null {
   const fields = hash.flatMap((field, i) =>
     i % 2 === 0 ? [[String(hash[i + 1]), String(field)] as const] : [],

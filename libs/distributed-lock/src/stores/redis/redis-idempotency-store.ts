@@ -1,3 +1,6 @@
+// The idempotency store for Redis, with its Lua scripts. Applications and `storesAt()` create it, and
+// `IdempotencyService` calls it.
+
 import { inspect } from 'node:util';
 
 import { readOptions, remakable, type LockStore } from '../../core/index.js';
@@ -37,12 +40,12 @@ interface RecordKeyPrefix {
   readonly keyPrefix?: string;
 }
 
-type WhereRedisIs<Options> = Options extends unknown ? Omit<Options, 'minReplicas' | 'keyPrefix'> : never;
+type ConnectionOptionsOf<Options> = Options extends unknown ? Omit<Options, 'minReplicas' | 'keyPrefix'> : never;
 
 /** Options as for `redisStore()`, without `minReplicas`. */
-export type RedisIdempotencyStoreOptions = RecordKeyPrefix & WhereRedisIs<RedisStoreOptions>;
+export type RedisIdempotencyStoreOptions = RecordKeyPrefix & ConnectionOptionsOf<RedisStoreOptions>;
 
-/** Shorter leases would be over before a busy network has answered. */
+/** A shorter lease could expire before the response arrives on a busy network. */
 const MIN_LEASE_MS = 20;
 
 /**
@@ -80,13 +83,15 @@ export function redisIdempotencyStore(given: RedisIdempotencyStoreOptions): Idem
 }
 
 /**
- * A record is one hash, KEYS[1], that lives as long as the record; its lease is a field, since a record that vanished with
- * its lease would have forgotten that somebody had begun.
+ * A record is one hash, KEYS[1], whose TTL is the record's retention. The lease is a field of the hash, and not its
+ * TTL: a record that expired with its lease would lose the fact that an attempt had started.
  *
- * `state` is running, done, abandoned or absent: the last keeps the count of failed attempts. A record has `answer` if and
- * only if it is done: the body; and `how`, outcome and codec with a space between, if it is not the usual one, so that a
- * replay is the bare body. Answers of scripts are made of words and decimal
- * strings, for the reasons given with the scripts of the lock.
+ * - `state` is running, done, abandoned or absent. An absent record only stores the count of failed attempts.
+ * - `answer` is the body of the result. It exists if and only if the record is done.
+ * - `how` is the outcome and the codec, separated by a space. It is omitted for the default ones, so that the reply to
+ * a replay is just the body.
+ *
+ * Scripts return words and decimal strings, for the reasons given in redis-store.ts.
  */
 const PRELUDE = `
   local time = redis.call('TIME')
@@ -96,11 +101,12 @@ const PRELUDE = `
 `;
 
 /**
- * KEYS: one record for each claim. ARGV: for each one text, since every argument costs: fingerprint (without spaces), owner,
- * lease in ms, keep in ms, whether to take over (1 or 0), most attempts and label, with a space between.
+ * KEYS: one record for each claim. ARGV: one string for each claim, since every argument costs time. Separated by
+ * spaces, it has the fingerprint (without spaces), owner, lease in ms, retention in ms, whether to take over (1 or 0),
+ * maximum attempts and label.
  *
- * One answer for each: of a record that is done its answer, so that a replay costs the server a single look; else a list.
- * A key that holds something else keeps nobody from an answer.
+ * Returns one entry for each claim. For a done record with the default encoding it is the stored body, so a replay
+ * costs the server a single read. Otherwise it is a list. A key that holds foreign data does not fail the other claims.
  */
 const CLAIM = script(`
   local nowUs
@@ -169,7 +175,7 @@ const CLAIM = script(`
   return answers
 `);
 
-/** ARGV: owner, lease in ms, keep in ms. Answers `renewed` or `lost`. */
+/** ARGV: owner, lease in ms, retention in ms. Returns `renewed` or `lost`. */
 const RENEW = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'owner')
   if found[1] ~= 'running' or found[2] ~= ARGV[1] then return 'lost' end
@@ -178,7 +184,10 @@ const RENEW = script(`${PRELUDE}
   return 'renewed'
 `);
 
-/** ARGV: owner, ending, attempts not to count (1 or 0), keep in ms, answer, how if not as usual. Answers `settled` or `refused`. */
+/**
+ * ARGV: owner, ending, attempts not to count (1 or 0), retention in ms, result body, and `how` unless it is the
+ * default. Returns `settled` or `refused`.
+ */
 const SETTLE = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'owner', 'attempt', 'takenOver')
   if found[2] ~= ARGV[1] then return 'refused' end
@@ -216,7 +225,7 @@ const SETTLE = script(`${PRELUDE}
   return 'settled'
 `);
 
-/** KEYS: records whose work did not start. ARGV: owner and keep in ms for each. A key of another type has no owner. */
+/** KEYS: records whose work did not start. ARGV: owner and retention in ms for each. A key of another type has no owner. */
 const UNDO = script(`
   local function settle(KEYS, ARGV) ${SETTLE.text} end
   local replies = {}
@@ -227,7 +236,7 @@ const UNDO = script(`
   return replies
 `);
 
-/** ARGV: keep in ms, answer, how if not as usual. Answers `resolved` or `refused`. */
+/** ARGV: retention in ms, result body, and `how` unless it is the default. Returns `resolved` or `refused`. */
 const RESOLVE = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
   local lapsed = found[1] == 'running' and tonumber(found[2]) <= nowMs
@@ -239,7 +248,7 @@ const RESOLVE = script(`${PRELUDE}
   return 'resolved'
 `);
 
-/** Answers `forgotten`, `running` or `absent`. */
+/** Returns `forgotten`, `running` or `absent`. */
 const FORGET = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
   if not found[1] then return 'absent' end
@@ -248,7 +257,10 @@ const FORGET = script(`${PRELUDE}
   return 'forgotten'
 `);
 
-/** Answers nothing, or state, attempt, fence, fingerprint, label, remaining lease in ms, remaining time in ms, answer and how. */
+/**
+ * Returns state, attempt, fence, fingerprint, label, remaining lease in ms, remaining TTL in ms, result body and `how`.
+ * The list is empty if there is no record.
+ */
 const READ = script(`${PRELUDE}
   local fields = { 'state', 'attempt', 'fence', 'fingerprint', 'label', 'leaseEndsMs', 'answer', 'how' }
   local found = redis.call('HMGET', KEYS[1], unpack(fields))
@@ -300,7 +312,7 @@ class RedisIdempotencyStore implements PairableStore {
   }
 
   claim(claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {
-    return this.#claims.ask(this.#key(claim.id), [termsOf(claim)], timeoutMs, readClaim);
+    return this.#claims.submit(this.#key(claim.id), [termsOf(claim)], timeoutMs, readClaim);
   }
 
   pairWith(locks: LockStore): PairedStores | undefined {
@@ -336,7 +348,7 @@ class RedisIdempotencyStore implements PairableStore {
     timeoutMs: number,
   ): Promise<'settled' | 'refused'> {
     if (ending.kind === 'freed' && !ending.countsAttempt)
-      return this.#undos.ask(this.#key(id), [ownerId, wholeMs(ending.keepMs)], timeoutMs, settledOrRefused);
+      return this.#undos.submit(this.#key(id), [ownerId, wholeMs(ending.keepMs)], timeoutMs, readSettlement);
     const uncounted = flag('countsAttempt' in ending && !ending.countsAttempt);
     const keepMs = 'keepMs' in ending ? wholeMs(ending.keepMs) : '0';
     const result = 'result' in ending ? textsOf(ending.result) : [];
@@ -346,7 +358,7 @@ class RedisIdempotencyStore implements PairableStore {
       [ownerId, ending.kind, uncounted, keepMs, ...result],
       timeoutMs,
     );
-    return settledOrRefused(reply);
+    return readSettlement(reply);
   }
 
   async resolve(
@@ -362,7 +374,7 @@ class RedisIdempotencyStore implements PairableStore {
   async forget(id: string, timeoutMs: number): Promise<'forgotten' | 'running' | 'absent'> {
     const reply = await this.#run(FORGET, id, [], timeoutMs);
     if (reply === 'forgotten' || reply === 'running' || reply === 'absent') return reply;
-    return unusable(this.#key(id), strangeness(reply));
+    return throwUnusable(this.#key(id), describeBadReply(reply));
   }
 
   async read(id: string, timeoutMs: number): Promise<StoredRecord | null> {
@@ -370,7 +382,7 @@ class RedisIdempotencyStore implements PairableStore {
     return Array.isArray(reply) && reply.length > 0 ? recordOf(reply as string[]) : null;
   }
 
-  /** Nothing to do: Redis does it. */
+  /** Redis expires records itself. */
   purge(): Promise<number> {
     return Promise.resolve(0);
   }
@@ -385,7 +397,7 @@ class RedisIdempotencyStore implements PairableStore {
       return await this.#scripts.run(script, [this.#key(id)], args, timeoutMs);
     } catch (error) {
       if (!messageOf(error).includes('WRONGTYPE')) throw error;
-      return unusable(this.#key(id), 'it holds a value of another type', error);
+      return throwUnusable(this.#key(id), 'it holds a value of another type', error);
     }
   }
 
@@ -394,17 +406,17 @@ class RedisIdempotencyStore implements PairableStore {
   }
 }
 
-function settledOrRefused(reply: unknown): 'settled' | 'refused' {
+function readSettlement(reply: unknown): 'settled' | 'refused' {
   return reply === 'settled' ? 'settled' : 'refused';
 }
 
 function readClaim(reply: unknown, key: string): ClaimAnswer {
   if (typeof reply === 'string') return { kind: 'done', result: resultOf(reply, '') };
   const [word, ...details] = Array.isArray(reply) ? (reply as string[]) : [];
-  return answerOf(word, details) ?? unusable(key, strangeness(reply));
+  return claimResponseOf(word, details) ?? throwUnusable(key, describeBadReply(reply));
 }
 
-function answerOf(word: string | undefined, details: readonly string[]): ClaimAnswer | undefined {
+function claimResponseOf(word: string | undefined, details: readonly string[]): ClaimAnswer | undefined {
   const [first = '', second = '', third = ''] = details;
   switch (word) {
     case 'claimed':
@@ -430,7 +442,7 @@ function recordOf(reply: readonly string[]): StoredRecord {
     label = '',
     leaseMs,
     expiresInMs,
-    answer = '',
+    body = '',
     how = '',
   ] = reply;
   const state = word === 'running' && Number(leaseMs) <= 0 ? 'lapsed' : (word as StoredRecord['state']);
@@ -442,36 +454,36 @@ function recordOf(reply: readonly string[]): StoredRecord {
     label,
     leaseRemainingMs: state === 'running' ? Number(leaseMs) : null,
     expiresInMs: Number(expiresInMs),
-    result: state === 'done' ? resultOf(answer, how) : null,
+    result: state === 'done' ? resultOf(body, how) : null,
   };
 }
 
-/** How nearly every answer is kept: then it need not be written down, nor be cut off the text of a replay. */
-const USUAL = { outcome: 'value', codec: 'typed-json/1' } as const;
+/** The encoding of nearly every result. It is not stored, so a replay need not parse it from the reply. */
+const DEFAULT_ENCODING = { outcome: 'value', codec: 'typed-json/1' } as const;
 
-/** Answer, and how it is kept. Outcome and codec are words of ours, without spaces. */
+/** The fields `answer` and `how`. Outcome and codec are defined by this library, and contain no spaces. */
 function textsOf({ outcome, codec, body }: StoredResult): string[] {
-  return outcome === USUAL.outcome && codec === USUAL.codec ? [body] : [body, `${outcome} ${codec}`];
+  return outcome === DEFAULT_ENCODING.outcome && codec === DEFAULT_ENCODING.codec ? [body] : [body, `${outcome} ${codec}`];
 }
 
 function resultOf(body: string, how: string): StoredResult {
-  if (how === '') return { outcome: USUAL.outcome, codec: USUAL.codec, body };
+  if (how === '') return { outcome: DEFAULT_ENCODING.outcome, codec: DEFAULT_ENCODING.codec, body };
   const [outcome, codec = ''] = how.split(' ');
   return { outcome: outcome as StoredResult['outcome'], codec, body };
 }
 
 function termsOf(claim: RecordClaim): string {
   const { ownerId, leaseMs, keepMs, takeOver, maxAttempts, label } = claim;
-  const fingerprint = wordOf(claim.fingerprint);
+  const fingerprint = escapeFingerprint(claim.fingerprint);
   return `${fingerprint} ${ownerId} ${wholeMs(leaseMs)} ${wholeMs(keepMs)} ${flag(takeOver)} ${maxAttempts} ${label}`;
 }
 
-/** Our own fingerprints are without spaces; a caller's may have some. */
-function wordOf(fingerprint: string): string {
+/** Percent-encodes whitespace. Generated fingerprints have none, but a caller's fingerprint may. */
+function escapeFingerprint(fingerprint: string): string {
   return /[\s%]/.test(fingerprint) ? fingerprint.replace(/[\s%]/g, encodeURIComponent) : fingerprint;
 }
 
-function strangeness(reply: unknown): string {
+function describeBadReply(reply: unknown): string {
   const [word, error] = Array.isArray(reply) ? (reply as string[]) : [];
   if (word !== 'foreign') return `the response was ${inspect(reply)}`;
   return error ?? 'it holds a hash that was not written as one';
@@ -481,8 +493,8 @@ function flag(value: boolean): string {
   return value ? '1' : '0';
 }
 
-/** Never an answer like "done": whatever is there was not written as a record. */
-function unusable(redisKey: string, what: string, cause?: unknown): never {
+/** Foreign data under a record's key is an error. It must never be reported as a state such as "done". */
+function throwUnusable(redisKey: string, what: string, cause?: unknown): never {
   throw new Error(
     `Redis key ${JSON.stringify(redisKey)} is not usable as an idempotency record: ${what}. ` +
       'Nothing was done. Remove that key, or choose another keyPrefix.',

@@ -4,22 +4,22 @@ import { redisStore, type RedisStoreOptions } from './redis-store.js';
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 1_000 };
 const request = { key: 'invoice:1', ownerId: 'a', keepForMs: 0 };
 
-/** Nobody listens on port 1. */
+/** No server listens on port 1. */
 const NOWHERE = { host: '127.0.0.1', port: 1 };
 /** Longer than the test timeout. */
 const TIMEOUT_MS = 600_000;
 
-/** A client whose every script answers `reply`. */
-function answering(reply: unknown): RedisClient {
-  const answer = (): Promise<unknown> => Promise.resolve(reply);
-  return { eval: answer, evalsha: answer, info: () => Promise.resolve('') };
+/** A client on which every script returns `reply`. */
+function clientReturning(reply: unknown): RedisClient {
+  const respond = (): Promise<unknown> => Promise.resolve(reply);
+  return { eval: respond, evalsha: respond, info: () => Promise.resolve('') };
 }
 
 describe('redisStore', () => {
   it.each([0, '0', 1, '1', 1n, null, undefined, 'OK', true, Buffer.from('renewed'), [0], ['1'], [true], []])(
     'takes nothing but the exact word for success: %p is a loss and no release',
     async (reply) => {
-      const store = redisStore({ client: answering(reply) });
+      const store = redisStore({ client: clientReturning(reply) });
       expect(await store.renew([claim], 100)).toEqual(['lost']);
       expect(await store.release(request, 100)).toBe('not-owner');
       await expect(store.tryAcquire(claim, 100)).rejects.toThrow(/"lock:\{invoice:1\}:owner" is not usable/);
@@ -29,21 +29,21 @@ describe('redisStore', () => {
   it.each(['granted', '0000000000000000', '1.5', '17000000000000011', '9007199254740993', 'x', ''])(
     'does not take %j for a token',
     async (reply) => {
-      await expect(redisStore({ client: answering([reply]) }).tryAcquire(claim, 100)).rejects.toThrow(
+      await expect(redisStore({ client: clientReturning([reply]) }).tryAcquire(claim, 100)).rejects.toThrow(
         /not usable/,
       );
     },
   );
 
-  it('reads grants, busy answers and a remaining time that is not known', async () => {
-    const ask = (reply: unknown): Promise<unknown> =>
-      redisStore({ client: answering([reply]) }).tryAcquire(claim, 100);
-    expect(await ask('1700000000000001')).toEqual({
+  it('parses grants, busy responses and an unknown remaining time', async () => {
+    const acquireWith = (reply: unknown): Promise<unknown> =>
+      redisStore({ client: clientReturning([reply]) }).tryAcquire(claim, 100);
+    expect(await acquireWith('1700000000000001')).toEqual({
       kind: 'granted',
       token: 1_700_000_000_000_001,
     });
-    expect(await ask('busy 250')).toEqual({ kind: 'busy', retryAfterMs: 250 });
-    expect(await ask('busy -2')).toEqual({ kind: 'busy', retryAfterMs: null });
+    expect(await acquireWith('busy 250')).toEqual({ kind: 'busy', retryAfterMs: 250 });
+    expect(await acquireWith('busy -2')).toEqual({ kind: 'busy', retryAfterMs: null });
   });
 
   it('sends the text of a script when the server does not know its digest, and otherwise only the digest', async () => {
@@ -67,16 +67,16 @@ describe('redisStore', () => {
     expect(sent).toEqual(['text', 'digest', 'digest', 'text', 'digest']);
   });
 
-  it('asks at once for a lock that comes alone, and for those of a crowd in one command', async () => {
+  it('sends a single acquisition at once, and concurrent ones in one command', async () => {
     const keysSent: number[] = [];
-    const answer = (_: string, keys: number): Promise<unknown> => {
+    const respond = (_: string, keys: number): Promise<unknown> => {
       keysSent.push(keys);
       return Promise.resolve(Array((keys - 1) / 3).fill('1700000000000001'));
     };
-    const store = redisStore({ client: { ...answering(null), eval: answer, evalsha: answer } });
-    const asked = ['a', 'b', 'c', 'd'].map((key) => store.tryAcquire({ ...claim, key }, 100));
+    const store = redisStore({ client: { ...clientReturning(null), eval: respond, evalsha: respond } });
+    const pending = ['a', 'b', 'c', 'd'].map((key) => store.tryAcquire({ ...claim, key }, 100));
     expect(keysSent).toEqual([1 + 3]);
-    await Promise.all(asked);
+    await Promise.all(pending);
     expect(keysSent).toEqual([1 + 3, 1 + 3 * 3]);
   });
 
@@ -94,21 +94,21 @@ describe('redisStore', () => {
     }
   });
 
-  it('names the key that holds a value of another type, and answers the others of its command', async () => {
-    const client = answering(['1700000000000001', 'foreign it holds a value of another type']);
+  it('names the key that holds a value of another type, and serves the rest of its batch', async () => {
+    const client = clientReturning(['1700000000000001', 'foreign it holds a value of another type']);
     const store = redisStore({ client, keyPrefix: 'app:' });
-    const [, granted, refused] = await Promise.allSettled(
+    const [, granted, rejected] = await Promise.allSettled(
       ['first, so it goes alone', 'a', 'b'].map((key) => store.tryAcquire({ ...claim, key }, 100)),
     );
     expect(granted).toMatchObject({ value: { kind: 'granted' } });
-    expect(String((refused as PromiseRejectedResult).reason)).toMatch(
+    expect(String((rejected as PromiseRejectedResult).reason)).toMatch(
       /Redis key "app:\{b\}:owner" is not usable: it holds a value of another type/,
     );
   });
 
-  it('refuses no place and two, one without a meaning, replicas that cannot be asked, and braces in the prefix', () => {
-    const client = answering(null);
-    const refused = [
+  it('rejects a missing, duplicate or invalid target, minReplicas without pipelines, and braces in the prefix', () => {
+    const client = clientReturning(null);
+    const rejected = [
       {},
       { url: 'redis://127.0.0.1:1', client },
       { url: 'http://127.0.0.1' },
@@ -122,7 +122,7 @@ describe('redisStore', () => {
       { url: 'redis://127.0.0.1:1', minReplicas: 0.5 },
       { client, keyPrefix: '{app}:' },
     ];
-    for (const options of refused) {
+    for (const options of rejected) {
       expect(() => redisStore(options as RedisStoreOptions)).toThrow(
         expect.objectContaining({ code: 'LOCK_CONFIG_INVALID' }),
       );
@@ -141,8 +141,8 @@ describe('redisStore', () => {
     'says why %s cannot be reached, and does not wait for its time to be over',
     async (_, place, why) => {
       const store = redisStore(place);
-      const refusal = await store.tryAcquire(claim, TIMEOUT_MS).catch((error: unknown) => error);
-      expect((refusal as { cause?: unknown }).cause).toMatchObject({ message: expect.stringMatching(why) });
+      const rejection = await store.tryAcquire(claim, TIMEOUT_MS).catch((error: unknown) => error);
+      expect((rejection as { cause?: unknown }).cause).toMatchObject({ message: expect.stringMatching(why) });
       await store.close();
     },
   );

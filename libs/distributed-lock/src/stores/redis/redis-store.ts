@@ -1,3 +1,6 @@
+// The lock store for Redis, with its Lua scripts. Applications and `storesAt()` create it, and the core calls it as a
+// `LockStore`.
+
 import { inspect } from 'node:util';
 
 import {
@@ -23,7 +26,7 @@ import { pairableLockStores, serverOf } from './paired-scripts.js';
 import { permitHolders, RedisPermits } from './permits.js';
 import {
   PLACE_RULES,
-  answersIn,
+  responsesIn,
   checkServer,
   connectTo,
   RedisProcessRegistry,
@@ -64,16 +67,16 @@ interface RedisStoreSettings {
 /** Options of `redisStore()`. Set one of `url`, `client`, `sentinels` and `cluster`. */
 export type RedisStoreOptions = RedisStoreSettings & RedisTarget;
 
-/** In the value of an owner key, the owner id comes after that. */
+/** The value of an owner key is a token of this many digits, followed by the owner id. */
 const TOKEN_LENGTH = 16;
-/** Shorter leases would be over before a busy network has answered. */
+/** A shorter lease could expire before the response arrives on a busy network. */
 const MIN_TTL_MS = 20;
-const MOST_RENEWED_TOGETHER = 100;
-/** How far the server's clock may be ahead of ours before we take it for wrong. */
-const CLOCKS_DIFFER_MS = 5_000;
+const MAX_RENEWAL_BATCH = 100;
+/** How far the server's clock may be ahead of ours before it counts as wrong. */
+const MAX_CLOCK_SKEW_MS = 5_000;
 
 /**
- * Keeps locks on one Redis server (5 or newer), on a Sentinel master, or on a Redis Cluster. It takes one
+ * Stores locks on one Redis server (5 or newer), on a Sentinel master, or on a Redis Cluster. It takes one
  * round trip to acquire a lock, and one to release it.
  *
  * Tokens rise while Redis keeps its data. If it loses the data, new tokens come from its clock. They are
@@ -100,36 +103,41 @@ export function redisStore(given: RedisStoreOptions): LockStore {
 }
 
 /*
- * What Redis keeps while invoice 7 is locked (see ADR 19):
+ * The keys in Redis while invoice 7 is locked (see ADR 19):
  *
- *   lock:{invoice:7}:owner  0123456789012345<owner id>   the token, in 16 digits, and who has it. Expires with the lease. Empty: kept after
- *                                                        the release, for `minHoldMs`
- *   lock:fence              0123456789012345             the highest token of all locks: new ones start above it
- *   lock:{invoice:7}:fence  0123456789012345             only for a token that is ahead of the time
+ *   lock:{invoice:7}:owner  0123456789012345<owner id>   The token, in 16 digits, and its owner. Expires with the lease.
+ *                                                        Empty while a released lock stays taken for `minHoldMs`.
+ *   lock:fence              0123456789012345             The highest token of all locks. New tokens start above it.
+ *   lock:{invoice:7}:fence  0123456789012345             Exists only for a token that is ahead of the clock.
  *
- * A token is the time of the server in microseconds. It is ahead of the time when that clock was set back, or when it disagrees with the
- * caller's. In `lock:fence` it would lift the tokens of all locks. So it gets a key of its own, which expires when the time has come. The
- * caller's clock may be the wrong one, so it can keep such a key for 30 days at most.
+ * A token is the server time in microseconds. It counts as ahead if the server's clock was set back, or runs ahead
+ * of the caller's. In `lock:fence`, such a token would raise the tokens of all locks. So it gets its own fence key, which
+ * expires once the clock has caught up. The caller's clock may be the wrong one, so it extends that key by 30 days at
+ * most.
  *
- * Version 0.1 has only the third key. Both versions find what the other one has written there.
+ * Version 0.1 uses only the third key as its fence. Each version reads what the other has written there.
  *
  * If the key has permits, its owner key has another form: see permits.ts.
  *
- * The scripts answer with words and decimal strings: clients turn integers of Redis into numbers, strings or bigints, and Lua writes large
- * numbers with exponents.
+ * The scripts return words and decimal strings. Clients convert Redis integers to numbers, strings or bigints, and Lua
+ * formats large numbers with exponents.
  */
 
 /*
- * Most of the time, a script is asked about one lock that is free. On that way, each table, each number that becomes text and each command
- * costs Redis about as much as a whole SET. So a single answer comes without a list.
+ * The common case is one lock that is free. On that path, each Lua table, each number-to-string conversion and each
+ * command costs Redis about as much as a whole SET. So a single response is returned without a list.
  */
 
 /**
- * KEYS: `lock:fence`, then the fence keys, the queue keys and the owner keys of the locks. ARGV: the highest token that the caller's clock can
- * believe, then owner id and ttl in ms of each lock.
+ * KEYS: `lock:fence`, then the fence keys, the queue keys and the owner keys of the locks. ARGV: the highest token that
+ * is credible by the caller's clock, then the owner id and TTL in ms of each lock.
  *
- * Answers for each lock its token, with `+` if replicas queue for it; or `busy` and the remaining ms; or `permits` and how many the key has; or `foreign` and why the owner key
- * is no lock; or `fence` and what is wrong with which fence key.
+ * Returns one of these for each lock:
+ * - its token, followed by `+` if the lock has a wait queue
+ * - `busy` and the remaining ms
+ * - `permits` and their number, if the key is a semaphore
+ * - `foreign` and why the owner key is not a lock
+ * - `fence`, the name of a fence key, and what is wrong with it
  */
 const ACQUIRE = script(`
   local call, count = redis.call, (#KEYS - 1) / 3
@@ -190,9 +198,9 @@ const ACQUIRE = script(`
 `);
 
 /**
- * KEYS: owner keys. ARGV: owner id and ttl in ms for each. Answers `renewed` or `lost` for each.
+ * KEYS: owner keys. ARGV: owner id and TTL in ms for each. Returns `renewed` or `lost` for each.
  *
- * A key that holds something else is lost for its holder, and no reason to leave the others without an answer.
+ * A key that holds foreign data counts as lost, and does not fail the other renewals.
  */
 const RENEW = script(`
   local answers = {}
@@ -208,13 +216,13 @@ const RENEW = script(`
 `);
 
 /**
- * KEYS: owner keys. ARGV: the first of them without the prefix of the client, then for each lock the owner id and how long the key stays
- * taken, in ms. Answers `released` or `not-owner` for each.
+ * KEYS: owner keys. ARGV: the first of them without the client's prefix, then for each lock the owner id and how long
+ * the key stays taken, in ms. Returns `released` or `not-owner` for each.
  *
- * The length of the first argument tells where that prefix ends: names of channels do not have it.
+ * The length of the first argument shows where the client's prefix ends. Channel names do not have that prefix.
  *
- * A user who may not publish can still release; the waiters ask by themselves then. A server without memory may refuse to keep a key. The
- * others are given back all the same.
+ * A user who may not publish can still release, and the waiters then poll. A server that is out of memory may reject
+ * the write that keeps a key taken. The other locks are still released.
  *
  * The message carries the wait queue, as `queueInMessage()` reads it. The queue key is in the slot of the owner key. It is not passed in KEYS,
  * which every release would pay for. If a server rejects it for that reason, the message is empty and the waiters read the queue.
@@ -240,7 +248,10 @@ const RELEASE = script(`
   return answers[2] and answers or answers[1]
 `);
 
-/** KEYS: an owner key. Answers what it holds, the remaining ms, and the time of the server in microseconds. Nothing when it is free. */
+/**
+ * KEYS: an owner key. Returns its value, the remaining ms, and the server time in microseconds. The list is empty if
+ * the lock is free.
+ */
 const LOOK = script(`
   local isHash, time = redis.call('TYPE', KEYS[1]).ok == 'hash', redis.call('TIME')
   local held = redis.call(isHash and 'HGETALL' or 'GET', KEYS[1])
@@ -271,20 +282,20 @@ class RedisStore implements LockStore {
     server: unknown,
   ) {
     const { isCluster = false } = link;
-    this.renewsTogether = isCluster ? 1 : MOST_RENEWED_TOGETHER;
+    this.renewsTogether = isCluster ? 1 : MAX_RENEWAL_BATCH;
     this.board = new RedisProcessRegistry(link, settings.keyPrefix);
     this.#scripts = new ScriptRunner(link);
     this.#watch = new ReleaseWatch(link);
-    this.#permits = new RedisPermits(this.#scripts, (...question) => this.#write(...question));
+    this.#permits = new RedisPermits(this.#scripts, (...command) => this.#write(...command));
     this.#acquires = new ScriptBatches(
-      (ownerKeys, args, timeoutMs, alone) =>
-        this.#write(ACQUIRE, ...this.#acquireInput(ownerKeys, args, alone), timeoutMs),
+      (ownerKeys, args, timeoutMs, singleKey) =>
+        this.#write(ACQUIRE, ...this.#acquireInput(ownerKeys, args, singleKey), timeoutMs),
       isCluster,
     );
     this.#renewals = new ScriptBatches(
       (ownerKeys, args, timeoutMs) => this.#write(RENEW, ownerKeys, args, timeoutMs),
       isCluster,
-      MOST_RENEWED_TOGETHER,
+      MAX_RENEWAL_BATCH,
       false,
     );
     this.#releases = new ScriptBatches(
@@ -317,15 +328,15 @@ class RedisStore implements LockStore {
   tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
     const { key, ownerId, ttlMs, permits } = claim;
     if (permits !== undefined) return this.#permits.tryAcquire(this.#ownerKey(key), claim, timeoutMs);
-    return this.#acquires.ask(this.#ownerKey(key), [ownerId, wholeMs(ttlMs)], timeoutMs, grantFrom);
+    return this.#acquires.submit(this.#ownerKey(key), [ownerId, wholeMs(ttlMs)], timeoutMs, grantFrom);
   }
 
   renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     const renewals = claims.map((claim) => {
       const { key, ownerId, ttlMs, permits } = claim;
       if (permits !== undefined) return this.#permits.renew(this.#ownerKey(key), claim, timeoutMs);
-      return this.#renewals.ask(this.#ownerKey(key), [ownerId, wholeMs(ttlMs)], timeoutMs, (answer) =>
-        answer === 'renewed' ? 'renewed' : 'lost',
+      return this.#renewals.submit(this.#ownerKey(key), [ownerId, wholeMs(ttlMs)], timeoutMs, (response) =>
+        response === 'renewed' ? 'renewed' : 'lost',
       );
     });
     return Promise.all(renewals);
@@ -334,15 +345,15 @@ class RedisStore implements LockStore {
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
     const { key, ownerId, keepForMs, permits } = request;
     if (permits !== undefined) return this.#permits.release(this.#ownerKey(key), request, timeoutMs);
-    return this.#releases.ask(this.#ownerKey(key), [ownerId, wholeMs(keepForMs)], timeoutMs, (answer) =>
-      answer === 'released' ? 'released' : 'not-owner',
+    return this.#releases.submit(this.#ownerKey(key), [ownerId, wholeMs(keepForMs)], timeoutMs, (response) =>
+      response === 'released' ? 'released' : 'not-owner',
     );
   }
 
   async look(key: string, timeoutMs: number): Promise<Holder | null> {
-    const answer = (await this.#scripts.run(LOOK, [this.#ownerKey(key)], [], timeoutMs)) as unknown[];
-    if (Array.isArray(answer[0])) return permitHolders(answer[0], Number(answer[2]));
-    const [held, remainingMs, nowMicros] = answer.map(String);
+    const response = (await this.#scripts.run(LOOK, [this.#ownerKey(key)], [], timeoutMs)) as unknown[];
+    if (Array.isArray(response[0])) return permitHolders(response[0], Number(response[2]));
+    const [held, remainingMs, nowMicros] = response.map(String);
     if (held === undefined) return null;
     const token = Number(held.slice(0, TOKEN_LENGTH)) || null;
     const heldMs = token && heldSince(token, Number(nowMicros));
@@ -381,19 +392,24 @@ class RedisStore implements LockStore {
     return redisKeys(this.settings.keyPrefix, key).owner;
   }
 
-  /** One for all locks. A cluster has one for each slot: the keys of a command have to be in the same. */
+  /**
+   * All locks share one fence key. A cluster has one per slot, because the keys of a command must be in the same slot.
+   */
   #fenceFor(ownerKey: string, inCluster: boolean): string {
     return `${this.settings.keyPrefix}fence${inCluster ? `:{${tagBeside(ownerKey)}}` : ''}`;
   }
 
-  /** Runs a script that takes or renews locks, and waits for replicas if that is asked for. */
+  /** Runs a script that acquires or renews locks, and waits for replicas if `minReplicas` is set. */
   #write(script: RedisScript, keys: string[], args: string[], timeoutMs: number): Promise<unknown> {
     return this.settings.minReplicas === 0
       ? this.#scripts.run(script, keys, args, timeoutMs)
       : this.#writeConfirmed(script, keys, args, timeoutMs);
   }
 
-  /** What the master alone knows may be gone in a moment: neither held nor free, until the core has given it back. */
+  /**
+   * A write that too few replicas have acknowledged may be lost in a failover. It becomes an error: the lock counts as
+   * neither held nor free until the core has released it.
+   */
   async #writeConfirmed(
     script: RedisScript,
     keys: string[],
@@ -407,8 +423,8 @@ class RedisStore implements LockStore {
       `Locks were written on the master, but only ${replicas} of ${minReplicas} replicas have confirmed them in time. ` +
         'They do not count as held. Check the replicas, or lower minReplicas.',
     );
-    return answersIn(reply).map((answer) =>
-      /^(\d+\+?|renewed)$/.test(String(answer)) ? unconfirmed : answer,
+    return responsesIn(reply).map((response) =>
+      /^(\d+\+?|renewed)$/.test(String(response)) ? unconfirmed : response,
     );
   }
 }
@@ -418,35 +434,38 @@ function fenceBeside(ownerKey: string): string {
 }
 
 /**
- * By a clock that goes on from the start of this process and is never set. It decides nothing about a lock: only which fence
- * remembers its token, and for how long. It stays behind when the machine was suspended.
+ * The highest token that a correct server clock could issue now, by this process's monotonic clock. It never decides
+ * who holds a lock: only which fence key stores the token, and for how long. It lags after the machine was suspended.
  */
 class HighestCredibleToken {
   #text = '';
   #untilMs = -Infinity;
 
-  /** The same for a second. To write so long a number costs as much as all else in a command. */
+  /** Cached for a second, because formatting such a long number costs as much as the rest of a command. */
   get text(): string {
     const nowMs = performance.now();
     if (nowMs >= this.#untilMs) {
       this.#untilMs = nowMs + 1_000;
-      const micros = Math.round((performance.timeOrigin + nowMs + CLOCKS_DIFFER_MS) * 1_000);
+      const micros = Math.round((performance.timeOrigin + nowMs + MAX_CLOCK_SKEW_MS) * 1_000);
       this.#text = String(micros).padStart(TOKEN_LENGTH, '0');
     }
     return this.#text;
   }
 }
 
-/** What was not written by a lock is an error, and never "busy": nobody would ever give it back. */
-function grantFrom(answer: unknown, ownerKey: string): Grant | Busy {
-  const said = typeof answer === 'string' ? answer : inspect(answer);
-  const contended = said.endsWith('+');
-  const digits = contended ? said.slice(0, -1) : said;
+/**
+ * Parses one response of the acquire script. Foreign data is an error and never "busy", because no owner would release
+ * it.
+ */
+function grantFrom(response: unknown, ownerKey: string): Grant | Busy {
+  const text = typeof response === 'string' ? response : inspect(response);
+  const contended = text.endsWith('+');
+  const digits = contended ? text.slice(0, -1) : text;
   const token = digits.length === TOKEN_LENGTH ? Number(digits) : 0;
   if (token > 0 && Number.isSafeInteger(token))
     return contended ? { kind: 'granted', token, contended } : { kind: 'granted', token };
-  const [, remainingMs, permits, key = ownerKey, why = `the response was ${said}`] =
-    /^(?:busy (-?\d+)|permits (\d+)|(?:foreign|fence (.*):) (it .*))$/s.exec(said) ?? [];
+  const [, remainingMs, permits, key = ownerKey, why = `the response was ${text}`] =
+    /^(?:busy (-?\d+)|permits (\d+)|(?:foreign|fence (.*):) (it .*))$/s.exec(text) ?? [];
   if (remainingMs)
     return { kind: 'busy', retryAfterMs: Number(remainingMs) >= 0 ? Number(remainingMs) : null };
   if (permits) return { kind: 'busy', retryAfterMs: null, permits: Number(permits) };
@@ -455,7 +474,7 @@ function grantFrom(answer: unknown, ownerKey: string): Grant | Busy {
   );
 }
 
-/** @throws {LockConfigInvalidError} it is no number of replicas, or there is no way to ask for them */
+/** @throws {LockConfigInvalidError} `minReplicas` is not a whole number, or the client cannot wait for replicas */
 function requireReplicas(minReplicas: number, client: RedisClient | undefined): void {
   if (!Number.isInteger(minReplicas) || minReplicas < 0) {
     throw new LockConfigInvalidError(

@@ -1,9 +1,11 @@
+// Stores the wait queue of a lock in a Redis key beside its owner key. The Redis lock store calls it.
+
 import type { WaitQueueChange, WaitQueueState } from '../../core/index.js';
 import { releaseChannel, script, wholeMs, type ScriptRunner } from './server/index.js';
 
 /**
  * KEYS: the queue key and the owner key. ARGV: the id to add, the TTL, the release channel, then the ids to remove. Returns the queue and
- * the lock's PTTL. After a removal it also publishes both, for those who have moved up.
+ * the lock's PTTL. After a removal it also publishes both, for the waiters that have moved up.
  */
 const UPDATE = script(`
   local waiters = redis.call('GET', KEYS[1]) or ''

@@ -1,3 +1,5 @@
+// Checks that the servers of a Redlock are reachable, distinct and safely configured. The store's `open()` calls it.
+
 import {
   isLockError,
   LockConfigInvalidError,
@@ -9,20 +11,20 @@ import { majorityOf } from './poll.js';
 import type { RedlockNode } from './redlock-node.js';
 
 /**
- * Looks at every server once. A minority may be away.
+ * Checks every server once. A minority may be unavailable.
  *
- * @throws {StoreUnavailableError} a majority cannot be reached; names each server that cannot
- * @throws {LockConfigInvalidError} locks would not be safe on these servers; says why for each, and what to change
+ * @throws {StoreUnavailableError} no majority is reachable. The message names each unreachable server
+ * @throws {LockConfigInvalidError} locks would not be safe on these servers. The message gives each reason and its fix
  */
 export async function checkServers(nodes: readonly RedlockNode[], allowEviction: boolean): Promise<void> {
-  const told = await Promise.allSettled(nodes.map(({ link }) => readInfo(link)));
+  const results = await Promise.allSettled(nodes.map(({ link }) => readInfo(link)));
   const faults: string[] = [];
-  const away: string[] = [];
+  const unavailable: string[] = [];
   const infos = new Map<RedlockNode, ServerInfo>();
   for (const [i, node] of nodes.entries()) {
-    const answer = told[i];
-    if (answer?.status === 'fulfilled') infos.set(node, answer.value);
-    else away.push(`${node.name}: ${rootCauseMessage(answer?.reason)}`);
+    const result = results[i];
+    if (result?.status === 'fulfilled') infos.set(node, result.value);
+    else unavailable.push(`${node.name}: ${rootCauseMessage(result?.reason)}`);
   }
   for (const [node, info] of infos) faults.push(...faultsOf(node, info, allowEviction));
   faults.push(...faultsAmong(infos));
@@ -30,9 +32,9 @@ export async function checkServers(nodes: readonly RedlockNode[], allowEviction:
     throw new LockConfigInvalidError(`redlockStore() cannot keep locks. ${faults.join(' ')}`);
   if (infos.size >= majorityOf(nodes.length)) return;
   throw new StoreUnavailableError(
-    `${away.length} of ${nodes.length} Redis servers did not respond (${away.join('; ')}). ` +
+    `${unavailable.length} of ${nodes.length} Redis servers did not respond (${unavailable.join('; ')}). ` +
       'Nothing was locked. Check that they run and the addresses are right.',
-    { cause: told.find((answer) => answer.status === 'rejected')?.reason },
+    { cause: results.find((result) => result.status === 'rejected')?.reason },
   );
 }
 

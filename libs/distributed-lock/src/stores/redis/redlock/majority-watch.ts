@@ -1,20 +1,25 @@
+// Combines the release notifications of all Redlock servers into one. The Redlock store's `watch()` calls it.
+
 import type { KeyWatch } from '../../../core/index.js';
 import { majorityOf } from './poll.js';
 import type { RedlockNode } from './redlock-node.js';
 
-/** The servers tell of one release within moments of each other; who asked after the first would find the others taken. */
-const TOGETHER_MS = 1;
+/**
+ * The servers publish one release at slightly different times. A waiter that retried after the first notification would
+ * find the other servers still busy.
+ */
+const COALESCE_MS = 1;
 
-/** Hears of a release from every server, and is content while a majority can be heard. */
+/** Subscribes on every server. The watch counts as subscribed while a majority is. */
 export function watchMajority(nodes: readonly RedlockNode[], key: string, wake: () => void): KeyWatch {
   let timer: NodeJS.Timeout | undefined;
-  const ring = (): void => {
+  const scheduleWake = (): void => {
     timer ??= setTimeout(() => {
       timer = undefined;
       wake();
-    }, TOGETHER_MS);
+    }, COALESCE_MS);
   };
-  const watches = nodes.map((node) => node.watch(key, ring));
+  const watches = nodes.map((node) => node.watch(key, scheduleWake));
   return {
     get hears() {
       return watches.filter(({ hears }) => hears).length >= majorityOf(nodes.length);

@@ -1,24 +1,26 @@
+// Collects the responses of Redlock servers until they decide a vote. The store, `Acquisition` and `Membership` use it.
+
 /**
- * Resolves as soon as `decided` is content with what has been answered; else when everybody has answered, or when the time is
- * over. Answers that come later are dropped.
+ * Resolves as soon as `decided` accepts the responses so far, all servers have responded, or the timeout has passed.
+ * Later responses are dropped.
  */
 export function poll<A>(
-  asked: readonly Promise<A>[],
-  decided: (answers: readonly A[]) => boolean,
-  patienceMs?: number,
+  pending: readonly Promise<A>[],
+  decided: (responses: readonly A[]) => boolean,
+  timeoutMs?: number,
 ): Promise<readonly A[]> {
-  const answers: A[] = [];
+  const responses: A[] = [];
   return new Promise((resolve) => {
-    const timer = patienceMs === undefined ? undefined : setTimeout(() => end(), patienceMs);
+    const timer = timeoutMs === undefined ? undefined : setTimeout(() => end(), timeoutMs);
     const end = (): void => {
       clearTimeout(timer);
-      resolve([...answers]);
+      resolve([...responses]);
     };
-    if (asked.length === 0) end();
-    for (const each of asked) {
-      void each.then((answer) => {
-        answers.push(answer);
-        if (answers.length === asked.length || decided(answers)) end();
+    if (pending.length === 0) end();
+    for (const each of pending) {
+      void each.then((response) => {
+        responses.push(response);
+        if (responses.length === pending.length || decided(responses)) end();
       });
     }
   });

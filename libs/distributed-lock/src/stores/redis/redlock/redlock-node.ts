@@ -1,3 +1,6 @@
+// Runs the Redlock scripts on one server, and parses each reply into a vote. The Redlock store, `Acquisition` and
+// `Membership` call it.
+
 import { inspect } from 'node:util';
 
 import {
@@ -18,8 +21,8 @@ import {
 } from '../server/index.js';
 import { ADMIT, GRANT, HOLDER, LOOK, RAISE, RELEASE, RENEW } from './redlock-scripts.js';
 
-/** No vote: nothing was heard, or nothing that can be used. What was asked may have been done. */
-export interface Silent {
+/** No vote: the server did not respond, or its response is unusable. The command may have been applied. */
+export interface NoResponse {
   readonly kind: 'silent';
   readonly cause: unknown;
 }
@@ -30,37 +33,37 @@ export interface Outside {
 export interface Granted {
   readonly kind: 'granted';
   readonly fence: number;
-  /** The owner had the key already. */
+  /** The owner already held the key. */
   readonly again: boolean;
 }
 export interface Taken {
   readonly kind: 'busy';
   readonly holder: string;
-  /** Negative when the server cannot tell. */
+  /** Negative if the server reports no TTL. */
   readonly remainingMs: number;
 }
-export type GrantResponse = Granted | Taken | Outside | Silent;
-export type RaiseResponse = { readonly kind: 'raised' | 'refused' } | Outside | Silent;
+export type GrantResponse = Granted | Taken | Outside | NoResponse;
+export type RaiseResponse = { readonly kind: 'raised' | 'refused' } | Outside | NoResponse;
 export type RenewResponse =
-  { readonly kind: 'renewals'; readonly renewed: readonly boolean[] } | Outside | Silent;
+  { readonly kind: 'renewals'; readonly renewed: readonly boolean[] } | Outside | NoResponse;
 export interface HeldResponse {
   readonly kind: 'held';
   readonly holder: string;
   readonly remainingMs: number;
   readonly fence: number;
 }
-export type HolderResponse = HeldResponse | { readonly kind: 'free' } | Outside | Silent;
-export type ReleaseVote = { readonly kind: 'released' | 'not-owner' } | Silent;
+export type HolderResponse = HeldResponse | { readonly kind: 'free' } | Outside | NoResponse;
+export type ReleaseVote = { readonly kind: 'released' | 'not-owner' } | NoResponse;
 export type LookResponse =
   | { readonly kind: 'member'; readonly servers: number; readonly high: number; readonly longestMs: number }
   | { readonly kind: 'joining'; readonly id: string; readonly clockUs: number }
-  | Silent;
-export type AdmitResponse = { readonly kind: 'member' | 'changed' } | Silent;
+  | NoResponse;
+export type AdmitResponse = { readonly kind: 'member' | 'changed' } | NoResponse;
 
-/** Keeps the last fence for this long after the last grant, so that keys do not pile up. */
+/** A fence key expires this long after its last grant, so that keys do not accumulate. */
 const FENCE_RETENTION_MS = 30 * 24 * 60 * 60 * 1_000;
 
-/** Long enough for a reconnect. Only the releases of this time are kept for a server that is down. */
+/** How long to retry a missed release. It covers a reconnect, and limits the backlog for a server that is down. */
 const REPEAT_RELEASE_MS = 15_000;
 
 /** All have the same `key`, so they form one queue, and a server that is down gets one attempt at a time. */
@@ -69,12 +72,15 @@ interface MissedRelease {
   readonly request: ReleaseRequest;
 }
 
-/** One of the servers. Its answers are believed only where they are exact; none of its commands ever rejects. */
+/**
+ * One server of a Redlock. Only well-formed replies count as votes. Commands never reject: a failure is a `silent`
+ * vote.
+ */
 export class RedlockNode {
   readonly #scripts: ScriptRunner;
-  readonly #self: string;
+  readonly #serverKey: string;
   readonly #watch: ReleaseWatch;
-  readonly #underWay = new Set<Promise<unknown>>();
+  readonly #inFlight = new Set<Promise<unknown>>();
   readonly #missed = new Releases<MissedRelease, void>(systemClock);
   readonly #repeater = {
     release: async ({ request }: MissedRelease, timeoutMs: number): Promise<void> => {
@@ -91,16 +97,16 @@ export class RedlockNode {
     private readonly onOutside: (node: RedlockNode) => void,
   ) {
     this.#scripts = new ScriptRunner(link);
-    this.#self = `${keyPrefix}server`;
+    this.#serverKey = `${keyPrefix}server`;
     this.#watch = new ReleaseWatch(link);
   }
 
   grant({ key, ownerId, ttlMs }: Claim, timeoutMs: number): Promise<GrantResponse> {
     const { owner, fence } = redisKeys(this.keyPrefix, key);
     const times = [ttlMs, ttlMs + FENCE_RETENTION_MS].map(wholeMs);
-    return this.#ask(
+    return this.#send(
       GRANT,
-      [this.#self, owner, fence],
+      [this.#serverKey, owner, fence],
       [this.#size, ownerId, ...times],
       timeoutMs,
       (reply) => {
@@ -116,7 +122,7 @@ export class RedlockNode {
   raise({ key, ownerId, ttlMs }: Claim, token: number, timeoutMs: number): Promise<RaiseResponse> {
     const { owner, fence } = redisKeys(this.keyPrefix, key);
     const args = [this.#size, ownerId, String(token), wholeMs(ttlMs + FENCE_RETENTION_MS)];
-    return this.#ask(RAISE, [this.#self, owner, fence], args, timeoutMs, ([word]) => ({
+    return this.#send(RAISE, [this.#serverKey, owner, fence], args, timeoutMs, ([word]) => ({
       kind: word === 'raised' ? 'raised' : 'refused',
     }));
   }
@@ -124,7 +130,7 @@ export class RedlockNode {
   renew(claims: readonly Claim[], timeoutMs: number): Promise<RenewResponse> {
     const owners = claims.map(({ key }) => redisKeys(this.keyPrefix, key).owner);
     const grants = claims.flatMap(({ ownerId, ttlMs }) => [ownerId, wholeMs(ttlMs)]);
-    return this.#ask(RENEW, [this.#self, ...owners], [this.#size, ...grants], timeoutMs, (reply) => ({
+    return this.#send(RENEW, [this.#serverKey, ...owners], [this.#size, ...grants], timeoutMs, (reply) => ({
       kind: 'renewals',
       renewed: claims.map((_, i) => reply[i] === 'renewed'),
     }));
@@ -132,10 +138,10 @@ export class RedlockNode {
 
   holder(key: string, timeoutMs: number): Promise<HolderResponse> {
     const { owner, fence } = redisKeys(this.keyPrefix, key);
-    const keys = [this.#self, owner, fence];
-    return this.#ask(HOLDER, keys, [this.#size], timeoutMs, ([word, ...said]): HolderResponse => {
+    const keys = [this.#serverKey, owner, fence];
+    return this.#send(HOLDER, keys, [this.#size], timeoutMs, ([word, ...details]): HolderResponse => {
       if (word !== 'held') return { kind: 'free' };
-      return { kind: 'held', holder: String(said[0]), remainingMs: Number(said[1]), fence: Number(said[2]) };
+      return { kind: 'held', holder: String(details[0]), remainingMs: Number(details[1]), fence: Number(details[2]) };
     });
   }
 
@@ -151,33 +157,33 @@ export class RedlockNode {
   }
 
   /**
-   * Takes back a vote that was not enough. Nobody is told: whoever waits for the key would ask for the same vote, take it back
-   * in turn, and so on.
+   * Withdraws a grant that did not reach a majority. It notifies no waiters: they would request the same grant,
+   * withdraw it in turn, and wake each other endlessly.
    */
   withdraw({ key, ownerId }: Claim, timeoutMs: number): Promise<ReleaseVote> {
     return this.#release(redisKeys(this.keyPrefix, key).owner, [ownerId, '0', ''], timeoutMs);
   }
 
   async look(newId: string, timeoutMs: number): Promise<LookResponse> {
-    const answer = await this.#ask(LOOK, [this.#self], [newId], timeoutMs, (reply): LookResponse => {
+    const response = await this.#send(LOOK, [this.#serverKey], [newId], timeoutMs, (reply): LookResponse => {
       const [word, first, second, third] = reply;
       if (word === 'joining') return { kind: 'joining', id: String(first), clockUs: Number(second) };
       const [servers, high, longestMs] = [first, second, third].map(Number) as [number, number, number];
       if (word === 'member') return { kind: 'member', servers, high, longestMs };
-      throw notUsable(this.#self, `the response was ${inspect(reply)}`);
+      throw notUsable(this.#serverKey, `the response was ${inspect(reply)}`);
     });
-    return answer.kind === 'outside' ? { kind: 'silent', cause: answer } : answer;
+    return response.kind === 'outside' ? { kind: 'silent', cause: response } : response;
   }
 
   async admit(id: string, high: number, longestMs: number, timeoutMs: number): Promise<AdmitResponse> {
     const args = [this.#size, id, String(high), wholeMs(longestMs)];
-    const answer = await this.#ask(ADMIT, [this.#self], args, timeoutMs, ([word]): AdmitResponse => ({
+    const response = await this.#send(ADMIT, [this.#serverKey], args, timeoutMs, ([word]): AdmitResponse => ({
       kind: word === 'member' ? 'member' : 'changed',
     }));
-    return answer.kind === 'outside' ? { kind: 'changed' } : answer;
+    return response.kind === 'outside' ? { kind: 'changed' } : response;
   }
 
-  /** Hears when the key is released on this server. */
+  /** Subscribes to releases of the key on this server. */
   watch(key: string, wake: () => void): KeyWatch {
     return this.#watch.watch(channelOf(redisKeys(this.keyPrefix, key).owner), wake);
   }
@@ -187,9 +193,9 @@ export class RedlockNode {
     await Promise.all([this.#missed.close(0), this.link.close()]);
   }
 
-  /** Waits for answers that are still under way: without them a lock may stay taken on this server for its ttl. */
+  /** Waits for the commands in flight. If they were cut off, a lock could stay taken on this server for its TTL. */
   async settled(): Promise<void> {
-    await Promise.all(this.#underWay);
+    await Promise.all(this.#inFlight);
   }
 
   #releaseOnce({ key, ownerId, keepForMs }: ReleaseRequest, timeoutMs: number): Promise<ReleaseVote> {
@@ -198,33 +204,33 @@ export class RedlockNode {
   }
 
   async #release(owner: string, args: readonly string[], timeoutMs: number): Promise<ReleaseVote> {
-    const answer = await this.#ask(RELEASE, [owner], args, timeoutMs, ([word]) => ({
+    const response = await this.#send(RELEASE, [owner], args, timeoutMs, ([word]) => ({
       kind: word === 'released' ? ('released' as const) : ('not-owner' as const),
     }));
-    return answer.kind === 'outside' ? { kind: 'not-owner' } : answer;
+    return response.kind === 'outside' ? { kind: 'not-owner' } : response;
   }
 
   get #size(): string {
     return String(this.servers);
   }
 
-  #ask<A>(
+  #send<A>(
     script: RedisScript,
     keys: readonly string[],
     args: readonly string[],
     timeoutMs: number,
     read: (reply: readonly unknown[]) => A,
-  ): Promise<A | Outside | Silent> {
-    const answer = this.#answer(script, keys, args, timeoutMs, read).catch((cause: unknown): Silent => ({
+  ): Promise<A | Outside | NoResponse> {
+    const response = this.#execute(script, keys, args, timeoutMs, read).catch((cause: unknown): NoResponse => ({
       kind: 'silent',
       cause,
     }));
-    this.#underWay.add(answer);
-    void answer.then(() => this.#underWay.delete(answer));
-    return answer;
+    this.#inFlight.add(response);
+    void response.then(() => this.#inFlight.delete(response));
+    return response;
   }
 
-  async #answer<A>(
+  async #execute<A>(
     script: RedisScript,
     keys: readonly string[],
     args: readonly string[],
@@ -264,12 +270,12 @@ function isToken(value: unknown): boolean {
   return typeof value === 'string' && Number.isSafeInteger(Number(value)) && Number(value) > 0;
 }
 
-/** Redis refuses fractions; a lease is better a little longer in the store than in its holder's mind. */
+/** Redis rejects fractions. Rounds up, because a lease must not expire in the store before it does for its holder. */
 function wholeMs(durationMs: number): string {
   return String(Math.ceil(durationMs));
 }
 
-/** Never an answer like "busy": whatever is there was not written by a lock. */
+/** Foreign data under a lock's key is an error. It must never be reported as "busy". */
 function notUsable(redisKey: string, what: string, cause?: unknown): Error {
   return new Error(
     `Redis key ${JSON.stringify(redisKey)} is not usable as a lock: ${what}. Remove that key, or choose another keyPrefix.`,

@@ -1,3 +1,5 @@
+// The options of `redlockStore()`. The store calls the functions here to validate them and create its connections.
+
 import type { ConnectionOptions } from 'node:tls';
 
 import { LockConfigInvalidError } from '../../../core/index.js';
@@ -35,13 +37,13 @@ export type RedlockStoreOptions = RedlockSettings &
       }
   );
 
-/** A way to a server, and what to call it. */
+/** A connection to a server, and its name in messages. */
 export interface NamedLink {
   readonly link: RedisConnection;
   readonly name: string;
 }
 
-/** @throws {LockConfigInvalidError} says which option to change, and into what */
+/** @throws {LockConfigInvalidError} an option is invalid. The message names it and the fix */
 export function linksOf(options: RedlockStoreOptions): readonly NamedLink[] {
   const { urls, clients, tls } = options;
   if ((urls === undefined) === (clients === undefined)) {
@@ -63,7 +65,7 @@ export function linksOf(options: RedlockStoreOptions): readonly NamedLink[] {
   }));
 }
 
-/** @throws {LockConfigInvalidError} braces would take the place of the hash tag */
+/** @throws {LockConfigInvalidError} the prefix has braces, which would replace the hash tag */
 export function prefixOf({ keyPrefix = 'redlock:' }: RedlockStoreOptions): string {
   return requireKeyPrefix(keyPrefix);
 }

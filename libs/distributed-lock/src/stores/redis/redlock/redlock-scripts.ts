@@ -1,19 +1,21 @@
+// The Lua scripts and the key layout of one Redlock server. `RedlockNode` runs them.
+
 import { script } from '../server/index.js';
 
 /**
- * Every server has one hash for itself, KEYS[1] of all scripts but the release:
+ * Every server has one hash that describes it. It is KEYS[1] of all scripts except the release:
  *
- * - `servers`: of how many servers it is one. Only with it does the server vote; a server that has lost its data has lost it
- *   too, and answers `outside`.
- * - `high`: no fence here was ever higher. A fence that is missing begins above it.
- * - `longestMs`: no lease here was ever longer.
- * - `joining`: in place of the others while the server waits to vote again. A new value for each loss of data.
+ * - `servers`: the size of the server's set. The server votes only if it has this field. After a loss of data the field
+ * is missing, and scripts return `outside`.
+ * - `high`: the highest fence that this server ever had. A missing fence starts above it.
+ * - `longestMs`: the longest lease that this server ever had.
+ * - `joining`: replaces the other fields while the server waits for admission. Each loss of data gets a new id.
  *
- * A grant is an owner id in KEYS[2] until it expires. An empty owner id is a key that was kept after its release. The fence,
- * KEYS[3], never falls: each owner id that takes KEYS[2] raises it.
+ * A grant is an owner id in KEYS[2], with a TTL. An empty owner id marks a released key that stays taken. The fence,
+ * KEYS[3], never decreases: each owner that takes KEYS[2] raises it.
  *
- * Answers are made of words and decimal strings: clients turn Redis integers into numbers, strings or bigints as they are
- * configured, and Lua turns large numbers into exponents or rounds them.
+ * Scripts return words and decimal strings. Clients convert Redis integers to numbers, strings or bigints, depending on
+ * their configuration, and Lua rounds large numbers or formats them with exponents.
  */
 const PRELUDE = `
   local function text(number) return string.format('%.0f', number) end
@@ -35,8 +37,8 @@ const MEMBERS_ONLY = `${PRELUDE}
 /**
  * ARGV: servers, owner id, ttl in ms, retention of the fence in ms.
  *
- * Answers `granted`, the fence and `new` or `again`; or `busy`, the owner and the remaining ms. Sent again while the owner has
- * the key, it answers the same fence; sent again after that, it raises it once more.
+ * Returns `granted`, the fence, and `new` or `again`; or `busy`, the owner and the remaining ms. A retry returns the
+ * same fence while the owner holds the key. After that, a retry raises the fence again.
  */
 export const GRANT = script(`${MEMBERS_ONLY}
   local holder = redis.call('GET', KEYS[2])
@@ -60,8 +62,9 @@ export const GRANT = script(`${MEMBERS_ONLY}
 /**
  * ARGV: servers, owner id, token, retention of the fence in ms.
  *
- * Answers `raised` if the fence is the token now and the key is the owner's, else `refused`. A fence that is higher already
- * tells of another owner in between: then the key belongs to a second grant of ours, which has nothing to do with the token.
+ * Returns `raised` if the owner holds the key and the fence now equals the token, otherwise `refused`. A higher fence
+ * means that another owner came in between. The key then belongs to a second grant of ours, which is unrelated to the
+ * token.
  */
 export const RAISE = script(`${MEMBERS_ONLY}
   if redis.call('GET', KEYS[2]) ~= ARGV[2] then return {'refused'} end
@@ -74,8 +77,8 @@ export const RAISE = script(`${MEMBERS_ONLY}
 `);
 
 /**
- * KEYS: the server's hash, then owners. ARGV: servers, then owner id and ttl in ms for each. Answers `renewed` or `lost` for
- * each, in order. A key that holds something else is lost for its holder, and no reason to leave the others without an answer.
+ * KEYS: the server's hash, then owner keys. ARGV: servers, then owner id and TTL in ms for each. Returns `renewed` or
+ * `lost` for each, in order. A key that holds foreign data counts as lost, and does not fail the other renewals.
  */
 export const RENEW = script(`${MEMBERS_ONLY}
   local answers = {}
@@ -91,9 +94,8 @@ export const RENEW = script(`${MEMBERS_ONLY}
 `);
 
 /**
- * KEYS: owner. ARGV: owner id, how long the key stays taken in ms, channel for those who wait for it
- * (or nothing). Answers `released` or
- * `not-owner`; also a server that does not vote forgets the owner.
+ * KEYS: the owner key. ARGV: owner id, how long the key stays taken in ms, and the release channel (empty for no
+ * notification). Returns `released` or `not-owner`. It also runs on a server that does not vote.
  */
 export const RELEASE = script(`
   if redis.call('GET', KEYS[1]) ~= ARGV[1] then return {'not-owner'} end
@@ -106,7 +108,7 @@ export const RELEASE = script(`
   return {'released'}
 `);
 
-/** KEYS: server, owner, fence. ARGV: servers. Answers `held`, the owner, the remaining ms and the fence; or `free`. */
+/** KEYS: server, owner, fence. ARGV: servers. Returns `held`, the owner, the remaining ms and the fence; or `free`. */
 export const HOLDER = script(`${MEMBERS_ONLY}
   local owner = redis.call('GET', KEYS[2])
   if not owner then return {'free'} end
@@ -114,8 +116,8 @@ export const HOLDER = script(`${MEMBERS_ONLY}
 `);
 
 /**
- * ARGV: a new random id. Answers `member`, servers, highest fence and longest ttl; or `joining`, the id under which the server
- * waits (the given one, if nobody has seen it empty before) and its clock in microseconds.
+ * ARGV: a new random id. Returns `member`, servers, highest fence and longest TTL; or `joining`, the id under which the
+ * server waits, and its clock in microseconds. The given id is stored if this is the first read since the loss of data.
  */
 export const LOOK = script(`${PRELUDE}
   if node[1] then return {'member', node[1], node[2], node[3]} end
@@ -125,8 +127,8 @@ export const LOOK = script(`${PRELUDE}
 `);
 
 /**
- * ARGV: servers, the id under which the server waits, highest fence and longest ttl of the others. Answers `member`, or
- * `changed` if the server has lost its data since it was given that id.
+ * ARGV: servers, the id under which the server waits, and the highest fence and longest TTL of the others. Returns
+ * `member`, or `changed` if the server has lost its data again since it got that id.
  */
 export const ADMIT = script(`${PRELUDE}
   if node[1] then return {'member'} end

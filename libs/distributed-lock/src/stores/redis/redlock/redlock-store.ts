@@ -1,3 +1,6 @@
+// The lock store for Redlock: it sends each command to all servers, and takes the majority's result. Applications and
+// `storesAt()` create it, and the core calls it as a `LockStore`.
+
 import {
   readOptions,
   isLockError,
@@ -30,15 +33,15 @@ import {
   type RenewResponse,
 } from './redlock-node.js';
 import { linksOf, prefixOf, type RedlockStoreOptions } from './redlock-options.js';
-import { tooFewVotes, type Said } from './too-few-votes.js';
+import { tooFewVotes, type Vote } from './too-few-votes.js';
 
-/** Shorter leases would be over before a busy network has answered twice. */
+/** A shorter lease could expire during two round trips on a busy network. */
 const MIN_TTL_MS = 50;
-/** A server that is gone never answers. */
-const GOODBYE_MS = 500;
+/** How long `close()` waits for commands in flight. A server that is down never responds. */
+const CLOSE_TIMEOUT_MS = 500;
 
 /**
- * Keeps locks on an odd number of independent Redis servers (5 or newer). A majority of them has to agree,
+ * Stores locks on an odd number of independent Redis servers (5 or newer). A majority of them has to agree,
  * and the others may be unavailable at any time. No server may be a replica of another, have a Sentinel, or
  * belong to a cluster.
  *
@@ -71,7 +74,7 @@ class RedlockStore implements LockStore {
   readonly kind = 'redlock';
   readonly minTtlMs = MIN_TTL_MS;
   readonly keepsReleasedKeys = true;
-  /** Each server gets all reports, and one that answers is enough. */
+  /** Reports are sent to every server, and one response is enough. */
   readonly board: ProcessRegistry;
   readonly #nodes: readonly RedlockNode[];
   readonly #majority: number;
@@ -101,7 +104,7 @@ class RedlockStore implements LockStore {
   async open(): Promise<void> {
     await checkServers(this.#nodes, this.#allowEviction);
     try {
-      await this.#begin();
+      await this.#ensureEstablished();
     } catch (cause) {
       if (isLockError(cause)) throw cause;
       throw new StoreUnavailableError(`${messageOf(cause)}. Nothing was locked. Try again later.`, { cause });
@@ -117,51 +120,56 @@ class RedlockStore implements LockStore {
 
   async tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
     const sentAtMs = systemClock.monotonicMs();
-    await this.#begin();
+    await this.#ensureEstablished();
     const leftMs = timeoutMs - (systemClock.monotonicMs() - sentAtMs);
     return new Acquisition(this.#nodes, claim, leftMs).run();
   }
 
-  /** A majority that answers, and does not prolong a lease, has ended it, whatever the others would say. */
+  /**
+   * If a majority of servers responds, a lease that no majority has renewed is lost. The other servers' votes are
+   * ignored.
+   */
   async renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
     const votes = await this.#poll(
       (node) => node.renew(claims, timeoutMs),
-      (answers) => claims.every((_, i) => this.#isDecided(answers.map((answer) => renewedBy(answer, i)))),
+      (responses) => claims.every((_, i) => this.#isDecided(responses.map((response) => renewedBy(response, i)))),
     );
-    const heard = [...votes.values()].filter(({ kind }) => kind !== 'silent');
-    if (heard.length < this.#majority) throw this.#tooFew('Leases were not renewed', votes);
-    return claims.map((_, i) => (this.#ayes(heard.map((vote) => renewedBy(vote, i))) ? 'renewed' : 'lost'));
+    const responded = [...votes.values()].filter(({ kind }) => kind !== 'silent');
+    if (responded.length < this.#majority) throw this.#tooFew('Leases were not renewed', votes);
+    return claims.map((_, i) => (this.#hasMajority(responded.map((vote) => renewedBy(vote, i))) ? 'renewed' : 'lost'));
   }
 
-  /** A majority that has nothing to release tells that the lease had ended before: an answer, and nothing to try again. */
+  /**
+   * If a majority has nothing to release, the lease had already ended. That is a definite result, and needs no retry.
+   */
   async release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
     const votes = await this.#poll(
       (node) => node.release(request, timeoutMs),
-      (answers) => this.#isDecided(answers.map(releasedBy)),
+      (responses) => this.#isDecided(responses.map(releasedBy)),
     );
-    const said = [...votes.values()].map(releasedBy);
-    if (this.#ayes(said)) return 'released';
-    if (this.#isDecided(said)) return 'not-owner';
+    const released = [...votes.values()].map(releasedBy);
+    if (this.#hasMajority(released)) return 'released';
+    if (this.#isDecided(released)) return 'not-owner';
     throw this.#tooFew('It is unknown whether the lock was released', votes);
   }
 
   /**
-   * Somebody holds the key if a majority says the same of him. His token is the fence that a majority has: a server that granted
-   * the key when the others had decided keeps one of its own.
+   * The key has a holder if a majority names the same owner. The token is the fence that a majority has: a server that
+   * granted the key after the others had decided may have a different one.
    */
   async look(key: string, timeoutMs: number): Promise<Holder | null> {
     const votes = await this.#poll(
       (node) => node.holder(key, timeoutMs),
-      (answers) =>
-        answers.filter(({ kind }) => kind === 'free').length >= this.#majority ||
-        this.#shared(answers.filter(isHeld), grantIn) !== undefined,
+      (responses) =>
+        responses.filter(({ kind }) => kind === 'free').length >= this.#majority ||
+        this.#majorityGroup(responses.filter(isHeld), grantIn) !== undefined,
     );
-    const heard = [...votes.values()].filter(({ kind }) => kind === 'free' || kind === 'held');
-    if (heard.length < this.#majority) throw this.#tooFew('It is unknown who has the lock', votes);
-    const held = heard.filter(isHeld);
-    if (!this.#shared(held, ({ holder }) => holder)) return null;
-    const agreed = this.#shared(held, grantIn);
+    const responded = [...votes.values()].filter(({ kind }) => kind === 'free' || kind === 'held');
+    if (responded.length < this.#majority) throw this.#tooFew('It is unknown who has the lock', votes);
+    const held = responded.filter(isHeld);
+    if (!this.#majorityGroup(held, ({ holder }) => holder)) return null;
+    const agreed = this.#majorityGroup(held, grantIn);
     if (!agreed) throw this.#tooFew('It is unknown which token the lock has', votes);
     const [{ holder: ownerId, fence }] = agreed;
     const remainingMs = Math.min(...agreed.map((vote) => vote.remainingMs));
@@ -172,19 +180,19 @@ class RedlockStore implements LockStore {
     return watchMajority(this.#nodes, key, wake);
   }
 
-  /** Releases go to all servers, and only a majority is waited for: the others get a moment. */
+  /** A release waits only for a majority, so the other servers get a short time to respond first. */
   async close(): Promise<void> {
     this.#membership.close();
     await poll(
       this.#nodes.map((node) => node.settled()),
       () => false,
-      GOODBYE_MS,
+      CLOSE_TIMEOUT_MS,
     );
     await Promise.all(this.#nodes.map((node) => node.close()));
   }
 
-  /** Before its first use a Redlock has to be founded. */
-  async #begin(): Promise<void> {
+  /** Ensures that a majority of servers votes. On first use, this initializes the Redlock. */
+  async #ensureEstablished(): Promise<void> {
     this.#established ??= this.#membership.established();
     try {
       await this.#established;
@@ -195,40 +203,40 @@ class RedlockStore implements LockStore {
   }
 
   async #poll<A extends RenewResponse | ReleaseVote | HolderResponse>(
-    ask: (node: RedlockNode) => Promise<A>,
-    decided: (answers: readonly A[]) => boolean,
+    send: (node: RedlockNode) => Promise<A>,
+    decided: (responses: readonly A[]) => boolean,
   ): Promise<ReadonlyMap<RedlockNode, A>> {
-    const asked = this.#nodes.map(async (node) => [node, await ask(node)] as const);
-    return new Map(await poll(asked, (answers) => decided(answers.map(([, answer]) => answer))));
+    const pending = this.#nodes.map(async (node) => [node, await send(node)] as const);
+    return new Map(await poll(pending, (responses) => decided(responses.map(([, response]) => response))));
   }
 
-  /** Those that say the same, if they are a majority of all servers. */
-  #shared<A>(answers: readonly A[], what: (answer: A) => unknown): readonly [A, ...A[]] | undefined {
-    const groups = answers.map((one) => answers.filter((other) => what(other) === what(one)));
+  /** The responses that agree on `what`, if they are a majority of all servers. */
+  #majorityGroup<A>(responses: readonly A[], what: (response: A) => unknown): readonly [A, ...A[]] | undefined {
+    const groups = responses.map((one) => responses.filter((other) => what(other) === what(one)));
     const largest = groups.find((group) => group.length >= this.#majority);
     return largest as [A, ...A[]] | undefined;
   }
 
-  #ayes(votes: readonly (boolean | null)[]): boolean {
+  #hasMajority(votes: readonly (boolean | null)[]): boolean {
     return votes.filter((vote) => vote === true).length >= this.#majority;
   }
 
   /** No further vote changes the result. */
   #isDecided(votes: readonly (boolean | null)[]): boolean {
-    return this.#ayes(votes) || votes.filter((vote) => vote === false).length >= this.#majority;
+    return this.#hasMajority(votes) || votes.filter((vote) => vote === false).length >= this.#majority;
   }
 
-  #tooFew(what: string, votes: ReadonlyMap<RedlockNode, Said>): Error {
+  #tooFew(what: string, votes: ReadonlyMap<RedlockNode, Vote>): Error {
     return tooFewVotes(what, this.#nodes, (node) => votes.get(node));
   }
 }
 
-const isHeld = (answer: HolderResponse): answer is HeldResponse => answer.kind === 'held';
+const isHeld = (response: HolderResponse): response is HeldResponse => response.kind === 'held';
 
-/** A released key that stays taken for a while is the same everywhere. */
+/** A released key that stays taken has no token, so its fences are not compared. */
 const grantIn = ({ holder, fence }: HeldResponse): string => (holder === '' ? '' : `${holder} ${fence}`);
 
-/** Yes, no, or nothing that can be relied on. */
+/** Null if the server gave no usable response. */
 function renewedBy(vote: RenewResponse, i: number): boolean | null {
   if (vote.kind === 'silent') return null;
   return vote.kind === 'renewals' && vote.renewed[i] === true;

@@ -1,27 +1,31 @@
+// Builds the error for a vote without a majority. The Redlock store, `Acquisition` and `Membership` throw it.
+
 import { messageOf } from '../server/index.js';
 import type { RedlockNode } from './redlock-node.js';
 import { majorityOf } from './poll.js';
 
-/** What a server said; nothing when it has not answered yet. */
-export type Said = { readonly kind: string; readonly cause?: unknown } | undefined;
+/** A server's response. Undefined if it has not responded yet. */
+export type Vote = { readonly kind: string; readonly cause?: unknown } | undefined;
 
-/** Not busy: without a majority nobody can tell who holds a lock. Names every server with its reason. */
+/**
+ * An error and not "busy", because the holder is unknown without a majority. It names every server with its reason.
+ */
 export function tooFewVotes(
   what: string,
   nodes: readonly RedlockNode[],
-  said: (node: RedlockNode) => Said,
+  vote: (node: RedlockNode) => Vote,
 ): Error {
   const needed = majorityOf(nodes.length);
-  const reasons = nodes.map((node) => `${node.name}: ${reasonOf(said(node))}`);
+  const reasons = nodes.map((node) => `${node.name}: ${reasonOf(vote(node))}`);
   return new Error(
     `${what}: ${needed} of ${nodes.length} Redis servers have to agree, and too few did (${reasons.join('; ')})`,
-    { cause: nodes.map((node) => said(node)?.cause).find((cause) => cause !== undefined) },
+    { cause: nodes.map((node) => vote(node)?.cause).find((cause) => cause !== undefined) },
   );
 }
 
-function reasonOf(said: Said): string {
-  if (said === undefined) return 'no response';
-  if (said.kind === 'outside')
+function reasonOf(vote: Vote): string {
+  if (vote === undefined) return 'no response';
+  if (vote.kind === 'outside')
     return 'it has lost its data, and does not vote until it has been kept out for long enough';
-  return said.kind === 'silent' ? messageOf(said.cause) || String(said.cause) : said.kind;
+  return vote.kind === 'silent' ? messageOf(vote.cause) || String(vote.cause) : vote.kind;
 }

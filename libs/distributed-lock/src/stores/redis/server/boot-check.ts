@@ -1,3 +1,6 @@
+// Checks at boot that a Redis server is reachable, safely configured, and permits our commands. The Redis and Redlock
+// stores call it in `open()`.
+
 import { randomUUID } from 'node:crypto';
 
 import {
@@ -17,23 +20,23 @@ const BOOT_TIMEOUT_MS = 5_000;
 const RECONNECTED_MS = 250;
 const OLDEST_MAJOR = 5;
 
-/** What a server tells about itself, by the names of INFO; empty where it may not tell. */
+/** The fields of INFO. Empty if the server forbids that command. */
 export type ServerInfo = Readonly<Record<string, string | undefined>>;
 
-/** What is asked of a server, or of each master of a cluster. */
+/** The requirements for a server, or for each master of a cluster. */
 export interface ServerTerms {
   readonly keyPrefix: string;
   readonly allowEviction: boolean;
-  /** How many replicas are to confirm a grant. Default 0. */
+  /** How many replicas must acknowledge a grant. Default 0. */
   readonly minReplicas?: number;
 }
 
 /**
- * Looks at the server once, or at each master of a cluster. What it does not tell (a managed Redis may forbid INFO) is not
- * checked.
+ * Checks the server once, or each master of a cluster. Settings that it does not report are not checked: a managed
+ * Redis may forbid INFO.
  *
- * @throws {StoreUnavailableError} it cannot be reached, or too few replicas follow it
- * @throws {LockConfigInvalidError} locks would not be safe on it; says what to change
+ * @throws {StoreUnavailableError} it is unreachable, or has too few replicas
+ * @throws {LockConfigInvalidError} locks would not be safe on it. The message names the fix
  */
 export async function checkServer(link: RedisConnection, terms: ServerTerms): Promise<void> {
   const first = await readInfo(link);
@@ -44,7 +47,7 @@ export async function checkServer(link: RedisConnection, terms: ServerTerms): Pr
   for (const master of linksToMasters(link)) check(await readInfo(master), master.address, terms, true);
 }
 
-/** To each master of a cluster that has been asked before, or to the one server that there is. */
+/** Connections to the masters of a cluster, which are known after its first command, or to the single server. */
 export function linksToMasters(link: RedisConnection): readonly Pick<RedisConnection, 'address' | 'send'>[] {
   const masters = link.masters?.();
   return (
@@ -52,10 +55,10 @@ export function linksToMasters(link: RedisConnection): readonly Pick<RedisConnec
   );
 }
 
-function check(told: ServerInfo, address: string, terms: ServerTerms, inCluster: boolean): void {
+function check(info: ServerInfo, address: string, terms: ServerTerms, inCluster: boolean): void {
   const { allowEviction, minReplicas = 0 } = terms;
-  requireUsable(told, address, allowEviction, inCluster);
-  const { connected_slaves: replicas } = told;
+  requireUsable(info, address, allowEviction, inCluster);
+  const { connected_slaves: replicas } = info;
   if (replicas !== undefined && Number(replicas) < minReplicas) {
     throw new StoreUnavailableError(
       `Redis at ${address} has ${replicas} replicas, and minReplicas is ${minReplicas}: no lock could be taken. ` +
@@ -110,8 +113,9 @@ const PROBE = script("redis.call('SET', KEYS[1], '', 'PX', 5000)");
 const FIND_PROBES = script("return redis.call('DEL', unpack(KEYS)) == #KEYS and 'together' or 'spread'");
 
 /**
- * Some proxies spread keys over several servers. They send a command about several locks to the server of the first, where
- * the others would be free. One that hides a Redis Cluster refuses such a command, and then the store does without.
+ * Rejects a proxy that shards keys over several servers. It would route a command for several locks to the server of
+ * the first key, where the other locks look free. A proxy for a Redis Cluster is safe: it rejects such a command, and
+ * the store then stops batching.
  *
  * @throws {LockConfigInvalidError} it is such a proxy
  */
@@ -122,7 +126,7 @@ async function requireOneServer(link: RedisConnection, keyPrefix: string): Promi
   const found = await withinTime(systemClock, BOOT_TIMEOUT_MS, async () => {
     await Promise.all(keys.map((key) => scripts.run(PROBE, [key], [], BOOT_TIMEOUT_MS)));
     return scripts.run(FIND_PROBES, keys, [], BOOT_TIMEOUT_MS);
-  }).catch(() => undefined); // no answer proves nothing
+  }).catch(() => undefined); // a failed probe proves nothing
   if (found !== 'spread') return;
   throw new LockConfigInvalidError(
     `Redis at ${link.address} cannot keep locks: it is a proxy that spreads keys over several servers. ` +
@@ -130,41 +134,44 @@ async function requireOneServer(link: RedisConnection, keyPrefix: string): Promi
   );
 }
 
-/** @throws {LockConfigInvalidError} locks would not be safe on the server that told this; says what to change */
+/** @throws {LockConfigInvalidError} locks would not be safe on this server. The message names the fix */
 export function requireUsable(
-  told: ServerInfo,
+  info: ServerInfo,
   address: string,
   allowEviction: boolean,
   inCluster = false,
 ): void {
-  const refuse = (why: string): never => {
+  const reject = (why: string): never => {
     throw new LockConfigInvalidError(`Redis at ${address} cannot keep locks: ${why}`);
   };
-  const { redis_version: version, role } = told;
-  const mode = told['redis_mode'] ?? told['server_mode']; // the latter is Valkey's name
-  if (mode === 'sentinel') refuse('it is a Sentinel. Connect to the master that it watches.');
+  const { redis_version: version, role } = info;
+  const mode = info['redis_mode'] ?? info['server_mode']; // the latter is Valkey's name
+  if (mode === 'sentinel') reject('it is a Sentinel. Connect to the master that it watches.');
   if (mode === 'cluster' && !inCluster)
-    refuse(
+    reject(
       'it is a node of a Redis Cluster, addressed as a single server. Give redisStore() the cluster, or use a redis+cluster: URL.',
     );
-  if (role !== undefined && role !== 'master') refuse(`its role is "${role}". Connect to the master.`);
+  if (role !== undefined && role !== 'master') reject(`its role is "${role}". Connect to the master.`);
   if (version !== undefined && Number.parseInt(version, 10) < OLDEST_MAJOR) {
-    refuse(`it is version ${version}. Version ${OLDEST_MAJOR} or newer is needed.`);
+    reject(`it is version ${version}. Version ${OLDEST_MAJOR} or newer is needed.`);
   }
-  if (!allowEviction && evicts(told)) {
-    refuse(
-      `under memory pressure it may evict locks (maxmemory-policy ${told['maxmemory_policy']}). ` +
+  if (!allowEviction && evicts(info)) {
+    reject(
+      `under memory pressure it may evict locks (maxmemory-policy ${info['maxmemory_policy']}). ` +
         'Set maxmemory-policy noeviction, use another server, or accept it with allowEviction: true.',
     );
   }
 }
 
-/** Every key of ours has a ttl, so the volatile policies take them first; without a memory limit they never strike. */
+/**
+ * All our keys have a TTL, so the volatile policies evict them first. Without a memory limit, those policies never
+ * evict.
+ */
 function evicts({ maxmemory_policy: policy = '', maxmemory }: ServerInfo): boolean {
   return policy.startsWith('allkeys-') || (policy.startsWith('volatile-') && maxmemory !== '0');
 }
 
-/** @throws {StoreUnavailableError} no answer */
+/** @throws {StoreUnavailableError} the server does not respond */
 export async function readInfo(
   link: Pick<RedisConnection, 'address' | 'send' | 'seeds'>,
 ): Promise<ServerInfo> {
@@ -194,10 +201,10 @@ async function seedFailure(link: Pick<RedisConnection, 'seeds'>): Promise<unknow
   }
 }
 
-/** Twice at most: on a machine that is busy starting up, the first connection may have been given up while it was made. */
+/** Retries once: on a machine that is busy starting up, the first connection attempt may time out. */
 async function fetchInfo(link: Pick<RedisConnection, 'send'>): Promise<string> {
-  const ask = (): Promise<string> => link.send(BOOT_TIMEOUT_MS, (client) => client.info());
-  const once = (): Promise<string> => withinTime(systemClock, BOOT_TIMEOUT_MS, ask); // an application's client may queue for ever
+  const sendInfo = (): Promise<string> => link.send(BOOT_TIMEOUT_MS, (client) => client.info());
+  const once = (): Promise<string> => withinTime(systemClock, BOOT_TIMEOUT_MS, sendInfo); // an application's client may queue forever
   try {
     return await once();
   } catch (error) {

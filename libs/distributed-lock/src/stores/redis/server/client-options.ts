@@ -1,3 +1,6 @@
+// Translates a Redis URL, login and TLS settings into ioredis options, for connection.ts. Also has the rules by which
+// both Redis stores validate their connection options.
+
 import { isIP } from 'node:net';
 import type { ConnectionOptions } from 'node:tls';
 
@@ -21,7 +24,7 @@ export interface RedisAccess {
   readonly sentinelTls?: ConnectionOptions;
 }
 
-/** The options that say where Redis is. Both Redis stores have them. */
+/** The rules for the connection options, which the lock store and the idempotency store share. */
 export const PLACE_RULES = {
   url: 'any',
   client: 'any',

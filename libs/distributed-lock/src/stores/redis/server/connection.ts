@@ -1,3 +1,6 @@
+// Connects to a Redis server, a Sentinel master or a cluster, or wraps the application's client. The Redis and Redlock
+// stores send all their commands through the resulting `RedisConnection`.
+
 import type { ConnectionOptions } from 'node:tls';
 
 import ioredis, { Cluster, type Redis, type RedisOptions } from 'ioredis';
@@ -91,7 +94,7 @@ export interface RedisSubscriber {
 
 /** A connection to a server or cluster, through our own client or the application's. */
 export interface RedisConnection {
-  /** For messages: says where the server is, and no password. */
+  /** The server's address for messages, without the password. */
   readonly address: string;
   /** True for a cluster: the keys of one command have to be in one slot, and slots are on different servers. */
   readonly isCluster?: boolean;
@@ -105,7 +108,7 @@ export interface RedisConnection {
   masters?(): readonly ClusterMaster[];
   /** New connections to the configured nodes of a cluster. The caller closes them. */
   seeds?(): readonly RedisConnection[];
-  /** Undefined where the client cannot be copied, or knows no server yet. Who opens one disconnects it. */
+  /** Undefined if the client cannot be duplicated, or knows no server yet. The caller disconnects the subscriber. */
   openSubscriber?(): RedisSubscriber | undefined;
   /** Closes the client, unless it is the application's. */
   close(): Promise<void>;
@@ -124,7 +127,7 @@ export function messageOf(error: unknown): string {
 /**
  * Connects to one server. `factory` names the user's call in errors.
  *
- * @throws {LockConfigInvalidError} neither or both of `url` and `client`, or none of one single server
+ * @throws {LockConfigInvalidError} neither or both of `url` and `client` are set, or the client is for a cluster
  */
 export function connectToServer(
   url: string | undefined,
@@ -149,7 +152,7 @@ export function connectToServer(
 /**
  * Connects to one server, a Sentinel master, or a cluster.
  *
- * @throws {LockConfigInvalidError} not exactly one of `url`, `client`, `sentinels` and `cluster`, or one without a meaning
+ * @throws {LockConfigInvalidError} not exactly one of `url`, `client`, `sentinels` and `cluster`, or an invalid one
  */
 export function connectTo(target: RedisTarget, factory: string): RedisConnection {
   const { url, client, sentinels, cluster } = target;
@@ -232,7 +235,7 @@ interface ClusterClient extends RedisClient {
   nodes(role: 'master'): SingleClient[];
 }
 
-/** A client of the application: how it connects, queues and retries is the application's choice. */
+/** Wraps the application's client. The application's settings decide how it connects, queues and retries. */
 function borrowedConnection(client: RedisClient, tls: ConnectionOptions | undefined): RedisConnection {
   const { options } = client as {
     readonly options?: RedisOptions & { readonly redisOptions?: RedisOptions };
@@ -284,7 +287,7 @@ const SUBSCRIBER = {
   connectTimeout: 2_000,
 };
 
-/** A copy of the client: with its credentials, on a connection of its own. */
+/** Duplicates the client, with its credentials, on a separate connection. */
 function subscriberOf(client: RedisClient): RedisSubscriber | undefined {
   if (!('duplicate' in client) || typeof client.duplicate !== 'function') return undefined;
   return (client as SingleClient).duplicate(SUBSCRIBER);
@@ -303,7 +306,10 @@ const MIN_REPLY_TIMEOUT_MS = 1_000;
 /** A graceful close hangs on an unresponsive server. */
 const DISCONNECT_TIMEOUT_MS = 500;
 
-/** Nothing waits in such a client. What was under way when the connection broke has failed, and is not sent again. */
+/**
+ * Options for clients that we create. They queue nothing, and a command in flight fails when the connection breaks. It
+ * is never resent.
+ */
 const OWN_CLIENT: RedisOptions = {
   lazyConnect: true,
   enableOfflineQueue: false,
@@ -370,7 +376,7 @@ class ManagedConnection implements RedisConnection {
     return this.#connecting.close();
   }
 
-  /** Once for all commands that wait on the same connection. */
+  /** Drops the connection and reconnects, only once even if many commands time out on it. */
   #drop(): void {
     if (this.#dropping) return;
     this.#dropping = true;
@@ -378,7 +384,10 @@ class ManagedConnection implements RedisConnection {
   }
 }
 
-/** Connections of our own to all nodes of a cluster, of which some are given. It waits and repeats as little as {@link ManagedConnection}. */
+/**
+ * Our own connections to all nodes of a cluster, discovered from the seed nodes. Like {@link ManagedConnection}, it
+ * fails fast and never resends a command that may have been applied.
+ */
 class ManagedClusterConnection implements RedisConnection {
   readonly address: string;
   readonly isCluster = true;
@@ -392,10 +401,10 @@ class ManagedClusterConnection implements RedisConnection {
     this.address = `the cluster of ${listed(nodes)}`;
     this.#cluster = new Cluster(nodes, {
       lazyConnect: true,
-      enableOfflineQueue: true, // for nodes that are being connected: each is, when it is first needed
+      enableOfflineQueue: true, // each node is connected on first use, and commands wait for that
       maxRedirections: 8, // a redirected command had no effect, so it may be resent
-      retryDelayOnFailover: 0, // a command that was under way when its connection broke may have been applied
-      retryDelayOnTryAgain: 50, // while a slot moves, keys of one lock may be on two nodes for a moment
+      retryDelayOnFailover: 0, // a command that was in flight when its connection broke may have been applied
+      retryDelayOnTryAgain: 50, // while a slot moves, the keys of one lock may briefly be on two nodes
       retryDelayOnClusterDown: 50,
       slotsRefreshTimeout: CONNECT_TIMEOUT_MS,
       clusterRetryStrategy: reconnectDelayMs,
@@ -448,7 +457,7 @@ interface Connectable {
   off(event: string, listener: (error: Error) => void): unknown;
 }
 
-/** Whether a client of our own can be used, and the wait for it while it connects. */
+/** Tracks whether one of our clients is connected, and waits for it while it connects. */
 class Connecting {
   #connecting: Promise<void> | undefined;
   #lastError: Error | undefined;
@@ -461,7 +470,7 @@ class Connecting {
     client.on('ready', () => (this.#lastError = undefined));
   }
 
-  /** Waits for a connection that is being made; one that has failed is not worth waiting for. */
+  /** Waits for a connection attempt in progress. After a failed attempt it throws at once. */
   async ready(timeoutMs: number): Promise<void> {
     if (this.client.status === 'wait') this.client.connect().catch(() => undefined); // reported by the 'error' event
     if (this.client.status === 'connecting' || this.client.status === 'connect') {

@@ -33,7 +33,7 @@ export {
 export { ReleaseWatch } from './release-watch.js';
 export {
   script,
-  answersIn,
+  responsesIn,
   ScriptBatches,
   ScriptRunner,
   wholeMs,

@@ -1,28 +1,32 @@
+// Builds the Redis key names and cluster hash tags of a lock, for the Redis and Redlock stores.
+
 import { LockConfigInvalidError } from '../../../core/index.js';
 
 /** The Redis keys of one lock. */
 export interface RedisKeys {
-  /** Who holds the lock; lives as long as the grant. */
+  /** Stores the lock's owner, and expires with the lease. */
   readonly owner: string;
-  /** Its own last token. */
+  /** Stores the last token of this lock. */
   readonly fence: string;
 }
 
 /**
- * Both keys carry the lock's key as hash tag, so that a cluster keeps them in one slot. Braces of the key are encoded,
- * because they would end the tag early; `%` is, so that no two locks share an encoding.
+ * Both keys have the lock's key as their hash tag, so a cluster stores them in one slot. Braces in the key are encoded,
+ * because they would end the tag early. `%` is encoded so that no two locks share a name.
  */
 export function redisKeys(prefix: string, key: string): RedisKeys {
   const tagged = `${prefix}{${key.replace(/[%{}]/g, encodeURIComponent)}}`;
   return { owner: `${tagged}:owner`, fence: `${tagged}:fence` };
 }
 
-/** Where releases of a lock are told. It is no key, so no client puts its prefix before it. */
+/**
+ * The channel on which releases of a lock are published. It is not a key, so clients do not add their prefix to it.
+ */
 export function releaseChannel(owner: string): string {
   return `${owner}:released`;
 }
 
-/** @throws {LockConfigInvalidError} braces in the prefix would take the place of the hash tag */
+/** @throws {LockConfigInvalidError} the prefix has braces, which would replace the hash tag */
 export function requireKeyPrefix(prefix: string): string {
   if (!/[{}]/.test(prefix)) return prefix;
   throw new LockConfigInvalidError(
@@ -34,7 +38,7 @@ const SLOTS = 16_384;
 const tags = new Map<number, string>();
 let tried = 0;
 
-/** The smallest number that, as a hash tag, lies in the same slot of a cluster as `key`, which has a tag. */
+/** The smallest number that, as a hash tag, maps to the same cluster slot as `key`. The key must have a hash tag. */
 export function tagBeside(key: string): string {
   return tagIn(slotOf(key.slice(key.indexOf('{') + 1, key.indexOf('}'))));
 }
@@ -52,7 +56,7 @@ function tagIn(slot: number): string {
   return tags.get(slot) as string;
 }
 
-/** CRC16 (XMODEM), as the specification of Redis Cluster has it. */
+/** CRC16 (XMODEM), as the Redis Cluster specification defines it. */
 function slotOf(tag: string): number {
   let crc = 0;
   for (const byte of Buffer.from(tag)) {

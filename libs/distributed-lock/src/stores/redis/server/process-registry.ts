@@ -1,3 +1,5 @@
+// Stores the status report of each process in Redis. The Redis and Redlock stores expose it as their `board`.
+
 import type { ProcessRegistry, PostedReport, ProcessReport } from '../../../core/index.js';
 import { type RedisConnection } from './connection.js';
 import { script, ScriptRunner, wholeMs } from './scripts.js';

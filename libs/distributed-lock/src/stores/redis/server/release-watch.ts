@@ -1,4 +1,6 @@
-/* Release notifications of the Redis and Redlock stores: one Pub/Sub channel per lock that has waiters. Expired leases are not notified. */
+// Release notifications for `watch()` of the Redis and Redlock stores: one Pub/Sub channel per lock that has waiters.
+// The expiry of a lease sends no notification.
+
 import {
   ReleaseSubscription,
   onResponseTimeout,
@@ -25,7 +27,7 @@ export class ReleaseWatch {
   });
   /** Channels whose subscription the server has confirmed. */
   readonly #confirmed = new Set<string>();
-  /** Those of them without waiters. */
+  /** Confirmed channels without waiters. */
   readonly #idle = new Set<string>();
   #subscriber: RedisSubscriber | undefined;
   #pingTimer: NodeJS.Timeout | undefined;

@@ -1,9 +1,11 @@
+// Runs Lua scripts on Redis, and batches concurrent requests into one command. The Redis and Redlock stores use it.
+
 import { createHash } from 'node:crypto';
 
 import { markUnsent, nextTurn } from '../../../core/index.js';
 import { messageOf, type RedisClient, type RedisConnection } from './connection.js';
 
-/** A script with its digest, so that only the digest travels. */
+/** A Lua script with its SHA-1 digest, for EVALSHA. */
 export interface RedisScript {
   readonly text: string;
   readonly sha1: string;
@@ -13,23 +15,23 @@ export function script(text: string): RedisScript {
   return { text, sha1: createHash('sha1').update(text).digest('hex') };
 }
 
-/** Redis refuses fractions; a lease is better a little longer in the store than in its holder's mind. */
+/** Redis rejects fractions. Rounds up, because a lease must not expire in the store before it does for its holder. */
 export function wholeMs(durationMs: number): string {
   return String(Math.ceil(durationMs));
 }
 
-/** A script's answer, and how many replicas have confirmed what it wrote. */
+/** A script's reply, and how many replicas have acknowledged its writes. */
 export interface ConfirmedReply {
   readonly reply: unknown;
   readonly replicas: number;
 }
 
-/** While it waits for replicas, the connection does nothing else. */
+/** The limit for WAIT, which blocks the connection. */
 const LONGEST_WAIT_MS = 500;
 
-/** Runs scripts by their digest; the text travels only while the server does not know it. */
+/** Runs scripts with EVALSHA. It sends the text only if the server has not cached the script. */
 export class ScriptRunner {
-  /** Scripts that the server has seen from us; it forgets them when it restarts, and each node has its own. */
+  /** Scripts that we have sent. A server drops its script cache on restart, and each cluster node has its own. */
   readonly #loaded = new Set<RedisScript>();
 
   constructor(private readonly link: RedisConnection) {}
@@ -52,7 +54,7 @@ export class ScriptRunner {
     });
   }
 
-  /** As {@link run}, and waits for at most half of the time until `minReplicas` have confirmed. */
+  /** Like {@link run}, but also waits for `minReplicas` acknowledgements, for at most half of the timeout. */
   runConfirmed(
     script: RedisScript,
     keys: readonly string[],
@@ -60,7 +62,7 @@ export class ScriptRunner {
     timeoutMs: number,
     minReplicas: number,
   ): Promise<ConfirmedReply> {
-    const waitMs = Math.max(1, Math.min(Math.floor(timeoutMs / 2), LONGEST_WAIT_MS)); // 0 would be for ever
+    const waitMs = Math.max(1, Math.min(Math.floor(timeoutMs / 2), LONGEST_WAIT_MS)); // 0 would wait forever
     return this.link.send(timeoutMs, (client) =>
       this.#evaluate(script, (command, text) =>
         confirmed(client, [command, text, keys.length, ...keys, ...args], [minReplicas, waitMs]),
@@ -85,14 +87,14 @@ export class ScriptRunner {
   }
 }
 
-/** WAIT knows only the writes of its own connection, so both go in one pipeline; inside a script it is refused. */
+/** WAIT covers only the writes of its own connection, and is not allowed in a script. So both go in one pipeline. */
 async function confirmed(
   client: RedisClient,
   command: unknown[],
   wait: [minReplicas: number, waitMs: number],
 ): Promise<ConfirmedReply> {
-  const answers = await client.pipeline?.([command, ['wait', ...wait]]).exec();
-  const [scripted, waited] = answers ?? [];
+  const responses = await client.pipeline?.([command, ['wait', ...wait]]).exec();
+  const [scripted, waited] = responses ?? [];
   if (!scripted || !waited) throw new Error('Redis did not respond to both commands of a pipeline.');
   if (scripted[0]) throw scripted[0];
   if (waited[0]) throw waited[0];
@@ -100,116 +102,126 @@ async function confirmed(
 }
 
 /**
- * Runs a script about several keys. Its reply has one answer for each, in order: see {@link answersIn}. An `Error` in it rejects that
- * question alone. `alone` is true where each key has to have a command of its own.
+ * Runs a script on several keys. Its reply has one response per key, in order: see {@link responsesIn}. An `Error` in
+ * it rejects only that request. `singleKey` is true if each key needs its own command.
  */
 export type SendBatch = (
   keys: string[],
   args: string[],
   timeoutMs: number,
-  alone: boolean,
+  singleKey: boolean,
 ) => Promise<unknown>;
 
-/** The answers in the reply of such a script. A single one may come without a list. */
-export function answersIn(reply: unknown): readonly unknown[] {
+/** The responses in the reply of a batch script. A single response may come without a list. */
+export function responsesIn(reply: unknown): readonly unknown[] {
   return Array.isArray(reply) ? reply : [reply];
 }
 
-interface Question {
+interface ScriptRequest {
   readonly key: string;
   readonly args: readonly string[];
   readonly timeoutMs: number;
-  readonly read: (answer: unknown, key: string) => unknown;
-  readonly resolve: (answer: unknown) => void;
+  readonly read: (response: unknown, key: string) => unknown;
+  readonly resolve: (response: unknown) => void;
   readonly reject: (error: unknown) => void;
 }
 
-/** With more, one side would wait while the other works, and other clients of the server as well. */
-const MOST_TOGETHER = 32;
-/** After so many single questions in a row there is no crowd any more. */
-const CALM = 16;
+/**
+ * With larger batches, this process and the server would wait for each other, and the server's other clients would wait
+ * too.
+ */
+const MAX_BATCH_SIZE = 32;
+/** After this many consecutive commands with a single request, the load counts as low. */
+const LOW_LOAD_STREAK = 16;
 
 /**
- * A question that comes alone is sent at once. In a crowd, those of one turn of the event loop travel as one command: with many calls in
- * flight, most of what a question costs is its own packet and its own script. Each has an answer of its own. A command that fails leaves
- * all of its questions without an answer.
+ * Batches requests into commands. At low load, a request is sent at once. At high load, the requests of one event-loop
+ * tick are sent as one command, because a separate packet and script call are then most of a request's cost. Each
+ * request gets its own response. If a command fails, all its requests fail.
  */
 export class ScriptBatches {
-  #questions: Question[] = [];
-  /** How many commands have no answer yet. */
-  #underWay = 0;
-  /** How many commands in a row had one question. In a crowd, single ones come up as well, and must not break it up. */
-  #singles = CALM;
+  #requests: ScriptRequest[] = [];
+  /** The number of commands without a response. */
+  #inFlight = 0;
+  /**
+   * The number of consecutive commands with a single request. Some also occur at high load, and must not stop the
+   * batching.
+   */
+  #singles = LOW_LOAD_STREAK;
 
   /**
-   * @param alone a cluster refuses commands about several slots; where it is not known to be one, that is found out
-   * @param isUrgent false for questions that come in groups: the first then waits for the others
+   * @param singleKey sends one command per key, since a cluster rejects commands across slots. A CROSSSLOT error also
+   * sets it
+   * @param isUrgent false for requests that arrive in groups: the first then waits for the others
    */
   constructor(
     private readonly send: SendBatch,
-    private alone = false,
-    private readonly mostTogether = MOST_TOGETHER,
+    private singleKey = false,
+    private readonly maxBatchSize = MAX_BATCH_SIZE,
     private readonly isUrgent = true,
   ) {}
 
-  /** What `read` makes of the answer. It is read on the spot: another promise for each question would be felt. */
-  ask<A>(
+  /**
+   * Resolves with the response, parsed by `read`. Parsing is a callback because another promise per request is
+   * measurably slower.
+   */
+  submit<A>(
     key: string,
     args: readonly string[],
     timeoutMs: number,
-    read: (answer: unknown, key: string) => A,
+    read: (response: unknown, key: string) => A,
   ): Promise<A> {
     return new Promise<A>((resolve, reject) => {
-      const settle = resolve as (answer: unknown) => void;
-      this.#questions.push({ key, args, timeoutMs, read, resolve: settle, reject });
-      if (this.#questions.length > 1) return; // the first has seen to it
-      if (this.isUrgent && this.#underWay === 0 && this.#singles >= CALM) this.#flush();
+      const settle = resolve as (response: unknown) => void;
+      this.#requests.push({ key, args, timeoutMs, read, resolve: settle, reject });
+      if (this.#requests.length > 1) return; // the first request has scheduled the flush
+      if (this.isUrgent && this.#inFlight === 0 && this.#singles >= LOW_LOAD_STREAK) this.#flush();
       else nextTurn(() => this.#flush()); // after all sockets of this turn, each of which may resume another caller
     });
   }
 
   #flush(): void {
-    const questions = this.#questions;
-    this.#questions = [];
-    // Of equal size: the server works on one while this side works on another.
-    const commands = this.alone ? questions.length : Math.ceil(questions.length / this.mostTogether);
-    const together = Math.ceil(questions.length / commands);
-    this.#singles = together === 1 ? this.#singles + 1 : 0;
-    for (let i = 0; i < questions.length; i += together) void this.#ask(questions.slice(i, i + together));
+    const requests = this.#requests;
+    this.#requests = [];
+    // Batches have equal sizes, so that the server works on one while this process handles another.
+    const commands = this.singleKey ? requests.length : Math.ceil(requests.length / this.maxBatchSize);
+    const batchSize = Math.ceil(requests.length / commands);
+    this.#singles = batchSize === 1 ? this.#singles + 1 : 0;
+    for (let i = 0; i < requests.length; i += batchSize) void this.#sendBatch(requests.slice(i, i + batchSize));
   }
 
-  async #ask(questions: readonly Question[]): Promise<void> {
-    const { alone } = this;
+  async #sendBatch(requests: readonly ScriptRequest[]): Promise<void> {
+    const { singleKey } = this;
     const [keys, args]: [string[], string[]] = [[], []];
     let timeoutMs = 0;
-    for (const question of questions) {
-      keys.push(question.key);
-      args.push(...question.args);
-      timeoutMs = Math.max(timeoutMs, question.timeoutMs);
+    for (const request of requests) {
+      keys.push(request.key);
+      args.push(...request.args);
+      timeoutMs = Math.max(timeoutMs, request.timeoutMs);
     }
-    this.#underWay += 1;
+    this.#inFlight += 1;
     try {
-      const answers = answersIn(await this.send(keys, args, timeoutMs, alone));
-      this.#underWay -= 1;
-      for (let i = 0; i < questions.length; i += 1) answer(questions[i] as Question, answers[i]);
+      const responses = responsesIn(await this.send(keys, args, timeoutMs, singleKey));
+      this.#inFlight -= 1;
+      for (let i = 0; i < requests.length; i += 1) settleRequest(requests[i] as ScriptRequest, responses[i]);
     } catch (error) {
-      this.#underWay -= 1;
-      // Both are refusals before anything was carried out: keys are in several slots, or one of them is forbidden.
-      const isSpread = !alone && messageOf(error).startsWith('CROSSSLOT');
-      if (isSpread) this.alone = true;
-      if (isSpread || (questions.length > 1 && messageOf(error).startsWith('NOPERM'))) {
-        for (const question of questions) void this.#ask([question]);
+      this.#inFlight -= 1;
+      // Redis raises both errors before it runs the script: the keys are in several slots, or one key is forbidden.
+      const isSpread = !singleKey && messageOf(error).startsWith('CROSSSLOT');
+      if (isSpread) this.singleKey = true;
+      if (isSpread || (requests.length > 1 && messageOf(error).startsWith('NOPERM'))) {
+        for (const request of requests) void this.#sendBatch([request]);
       } else {
-        for (const { reject } of questions) reject(error);
+        for (const { reject } of requests) reject(error);
       }
     }
   }
 }
 
-function answer({ key, read, resolve, reject }: Question, given: unknown): void {
+function settleRequest({ key, read, resolve, reject }: ScriptRequest, response: unknown): void {
   try {
-    if (given instanceof Error) throw given;
-    resolve(read(given, key));
+    if (response instanceof Error) throw response;
+    resolve(read(response, key));
   } catch (error) {
     reject(error);
   }
