@@ -1,3 +1,5 @@
+// Normalizes PostgreSQL and MySQL URLs. `parseStoreAddress()` calls it.
+
 import { encodeLogin, invalidUrl } from './url-text.js';
 
 /** A login without reserved characters, or no login. Any later `@` belongs to the database name or the query. */

@@ -1,3 +1,5 @@
+// Normalizes the accepted forms of a Redis or Valkey address. `parseStoreAddress()` and the Redis stores call it.
+
 import { unquoted } from '../core/index.js';
 import { encodeLogin, decoded, invalidUrl } from './url-text.js';
 

@@ -1,3 +1,6 @@
+// Parses a comma-separated list of servers. `parseStoreAddress()` uses it for Sentinel, Redis Cluster, etcd, ZooKeeper
+// and Consul.
+
 import type { ConnectionOptions } from 'node:tls';
 
 import { takeTlsParameters } from './tls-parameters.js';
@@ -18,9 +21,9 @@ export interface Login {
 /** Several servers of one store. */
 export interface ServerList {
   readonly addresses: readonly ServerAddress[];
-  /** The same as URLs, without a login. */
+  /** The addresses as URLs, without a login. */
   readonly urls: readonly string[];
-  /** The first one that is written before an address. */
+  /** The first login in the list. */
   readonly login?: Login;
   /** The path after the last server, without a trailing slash. */
   readonly path: string;
@@ -30,7 +33,7 @@ export interface ServerList {
 }
 
 export interface ServerListForm {
-  /** How the URL of a server may begin; where nothing is written, the first one is meant. */
+  /** The allowed schemes of a server's URL. The first is the default. */
   readonly schemes: readonly [string, ...string[]];
   readonly port: number;
   readonly allowsPath?: boolean;
@@ -38,7 +41,7 @@ export interface ServerListForm {
   readonly parameters?: RegExp;
 }
 
-/** @returns null when it is not `host[:port],host[:port]`, or a URL for each of them */
+/** @returns null unless the text is `host[:port],host[:port]`, with an optional scheme and login for each server */
 export function readServerList(text: string, form: ServerListForm): ServerList | null {
   const [, list = '', path = '', search] = /^((?::\/\/|\/,|[^/?])*)([^?]*?)\/?(?:\?(.*))?$/s.exec(text) ?? [];
   const query = new URLSearchParams(search);
@@ -61,7 +64,7 @@ export function readServerList(text: string, form: ServerListForm): ServerList |
 function readServer(text: string, { schemes, port }: ServerListForm) {
   const [, written = schemes[0], rest = ''] = /^(?:([a-z]+):\/\/)?(.*)$/i.exec(text) ?? [];
   const scheme = written.toLowerCase().replace('valkey', 'redis');
-  const generic = `server://${rest}`; // a scheme without a port of its own: the written one is kept
+  const generic = `server://${rest}`; // a scheme without a default port, so that `URL` preserves the given port
   if (!schemes.includes(scheme) || !URL.canParse(generic)) return null;
   const url = new URL(generic);
   if (url.host === '' || !/^\/?$/.test(url.pathname + url.search + url.hash)) return null;

@@ -98,7 +98,7 @@ describe('the address of a store', () => {
       'zookeeper:a,b/apps/billing?ssl=true',
       { hosts: ['a:2181', 'b:2181'], chroot: '/apps/billing', tls: {} },
     ],
-  ])('is read: %s', (store, choice) => {
+  ])('is parsed: %s', (store, choice) => {
     expect(parseStoreAddress(store)).toMatchObject(choice);
   });
 
@@ -135,11 +135,11 @@ describe('the address of a store', () => {
     ['zookeeper:a:99999', 'has no list of servers that can be read. Write zookeeper:host:port,'],
     ['zookeeper:u:secret@h:x', 'store "zookeeper:…" has no list of servers'],
     ['redlock:redis://u:secret@h:1,x', 'store "…" names no server'],
-  ])('is refused in one line, with what to write: %s', (text, message) => {
-    const refused = (): unknown => parseStoreAddress(text);
-    expect(refused).toThrow(LockConfigInvalidError);
-    expect(refused).toThrow(message);
-    expect(refused).toThrow(/^[^\n]+$/);
+  ])('is rejected with a one-line error that names the fix: %s', (text, message) => {
+    const parse = (): unknown => parseStoreAddress(text);
+    expect(parse).toThrow(LockConfigInvalidError);
+    expect(parse).toThrow(message);
+    expect(parse).toThrow(/^[^\n]+$/);
   });
 
   it.each([

@@ -1,3 +1,6 @@
+// Parses a store URL into its kind and connection settings, without loading a driver. `storesAt()`, the SQL drivers and
+// the CLI call it.
+
 import type { ConnectionOptions } from 'node:tls';
 
 import { unquoted } from '../core/index.js';
@@ -15,16 +18,16 @@ import { invalidUrl } from './url-text.js';
 
 /** A parsed store URL. `postgres`, `mysql`, `sqlite`, `redis` and `memory` also store idempotency records. */
 export type StoreAddress =
-  /** Of this process alone. */
+  /** Local to this process. */
   | { readonly kind: 'memory' }
   | { readonly kind: 'sqlite'; readonly file: string }
   | { readonly kind: 'redis'; readonly place: RedisPlace }
   | { readonly kind: 'redlock'; readonly urls: readonly string[] }
-  /** `sessionLocks`: with the locks that the server has for sessions, advisory locks and GET_LOCK. */
+  /** `sessionLocks`: uses the server's session-level locks, which are advisory locks or GET_LOCK. */
   | {
       readonly kind: 'postgres' | 'mysql';
       readonly url: string;
-      /** Of PostgreSQL, from `?schema=billing`. */
+      /** PostgreSQL only: from `?schema=billing`. */
       readonly schema?: string;
       readonly sessionLocks: boolean;
     }
@@ -58,7 +61,7 @@ type RedisAccess = Partial<Login> & {
   readonly sentinelTls?: object;
 };
 
-/** How each store is written. */
+/** An example address for each scheme. */
 const EXAMPLES = {
   sqlite: 'sqlite:PATH',
   redis: 'redis://host:port[/db]',
@@ -78,14 +81,14 @@ const EXAMPLES = {
 type Scheme = keyof typeof EXAMPLES;
 
 /**
- * How the address of each kind of store is written, to show to people.
+ * An example address for each kind of store, for help texts and error messages.
  *
  * @example
  * console.error(`LOCK_STORE has to be one of these:\n${STORE_ADDRESSES.join('\n')}`);
  */
 export const STORE_ADDRESSES: readonly string[] = Object.values(EXAMPLES);
 
-/** Other names for the same. */
+/** Alternative scheme names. */
 const ALIASES: Readonly<Record<string, Scheme>> = {
   'rediss+sentinel': 'redis+sentinel',
   'rediss+cluster': 'redis+cluster',
@@ -95,57 +98,57 @@ const ALIASES: Readonly<Record<string, Scheme>> = {
 };
 
 /**
- * Reads an address such as `redis://localhost:6379`. To get the store itself, use `storesAt()`.
+ * Parses an address such as `redis://localhost:6379`. To get the store itself, use `storesAt()`.
  *
  * @example
  * const { kind } = parseStoreAddress('redis://localhost:6379'); // 'redis'
  *
- * @throws {LockConfigInvalidError} the scheme is unknown, or something is missing behind it. The message leaves passwords out
+ * @throws {LockConfigInvalidError} the scheme is unknown, or the rest is incomplete. The message omits passwords
  */
 export function parseStoreAddress(address: string): StoreAddress {
   const text = unquoted(address);
   const written = /^([a-z+]+):/i.exec(text)?.[1]?.toLowerCase().replace('valkey', 'redis') ?? '';
   const name = isRedisUrl(text) ? 'redis' : (ALIASES[written] ?? written);
   const scheme = (Object.keys(EXAMPLES) as Scheme[]).find((each) => each === name);
-  const behind = text.slice(text.indexOf(':') + 1);
+  const rest = text.slice(text.indexOf(':') + 1);
   const isSecure = written.startsWith('rediss');
   switch (scheme) {
     case 'memory':
       return { kind: scheme };
     case 'sqlite':
-      return { kind: scheme, file: sqliteFile(text, behind) };
+      return { kind: scheme, file: sqliteFile(text, rest) };
     case 'redis':
       return { kind: 'redis', place: { url: normalizeRedisUrl(text).href } };
     case 'redis+sentinel':
-      return { kind: 'redis', place: sentinels(text, behind, isSecure) };
+      return { kind: 'redis', place: sentinels(text, rest, isSecure) };
     case 'redis+cluster':
-      return { kind: 'redis', place: cluster(text, behind, isSecure) };
+      return { kind: 'redis', place: cluster(text, rest, isSecure) };
     case 'redlock':
-      return { kind: scheme, urls: redlockUrls(text, behind) };
+      return { kind: scheme, urls: redlockUrls(text, rest) };
     case 'postgres':
     case 'postgres+advisory':
-      return { kind: 'postgres', ...database(behind, scheme) };
+      return { kind: 'postgres', ...database(rest, scheme) };
     case 'mysql':
     case 'mysql+getlock':
-      return { kind: 'mysql', ...database(behind, scheme) };
+      return { kind: 'mysql', ...database(rest, scheme) };
     case 'etcd':
       return {
         kind: scheme,
-        ...hosts(servers(text, behind, scheme, { schemes: ['http', 'https'], port: 2379 })),
+        ...hosts(servers(text, rest, scheme, { schemes: ['http', 'https'], port: 2379 })),
       };
     case 'zookeeper':
       return {
         kind: scheme,
-        ...hosts(servers(text, behind, scheme, { schemes: ['zookeeper'], port: 2181, allowsPath: true })),
+        ...hosts(servers(text, rest, scheme, { schemes: ['zookeeper'], port: 2181, allowsPath: true })),
       };
     case 'consul':
-      return { kind: scheme, ...agent(text, behind) };
+      return { kind: scheme, ...agent(text, rest) };
     case undefined:
       throw invalidUrl(text, `is not a store. Write ${likelyAddress(text) ?? STORE_ADDRESSES.join(', ')}`);
   }
 }
 
-/** The form of a URL by the default port of its server. */
+/** The URL to suggest for a server, by its default port. */
 const BY_PORT: Readonly<Record<string, (server: string) => string>> = {
   6379: (server) => `redis://${server}`,
   26379: (server) => `redis+sentinel://${server}/NAME`,
@@ -165,8 +168,8 @@ function likelyAddress(text: string): string | undefined {
   return similar && EXAMPLES[similar.toLowerCase() as Scheme];
 }
 
-function sqliteFile(text: string, behind: string): string {
-  const file = behind.replace(/^\/\/(?=.)/, '');
+function sqliteFile(text: string, rest: string): string {
+  const file = rest.replace(/^\/\/(?=.)/, '');
   if (file === '') throw invalidUrl(text, `names no file. Write ${EXAMPLES.sqlite}`);
   if (!file.includes(':memory:')) return file;
   throw invalidUrl(
@@ -175,8 +178,8 @@ function sqliteFile(text: string, behind: string): string {
   );
 }
 
-function redlockUrls(text: string, behind: string): string[] {
-  const urls = behind.split(',').map((url) => normalizeRedisUrl(url, EXAMPLES.redlock));
+function redlockUrls(text: string, rest: string): string[] {
+  const urls = rest.split(',').map((url) => normalizeRedisUrl(url, EXAMPLES.redlock));
   const hasTlsQuery = urls.map(({ search }) => takeTlsParameters(new URLSearchParams(search)) !== undefined);
   // A trailing query looks as if it applied to the whole list.
   if (hasTlsQuery.at(-1) && urls.some(({ protocol }, i) => protocol === 'redis:' && !hasTlsQuery[i]))
@@ -184,8 +187,8 @@ function redlockUrls(text: string, behind: string): string[] {
   return urls.map(({ href }) => href);
 }
 
-function servers(text: string, behind: string, scheme: Scheme, form: ServerListForm): ServerList {
-  const list = readServerList(behind.replace(/^\/\//, ''), form);
+function servers(text: string, rest: string, scheme: Scheme, form: ServerListForm): ServerList {
+  const list = readServerList(rest.replace(/^\/\//, ''), form);
   if (list) return list;
   throw invalidUrl(
     text,
@@ -193,16 +196,16 @@ function servers(text: string, behind: string, scheme: Scheme, form: ServerListF
   );
 }
 
-function database(behind: string, scheme: Scheme) {
+function database(rest: string, scheme: Scheme) {
   const [driver = '', locks] = scheme.split('+');
-  const url = normalizeDatabaseUrl(driver, behind, EXAMPLES[scheme]);
+  const url = normalizeDatabaseUrl(driver, rest, EXAMPLES[scheme]);
   const schema = url.searchParams.get('schema');
   url.searchParams.delete('schema');
   return { url: url.href, ...(schema && { schema }), sessionLocks: locks !== undefined };
 }
 
-function sentinels(text: string, behind: string, isSecure: boolean): RedisPlace {
-  const list = servers(text, behind, 'redis+sentinel', {
+function sentinels(text: string, rest: string, isSecure: boolean): RedisPlace {
+  const list = servers(text, rest, 'redis+sentinel', {
     schemes: ['redis', 'rediss'],
     port: 26379,
     allowsPath: true,
@@ -227,8 +230,8 @@ function sentinels(text: string, behind: string, isSecure: boolean): RedisPlace 
   return { sentinels: list.addresses, name, access };
 }
 
-function cluster(text: string, behind: string, isSecure: boolean): RedisPlace {
-  const list = servers(text, behind, 'redis+cluster', { schemes: ['redis', 'rediss'], port: 6379 });
+function cluster(text: string, rest: string, isSecure: boolean): RedisPlace {
+  const list = servers(text, rest, 'redis+cluster', { schemes: ['redis', 'rediss'], port: 6379 });
   return { cluster: list.addresses, access: redisAccess(list, isSecure) };
 }
 
@@ -237,9 +240,9 @@ function redisAccess(list: ServerList, isSecure: boolean): RedisAccess {
   return { ...list.login, ...(tls && { tls }) };
 }
 
-/** One agent finds all servers. Its password is a token of the ACL system. */
-function agent(text: string, behind: string) {
-  const { urls, login, tls } = servers(text, behind, 'consul', { schemes: ['http', 'https'], port: 8500 });
+/** Consul needs only one agent, which finds the servers. The URL's password is the ACL token. */
+function agent(text: string, rest: string) {
+  const { urls, login, tls } = servers(text, rest, 'consul', { schemes: ['http', 'https'], port: 8500 });
   const [url = '', ...others] = urls;
   if (others.length > 0)
     throw invalidUrl(text, `names several agents, and needs one. Write ${EXAMPLES.consul}`);

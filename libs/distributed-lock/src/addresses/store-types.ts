@@ -1,12 +1,15 @@
+// The options and results of `storesAt()`. They are separate from it so that stores can use them without importing the
+// loader.
+
 import type { ConnectionOptions } from 'node:tls';
 
 import type { Fence, LockStore } from '../core/index.js';
 import type { IdempotencyStore } from '../idempotency/index.js';
 
-/** What {@link storesAt} gives you. Close both stores yourself. */
+/** The result of {@link storesAt}. The caller closes both stores. */
 export interface StoresAt {
   readonly locks: LockStore;
-  /** Makes the store for `@Idempotent`. Undefined where the server keeps locks only. */
+  /** Creates the store for `@Idempotent`. Undefined if the server stores only locks. */
   readonly records: (() => IdempotencyStore) | undefined;
   /**
    * Reports unsafe server settings beyond those that `locks.open()` rejects. Absent if there are no further
@@ -17,23 +20,23 @@ export interface StoresAt {
   readonly fence?: () => OwnFence;
 }
 
-/** A fence with connections of its own. Whoever asked for it closes it. */
+/** A fence with its own connections. The caller closes it. */
 export interface OwnFence extends Fence {
   close(): Promise<void>;
 }
 
 export interface InspectionTerms {
-  /** What the server is for: to keep locks, or to refuse late writes. */
+  /** The server's role: to store locks, or to reject stale writes. */
   readonly keeps: 'locks' | 'fences';
   /** The `minReplicas` of `redisStore()`. Default 0. */
   readonly minReplicas?: number;
 }
 
-/** What there is to say about one server. */
+/** The result of inspecting one server. */
 export interface ServerReport {
   /** Without its password. */
   readonly address: string;
-  /** What makes locks unsafe there. Each says what it is, why it matters, and what to do. */
+  /** The problems that make locks unsafe on this server. Each names the problem, its consequence and its fix. */
   readonly findings: readonly string[];
   /** How far its clock is ahead of the clock of this machine, in milliseconds. */
   readonly clockAheadMs: number;

@@ -1,3 +1,6 @@
+// Translates the TLS parameters of a store URL into `node:tls` options. The URL parsers, the Redis stores and
+// `storesAt()` call it.
+
 import { readFileSync } from 'node:fs';
 import type { ConnectionOptions } from 'node:tls';
 
@@ -20,7 +23,7 @@ const FILES: ReadonlyMap<string, 'ca' | 'cert' | 'key'> = new Map([
  * Removes the TLS parameters from `query` and translates them for `node:tls`. An unknown parameter that starts with `ssl` or `tls` also
  * enables TLS, so a misspelling never causes a plaintext connection. Beside an explicit `ssl=false`, such parameters have no effect.
  *
- * @returns undefined if no parameter asks for TLS
+ * @returns undefined if no parameter enables TLS
  * @throws {LockConfigInvalidError} a certificate file cannot be read
  */
 export function takeTlsParameters(query: URLSearchParams): ConnectionOptions | undefined {

@@ -1,3 +1,5 @@
+// Encodes, decodes and masks the secrets in store URLs. The URL parsers, `storesAt()` and the CLI call it.
+
 import { LockConfigInvalidError, unquoted } from '../core/index.js';
 
 /** Percent-decodes `text`. If it is not valid percent-encoding, it is taken literally: a password may contain a bare `%`. */

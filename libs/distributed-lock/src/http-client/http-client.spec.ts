@@ -6,7 +6,7 @@ import { HttpClient, type HttpRequest } from './http-client.js';
 
 const never = new AbortController().signal;
 
-describe('the connections to a server', () => {
+describe('HttpClient', () => {
   let server: Server | undefined;
   let client: HttpClient;
   afterEach(() => {
@@ -15,17 +15,17 @@ describe('the connections to a server', () => {
     server?.closeAllConnections();
   });
 
-  /** @returns what it was asked for */
+  /** @returns the paths that the server has received */
   async function begin(listener: RequestListener, maxConnections: number): Promise<string[]> {
-    const asked: string[] = [];
+    const received: string[] = [];
     server = createServer((incoming, outgoing) => {
-      asked.push(incoming.url ?? '');
+      received.push(incoming.url ?? '');
       listener(incoming, outgoing);
     });
     server.listen(0, '127.0.0.1');
     await once(server, 'listening');
     client = new HttpClient(maxConnections);
-    return asked;
+    return received;
   }
 
   const get = (path = '/a'): HttpRequest => ({
@@ -33,76 +33,76 @@ describe('the connections to a server', () => {
     url: new URL(path, `http://127.0.0.1:${(server?.address() as AddressInfo).port}`),
   });
 
-  it('are not waited for beyond the deadline of a command, which is then never sent', async () => {
-    const asked = await begin(() => undefined, 1);
-    const first = client.ask(get(), never).catch((error: unknown) => error);
-    await until(() => asked.length === 1);
+  it('never sends a request whose deadline passes while it waits for a connection', async () => {
+    const received = await begin(() => undefined, 1);
+    const first = client.send(get(), never).catch((error: unknown) => error);
+    await until(() => received.length === 1);
     const late = new AbortController();
-    const second = client.ask(get('/b'), late.signal);
+    const second = client.send(get('/b'), late.signal);
     late.abort(new Error('too late'));
     await expect(second).rejects.toThrow('too late');
-    await expect(client.ask(get(), late.signal)).rejects.toThrow('too late');
+    await expect(client.send(get(), late.signal)).rejects.toThrow('too late');
     server?.closeAllConnections();
     expect(String(await first)).toMatch(/hang up|reset/i);
-    expect(asked).toEqual(['/a']);
+    expect(received).toEqual(['/a']);
   });
 
-  it('serve commands in their order, no more at once than there are of them, also after some have failed', async () => {
+  it('sends requests in order and within the connection limit, also after some have failed', async () => {
     let most = 0;
     const inside: (() => void)[] = [];
-    const asked = await begin((incoming, outgoing) => {
+    const received = await begin((incoming, outgoing) => {
       inside.push(() => void (incoming.url?.endsWith('7') ? outgoing.destroy() : outgoing.end('yes')));
-      if (inside.length < 2) return; // nobody is answered alone
+      if (inside.length < 2) return; // respond only to two requests at once
       setTimeout(() => {
         most = Math.max(most, inside.length);
-        for (const answer of inside.splice(0)) answer();
+        for (const respond of inside.splice(0)) respond();
       }, 2);
     }, 2);
     const paths = Array.from({ length: 40 }, (_, i) => `/${i}`);
-    const said = await Promise.allSettled(paths.map((path) => client.ask(get(path), never)));
-    expect(said.filter(({ status }) => status === 'fulfilled')).toHaveLength(36);
+    const results = await Promise.allSettled(paths.map((path) => client.send(get(path), never)));
+    expect(results.filter(({ status }) => status === 'fulfilled')).toHaveLength(36);
     expect(most).toBe(2);
-    expect([...asked].sort()).toEqual([...paths].sort());
+    expect([...received].sort()).toEqual([...paths].sort());
   });
 
-  it('end with the client: nothing that waited for one is sent afterwards', async () => {
-    const asked = await begin(() => undefined, 1);
-    const all = Array.from({ length: 5 }, () => client.ask(get(), never).catch((error: unknown) => error));
-    await until(() => asked.length === 1);
+  it('sends no queued request after it is closed', async () => {
+    const received = await begin(() => undefined, 1);
+    const all = Array.from({ length: 5 }, () => client.send(get(), never).catch((error: unknown) => error));
+    await until(() => received.length === 1);
     client.close();
     expect((await Promise.all(all)).map(String).slice(1)).toEqual(
       Array.from({ length: 4 }, () => expect.stringContaining('closed')),
     );
-    await new Promise((resolve) => setTimeout(resolve, 50)); // a connection that is made anew takes less
-    expect(asked).toHaveLength(1);
+    await new Promise((resolve) => setTimeout(resolve, 50)); // long enough for a new connection
+    expect(received).toHaveLength(1);
   });
 
-  it('are not filled by an answer that goes on and on', async () => {
+  it('rejects an endless response', async () => {
     await begin((_, outgoing) => {
       const more = (error?: Error | null): void =>
         void (error || outgoing.destroyed || outgoing.write('x'.repeat(65_536), more));
       more();
     }, 1);
-    await expect(client.ask(get(), AbortSignal.timeout(30_000))).rejects.toThrow('longer than 4194304 bytes');
+    await expect(client.send(get(), AbortSignal.timeout(30_000))).rejects.toThrow('longer than 4194304 bytes');
   });
 
-  it('are given back by an answer that begins another protocol', async () => {
+  it('frees the connection after a response that switches protocols', async () => {
     await begin((incoming) => {
       incoming.socket.end('HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: x\r\n\r\n');
     }, 1);
     for (let i = 0; i < 3; i += 1)
-      await expect(client.ask(get(), never)).rejects.toThrow('without a response');
+      await expect(client.send(get(), never)).rejects.toThrow('without a response');
   });
 
-  it('are kept for the answer alone once a command was sent that nobody waits for', async () => {
-    let answer = (): void => undefined;
-    const asked = await begin((_, outgoing) => void (answer = () => outgoing.end('late')), 1);
+  it('still reads the response with responseSignal after the caller has stopped waiting', async () => {
+    let respond = (): void => undefined;
+    const received = await begin((_, outgoing) => void (respond = () => outgoing.end('late')), 1);
     const givenUp = new AbortController();
-    const answered = client.ask(get(), givenUp.signal, never);
-    await until(() => asked.length === 1);
+    const pending = client.send(get(), givenUp.signal, never);
+    await until(() => received.length === 1);
     givenUp.abort();
-    answer();
-    expect(await answered).toMatchObject({ status: 200, body: 'late' });
+    respond();
+    expect(await pending).toMatchObject({ status: 200, body: 'late' });
   });
 });
 

@@ -1,3 +1,5 @@
+// An HTTP client with a connection limit and deadlines. The etcd and Consul stores send their requests through it.
+
 import { setMaxListeners } from 'node:events';
 import {
   Agent as HttpAgent,
@@ -11,7 +13,7 @@ import type { ConnectionOptions } from 'node:tls';
 
 import { systemClock, TurnQueue } from '../core/index.js';
 
-/** PEM texts, as `node:tls` takes them. */
+/** PEM contents, in the format of `node:tls`. */
 export interface TlsFiles {
   readonly ca?: string | Buffer;
   readonly cert?: string | Buffer;
@@ -30,26 +32,26 @@ export interface HttpRequest {
   readonly method: 'GET' | 'POST' | 'PUT';
   readonly url: URL;
   readonly headers?: OutgoingHttpHeaders;
-  /** JSON, if anything. */
+  /** A JSON body, if the request has one. */
   readonly body?: string | undefined;
 }
 
-/** What the server said, whatever the status is. */
-export interface HttpAnswer {
+/** A complete response, with any status. */
+export interface HttpResponse {
   readonly status: number;
   readonly headers: IncomingHttpHeaders;
   readonly body: string;
 }
 
 const TCP_KEEP_ALIVE_MS = 10_000;
-/** Far beyond any answer that a lock needs. */
+/** Far larger than any response that a lock needs. */
 const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
 
 /**
- * JSON over HTTP, for stores whose servers speak it. Nothing is sent twice: the caller decides whether to try again.
+ * Sends JSON over HTTP. It never retries: the caller decides that.
  *
- * Requests wait here for a free connection, and leave when their signal aborts. Node's agent would keep them beyond their deadline, and send
- * them after {@link close}.
+ * Requests queue here for a free connection, and leave the queue when their signal aborts. Node's agent would queue
+ * them beyond their deadline, and send them after {@link close}.
  */
 export class HttpClient {
   readonly #turns: TurnQueue;
@@ -68,15 +70,15 @@ export class HttpClient {
   }
 
   /**
-   * The answer to a request, read to its end.
+   * Sends a request, and reads the whole response.
    *
-   * `responseSignal` is for a request whose answer matters also when nobody waits for it any more. Then `signal` ends only the wait for a
-   * connection.
+   * Pass `responseSignal` if the response matters even after the caller has stopped waiting. `signal` then aborts only
+   * the wait for a connection.
    */
-  async ask(request: HttpRequest, signal: AbortSignal, responseSignal = signal): Promise<HttpAnswer> {
+  async send(request: HttpRequest, signal: AbortSignal, responseSignal = signal): Promise<HttpResponse> {
     await this.#freeConnection(signal);
     try {
-      const response = await this.#send(request, responseSignal, {
+      const response = await this.#dispatch(request, responseSignal, {
         agent: request.url.protocol === 'https:' ? this.#https : this.#http,
       });
       const { statusCode: status = 0, headers } = response;
@@ -86,13 +88,15 @@ export class HttpClient {
     }
   }
 
-  /** An answer that goes on and on; resolves when it has begun. It has a connection of its own, which does not count. */
+  /**
+   * Opens a streaming response, and resolves when its headers arrive. Its connection does not count toward the limit.
+   */
   async stream(request: HttpRequest, signal: AbortSignal): Promise<IncomingMessage> {
     this.#requireOpen();
-    return this.#send(request, signal, { agent: false, ...this.tls });
+    return this.#dispatch(request, signal, { agent: false, ...this.tls });
   }
 
-  /** Ends all connections. What still waits for one is never sent. */
+  /** Closes all connections. Queued requests are never sent. */
   close(): void {
     this.#closed.abort();
     this.#http.destroy();
@@ -113,7 +117,7 @@ export class HttpClient {
     this.#requireOpen();
   }
 
-  #send(
+  #dispatch(
     { method, url, headers, body }: HttpRequest,
     signal: AbortSignal,
     connection: { readonly agent: HttpAgent | false } & TlsOptions,
@@ -131,7 +135,7 @@ export class HttpClient {
   }
 }
 
-/** @throws {Error} the answer is too long to be one */
+/** @throws {Error} the response exceeds the size limit */
 export async function textOf(response: IncomingMessage): Promise<string> {
   const parts: Buffer[] = [];
   let length = 0;

@@ -1,7 +1,7 @@
 export {
   HttpClient,
   textOf,
-  type HttpAnswer,
+  type HttpResponse,
   type HttpRequest,
   securedUrl,
   type TlsFiles,

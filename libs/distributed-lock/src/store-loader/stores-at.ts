@@ -1,3 +1,6 @@
+// Creates the stores for a URL, and imports only the driver that it needs. The Nest module, the CLI and applications
+// call it.
+
 import {
   mergeTls,
   missingPackageError,
@@ -19,19 +22,20 @@ const SUPPORTED_BY: Readonly<Record<Exclude<keyof StoreUrlOptions, 'tls'>, reado
   };
 
 /**
- * Makes the stores at an address, for use outside Nest. Only what the address needs is loaded, so an application on Redis needs no SQL driver.
+ * Creates the stores for an address, for use outside Nest. Only what the address needs is loaded, so an application on Redis needs no SQL driver.
  *
  * @example
  * const { locks } = await storesAt('redis://localhost:6379');
  * const service = new LockService({ stores: { default: locks } });
  *
- * @throws {LockConfigInvalidError} the address cannot be read, or a package is missing. The message says which one to install
+ * @throws {LockConfigInvalidError} the address is invalid, or a package is missing. The message names the package to
+ * install
  */
 export async function storesAt(address: string, options: StoresAtOptions = {}): Promise<StoresAt> {
-  const place = parseStoreAddress(address);
-  requireSupported(place, options);
+  const target = parseStoreAddress(address);
+  requireSupported(target, options);
   try {
-    return await make(place, options);
+    return await createStores(target, options);
   } catch (error) {
     throw missingPackageError(`store "${withoutPassword(address)}"`, error) ?? error;
   }
@@ -47,17 +51,17 @@ function requireSupported({ kind }: StoreAddress, options: StoreUrlOptions): voi
   }
 }
 
-async function make(place: StoreAddress, options: StoresAtOptions): Promise<StoresAt> {
+async function createStores(target: StoreAddress, options: StoresAtOptions): Promise<StoresAt> {
   const { keyPrefix, allowEviction, minReplicas, tokenOffset } = options;
-  const tls = mergeTls('tls' in place && place.tls, options.tls);
-  switch (place.kind) {
+  const tls = mergeTls('tls' in target && target.tls, options.tls);
+  switch (target.kind) {
     case 'memory': {
       const { memoryIdempotencyStore, memoryStore } = await import('../stores/memory/index.js');
       return { locks: memoryStore(), records: () => memoryIdempotencyStore() };
     }
     case 'redis': {
       const { inspectRedis, redisIdempotencyStore, redisStore } = await import('../stores/redis/index.js');
-      const server = { ...place.place, tls, allowEviction };
+      const server = { ...target.place, tls, allowEviction };
       return {
         locks: redisStore({ ...server, keyPrefix, minReplicas }),
         records: () => redisIdempotencyStore({ ...server, keyPrefix: `${keyPrefix ?? ''}idempotency:` }),
@@ -66,18 +70,18 @@ async function make(place: StoreAddress, options: StoresAtOptions): Promise<Stor
     }
     case 'redlock': {
       const { redlockStore } = await import('../stores/redis/index.js');
-      return { locks: redlockStore({ urls: place.urls, tls, keyPrefix, allowEviction }), records: undefined };
+      return { locks: redlockStore({ urls: target.urls, tls, keyPrefix, allowEviction }), records: undefined };
     }
     case 'etcd': {
       const { etcdStore } = await import('../stores/etcd/index.js');
       return {
-        locks: etcdStore({ hosts: place.hosts, auth: place.login, tls, keyPrefix, tokenOffset }),
+        locks: etcdStore({ hosts: target.hosts, auth: target.login, tls, keyPrefix, tokenOffset }),
         records: undefined,
       };
     }
     case 'zookeeper': {
       const { zookeeperStore } = await import('../stores/zookeeper/index.js');
-      const { hosts, login, chroot = '' } = place;
+      const { hosts, login, chroot = '' } = target;
       const auth = login && { scheme: 'digest', credentials: `${login.username}:${login.password}` };
       return {
         locks: zookeeperStore({ hosts, auth, tls, tokenOffset, root: `${chroot}/locks` }),
@@ -87,15 +91,15 @@ async function make(place: StoreAddress, options: StoresAtOptions): Promise<Stor
     case 'consul': {
       const { consulStore } = await import('../stores/consul/index.js');
       return {
-        locks: consulStore({ url: place.url, token: place.token, tls, keyPrefix, tokenOffset }),
+        locks: consulStore({ url: target.url, token: target.token, tls, keyPrefix, tokenOffset }),
         records: undefined,
       };
     }
     default: {
       const { storesInDatabase } = await import('../stores/sql/setup/index.js');
       const { loadDriver } = await import('../sql/drivers/index.js');
-      await loadDriver(place.kind);
-      return storesInDatabase(place, options);
+      await loadDriver(target.kind);
+      return storesInDatabase(target, options);
     }
   }
 }

@@ -6,10 +6,10 @@ import { ConsulClient } from './consul-client.js';
 
 const never = new AbortController().signal;
 
-it('a command is sent although all queries that may wait are waiting', async () => {
-  const asked: (string | undefined)[] = [];
+it('sends a command while all connections for blocking queries are in use', async () => {
+  const received: (string | undefined)[] = [];
   const agent = createServer((incoming, outgoing) => {
-    asked.push(incoming.url);
+    received.push(incoming.url);
     if (!incoming.url?.includes('index')) outgoing.setHeader('x-consul-index', 7).end('yes');
   }).listen(0, '127.0.0.1');
   await once(agent, 'listening');
@@ -17,11 +17,11 @@ it('a command is sent although all queries that may wait are waiting', async () 
   const client = new ConsulClient({ url, maxConnections: 2 });
   const waiting = client.sendBlocking({ method: 'GET', path: 'kv/a?index=7' }, never).catch(String);
   const alsoWaiting = client.sendBlocking({ method: 'GET', path: 'kv/b?index=7' }, never).catch(String);
-  const answer = await client.ask({ method: 'GET', path: 'kv/a' }, never);
-  expect(answer).toEqual({ status: 200, body: 'yes', index: 7 });
+  const response = await client.send({ method: 'GET', path: 'kv/a' }, never);
+  expect(response).toEqual({ status: 200, body: 'yes', index: 7 });
   client.close();
   await Promise.all([waiting, alsoWaiting]);
-  expect(asked.sort()).toEqual(['/v1/kv/a', '/v1/kv/a?index=7']);
+  expect(received.sort()).toEqual(['/v1/kv/a', '/v1/kv/a?index=7']);
   agent.closeAllConnections();
   agent.close();
 });

@@ -1,35 +1,37 @@
+// Sends requests to Consul's HTTP API, and parses its errors. `ConsulCommands` calls it.
+
 import { HttpClient, type TlsOptions } from '../../http-client/index.js';
 
-/** Where Consul is, and how to get in. */
+/** The agent's address and credentials. */
 export interface ClientSettings {
   readonly url: URL;
   readonly token?: string | undefined;
   readonly tls?: TlsOptions | undefined;
-  /** Half of them, rounded down, are for queries that wait. */
+  /** Half of them, rounded down, are reserved for blocking queries. */
   readonly maxConnections: number;
 }
 
 export interface ConsulRequest {
   readonly method: 'GET' | 'PUT';
-  /** With its query, behind `/v1/`. */
+  /** The path after `/v1/`, with its query. */
   readonly path: string;
   readonly body?: object;
 }
 
-/** One answer over HTTP, whatever it says. */
+/** An HTTP response, with any status. */
 export interface ConsulResponse {
   readonly status: number;
   readonly body: string;
-  /** The index that a blocking query goes on from; null where the answer has none. */
+  /** The index from which the next blocking query continues. Null if the response has none. */
   readonly index: number | null;
 }
 
-/** Consul's HTTP API. Nothing is sent twice: the caller decides whether to try again. */
+/** Consul's HTTP API. It never retries: the caller decides that. */
 export class ConsulClient {
-  /** How many queries may wait at once. */
+  /** The limit for concurrent blocking queries. */
   readonly maxWaiting: number;
   readonly #commands: HttpClient;
-  /** Queries that wait have connections of their own, so that they never hold up a command. */
+  /** Blocking queries have their own connections, so that they never delay a command. */
   readonly #waiting: HttpClient;
 
   constructor(private readonly settings: ClientSettings) {
@@ -39,19 +41,19 @@ export class ConsulClient {
     this.#waiting = new HttpClient(this.maxWaiting, tls);
   }
 
-  /** For messages: says where the agent is, and no token. */
+  /** The agent's address for messages, without the token. */
   get address(): string {
     return this.settings.url.origin;
   }
 
-  /** Whatever the agent says to a command. For `responseSignal` see {@link HttpClient.ask}. */
-  ask(request: ConsulRequest, signal: AbortSignal, responseSignal?: AbortSignal): Promise<ConsulResponse> {
-    return this.#ask(this.#commands, request, signal, responseSignal);
+  /** Sends a command, and resolves for any status. For `responseSignal` see {@link HttpClient.send}. */
+  send(request: ConsulRequest, signal: AbortSignal, responseSignal?: AbortSignal): Promise<ConsulResponse> {
+    return this.#send(this.#commands, request, signal, responseSignal);
   }
 
-  /** The same for a query whose answer comes only when something has changed. */
+  /** Sends a blocking query, to which Consul responds only after a change or its timeout. */
   sendBlocking(request: ConsulRequest, signal: AbortSignal): Promise<ConsulResponse> {
-    return this.#ask(this.#waiting, request, signal);
+    return this.#send(this.#waiting, request, signal);
   }
 
   close(): void {
@@ -59,7 +61,7 @@ export class ConsulClient {
     this.#waiting.close();
   }
 
-  async #ask(
+  async #send(
     http: HttpClient,
     { method, path, body }: ConsulRequest,
     signal: AbortSignal,
@@ -72,30 +74,30 @@ export class ConsulClient {
       headers: { ...(token && { 'x-consul-token': token }) },
       body: body && JSON.stringify(body),
     };
-    const answer = await http.ask(request, signal, responseSignal);
-    const index = Number(answer.headers['x-consul-index']);
-    return { status: answer.status, body: answer.body, index: Number.isSafeInteger(index) ? index : null };
+    const response = await http.send(request, signal, responseSignal);
+    const index = Number(response.headers['x-consul-index']);
+    return { status: response.status, body: response.body, index: Number.isSafeInteger(index) ? index : null };
   }
 }
 
-/** What Consul, or something in front of it, refused. */
+/** An error response from Consul, or from a proxy in front of it. */
 export class ConsulError extends Error {
   override readonly name = 'ConsulError';
 
   constructor(
     message: string,
-    /** Of HTTP; undefined where something else than Consul answered. */
+    /** The HTTP status. Undefined if the response did not come from Consul. */
     readonly status?: number,
   ) {
     super(message);
   }
 }
 
-export const isForbidden = says(/permission denied/i);
-export const isTokenUnknown = says(/acl not found/i);
+export const isForbidden = hasMessage(/permission denied/i);
+export const isTokenUnknown = hasMessage(/acl not found/i);
 
-/** By the text, which stays: the status of one and the same refusal differs between versions. */
-function says(message: RegExp): (error: unknown) => boolean {
+/** Matches errors by their message, because the status of the same error differs between Consul versions. */
+function hasMessage(message: RegExp): (error: unknown) => boolean {
   return (error) => error instanceof ConsulError && message.test(error.message);
 }
 
@@ -103,7 +105,7 @@ export function errorOf({ status, body }: ConsulResponse): ConsulError {
   return new ConsulError(`HTTP status ${status}: ${body.trim().slice(0, 200) || 'no text'}`, status);
 }
 
-/** @throws {ConsulError} it is not JSON, so it is not Consul's */
+/** @throws {ConsulError} the body is not JSON, so it did not come from Consul */
 export function jsonOf({ body }: ConsulResponse): unknown {
   try {
     return JSON.parse(body) as unknown;
@@ -112,11 +114,11 @@ export function jsonOf({ body }: ConsulResponse): unknown {
   }
 }
 
-/** @throws {ConsulError} it is no list, so it is not Consul's */
-export function listIn(answer: ConsulResponse): readonly unknown[] {
-  const list = jsonOf(answer);
+/** @throws {ConsulError} the body is not a list, so it did not come from Consul */
+export function listIn(response: ConsulResponse): readonly unknown[] {
+  const list = jsonOf(response);
   if (Array.isArray(list)) return list as readonly unknown[];
-  throw notConsul(answer.body);
+  throw notConsul(response.body);
 }
 
 function notConsul(body: string): ConsulError {

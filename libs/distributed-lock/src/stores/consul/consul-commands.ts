@@ -1,3 +1,6 @@
+// The KV, session and transaction commands that Consul locks use, with strict parsing of the responses. The Consul
+// store, its sessions and its release watch call them.
+
 import {
   ConsulError,
   errorOf,
@@ -7,82 +10,84 @@ import {
   type ConsulClient,
 } from './consul-client.js';
 
-/** What is at a key. */
+/** A KV entry. */
 export interface KeyRecord {
-  /** Null when it is no lock of ours, but something else. */
+  /** Null if the entry is not one of our locks. */
   readonly ownerId: string | null;
-  /** Null when nobody holds it. */
+  /** Null if no session holds the key. */
   readonly sessionId: string | null;
-  /** A lock that was taken from its session by hand: nobody holds it, and what is left of it may be replaced. */
+  /** A lock that an operator has detached from its session. It has no holder, and its entry may be replaced. */
   readonly leftover: boolean;
-  /** Of the raft entry that made the key; stays when the key is changed. */
+  /** The index of the Raft entry that created the key. Updates do not change it. */
   readonly createIndex: number;
   readonly modifyIndex: number;
 }
 
-/** A key, and the session that holds it or is to hold it. */
+/** A key, and the session that holds it or is about to. */
 export interface HeldKey {
   readonly name: string;
   readonly sessionId: string;
 }
 
-/** How long the servers keep sessions. */
+/** The session TTLs that the servers allow. */
 export interface TtlLimits {
   readonly minMs: number;
   readonly maxMs: number;
 }
 
 export interface NewSession {
-  /** For whoever looks at the sessions of the servers. */
+  /** Shown to operators in Consul's session list. */
   readonly name: string;
   readonly ttlMs: number;
   readonly lockDelayMs: number;
 }
 
 export type LockResponse =
-  /** The index of the raft entry that made the key. */
+  /** `createIndex`: the index of the Raft entry that created the key. */
   { readonly kind: 'locked'; readonly createIndex: number } | LockRejection;
 
-/** `delayed`: by a lock-delay. `why` is Consul's text. */
+/** `delayed`: a lock-delay caused the rejection. `why` is Consul's message. */
 export interface LockRejection {
   readonly kind: 'refused';
   readonly delayed: boolean;
   readonly why: string;
 }
 
-/** Consul takes no more in one transaction. */
-const STEPS_TOGETHER = 64;
-/** A nanosecond: shorter than anything that servers keep. */
+/** Consul's limit for the operations in one transaction. */
+const MAX_TRANSACTION_STEPS = 64;
+/** One nanosecond, which is below every server's minimum. */
 const IMPOSSIBLE_TTL_MS = 0.000001;
 
-/** The commands of Consul that a lock is made of, with its answers read strictly. */
 export class ConsulCommands {
-  constructor(private readonly client: Pick<ConsulClient, 'ask' | 'sendBlocking'>) {}
+  constructor(private readonly client: Pick<ConsulClient, 'send' | 'sendBlocking'>) {}
 
-  /** What is at the key; null when nothing is. */
+  /** Reads an entry. Null if the key does not exist. */
   async read(name: string, signal: AbortSignal): Promise<KeyRecord | null> {
-    return recordIn(await this.client.ask({ method: 'GET', path: `kv/${name}` }, signal));
+    return recordIn(await this.client.send({ method: 'GET', path: `kv/${name}` }, signal));
   }
 
-  /** As {@link read}, and agreed by a majority: a leader that has lost the others does not answer. */
+  /** Like {@link read}, but confirmed by a majority: a partitioned leader does not respond. */
   async readAgreed(name: string, signal: AbortSignal): Promise<KeyRecord | null> {
-    return recordIn(await this.client.ask({ method: 'GET', path: `kv/${name}?consistent` }, signal));
+    return recordIn(await this.client.send({ method: 'GET', path: `kv/${name}?consistent` }, signal));
   }
 
-  /** Answers when the key has changed since `index`, or after `waitMs`; for index 0 at once. `free`: nobody holds it. */
+  /**
+   * Resolves when the key has changed since `index`, or after `waitMs`. Index 0 resolves at once. `free`: no session
+   * holds the key.
+   */
   async readChange(
     name: string,
     { index, waitMs }: { readonly index: number; readonly waitMs: number },
     signal: AbortSignal,
   ): Promise<{ readonly index: number; readonly free: boolean }> {
     const path = `kv/${name}?index=${index}&wait=${waitMs}ms`;
-    const answer = await this.client.sendBlocking({ method: 'GET', path }, signal);
-    const sessionId = recordIn(answer)?.sessionId ?? null;
-    if (!answer.index) throw new ConsulError('the response to a query has no index');
-    return { index: answer.index, free: sessionId === null };
+    const response = await this.client.sendBlocking({ method: 'GET', path }, signal);
+    const sessionId = recordIn(response)?.sessionId ?? null;
+    if (!response.index) throw new ConsulError('the response to a query has no index');
+    return { index: response.index, free: sessionId === null };
   }
 
-  /** How long the servers keep sessions: they refuse one that is too short, and say so. */
+  /** Reads the servers' TTL limits from the error with which they reject a session that is too short. */
   async ttlLimits(signal: AbortSignal): Promise<TtlLimits> {
     try {
       const impossible = { name: 'boot', ttlMs: IMPOSSIBLE_TTL_MS, lockDelayMs: 0 };
@@ -96,7 +101,7 @@ export class ConsulCommands {
     }
   }
 
-  /** Begins a session that holds nothing yet. Once it is sent, only `responseSignal` ends the wait. @returns its id */
+  /** Creates a session, and returns its id. Once the request is sent, only `responseSignal` aborts the wait. */
   async createSession(
     { name, ttlMs, lockDelayMs }: NewSession,
     signal: AbortSignal,
@@ -107,34 +112,34 @@ export class ConsulCommands {
       TTL: `${ttlMs}ms`,
       Behavior: 'delete',
       LockDelay: `${lockDelayMs}ms`,
-      NodeChecks: [], // by default a session ends with a health check of the node, and for that one lost message is enough
+      NodeChecks: [], // by default a failed node health check ends the session, and one lost message can fail that check
     };
     const request = { method: 'PUT', path: 'session/create', body } as const;
-    const answer = await this.client.ask(request, signal, responseSignal);
-    if (answer.status !== 200) throw errorOf(answer);
-    const { ID } = jsonOf(answer) as { readonly ID?: unknown };
+    const response = await this.client.send(request, signal, responseSignal);
+    if (response.status !== 200) throw errorOf(response);
+    const { ID } = jsonOf(response) as { readonly ID?: unknown };
     if (typeof ID === 'string' && /^[\w-]+$/.test(ID)) return ID;
     throw new ConsulError('a session was made without an id');
   }
 
-  /** Renews the session. @returns its ttl; null when it has ended */
+  /** Renews the session, and returns its TTL. Null if the session has ended. */
   async renewSession(sessionId: string, signal: AbortSignal): Promise<number | null> {
-    const answer = await this.client.ask({ method: 'PUT', path: `session/renew/${sessionId}` }, signal);
-    // Believed only from Consul, which names the session. A proxy's 404 would end a lease that is still held.
-    if (answer.status === 404 && answer.body.includes(sessionId)) return null;
-    if (answer.status !== 200) throw errorOf(answer);
-    const [session] = listIn(answer) as readonly ({ readonly ID?: unknown; readonly TTL?: unknown } | null)[];
+    const response = await this.client.send({ method: 'PUT', path: `session/renew/${sessionId}` }, signal);
+    // Trust a 404 only from Consul, which names the session. A proxy's 404 would end a lease that is still held.
+    if (response.status === 404 && response.body.includes(sessionId)) return null;
+    if (response.status !== 200) throw errorOf(response);
+    const [session] = listIn(response) as readonly ({ readonly ID?: unknown; readonly TTL?: unknown } | null)[];
     if (session?.ID === sessionId) return durationMs(String(session.TTL));
     throw new ConsulError('the response to a session renewal has no session');
   }
 
-  /** Ends the session, deletes what it still holds, and fails a transaction that is under way with it. */
+  /** Destroys the session and the keys that it holds. A transaction in flight that uses it then fails. */
   async destroySession(sessionId: string, signal: AbortSignal): Promise<void> {
-    const answer = await this.client.ask({ method: 'PUT', path: `session/destroy/${sessionId}` }, signal);
-    if (answer.status !== 200 || answer.body.trim() !== 'true') throw errorOf(answer);
+    const response = await this.client.send({ method: 'PUT', path: `session/destroy/${sessionId}` }, signal);
+    if (response.status !== 200 || response.body.trim() !== 'true') throw errorOf(response);
   }
 
-  /** Makes the key, held by the session, unless it is there. A leftover is replaced. */
+  /** Creates the key, held by the session, unless it exists. A leftover is replaced. */
   async lock(
     key: HeldKey,
     ownerId: string,
@@ -143,65 +148,65 @@ export class ConsulCommands {
   ): Promise<LockResponse> {
     const replaced = leftover ? [step.deleteUnchanged(key.name, leftover.modifyIndex)] : [];
     const made = [step.absent(key.name), step.lock(key, ownerId), step.get(key.name)];
-    const answer = await this.#transact([...replaced, ...made], signal);
-    if (answer.kind === 'refused') {
-      return { kind: 'refused', delayed: /lock delay/i.test(answer.why), why: answer.why };
+    const response = await this.#transact([...replaced, ...made], signal);
+    if (response.kind === 'refused') {
+      return { kind: 'refused', delayed: /lock delay/i.test(response.why), why: response.why };
     }
-    return { kind: 'locked', createIndex: heldIn(key.sessionId, answer.records.at(-1)).createIndex };
+    return { kind: 'locked', createIndex: heldIn(key.sessionId, response.records.at(-1)).createIndex };
   }
 
-  /** Moves the key to another session in one step; false when the first one did not hold it. */
+  /** Moves the key to another session atomically. False if the first session did not hold it. */
   async move(key: HeldKey, ownerId: string, toSessionId: string, signal: AbortSignal): Promise<boolean> {
     const taken = step.lock({ ...key, sessionId: toSessionId }, ownerId);
-    const answer = await this.#transact([step.heldBy(key), step.unlock(key, ownerId), taken], signal);
-    if (answer.kind === 'refused') return false;
-    heldIn(toSessionId, answer.records.at(-1));
+    const response = await this.#transact([step.heldBy(key), step.unlock(key, ownerId), taken], signal);
+    if (response.kind === 'refused') return false;
+    heldIn(toSessionId, response.records.at(-1));
     return true;
   }
 
-  /** Deletes the key if the session holds it. The session goes on. */
+  /** Deletes the key if the session holds it. The session stays alive. */
   async remove(key: HeldKey, signal: AbortSignal): Promise<boolean> {
-    const answer = await this.#transact([step.heldBy(key), step.delete(key.name)], signal);
-    if (answer.kind === 'refused') return false;
-    heldIn(key.sessionId, answer.records[0]);
+    const response = await this.#transact([step.heldBy(key), step.delete(key.name)], signal);
+    if (response.kind === 'refused') return false;
+    heldIn(key.sessionId, response.records[0]);
     return true;
   }
 
-  /** Which of `keys` are held by their sessions. A majority agrees to the answer. */
+  /** The `keys` that their sessions still hold, as confirmed by a majority. */
   async heldOf(keys: readonly HeldKey[], signal: AbortSignal): Promise<ReadonlySet<HeldKey>> {
     const parts: (readonly HeldKey[])[] = [];
-    for (let i = 0; i < keys.length; i += STEPS_TOGETHER) parts.push(keys.slice(i, i + STEPS_TOGETHER));
+    for (let i = 0; i < keys.length; i += MAX_TRANSACTION_STEPS) parts.push(keys.slice(i, i + MAX_TRANSACTION_STEPS));
     const held = await Promise.all(parts.map((part) => this.#heldOfPart(part, signal)));
     return new Set(held.flat());
   }
 
-  /** Makes and deletes the key in one step: shows that this token may, and that the servers know how. */
-  async tryOut(key: HeldKey, signal: AbortSignal): Promise<void> {
+  /** Creates and deletes the key in one transaction, to prove that the ACL token and the servers support locking. */
+  async probe(key: HeldKey, signal: AbortSignal): Promise<void> {
     const steps = [step.absent(key.name), step.lock(key, 'boot'), step.get(key.name), step.delete(key.name)];
-    const answer = await this.#transact(steps, signal);
-    if (answer.kind === 'refused') throw new ConsulError(answer.why);
+    const response = await this.#transact(steps, signal);
+    if (response.kind === 'refused') throw new ConsulError(response.why);
   }
 
   async #heldOfPart(keys: readonly HeldKey[], signal: AbortSignal): Promise<readonly HeldKey[]> {
     if (keys.length === 0) return [];
-    const answer = await this.#transact(keys.map(step.heldBy), signal);
-    if (answer.kind === 'done') {
-      keys.forEach(({ sessionId }, i) => heldIn(sessionId, answer.records[i]));
+    const response = await this.#transact(keys.map(step.heldBy), signal);
+    if (response.kind === 'done') {
+      keys.forEach(({ sessionId }, i) => heldIn(sessionId, response.records[i]));
       return keys;
     }
-    const others = keys.filter((_, i) => !answer.failed.includes(i));
-    if (others.length === keys.length) throw new ConsulError(answer.why);
-    return this.#heldOfPart(others, signal); // a refusal names some keys that are not held, and perhaps not all
+    const others = keys.filter((_, i) => !response.failed.includes(i));
+    if (others.length === keys.length) throw new ConsulError(response.why);
+    return this.#heldOfPart(others, signal); // a rejection may name only some of the keys that are not held
   }
 
   async #transact(steps: readonly object[], signal: AbortSignal): Promise<TransactionResponse> {
     return transactionIn(
-      await this.client.ask({ method: 'PUT', path: 'txn?consistent', body: steps }, signal),
+      await this.client.send({ method: 'PUT', path: 'txn?consistent', body: steps }, signal),
     );
   }
 }
 
-/** @throws {ConsulError} the answer does not name this session: something between us and Consul says yes to everything */
+/** @throws {ConsulError} the response does not name this session, as when a proxy returns success for every request */
 function heldIn(sessionId: string, record: KeyRecord | undefined): KeyRecord {
   if (record?.sessionId === sessionId) return record;
   throw new ConsulError('the response to a transaction lacks its results');
@@ -209,13 +214,13 @@ function heldIn(sessionId: string, record: KeyRecord | undefined): KeyRecord {
 
 type TransactionResponse =
   | { readonly kind: 'done'; readonly records: readonly KeyRecord[] }
-  /** Nothing of it was done. `failed` are places of steps, `why` is Consul's text. */
+  /** Nothing was applied. `failed` has the indexes of the failed steps, and `why` is Consul's message. */
   | { readonly kind: 'refused'; readonly failed: readonly number[]; readonly why: string };
 
 interface RawRecord {
   readonly Value?: string | null;
   readonly Session?: string;
-  /** How often it was locked. */
+  /** How many times the key was locked. */
   readonly LockIndex?: number;
   readonly CreateIndex?: number;
   readonly ModifyIndex?: number;
@@ -226,25 +231,25 @@ interface RawTransaction {
   readonly Errors?: readonly { readonly OpIndex: number; readonly What: string }[] | null;
 }
 
-/** @throws {ConsulError} it was refused for another reason than the state of the keys */
-export function transactionIn(answer: ConsulResponse): TransactionResponse {
-  if (answer.status !== 200 && answer.status !== 409) throw errorOf(answer);
-  const { Results, Errors } = (jsonOf(answer) ?? {}) as RawTransaction;
+/** @throws {ConsulError} the transaction failed for a reason other than the state of its keys */
+export function transactionIn(response: ConsulResponse): TransactionResponse {
+  if (response.status !== 200 && response.status !== 409) throw errorOf(response);
+  const { Results, Errors } = (jsonOf(response) ?? {}) as RawTransaction;
   const errors = Errors ?? [];
-  if (answer.status === 200 && errors.length === 0) {
+  if (response.status === 200 && errors.length === 0) {
     return { kind: 'done', records: (Results ?? []).map(({ KV }) => recordOf(KV ?? {})) };
   }
   const why = errors.map(({ What }) => What).join('; ');
-  if (why === '' || /permission denied|acl not found/i.test(why)) throw errorOf(answer);
+  if (why === '' || /permission denied|acl not found/i.test(why)) throw errorOf(response);
   return { kind: 'refused', failed: errors.map(({ OpIndex }) => OpIndex), why };
 }
 
-/** The answer to a read: null when nothing is at the key. */
-export function recordIn(answer: ConsulResponse): KeyRecord | null {
-  // Believed only from Consul, which sends an index. A proxy's 404 would end a lease that is still held.
-  if (answer.status === 404 && answer.index !== null) return null;
-  if (answer.status !== 200) throw errorOf(answer);
-  const [raw] = listIn(answer) as readonly RawRecord[];
+/** Parses the response to a read. Null if the key does not exist. */
+export function recordIn(response: ConsulResponse): KeyRecord | null {
+  // Trust a 404 only from Consul, which sends an index. A proxy's 404 would end a lease that is still held.
+  if (response.status === 404 && response.index !== null) return null;
+  if (response.status !== 200) throw errorOf(response);
+  const [raw] = listIn(response) as readonly RawRecord[];
   if (raw) return recordOf(raw);
   throw new ConsulError('the response to a read is empty');
 }
@@ -282,18 +287,18 @@ function recordOf({ Value, Session = '', LockIndex = 0, CreateIndex, ModifyIndex
 
 function ownerIn(value: string | null | undefined): string | null {
   try {
-    const said: unknown = JSON.parse(Buffer.from(value ?? '', 'base64').toString());
-    const { ownerId } = (said ?? {}) as { readonly ownerId?: unknown };
+    const parsed: unknown = JSON.parse(Buffer.from(value ?? '', 'base64').toString());
+    const { ownerId } = (parsed ?? {}) as { readonly ownerId?: unknown };
     return typeof ownerId === 'string' ? ownerId : null;
   } catch {
     return null; // not written by us
   }
 }
 
-/** How Consul is configured when nobody has changed it. */
+/** The limits in Consul's default configuration. */
 const DEFAULT_LIMITS: TtlLimits = { minMs: 10_000, maxMs: 86_400_000 };
 
-/** What the servers say of a ttl that is too short: "must be between [10s=24h0m0s]". Null when the error is another. */
+/** Parses the error for a TTL that is too short: "must be between [10s=24h0m0s]". Null for any other error. */
 export function limitsIn(error: unknown): TtlLimits | null {
   if (!(error instanceof ConsulError) || !/invalid session ttl/i.test(error.message)) return null;
   const [, min = '', max = ''] = /\[(\S+)=(\S+)\]/.exec(error.message) ?? [];
@@ -310,7 +315,7 @@ const UNITS: Readonly<Record<string, number>> = {
   ns: 1e-6,
 };
 
-/** Of a duration as Go writes it, e.g. `1m30s`; NaN for anything else. */
+/** Parses a Go duration such as `1m30s`. NaN for any other text. */
 export function durationMs(text: string): number {
   if (!/^(?:\d+(?:\.\d+)?(?:h|m|s|ms|µs|ns))+$/.test(text)) return NaN;
   const parts = text.matchAll(/([\d.]+)(h|ms|m|s|µs|ns)/g);

@@ -23,15 +23,15 @@ describe('consulStore', () => {
     ['no connection for commands', { url, maxConnections: 1 }],
     ['a negative offset', { url, tokenOffset: -1 }],
     ['an offset that is text', { url, tokenOffset: 'five' }],
-  ])('refuses %s, says what to write, and never shows a secret', (_, options) => {
-    const refusal = expect.objectContaining({
+  ])('rejects %s, names the fix, and never shows a secret', (_, options) => {
+    const rejection = expect.objectContaining({
       code: 'LOCK_CONFIG_INVALID',
       message: expect.stringMatching(/^(?!.*secret).*Write/s),
     });
-    expect(() => consulStore(options as ConsulStoreOptions)).toThrow(refusal);
+    expect(() => consulStore(options as ConsulStoreOptions)).toThrow(rejection);
   });
 
-  it('answers nothing once it is closed', async () => {
+  it('rejects commands once it is closed', async () => {
     const store = consulStore({ url });
     await store.close();
     const claim = { key: 'a', ownerId: 'a', ttlMs: 1_000 };
@@ -47,7 +47,7 @@ describe('the name of a key', () => {
     expect(nameOf('lock/', '../другое?a=%2F')).toMatch(/^lock\/(?:[\w-]|\.[\dA-F]{2})+$/);
   });
 
-  it('is that of no other key', () => {
+  it('is unique', () => {
     const keys = [
       'a',
       'A',
@@ -68,12 +68,12 @@ describe('the name of a key', () => {
   });
 });
 
-describe('answers of Consul', () => {
-  const answer = (status: number, body: string, index: number | null = null) => ({ status, body, index });
+describe('responses of Consul', () => {
+  const response = (status: number, body: string, index: number | null = null) => ({ status, body, index });
 
-  it('tell that nothing is at a key only with an index: a 404 of something in between is no answer', () => {
-    expect(recordIn(answer(404, '', 7))).toBeNull();
-    expect(() => recordIn(answer(404, '404 page not found'))).toThrow('HTTP status 404');
+  it('report a missing key only with an index, since a 404 may come from a proxy', () => {
+    expect(recordIn(response(404, '', 7))).toBeNull();
+    expect(() => recordIn(response(404, '404 page not found'))).toThrow('HTTP status 404');
   });
 
   it.each([
@@ -82,31 +82,31 @@ describe('answers of Consul', () => {
     [500, 'No cluster leader'],
     [503, ''],
   ])('with status %d are errors with their text', (status, body) => {
-    const refusal = expect.objectContaining({
+    const rejection = expect.objectContaining({
       name: 'ConsulError',
       status,
       message: expect.stringContaining(body),
     });
-    expect(() => recordIn(answer(status, body, 7))).toThrow(refusal);
-    expect(() => transactionIn(answer(status, body))).toThrow(refusal);
+    expect(() => recordIn(response(status, body, 7))).toThrow(rejection);
+    expect(() => transactionIn(response(status, body))).toThrow(rejection);
   });
 
-  it('that forbid a part of a transaction do not say that the lock is taken', () => {
+  it('that deny part of a transaction are errors, and not a busy lock', () => {
     const errors = [{ OpIndex: 0, What: 'Permission denied' }];
-    const forbidden = answer(409, JSON.stringify({ Results: null, Errors: errors }));
+    const forbidden = response(409, JSON.stringify({ Results: null, Errors: errors }));
     expect(() => transactionIn(forbidden)).toThrow('Permission denied');
-    expect(() => transactionIn(answer(409, '{"Results":null,"Errors":null}'))).toThrow('HTTP status 409');
+    expect(() => transactionIn(response(409, '{"Results":null,"Errors":null}'))).toThrow('HTTP status 409');
   });
 
-  it('are told from those of somebody else', () => {
+  it('are distinguished from those of other servers', () => {
     for (const body of ['<html>', '', '404 page not found']) {
-      expect(() => transactionIn(answer(200, body))).toThrow(expect.objectContaining({ status: undefined }));
+      expect(() => transactionIn(response(200, body))).toThrow(expect.objectContaining({ status: undefined }));
     }
   });
 
-  it('tell whose a key is: ours, held or left behind, or a value of somebody else', () => {
+  it('show whether a key is a held lock, a leftover or foreign data', () => {
     const read = (rest: object) =>
-      recordIn(answer(200, JSON.stringify([{ CreateIndex: 5, ModifyIndex: 7, ...rest }])));
+      recordIn(response(200, JSON.stringify([{ CreateIndex: 5, ModifyIndex: 7, ...rest }])));
     const ours = Buffer.from('{"ownerId":"a"}').toString('base64');
     expect(read({ Value: ours, Session: 's' })).toMatchObject({
       ownerId: 'a',
@@ -134,7 +134,7 @@ describe('the limits of sessions', () => {
     ["Invalid Session TTL '1', must be between [200ms=24h0m0s]", { minMs: 200, maxMs: 86_400_000 }],
     ['Invalid Session TTL, and a text that nobody knows yet', { minMs: 10_000, maxMs: 86_400_000 }],
     ['No cluster leader', null],
-  ])('are read from the refusal: %s', (message, limits) => {
+  ])('are parsed from the rejection: %s', (message, limits) => {
     expect(limitsIn(new ConsulError(message, 500))).toEqual(limits);
     expect(limitsIn(new Error(message))).toBeNull();
   });
@@ -148,5 +148,5 @@ describe('the limits of sessions', () => {
     ['', NaN],
     ['5', NaN],
     ['-5s', NaN],
-  ])('are durations as Go writes them: %s', (text, ms) => expect(durationMs(text)).toBe(ms));
+  ])('are Go durations: %s', (text, ms) => expect(durationMs(text)).toBe(ms));
 });

@@ -1,3 +1,5 @@
+// The lock store for Consul. Applications and `storesAt()` create it, and the core calls it as a `LockStore`.
+
 import { randomBytes } from 'node:crypto';
 
 import {
@@ -69,30 +71,33 @@ interface ConsulSettings {
   readonly tokenOffset: number;
 }
 
-/** Servers do not say how long a lock-delay still runs, and each try costs them three entries of their log. */
+/**
+ * The pause after a lock-delay has blocked a key. Consul does not report the remaining delay, and each attempt costs
+ * three Raft log entries.
+ */
 const DELAYED_PAUSE_MS = 800;
-/** Until the servers were asked. They refuse other ttls by themselves. */
+/** Used until `open()` has read the real limits. The servers reject an invalid TTL anyway. */
 const UNKNOWN_LIMITS: TtlLimits = { minMs: 1, maxMs: 2 ** 31 - 1 };
 const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
 
 /**
- * Keeps locks in Consul 1.8 or newer. It needs no client library.
+ * Stores locks in Consul 1.8 or newer. It needs no client library.
  *
  * A lock is one key. A session of its own holds the key, and the key ends with the session.
  *
  * - **TTLs** are 10 s to 24 h. `session_ttl_min` of the servers lowers the 10 s.
- * - **After a crash** a lock is free when two ttls have passed, plus `lockDelayMs`, because servers keep a
- *   session for twice its ttl. A holder that is still there learns of its loss after one ttl.
- * - **Tokens** are indexes of raft, plus `tokenOffset`. They fall only when the servers lose their data, or
- *   are rebuilt from an older snapshot. A process that has seen a higher index then takes no locks. Raise
+ * - **After a crash** a lock is free after two TTLs plus `lockDelayMs`, because the servers retain a session
+ *   for twice its TTL. A holder that is still running detects its loss after one TTL.
+ * - **Tokens** are Raft indexes, plus `tokenOffset`. They decrease only if the servers lose their data, or
+ *   are restored from an older snapshot. A process that has seen a higher index then acquires no locks. Raise
  *   `tokenOffset` above the last token.
- * - **`minHoldMs` is rejected**: a key cannot be kept after its release.
- * - If a node is taken out of the catalogue, the sessions that were begun through it end.
+ * - **`minHoldMs` is rejected**: a key cannot stay taken after its release.
+ * - Removing a node from the catalog ends the sessions that were created through it.
  *
  * @example
  * DistributedLockModule.forRoot({ store: consulStore({ url: 'http://127.0.0.1:8500' }) });
  *
- * @throws {LockConfigInvalidError} url, token, prefix or numbers make no sense
+ * @throws {LockConfigInvalidError} the URL, token, prefix or a number is invalid
  */
 export function consulStore(given: ConsulStoreOptions): LockStore {
   const options = readOptions('consulStore()', given, {
@@ -117,7 +122,7 @@ class ConsulStore implements LockStore {
   readonly #attempts = new Attempts();
   readonly #tokens: NativeTokens;
   readonly #watch: ReleaseWatch;
-  /** Keys that a lock-delay has just kept closed. */
+  /** Keys that a lock-delay has just blocked, with the timer for the next attempt. */
   readonly #delayed = new Map<string, NodeJS.Timeout>();
   #limits = UNKNOWN_LIMITS;
 
@@ -144,7 +149,7 @@ class ConsulStore implements LockStore {
   tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
     return this.#attempts.run(claim, timeoutMs, async (signal) => {
       const record = await this.#commands.read(this.#nameOf(claim), signal);
-      if (record && !record.leftover) return this.#found(claim, record, signal);
+      if (record && !record.leftover) return this.#onExisting(claim, record, signal);
       return this.#delayed.has(claim.key) ? BUSY : this.#create(claim, record, signal);
     });
   }
@@ -176,7 +181,7 @@ class ConsulStore implements LockStore {
     return this.#watch.watch(this.#nameOf({ key }), wake);
   }
 
-  /** Locks that are still held stay at the servers until their sessions end. */
+  /** Locks that are still held remain on the servers until their sessions expire. */
   close(): Promise<void> {
     this.#watch.close();
     this.#client.close();
@@ -195,20 +200,20 @@ class ConsulStore implements LockStore {
     const name = this.#nameOf(claim);
     const sessionId = await this.#sessions.begin(name, ttlOf(claim), signal);
     this.#sessions.remember(claim, sessionId);
-    const answer = await this.#commands.lock({ name, sessionId }, claim.ownerId, leftover, signal);
-    if (answer.kind === 'locked') return this.#tokens.grant(answer.createIndex, newestBefore);
+    const response = await this.#commands.lock({ name, sessionId }, claim.ownerId, leftover, signal);
+    if (response.kind === 'locked') return this.#tokens.grant(response.createIndex, newestBefore);
     await this.#sessions.end(sessionId, signal);
     this.#sessions.forget(claim);
-    return this.#refused(claim, answer, signal);
+    return this.#onRejected(claim, response, signal);
   }
 
-  async #refused(claim: Claim, { delayed, why }: LockRejection, signal: AbortSignal): Promise<Grant | Busy> {
+  async #onRejected(claim: Claim, { delayed, why }: LockRejection, signal: AbortSignal): Promise<Grant | Busy> {
     if (delayed) {
       this.#pauseAfterDelay(claim.key);
       return BUSY;
     }
     const record = await this.#commands.read(this.#nameOf(claim), signal);
-    if (record && !record.leftover) return this.#found(claim, record, signal);
+    if (record && !record.leftover) return this.#onExisting(claim, record, signal);
     if (/exists|stale/.test(why)) return { kind: 'busy', retryAfterMs: 0 }; // it was taken, and is free again
     throw new Error(`Consul did not make the lock: ${why}`);
   }
@@ -222,7 +227,7 @@ class ConsulStore implements LockStore {
     this.#delayed.set(key, setTimeout(tryAgain, jittered(DELAYED_PAUSE_MS)).unref());
   }
 
-  async #found(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant | Busy> {
+  async #onExisting(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant | Busy> {
     if (record.sessionId === null) {
       throw new Error(
         `Consul key ${JSON.stringify(this.#nameOf(claim))} is not usable as a lock: it holds a value that no lock made and ` +
@@ -231,30 +236,30 @@ class ConsulStore implements LockStore {
     }
     if (record.ownerId !== claim.ownerId) return BUSY;
     this.#sessions.remember(claim, record.sessionId);
-    const [answer] = await this.#renew([claim], signal);
-    if (answer !== 'renewed') throw new Error('the grant ended during a retry of the acquire');
+    const [response] = await this.#renew([claim], signal);
+    if (response !== 'renewed') throw new Error('the grant ended during a retry of the acquire');
     return this.#tokens.grant(record.createIndex, 0);
   }
 
   /**
-   * Renews the sessions, then reads the keys. A server that has lost the others may still renew sessions that they have ended. But it
-   * cannot answer the read, which a majority has to agree to.
+   * Renews the sessions, then reads the keys. A partitioned server may still renew sessions that the others have ended.
+   * But it cannot serve the read, which needs a majority.
    */
   async #renew(claims: readonly Claim[], signal: AbortSignal): Promise<readonly RenewalAnswer[]> {
-    const kept = await Promise.all(claims.map((claim) => this.#keepAlive(claim, signal)));
-    const keys = kept.flatMap((each) => (each?.ttlMs == null ? [] : [each.key]));
+    const renewed = await Promise.all(claims.map((claim) => this.#keepAlive(claim, signal)));
+    const keys = renewed.flatMap((each) => (each?.ttlMs == null ? [] : [each.key]));
     const held = await this.#commands.heldOf(keys, signal);
     return Promise.all(
       claims.map(async (claim, i): Promise<RenewalAnswer> => {
-        const session = kept[i];
+        const session = renewed[i];
         if (!session) return 'lost';
-        if (!held.has(session.key)) return this.#lookAgain(claim, session.key, signal);
+        if (!held.has(session.key)) return this.#recheck(claim, session.key, signal);
         return session.ttlMs === ttlOf(claim) ? 'renewed' : this.#moveToTtl(claim, session.key, signal);
       }),
     );
   }
 
-  /** Null when the lock is not this owner's; `ttlMs` is null when its session has ended. */
+  /** Renews the lock's session. Null if the lock is not this owner's. `ttlMs` is null if the session has ended. */
   async #keepAlive(
     claim: Claim,
     signal: AbortSignal,
@@ -265,42 +270,47 @@ class ConsulStore implements LockStore {
     return { key, ttlMs: await this.#commands.renewSession(key.sessionId, signal) };
   }
 
-  /** After a move to another session whose answer was lost, the lock is held by one that is not known here. */
-  async #lookAgain(claim: Claim, { sessionId }: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
+  /**
+   * Reads the key again. If the response to a move was lost, a session that this process does not know holds the lock.
+   */
+  async #recheck(claim: Claim, { sessionId }: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
     const key = await this.#readKeyOf(claim, signal);
     if (key?.sessionId === sessionId)
       throw new Error('Consul reports that one session both holds the lock and has ended');
     if (key) {
       this.#sessions.remember(claim, key.sessionId);
-      const [answer] = await this.#renew([claim], signal);
-      return answer ?? 'lost';
+      const [response] = await this.#renew([claim], signal);
+      return response ?? 'lost';
     }
     this.#sessions.forget(claim);
     void this.#sessions.end(sessionId);
     return 'lost';
   }
 
-  /** A session keeps its ttl for ever, so the key moves to a new one. The key itself stays, and with it the token. */
+  /**
+   * A session's TTL cannot change, so the key moves to a new session. The key is not recreated, so its token stays the
+   * same.
+   */
   async #moveToTtl(claim: Claim, key: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
     const sessionId = await this.#sessions.begin(key.name, ttlOf(claim), signal);
     const moved = await this.#commands.move(key, claim.ownerId, sessionId, signal);
     if (moved) this.#sessions.remember(claim, sessionId);
     void this.#sessions.end(moved ? key.sessionId : sessionId);
-    return moved ? 'renewed' : this.#lookAgain(claim, key, signal);
+    return moved ? 'renewed' : this.#recheck(claim, key, signal);
   }
 
-  /** Removes the key, then ends its session: the other way round a lock-delay would follow. */
+  /** Deletes the key, then destroys its session. The reverse order would start a lock-delay. */
   async #remove(key: HeldKey, owner: LockClaimer, signal: AbortSignal): Promise<boolean> {
     const removed = await this.#commands.remove(key, signal);
     const ended = this.#commands.destroySession(key.sessionId, signal);
-    // Without the key, an acquire may still be under way: unknown until its session has ended, which fails it.
+    // If there was no key, an acquire may still be in flight. Only destroying its session guarantees that it fails.
     await (removed ? ended.catch(() => undefined) : ended);
     if (removed) return true;
     const moved = await this.#readKeyOf(owner, signal);
     return moved !== null && moved.sessionId !== key.sessionId && this.#remove(moved, owner, signal);
   }
 
-  /** This owner's lock and its session. The session is known here, or written at the key. */
+  /** This owner's key and session. The session id is cached, or read from the key. */
   async #keyOf(owner: LockClaimer, signal: AbortSignal): Promise<HeldKey | null> {
     const sessionId = this.#sessions.of(owner);
     return sessionId === undefined
@@ -320,8 +330,9 @@ class ConsulStore implements LockStore {
 const ttlOf = ({ ttlMs }: Claim): number => Math.ceil(ttlMs);
 
 /**
- * The name of a key in Consul. All but letters, digits, `_` and `-` becomes a dot and two hexadecimal digits for each byte:
- * no two keys share a name, none reaches out of the prefix, and nothing on the way of a path resolves or decodes it.
+ * The name of a key in Consul. Each byte other than a letter, digit, `_` or `-` becomes a dot and two hexadecimal
+ * digits. So no two keys share a name, no name escapes the prefix, and no proxy or server normalizes or decodes it in a
+ * URL path.
  */
 export function nameOf(keyPrefix: string, key: string): string {
   const escaped = Array.from(Buffer.from(key), (byte) =>
@@ -335,19 +346,19 @@ const isPlain = (byte: number): boolean => /[\w-]/.test(String.fromCharCode(byte
 const hexOf = (byte: number): string => `.${byte.toString(16).toUpperCase().padStart(2, '0')}`;
 
 const BOOT_TIMEOUT_MS = 5_000;
-/** Servers may allow much shorter sessions. On a slow server, such a one would end while the lock is tried out. */
-const LEAST_SESSION_MS = 2 * BOOT_TIMEOUT_MS;
+/** Servers may allow much shorter sessions. On a slow server, those could expire during the probe. */
+const MIN_PROBE_SESSION_MS = 2 * BOOT_TIMEOUT_MS;
 
 /**
- * Looks at the servers behind the agent once, and takes a lock for a moment.
+ * Checks the servers behind the agent, by acquiring and releasing a probe lock.
  *
- * @returns the shortest and the longest session that they keep
+ * @returns the shortest and the longest session TTL that they allow
  * @throws {StoreUnavailableError} the agent, or a leader behind it, cannot be reached
- * @throws {LockConfigInvalidError} it cannot keep locks; says what to change
+ * @throws {LockConfigInvalidError} it cannot store locks. The message names the fix
  */
 async function checkAgent(commands: ConsulCommands, address: string, keyPrefix: string): Promise<TtlLimits> {
   try {
-    return await withDeadline(BOOT_TIMEOUT_MS, (signal) => look(commands, keyPrefix, signal));
+    return await withDeadline(BOOT_TIMEOUT_MS, (signal) => probeAgent(commands, keyPrefix, signal));
   } catch (cause) {
     const advice = adviceOn(cause, keyPrefix);
     if (advice) {
@@ -357,15 +368,15 @@ async function checkAgent(commands: ConsulCommands, address: string, keyPrefix: 
   }
 }
 
-async function look(commands: ConsulCommands, keyPrefix: string, signal: AbortSignal): Promise<TtlLimits> {
+async function probeAgent(commands: ConsulCommands, keyPrefix: string, signal: AbortSignal): Promise<TtlLimits> {
   const limits = await commands.ttlLimits(signal);
   const name = nameOf(keyPrefix, `boot:${randomBytes(16).toString('hex')}`);
-  const ttlMs = Math.min(Math.max(limits.minMs, LEAST_SESSION_MS), limits.maxMs);
+  const ttlMs = Math.min(Math.max(limits.minMs, MIN_PROBE_SESSION_MS), limits.maxMs);
   const sessionId = await commands.createSession({ name, ttlMs, lockDelayMs: 0 }, signal);
   try {
-    await commands.tryOut({ name, sessionId }, signal);
+    await commands.probe({ name, sessionId }, signal);
   } finally {
-    await commands.destroySession(sessionId, signal).catch(() => undefined); // it is empty, and ends by itself
+    await commands.destroySession(sessionId, signal).catch(() => undefined); // it holds nothing, and expires anyway
   }
   return limits;
 }
@@ -383,20 +394,20 @@ function adviceOn(cause: unknown, keyPrefix: string): string | undefined {
   return `the endpoint is not the API of Consul 1.8 or newer (${cause.message}).`;
 }
 
-/** Consul takes no longer lock-delay. */
+/** Consul's limit for a lock-delay. */
 const LONGEST_DELAY_MS = 60_000;
 
-/** @throws {LockConfigInvalidError} says which option to change, and into what */
+/** @throws {LockConfigInvalidError} an option is invalid. The message names it and the fix */
 function settingsOf(options: ConsulStoreOptions): ConsulSettings {
   const { token, tls, keyPrefix = 'lock/', lockDelayMs = 0, maxConnections = 20, tokenOffset = 0 } = options;
   if (!/^[\w-]+(?:\/[\w-]+)*\/?$/.test(keyPrefix)) {
-    refuse('keyPrefix', keyPrefix, 'one like "lock/", of letters, digits, "_", "-" and single slashes');
+    rejectOption('keyPrefix', keyPrefix, 'one like "lock/", of letters, digits, "_", "-" and single slashes');
   }
-  if (token !== undefined && !/^[\x21-\x7e]+$/.test(token)) refuseToken();
+  if (token !== undefined && !/^[\x21-\x7e]+$/.test(token)) rejectToken();
   if (!isWhole(lockDelayMs, 0) || lockDelayMs > LONGEST_DELAY_MS) {
-    refuse('lockDelayMs', lockDelayMs, `a whole number of milliseconds from 0 to ${LONGEST_DELAY_MS}`);
+    rejectOption('lockDelayMs', lockDelayMs, `a whole number of milliseconds from 0 to ${LONGEST_DELAY_MS}`);
   }
-  if (!isWhole(maxConnections, 2)) refuse('maxConnections', maxConnections, 'a whole number from 2');
+  if (!isWhole(maxConnections, 2)) rejectOption('maxConnections', maxConnections, 'a whole number from 2');
   return {
     client: { url: securedUrl(urlOf(options.url), tls), token, tls, maxConnections },
     keyPrefix,
@@ -420,11 +431,11 @@ function urlOf(url: string | undefined): URL {
 const isWhole = (value: unknown, least: number): boolean =>
   Number.isSafeInteger(value) && Number(value) >= least;
 
-function refuse(option: string, value: unknown, what: string): never {
+function rejectOption(option: string, value: unknown, what: string): never {
   throw new LockConfigInvalidError(`${option} is ${JSON.stringify(value)}. Write ${what}.`);
 }
 
-/** Without its value, which is a secret also when it is wrong. */
-function refuseToken(): never {
+/** The message omits the value, which is a secret even if it is invalid. */
+function rejectToken(): never {
   throw new LockConfigInvalidError('token is not usable. Write the SecretID of an ACL token, or omit it.');
 }

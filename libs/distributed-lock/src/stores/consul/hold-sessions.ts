@@ -1,3 +1,5 @@
+// Tracks the Consul session of each lock, and the acquisitions in flight. The Consul store uses both classes.
+
 import {
   ByOwner,
   nameOfOwner,
@@ -10,16 +12,17 @@ import {
 import type { ConsulCommands } from './consul-commands.js';
 
 /**
- * When an acquire gives up before its session is made, we wait this long for the answer, in order to end the session. That occupies a
- * connection, which renewals may need. They have more time than this if the ttl is at least 10 s.
+ * If an acquire times out while its session is being created, we wait this long for the response, in order to destroy
+ * the session. That occupies a connection which renewals may need. With a TTL of at least 10 s, they can wait longer
+ * than this.
  */
 const LATE_RESPONSE_MS = 5_000;
-/** Servers keep a session for two ttls. */
-const TTLS_KEPT = 2;
+/** The servers retain a session for twice its TTL. */
+const SESSION_TTL_FACTOR = 2;
 
 /**
- * The sessions of this process, one for each lock. Consul chooses their ids, so we know them from its answers, or from the lock
- * itself.
+ * The sessions of this process, one per lock. Consul chooses their ids, so they come from its responses or from the
+ * lock's key.
  */
 export class HoldSessions {
   readonly #known = new ByOwner<{ readonly sessionId: string; readonly outlivedAtMs: number }>(
@@ -35,25 +38,25 @@ export class HoldSessions {
     return this.#known.of(owner)?.sessionId;
   }
 
-  /** Begins a session. If `signal` aborts before the answer has come, the session is ended when it comes. */
+  /** Creates a session. If `signal` aborts first, the session is destroyed when the response arrives. */
   async begin(name: string, ttlMs: number, signal: AbortSignal): Promise<string> {
     const session = { name: `lock ${name.slice(0, 200)}`, ttlMs, lockDelayMs: this.lockDelayMs };
-    const answered = this.commands.createSession(session, signal, AbortSignal.timeout(LATE_RESPONSE_MS));
+    const created = this.commands.createSession(session, signal, AbortSignal.timeout(LATE_RESPONSE_MS));
     try {
-      return await withinTime(systemClock, Infinity, () => answered, { signals: [signal] });
+      return await withinTime(systemClock, Infinity, () => created, { signals: [signal] });
     } catch (error) {
-      void answered.then((sessionId) => this.end(sessionId)).catch(() => undefined); // without an answer nobody knows its id
+      void created.then((sessionId) => this.end(sessionId)).catch(() => undefined); // without a response, its id is unknown
       throw error;
     }
   }
 
-  /** Ends a session that holds nothing. Never rejects: the session also ends by itself. */
+  /** Destroys a session that holds nothing. Never rejects, because the session expires anyway. */
   async end(sessionId: string, signal = AbortSignal.timeout(LATE_RESPONSE_MS)): Promise<void> {
     await this.commands.destroySession(sessionId, signal).catch(() => undefined);
   }
 
   remember(claim: Claim, sessionId: string): void {
-    this.#known.remember(claim, { sessionId, outlivedAtMs: performance.now() + TTLS_KEPT * claim.ttlMs });
+    this.#known.remember(claim, { sessionId, outlivedAtMs: performance.now() + SESSION_TTL_FACTOR * claim.ttlMs });
   }
 
   forget(owner: LockClaimer): void {
@@ -65,7 +68,7 @@ export class HoldSessions {
   }
 }
 
-/** The acquires that are under way. When the lock is given back meanwhile, its acquire stops before it takes anything. */
+/** The acquisitions in flight. A release aborts the owner's acquisition before it takes the key. */
 export class Attempts {
   readonly #stops = new Map<string, Set<AbortController>>();
 
@@ -79,7 +82,7 @@ export class Attempts {
     const stops = this.#stops.get(name) ?? new Set();
     this.#stops.set(name, stops.add(stop));
     try {
-      return await withDeadline(timeoutMs, (late) => acquire(AbortSignal.any([late, stop.signal])));
+      return await withDeadline(timeoutMs, (deadline) => acquire(AbortSignal.any([deadline, stop.signal])));
     } finally {
       stops.delete(stop);
       if (stops.size === 0 && this.#stops.get(name) === stops) this.#stops.delete(name);

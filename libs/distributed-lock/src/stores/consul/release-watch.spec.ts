@@ -5,33 +5,33 @@ interface Change {
   readonly free: boolean;
 }
 
-/** What a server says to one query after the other; the last one is never answered. */
+/** The server's responses to successive queries. After the last one, a query blocks forever. */
 class Script {
-  readonly askedFrom: number[] = [];
+  readonly queriedIndexes: number[] = [];
   readonly ended: AbortSignal[] = [];
 
-  constructor(private readonly answers: (Change | Error)[]) {}
+  constructor(private readonly responses: (Change | Error)[]) {}
 
   async readChange(_: string, { index }: { readonly index: number }, signal: AbortSignal): Promise<Change> {
-    this.askedFrom.push(index);
+    this.queriedIndexes.push(index);
     this.ended.push(signal);
-    const answer = this.answers.shift();
-    if (answer instanceof Error) throw answer;
-    return answer ?? new Promise((_resolve, reject) => signal.addEventListener('abort', reject));
+    const response = this.responses.shift();
+    if (response instanceof Error) throw response;
+    return response ?? new Promise((_resolve, reject) => signal.addEventListener('abort', reject));
   }
 }
 
-describe('who waits for a key of Consul', () => {
+describe('the release watch of Consul', () => {
   let watch: ReleaseWatch;
   afterEach(() => watch.close());
 
-  function listen(name = 'a'): { woken: number; stop(): void; hears(): boolean } {
-    const seen = { woken: 0, stop: () => heard.stop(), hears: () => heard.hears };
-    const heard = watch.watch(name, () => (seen.woken += 1));
+  function listen(name = 'a'): { woken: number; stop(): void; isSubscribed(): boolean } {
+    const seen = { woken: 0, stop: () => keyWatch.stop(), isSubscribed: () => keyWatch.hears };
+    const keyWatch = watch.watch(name, () => (seen.woken += 1));
     return seen;
   }
 
-  it('asks from index to index, and from the beginning when the index has fallen', async () => {
+  it('continues from the last index, and restarts from 0 if the index has decreased', async () => {
     const script = new Script([
       { index: 10, free: false },
       { index: 12, free: true },
@@ -41,60 +41,60 @@ describe('who waits for a key of Consul', () => {
     ]);
     watch = new ReleaseWatch(script, 2);
     const seen = listen();
-    await until(() => script.askedFrom.length === 6);
-    expect(script.askedFrom).toEqual([0, 10, 12, 0, 5, 6]);
-    expect(seen.woken).toBe(2); // when it began to hear, and when the key was free
-    expect(seen.hears()).toBe(true);
+    await until(() => script.queriedIndexes.length === 6);
+    expect(script.queriedIndexes).toEqual([0, 10, 12, 0, 5, 6]);
+    expect(seen.woken).toBe(2); // when it subscribed, and when the key was free
+    expect(seen.isSubscribed()).toBe(true);
   });
 
-  it('hears nothing after a query that failed until the next one is answered, and is woken then', async () => {
+  it('is unsubscribed from a failed query until the next response, and then wakes its waiters', async () => {
     const script = new Script([{ index: 10, free: false }, new Error('reset'), new Error('refused')]);
     watch = new ReleaseWatch(script, 2);
     const seen = listen();
-    await until(() => script.askedFrom.length === 4);
-    expect(script.askedFrom).toEqual([0, 10, 0, 0]);
-    expect(seen.hears()).toBe(false);
+    await until(() => script.queriedIndexes.length === 4);
+    expect(script.queriedIndexes).toEqual([0, 10, 0, 0]);
+    expect(seen.isSubscribed()).toBe(false);
     expect(seen.woken).toBe(1);
   });
 
-  it('shares one query with others for the same key, which ends with the last of them', async () => {
+  it('shares one query among the waiters of a key, and ends it when the last one stops', async () => {
     const script = new Script([{ index: 10, free: false }]);
     watch = new ReleaseWatch(script, 2);
     const one = listen();
-    await until(() => one.hears());
+    await until(() => one.isSubscribed());
     const two = listen();
-    await until(() => two.woken === 1); // nothing is told of what was before
-    expect(script.askedFrom).toEqual([0, 10]);
+    await until(() => two.woken === 1); // earlier changes are not reported
+    expect(script.queriedIndexes).toEqual([0, 10]);
     one.stop();
     expect(script.ended.at(-1)?.aborted).toBe(false);
     two.stop();
     two.stop();
     expect(script.ended.at(-1)?.aborted).toBe(true);
-    expect(two.hears()).toBe(false);
+    expect(two.isSubscribed()).toBe(false);
   });
 
-  it('hears nothing beyond the number of queries, until another one has ended', async () => {
+  it('leaves keys beyond the query limit unsubscribed until another query has ended', async () => {
     const script = new Script([
       { index: 1, free: false },
       { index: 1, free: false },
     ]);
     watch = new ReleaseWatch(script, 2);
     const [first, second, third] = ['a', 'b', 'c'].map((name) => listen(name));
-    await until(() => first?.hears() === true && second?.hears() === true);
-    expect(script.askedFrom).toHaveLength(4);
-    expect(third?.hears()).toBe(false);
+    await until(() => first?.isSubscribed() === true && second?.isSubscribed() === true);
+    expect(script.queriedIndexes).toHaveLength(4);
+    expect(third?.isSubscribed()).toBe(false);
     first?.stop();
-    await until(() => script.askedFrom.length === 5);
+    await until(() => script.queriedIndexes.length === 5);
   });
 
-  it('asks for nobody who comes after the end, and arms no timer', async () => {
+  it('sends no query and sets no timer after it is closed', async () => {
     const script = new Script([]);
     watch = new ReleaseWatch(script, 2);
     watch.close();
     const seen = listen();
     await new Promise((resolve) => setImmediate(resolve));
-    expect(script.askedFrom).toEqual([]);
-    expect(seen.hears()).toBe(false);
+    expect(script.queriedIndexes).toEqual([]);
+    expect(seen.isSubscribed()).toBe(false);
   });
 });
 

@@ -1,3 +1,5 @@
+// Release notifications for `watch()` of the Consul store, from blocking queries.
+
 import {
   jittered,
   keepListening,
@@ -9,24 +11,24 @@ import {
 } from '../../core/index.js';
 import type { ConsulCommands } from './consul-commands.js';
 
-/** A query ends after this time and is sent again, so that we notice a connection which broke in silence. */
+/** A query ends after this time and is sent again, which detects a half-open connection. */
 const QUERY_MS = 20_000;
-/** Consul adds up to a sixteenth to the time that it was given. */
+/** Consul adds up to a sixteenth of the wait time as jitter. */
 const RESPONSE_TIMEOUT_MS = QUERY_MS * (1 + 1 / 16) + 3_000;
-/** While a key is not there, each change of another key ends the query. */
-const BETWEEN_LOOKS_MS = 50;
+/** The pause between queries for a missing key, since a change of any other key ends such a query. */
+const QUERY_PAUSE_MS = 50;
 
-/** The one command that listening takes. */
+/** The only command that a watch needs. */
 export type ChangeReader = Pick<ConsulCommands, 'readChange'>;
 
 /**
- * Hears when locks become free, by release or because their session ended. It has one blocking query for each key that somebody waits
- * for. When there are more keys than connections, the last ones are not heard, and the core asks in short intervals.
+ * Detects that a lock was released, or that its session has ended. It runs one blocking query per key that has waiters.
+ * If there are more keys than connections, the newest keys get no query, and the core polls them.
  */
 export class ReleaseWatch {
   readonly #keys = new Map<string, WatchedKey>();
   readonly #waiters = new Waiters({
-    hears: (name) => this.#keys.get(name)?.hears ?? false,
+    hears: (name) => this.#keys.get(name)?.subscribed ?? false,
     begin: (name) => {
       this.#keys.set(name, new WatchedKey(this.commands, name, () => this.#waiters.wake(name)));
       this.#beginNext();
@@ -48,7 +50,7 @@ export class ReleaseWatch {
     return this.#waiters.watch(name, wake);
   }
 
-  /** For what this process knows by itself. */
+  /** Wakes the waiters without a notification from Consul. */
   wake(name: string): void {
     this.#waiters.wake(name);
   }
@@ -59,64 +61,64 @@ export class ReleaseWatch {
     this.#waiters.clear();
   }
 
-  /** First come, first heard. */
+  /** Starts the queries of the oldest keys, up to the limit. */
   #beginNext(): void {
     if (this.#closed) return;
-    let places = this.maxQueries;
+    let freeSlots = this.maxQueries;
     for (const key of this.#keys.values()) {
-      if (places-- === 0) return;
+      if (freeSlots-- === 0) return;
       key.begin();
     }
   }
 }
 
-/** Follows the changes of one key. */
+/** Watches one key for changes. */
 class WatchedKey {
-  hears = false;
+  subscribed = false;
   readonly #stop = new AbortController();
   #begun = false;
 
   constructor(
     private readonly commands: ChangeReader,
     private readonly name: string,
-    private readonly ring: () => void,
+    private readonly wake: () => void,
   ) {}
 
   begin(): void {
     if (this.#begun) return;
     this.#begun = true;
-    void keepListening(this.#stop.signal, () => this.#hear(this.#stop.signal));
+    void keepListening(this.#stop.signal, () => this.#runQueries(this.#stop.signal));
   }
 
   close(): void {
-    this.hears = false;
+    this.subscribed = false;
     this.#stop.abort();
   }
 
-  /** Goes from change to change until a query fails. @returns whether one had been answered */
-  async #hear(signal: AbortSignal): Promise<boolean> {
+  /** Runs blocking queries until one fails, and returns whether any had succeeded. */
+  async #runQueries(signal: AbortSignal): Promise<boolean> {
     let index = 0;
     try {
       while (!signal.aborted) {
         const seen = await this.#query(index, signal);
         if (signal.aborted) break;
-        if (!this.hears || seen.free) this.ring();
-        this.hears = true;
-        index = seen.index < index ? 0 : seen.index; // it fell: the servers were restored, and would not answer for long
-        if (seen.free) await pause(systemClock, { timeoutMs: jittered(BETWEEN_LOOKS_MS), signals: [signal] });
+        if (!this.subscribed || seen.free) this.wake();
+        this.subscribed = true;
+        index = seen.index < index ? 0 : seen.index; // after a restore the index is lower, and the old one would block for long
+        if (seen.free) await pause(systemClock, { timeoutMs: jittered(QUERY_PAUSE_MS), signals: [signal] });
       }
     } catch {
-      // The core asks by itself meanwhile.
+      // The core polls until the watch is back.
     }
-    const heard = this.hears;
-    this.hears = false;
-    return heard;
+    const wasSubscribed = this.subscribed;
+    this.subscribed = false;
+    return wasSubscribed;
   }
 
   #query(index: number, stop: AbortSignal): Promise<{ readonly index: number; readonly free: boolean }> {
     const query = { index, waitMs: QUERY_MS };
-    return withDeadline(RESPONSE_TIMEOUT_MS, (late) =>
-      this.commands.readChange(this.name, query, AbortSignal.any([stop, late])),
+    return withDeadline(RESPONSE_TIMEOUT_MS, (deadline) =>
+      this.commands.readChange(this.name, query, AbortSignal.any([stop, deadline])),
     );
   }
 }

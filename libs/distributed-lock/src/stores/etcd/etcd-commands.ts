@@ -1,41 +1,42 @@
+// The KV and lease commands that etcd locks use, with strict parsing of the responses. The etcd store calls them.
+
 import { createHash } from 'node:crypto';
 
 import { EtcdError, isLeaseGone, isLeaseTaken, type Gateway } from './gateway.js';
 
-/** What is at a key. etcd sends numbers as decimal strings, and ids of leases stay strings here. */
+/** A KV entry. etcd sends numbers as decimal strings, and lease ids stay strings here. */
 export interface KeyRecord {
   readonly value: string;
   readonly createRevision: number;
-  /** `0`: the key has no lease, so it never ends by itself. */
+  /** `0`: the key has no lease, so it never expires. */
   readonly leaseId: string;
 }
 
 export interface TakenKey {
-  /** False when something was there already. */
+  /** False if the key already existed. */
   readonly created: boolean;
-  /** What is there now; null when that has gone meanwhile. */
+  /** The current entry. Null if it has been deleted meanwhile. */
   readonly record: KeyRecord | null;
 }
 
-/** The commands of etcd that a lock is made of, with its answers read strictly. */
 export class EtcdCommands {
-  constructor(private readonly gateway: Pick<Gateway, 'ask' | 'sendEach'>) {}
+  constructor(private readonly gateway: Pick<Gateway, 'send' | 'sendEach'>) {}
 
-  /** What is at each key. A majority agrees to the answer. At most 100 keys: etcd takes 128 operations in one transaction. */
+  /** Reads the keys, as confirmed by a majority. Pass at most 100: etcd allows 128 operations in one transaction. */
   async read(keys: readonly string[], signal: AbortSignal): Promise<(KeyRecord | null)[]> {
-    const answer = await this.#transact({ success: keys.map(rangeOf) }, signal);
-    return keys.map((_, i) => recordIn(answer, i));
+    const response = await this.#transact({ success: keys.map(rangeOf) }, signal);
+    return keys.map((_, i) => recordIn(response, i));
   }
 
-  /** Creates the key under the lease, unless it is there. */
+  /** Creates the key under the lease, unless it exists. */
   async create(key: string, value: string, leaseId: string, signal: AbortSignal): Promise<TakenKey> {
     const absent = { key: base64(key), target: 'CREATE', result: 'EQUAL', create_revision: '0' };
-    const answer = await this.#transact(
+    const response = await this.#transact(
       { compare: [absent], success: [putOf(key, value, leaseId), rangeOf(key)], failure: [rangeOf(key)] },
       signal,
     );
-    const created = answer.succeeded === true;
-    return { created, record: recordIn(answer, created ? 1 : 0) };
+    const created = response.succeeded === true;
+    return { created, record: recordIn(response, created ? 1 : 0) };
   }
 
   /** Moves the key to another lease if it still holds `value`; its create revision stays. */
@@ -44,61 +45,61 @@ export class EtcdCommands {
     return (await this.#transact(command, signal)).succeeded === true;
   }
 
-  /** Deletes the key if it holds `value`, and tells under which lease it was; null when it did not. */
+  /** Deletes the key if it holds `value`, and returns the deleted entry with its lease. Otherwise returns null. */
   async remove(key: string, value: string, signal: AbortSignal): Promise<KeyRecord | null> {
     const removal = { request_delete_range: { key: base64(key) } };
     const command = { compare: [holds(key, value)], success: [rangeOf(key), removal] };
-    const answer = await this.#transact(command, signal);
-    return answer.succeeded === true ? recordIn(answer, 0) : null;
+    const response = await this.#transact(command, signal);
+    return response.succeeded === true ? recordIn(response, 0) : null;
   }
 
-  /** Makes a lease, or renews it if it is there. @returns for how many seconds the server keeps it */
+  /** Creates a lease, or renews it if it exists. Returns the granted TTL in seconds. */
   async grantLease(leaseId: string, seconds: number, signal: AbortSignal): Promise<number> {
     try {
       const command = { ID: leaseId, TTL: String(seconds) };
-      return secondsIn(await this.gateway.ask('lease/grant', command, signal));
+      return secondsIn(await this.gateway.send('lease/grant', command, signal));
     } catch (error) {
       if (!isLeaseTaken(error)) throw error;
-      const [kept] = await this.keepAlive([leaseId], signal);
-      return kept ?? 0;
+      const [ttl] = await this.keepAlive([leaseId], signal);
+      return ttl ?? 0;
     }
   }
 
   /**
-   * Renews leases, and asks again for those that were left without an answer: they have not ended.
+   * Renews leases, and resends the renewals that got no response: a missing response does not mean expiry.
    *
-   * @returns for how many seconds each is kept; 0 for those that have ended
+   * @returns the TTL of each lease in seconds, or 0 if it has ended
    */
   async keepAlive(leaseIds: readonly string[], signal: AbortSignal): Promise<number[]> {
-    const kept = new Map<string, number>();
-    for (let missing = leaseIds; missing.length > 0; missing = leaseIds.filter((id) => !kept.has(id))) {
+    const ttls = new Map<string, number>();
+    for (let missing = leaseIds; missing.length > 0; missing = leaseIds.filter((id) => !ttls.has(id))) {
       const commands = missing.map((ID) => ({ ID }));
-      const answers = await this.gateway.sendEach('lease/keepalive', commands, signal);
-      for (const answer of answers) kept.set(String((answer as LeaseResponse).ID), secondsIn(answer));
-      if (!missing.some((id) => kept.has(id)))
+      const responses = await this.gateway.sendEach('lease/keepalive', commands, signal);
+      for (const response of responses) ttls.set(String((response as LeaseResponse).ID), secondsIn(response));
+      if (!missing.some((id) => ttls.has(id)))
         throw new EtcdError('lease/keepalive returned none of its leases');
     }
-    return leaseIds.map((leaseId) => Math.max(0, kept.get(leaseId) ?? 0));
+    return leaseIds.map((leaseId) => Math.max(0, ttls.get(leaseId) ?? 0));
   }
 
-  /** For how many whole seconds the lease runs at least; null when it has ended. */
+  /** The remaining TTL of the lease, rounded down to seconds. Null if it has ended. */
   async remainingSeconds(leaseId: string, signal: AbortSignal): Promise<number | null> {
-    const answer = await this.gateway.ask('lease/timetolive', { ID: leaseId }, signal);
-    const seconds = secondsIn(answer);
+    const response = await this.gateway.send('lease/timetolive', { ID: leaseId }, signal);
+    const seconds = secondsIn(response);
     return seconds < 0 ? null : seconds;
   }
 
   /** Ends the lease and deletes what is left under it; a transaction that still names it then fails. */
   async revokeLease(leaseId: string, signal: AbortSignal): Promise<void> {
     try {
-      await this.gateway.ask('lease/revoke', { ID: leaseId }, signal);
+      await this.gateway.send('lease/revoke', { ID: leaseId }, signal);
     } catch (error) {
       if (!isLeaseGone(error)) throw error;
     }
   }
 
   async #transact(command: object, signal: AbortSignal): Promise<TransactionResponse> {
-    return await this.gateway.ask('kv/txn', command, signal);
+    return await this.gateway.send('kv/txn', command, signal);
   }
 }
 
@@ -128,8 +129,8 @@ function recordIn({ responses = [] }: TransactionResponse, at: number): KeyRecor
   };
 }
 
-/** The gateway leaves zeros out. */
-const secondsIn = (answer: object): number => Number((answer as LeaseResponse).TTL ?? 0);
+/** The gateway omits fields whose value is zero. */
+const secondsIn = (response: object): number => Number((response as LeaseResponse).TTL ?? 0);
 
 const rangeOf = (key: string): object => ({ request_range: { key: base64(key) } });
 
@@ -149,8 +150,8 @@ export const base64 = (text: string | Uint8Array): string => Buffer.from(text).t
 const LARGEST_ID = 2n ** 63n - 1n;
 
 /**
- * The id of an owner's lease. It is made from the owner id, so we can end the lease also when the answer to its grant has not arrived. With
- * `seconds`: the lease that the key moves to for another ttl.
+ * The id of an owner's lease. It is derived from the owner id, so the lease can be revoked even if the response to its
+ * grant was lost. With `seconds`, it is the lease that the key moves to for another TTL.
  */
 export function leaseOf(owner: { readonly key: string; readonly ownerId: string }, seconds?: number): string {
   const name = JSON.stringify([owner.key, owner.ownerId, seconds ?? null]);

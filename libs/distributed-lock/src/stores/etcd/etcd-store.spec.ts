@@ -17,15 +17,15 @@ describe('etcdStore', () => {
     ['a negative offset', { hosts, tokenOffset: -1 }],
     ['an offset beyond 2^53', { hosts, tokenOffset: 2 ** 53 }],
     ['an offset that is text', { hosts, tokenOffset: 'five' }],
-  ])('refuses %s, and says what to write', (_, options) => {
-    const refusal = expect.objectContaining({
+  ])('rejects %s, and names the fix', (_, options) => {
+    const rejection = expect.objectContaining({
       code: 'LOCK_CONFIG_INVALID',
       message: expect.stringMatching(/Write/),
     });
-    expect(() => etcdStore(options as EtcdStoreOptions)).toThrow(refusal);
+    expect(() => etcdStore(options as EtcdStoreOptions)).toThrow(rejection);
   });
 
-  it('answers nothing once it is closed', async () => {
+  it('rejects commands once it is closed', async () => {
     const store = etcdStore({ hosts });
     await store.close();
     const claim = { key: 'a', ownerId: 'a', ttlMs: 1_000 };
@@ -34,7 +34,7 @@ describe('etcdStore', () => {
   });
 });
 
-describe('answers of the gateway', () => {
+describe('responses of the gateway', () => {
   it.each([
     [
       'of a plain call',
@@ -46,11 +46,11 @@ describe('answers of the gateway', () => {
     ],
     ['of etcd 3.6', '{"code":5,"message":"etcdserver: requested lease not found","details":[]}'],
   ])('are errors with their code: %s', (_, line) => {
-    const refusal = { name: 'EtcdError', code: 5, message: 'etcdserver: requested lease not found' };
-    expect(() => parseLine(line)).toThrow(expect.objectContaining(refusal));
+    const rejection = { name: 'EtcdError', code: 5, message: 'etcdserver: requested lease not found' };
+    expect(() => parseLine(line)).toThrow(expect.objectContaining(rejection));
   });
 
-  it('are told from those of somebody else', () => {
+  it('are distinguished from those of other servers', () => {
     for (const line of ['<html>', '"OK"', 'null', '404 page not found']) {
       expect(() => parseLine(line)).toThrow(expect.objectContaining({ code: undefined }));
     }

@@ -1,3 +1,5 @@
+// The lock store for etcd. Applications and `storesAt()` create it, and the core calls it as a `LockStore`.
+
 import { randomBytes } from 'node:crypto';
 
 import {
@@ -42,21 +44,21 @@ export interface EtcdStoreOptions {
 }
 
 /**
- * Keeps locks in etcd 3.4 or newer. It uses the JSON gateway, and needs no client library.
+ * Stores locks in etcd 3.4 or newer. It uses the JSON gateway, and needs no client library.
  *
  * A lock is one key under a lease of its own.
  *
  * - **TTLs** are whole seconds. The shortest one follows from the election timeout of the servers.
- * - **After a crash** a lock is free when its ttl has passed, up to half a second late.
+ * - **After a crash** a lock is free when its TTL has passed, up to half a second late.
  * - **Tokens** are revisions of the cluster, plus `tokenOffset`. They fall only when the cluster loses its
  *   data, or is restored from an older snapshot. A process that has seen a higher revision then takes no
  *   locks. Raise `tokenOffset` above the last token.
- * - **`minHoldMs` is rejected**: a key cannot be kept after its release.
+ * - **`minHoldMs` is rejected**: a key cannot stay taken after its release.
  *
  * @example
  * DistributedLockModule.forRoot({ store: etcdStore({ hosts: 'http://127.0.0.1:2379' }) });
  *
- * @throws {LockConfigInvalidError} hosts, prefix, credentials or offset make no sense
+ * @throws {LockConfigInvalidError} the hosts, prefix, credentials or offset are invalid
  */
 export function etcdStore(given: EtcdStoreOptions): LockStore {
   const options = readOptions('etcdStore()', given, {
@@ -80,7 +82,7 @@ class EtcdStore implements LockStore {
   readonly #commands: EtcdCommands;
   readonly #tokens: NativeTokens;
   readonly #watch: ReleaseWatch;
-  /** The shortest lease of the servers. Asked for a shorter one, they make it this long. */
+  /** The servers' minimum lease TTL. They extend a shorter one to it. */
   #minSeconds = 1;
 
   constructor(
@@ -104,7 +106,7 @@ class EtcdStore implements LockStore {
   tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
     return withDeadline(timeoutMs, async (signal) => {
       const [record = null] = await this.#commands.read([this.#keyOf(claim)], signal);
-      return record ? this.#found(claim, record, signal) : this.#create(claim, signal);
+      return record ? this.#onExisting(claim, record, signal) : this.#create(claim, signal);
     });
   }
 
@@ -117,7 +119,8 @@ class EtcdStore implements LockStore {
       const removed = await this.#commands.remove(this.#keyOf(request), request.ownerId, signal);
       const leases = new Set([leaseOf(request), removed?.leaseId ?? leaseOf(request)]);
       const revoked = Promise.all([...leases].map((id) => this.#commands.revokeLease(id, signal)));
-      // If we removed the key, its lease is empty and ends by itself. If not, an acquire may still be under way: then it has to fail.
+      // If the key was deleted, its lease is empty and expires anyway. Otherwise an acquire may still be in flight, and
+      // only the revocation makes it fail.
       await (removed ? revoked.catch(() => undefined) : revoked);
       return removed ? 'released' : 'not-owner';
     });
@@ -149,9 +152,9 @@ class EtcdStore implements LockStore {
 
   async #create(claim: Claim, signal: AbortSignal): Promise<Grant | Busy> {
     const leaseId = leaseOf(claim);
-    const kept = await this.#commands.grantLease(leaseId, secondsOf(claim), signal);
-    if (kept < secondsOf(claim))
-      throw new Error(`etcd keeps the lease for ${kept} s only, which is too short`);
+    const grantedSeconds = await this.#commands.grantLease(leaseId, secondsOf(claim), signal);
+    if (grantedSeconds < secondsOf(claim))
+      throw new Error(`etcd keeps the lease for ${grantedSeconds} s only, which is too short`);
     const newestBefore = this.#tokens.newest;
     const { created, record } = await this.#commands.create(
       this.#keyOf(claim),
@@ -161,11 +164,11 @@ class EtcdStore implements LockStore {
     );
     if (created && record) return this.#tokens.grant(record.createRevision, newestBefore);
     if (record?.value !== claim.ownerId) await this.#commands.revokeLease(leaseId, signal);
-    return record ? this.#found(claim, record, signal) : { kind: 'busy', retryAfterMs: 0 };
+    return record ? this.#onExisting(claim, record, signal) : { kind: 'busy', retryAfterMs: 0 };
   }
 
-  async #found(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant | Busy> {
-    if (record.value === claim.ownerId) return this.#sentTwice(claim, record, signal);
+  async #onExisting(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant | Busy> {
+    if (record.value === claim.ownerId) return this.#onRetriedAcquire(claim, record, signal);
     if (record.leaseId === '0') {
       const key = JSON.stringify(this.#keyOf(claim));
       throw new Error(
@@ -173,53 +176,53 @@ class EtcdStore implements LockStore {
           'Nothing was locked. Remove that key, or choose another keyPrefix.',
       );
     }
-    // Without an answer the key is taken all the same.
+    // The key is busy even if this request fails.
     const seconds = await this.#commands.remainingSeconds(record.leaseId, signal).catch(() => null);
     return { kind: 'busy', retryAfterMs: seconds === null ? null : (seconds + 1) * 1_000 }; // etcd rounds down
   }
 
-  async #sentTwice(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant> {
-    const [answer] = await this.#renew([claim], signal);
-    if (answer !== 'renewed') throw new Error('the grant ended during a retry of the acquire');
+  async #onRetriedAcquire(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant> {
+    const [response] = await this.#renew([claim], signal);
+    if (response !== 'renewed') throw new Error('the grant ended during a retry of the acquire');
     return this.#tokens.grant(record.createRevision, 0);
   }
 
   /**
-   * Renews the leases, then reads the keys. A member that has lost the others may still renew leases that they have ended. But it cannot
-   * answer the read, which a majority has to agree to.
+   * Renews the leases, then reads the keys. A partitioned member may still renew leases that the others have ended. But
+   * it cannot serve the read, which needs a majority.
    */
   async #renew(claims: readonly Claim[], signal: AbortSignal): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
     const leases = claims.map((claim) => leaseOf(claim));
     const keys = claims.map((claim) => this.#keyOf(claim));
-    const kept = await this.#commands.keepAlive(leases, signal);
+    const grantedSeconds = await this.#commands.keepAlive(leases, signal);
     const records = await this.#commands.read(keys, signal);
     return Promise.all(
       claims.map((claim, i): Promise<RenewalAnswer> => {
         const record = records[i];
         if (record?.value !== claim.ownerId) return Promise.resolve('lost');
         if (record.leaseId !== leaseOf(claim)) return this.#moveToLease(claim, signal);
-        if (kept[i] === 0) return Promise.resolve('lost'); // etcd is about to delete the key
-        return kept[i] === this.#keptSeconds(claim)
+        if (grantedSeconds[i] === 0) return Promise.resolve('lost'); // etcd is about to delete the key
+        return grantedSeconds[i] === this.#effectiveSeconds(claim)
           ? Promise.resolve('renewed')
           : this.#moveToLease(claim, signal);
       }),
     );
   }
 
-  /** A lease keeps its ttl for ever, so the key moves to a new one. The old one is empty then, and ends by itself. */
+  /** A lease's TTL cannot change, so the key moves to a new lease. The old one is then empty, and expires. */
   async #moveToLease(claim: Claim, signal: AbortSignal): Promise<RenewalAnswer> {
     const seconds = secondsOf(claim);
     const leaseId = leaseOf(claim, seconds);
-    const kept = await this.#commands.grantLease(leaseId, seconds, signal);
-    if (kept < seconds) throw new Error('the lease ended while it was renewed');
+    const grantedSeconds = await this.#commands.grantLease(leaseId, seconds, signal);
+    if (grantedSeconds < seconds) throw new Error('the lease ended while it was renewed');
     const moved = await this.#commands.moveToLease(this.#keyOf(claim), claim.ownerId, leaseId, signal);
     if (moved) return 'renewed';
-    await this.#commands.revokeLease(leaseId, signal).catch(() => undefined); // it is empty, and ends by itself
+    await this.#commands.revokeLease(leaseId, signal).catch(() => undefined); // it is empty, and expires anyway
     return 'lost';
   }
 
-  #keptSeconds(claim: Claim): number {
+  #effectiveSeconds(claim: Claim): number {
     return Math.max(secondsOf(claim), this.#minSeconds);
   }
 }
@@ -244,11 +247,11 @@ function hostsOf(hosts: string | readonly string[] | undefined): URL[] {
 const BOOT_TIMEOUT_MS = 5_000;
 
 /**
- * Looks at the cluster once.
+ * Checks the cluster, by creating and deleting a probe lock.
  *
- * @returns the shortest lease that it keeps, in seconds
+ * @returns its minimum lease TTL in seconds
  * @throws {StoreUnavailableError} it cannot be reached
- * @throws {LockConfigInvalidError} it cannot keep locks; says what to change
+ * @throws {LockConfigInvalidError} it cannot store locks. The message names the fix
  */
 async function checkCluster(
   commands: EtcdCommands,
@@ -258,7 +261,7 @@ async function checkCluster(
   try {
     return await tryEachMember(
       members,
-      () => withDeadline(BOOT_TIMEOUT_MS, (signal) => look(commands, keyPrefix, signal)),
+      () => withDeadline(BOOT_TIMEOUT_MS, (signal) => probeCluster(commands, keyPrefix, signal)),
       (error) => isLoginWrong(error) || isForbidden(error),
     );
   } catch (cause) {
@@ -269,7 +272,7 @@ async function checkCluster(
   }
 }
 
-async function look(commands: EtcdCommands, keyPrefix: string, signal: AbortSignal): Promise<number> {
+async function probeCluster(commands: EtcdCommands, keyPrefix: string, signal: AbortSignal): Promise<number> {
   const ownerId = randomBytes(16).toString('hex');
   const key = `${keyPrefix}probe:${ownerId}`;
   await commands.read([key], signal);

@@ -1,8 +1,11 @@
+// The client for etcd's JSON gateway, with login and failover between hosts. `EtcdCommands` and the release watch call
+// it.
+
 import type { IncomingMessage } from 'node:http';
 
 import { HttpClient, textOf, type HttpRequest, type TlsOptions } from '../../http-client/index.js';
 
-/** Where etcd is, and how to get in. */
+/** The cluster's addresses and credentials. */
 export interface GatewaySettings {
   readonly hosts: readonly URL[];
   readonly auth?: EtcdCredentials | undefined;
@@ -15,18 +18,18 @@ export interface EtcdCredentials {
   readonly password: string;
 }
 
-/** One line of the gateway's answers. Streaming calls wrap theirs in `result`. */
+/** One line of a gateway response. Streaming calls wrap their payload in `result`. */
 export interface GatewayLine {
   readonly result?: object;
 }
 
-/** What etcd, or the gateway in front of it, refused. */
+/** An error response from etcd or its gateway. */
 export class EtcdError extends Error {
   override readonly name = 'EtcdError';
 
   constructor(
     message: string,
-    /** Of gRPC; undefined where something else than etcd answered. */
+    /** The gRPC code. Undefined if the response did not come from etcd. */
     readonly code?: number,
   ) {
     super(message);
@@ -39,8 +42,8 @@ const MAX_CONNECTIONS = 32;
 /**
  * etcd's JSON gateway: one POST for one command.
  *
- * Nothing is sent twice, except what etcd refused for want of a valid login. When a host fails, the next command goes to
- * the next one, and the caller decides whether to try again.
+ * It retries only a command that etcd rejected for an expired login. When a host fails, the next command goes to the
+ * next host, and the caller decides whether to retry.
  */
 export class Gateway {
   readonly #http: HttpClient;
@@ -51,7 +54,7 @@ export class Gateway {
     this.#http = new HttpClient(MAX_CONNECTIONS, settings.tls);
   }
 
-  /** For messages: says where the servers are, and no password. */
+  /** The servers' addresses for messages, without the password. */
   get address(): string {
     return this.settings.hosts.map(({ origin }) => origin).join(', ');
   }
@@ -60,24 +63,24 @@ export class Gateway {
     return this.settings.hosts.length;
   }
 
-  /** The answer to a command that has exactly one. */
-  async ask(path: string, command: object, signal: AbortSignal): Promise<object> {
-    const [answer] = await this.sendEach(path, [command], signal);
-    if (!answer) throw new EtcdError(`${path} returned an empty response`);
-    return answer;
+  /** Sends a command that has exactly one response. */
+  async send(path: string, command: object, signal: AbortSignal): Promise<object> {
+    const [response] = await this.sendEach(path, [command], signal);
+    if (!response) throw new EtcdError(`${path} returned an empty response`);
+    return response;
   }
 
   /**
-   * An answer for each of `commands`, in order, for the streaming calls, which take several in one request. The last ones may
-   * be missing: the gateway's HTTP server stops reading a request that comes in pieces once it has begun to answer it.
+   * Sends several commands of a streaming call in one request, and returns their responses in order. The last ones may
+   * be missing: the gateway's HTTP server stops reading a request that arrives in pieces once it has begun to respond.
    */
   async sendEach(path: string, commands: readonly object[], signal: AbortSignal): Promise<object[]> {
     const body = commands.map((command) => JSON.stringify(command)).join('\n');
-    const answers = await this.#withLogin((token) => this.#post(path, body, token, signal), signal);
-    return answers.map((line) => line.result ?? line);
+    const responses = await this.#withLogin((token) => this.#post(path, body, token, signal), signal);
+    return responses.map((line) => line.result ?? line);
   }
 
-  /** An answer that goes on; resolves once it has begun. */
+  /** Opens a streaming response, and resolves when its headers arrive. */
   stream(path: string, command: object, signal: AbortSignal): Promise<IncomingMessage> {
     const body = JSON.stringify(command);
     return this.#withLogin(
@@ -111,21 +114,21 @@ export class Gateway {
   #login({ username, password }: EtcdCredentials, signal: AbortSignal): Promise<string> {
     const login = async (): Promise<string> => {
       const body = JSON.stringify({ name: username, password });
-      const [answer] = await this.#post('auth/authenticate', body, undefined, signal);
-      return String((answer as { token?: unknown } | undefined)?.token);
+      const [response] = await this.#post('auth/authenticate', body, undefined, signal);
+      return String((response as { token?: unknown } | undefined)?.token);
     };
     const token = (this.#token ??= login());
     token.catch(() => {
-      if (this.#token === token) this.#token = undefined; // the next command logs in anew
+      if (this.#token === token) this.#token = undefined; // the next command logs in again
     });
     return token;
   }
 
   #post(path: string, body: string, token: string | undefined, signal: AbortSignal): Promise<GatewayLine[]> {
     return this.#atCurrentHost(path, body, token, async (request) => {
-      const answer = await this.#http.ask(request, signal);
-      if (answer.status === 200) return parseLines(answer.body);
-      throw errorOf(answer.body, path, answer.status);
+      const response = await this.#http.send(request, signal);
+      if (response.status === 200) return parseLines(response.body);
+      throw errorOf(response.body, path, response.status);
     });
   }
 
@@ -147,7 +150,7 @@ export class Gateway {
   }
 }
 
-/** @throws {EtcdError} one of the lines is an error, or none of etcd's */
+/** @throws {EtcdError} a line is an error, or did not come from etcd */
 export function parseLines(body: string): GatewayLine[] {
   return body
     .split('\n')
@@ -155,13 +158,13 @@ export function parseLines(body: string): GatewayLine[] {
     .map(parseLine);
 }
 
-/** @throws {EtcdError} the line is an error, or none of etcd's */
+/** @throws {EtcdError} the line is an error, or did not come from etcd */
 export function parseLine(line: string): GatewayLine {
-  const said = jsonOf(line);
-  const failure = typeof said['error'] === 'object' && said['error'] !== null ? said['error'] : said;
+  const parsed = jsonOf(line);
+  const failure = typeof parsed['error'] === 'object' && parsed['error'] !== null ? parsed['error'] : parsed;
   const { code, message, grpc_code: grpcCode } = failure as Record<string, unknown>;
   const number = typeof grpcCode === 'number' ? grpcCode : code;
-  if (said['error'] === undefined && typeof number !== 'number') return said;
+  if (parsed['error'] === undefined && typeof number !== 'number') return parsed;
   throw new EtcdError(String(message), typeof number === 'number' ? number : undefined);
 }
 
@@ -170,12 +173,12 @@ function jsonOf(line: string): Record<string, unknown> {
     const parsed: unknown = JSON.parse(line);
     if (typeof parsed === 'object' && parsed !== null) return parsed as Record<string, unknown>;
   } catch {
-    // Told below: whatever answered is not etcd's gateway.
+    // The error below reports that the response is not from etcd's gateway.
   }
   throw new EtcdError(`invalid response from etcd's gateway: ${line.slice(0, 200)}`);
 }
 
-/** Of an answer with another status than 200. */
+/** The error for a response whose status is not 200. */
 function errorOf(body: string, path: string, status: number | undefined): Error {
   try {
     parseLines(body);
@@ -185,21 +188,21 @@ function errorOf(body: string, path: string, status: number | undefined): Error 
   return new EtcdError(`${path} returned HTTP status ${status}`);
 }
 
-export const isLeaseTaken = says(/lease already exists/);
-export const isLeaseGone = says(/requested lease not found/);
-export const isForbidden = says(/permission denied/);
-export const isLoginWrong = says(/user name is empty|authentication failed|authentication is not enabled/);
-const isAuthExpired = says(/invalid auth token|revision (?:of auth store|in header) is old/);
+export const isLeaseTaken = hasMessage(/lease already exists/);
+export const isLeaseGone = hasMessage(/requested lease not found/);
+export const isForbidden = hasMessage(/permission denied/);
+export const isLoginWrong = hasMessage(/user name is empty|authentication failed|authentication is not enabled/);
+const isAuthExpired = hasMessage(/invalid auth token|revision (?:of auth store|in header) is old/);
 
-/** By the text, which stays: the code of one and the same refusal differs between versions and members. */
-function says(message: RegExp): (error: unknown) => boolean {
+/** Matches errors by their message, because the code of the same error differs between versions and members. */
+function hasMessage(message: RegExp): (error: unknown) => boolean {
   return (error) => error instanceof EtcdError && message.test(error.message);
 }
 
-/** Of gRPC: this member does not reach the others, or has no leader. */
+/** The gRPC code of a member that is partitioned, or has no leader. */
 const UNAVAILABLE = 14;
 
-/** Another host may do better: this one cannot be reached, or does not reach the others. */
+/** Whether to fail over to another host, because this one is unreachable or partitioned. */
 function isUnavailable(error: unknown): boolean {
   return !(error instanceof EtcdError) || error.code === undefined || error.code === UNAVAILABLE;
 }

@@ -1,4 +1,6 @@
-/* Release notifications of the etcd store: one watch stream for all keys of its prefix. Expired leases are notified too. */
+// Release notifications for `watch()` of the etcd store: one watch stream for all keys of its prefix. It also reports
+// expired leases.
+
 import type { IncomingMessage } from 'node:http';
 
 import { ReleaseSubscription, type KeyWatch, type SubscriberConnection } from '../../core/index.js';
@@ -49,9 +51,9 @@ async function* linesOf(response: IncomingMessage): AsyncGenerator<string> {
   }
 }
 
-/** The first key behind all that begin with `prefix`. */
+/** The end of the key range: the first key after all those that begin with `prefix`. */
 export function afterPrefix(prefix: string): Uint8Array {
-  const bytes = Buffer.from(prefix); // UTF-8 has no byte 0xff: the last one can always be raised
+  const bytes = Buffer.from(prefix); // UTF-8 has no byte 0xff: the last one can always be incremented
   bytes[bytes.length - 1] = (bytes[bytes.length - 1] as number) + 1;
   return bytes;
 }

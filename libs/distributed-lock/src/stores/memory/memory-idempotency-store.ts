@@ -1,3 +1,5 @@
+// The idempotency store in process memory. Applications and `storesAt()` create it, and `IdempotencyService` calls it.
+
 import { readOptions, StoreUnavailableError, systemClock, type Clock } from '../../core/index.js';
 import {
   ABSENT,
@@ -41,7 +43,7 @@ export function memoryIdempotencyStore(given: MemoryIdempotencyStoreOptions = {}
   return new MemoryIdempotencyStore(options);
 }
 
-interface Kept {
+interface Entry {
   readonly state: RecordState;
   readonly label: string;
   /** Infinity unless running. */
@@ -49,13 +51,13 @@ interface Kept {
   readonly expiresAtMs: number;
 }
 
-type Times = Pick<Kept, 'expiresAtMs'> & Partial<Kept>;
+type Times = Pick<Entry, 'expiresAtMs'> & Partial<Entry>;
 
 class MemoryIdempotencyStore implements IdempotencyStore {
   readonly kind = 'memory';
   readonly minLeaseMs = 1;
   readonly purgesItself = true;
-  readonly #records = new Map<string, Kept>();
+  readonly #records = new Map<string, Entry>();
   readonly #clock: Clock;
   #characters = 0;
   #lastFence = 0;
@@ -67,7 +69,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   claim(claim: RecordClaim): Promise<ClaimAnswer> {
     const nowMs = this.#nowMs();
     const { id, ownerId, fingerprint, takeOver, maxAttempts, label } = claim;
-    const { state } = this.#present(id);
+    const { state } = this.#current(id);
     if (state === ABSENT && !this.#hasRoom()) return Promise.reject(this.#full());
     const clockFence = this.#clockFence();
     const next = nextRecordState(state, {
@@ -80,7 +82,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
     });
     const expiresAtMs = nowMs + claim.leaseMs + claim.keepMs;
     if (next !== state) this.#put(id, next, { label, leaseEndsAtMs: nowMs + claim.leaseMs, expiresAtMs });
-    return Promise.resolve(this.#answer(claim, next));
+    return Promise.resolve(this.#claimResponse(claim, next));
   }
 
   renew({ id, ownerId, leaseMs, keepMs }: RecordRenewal): Promise<'renewed' | 'lost'> {
@@ -90,7 +92,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   }
 
   settle(id: string, ownerId: string, ending: RecordEnding | FinalAnswer): Promise<'settled' | 'refused'> {
-    const { state, expiresAtMs } = this.#present(id);
+    const { state, expiresAtMs } = this.#current(id);
     if (state.kind === 'done' && state.ownerId === ownerId && ending.kind === 'done')
       return Promise.resolve('settled');
     const times = { expiresAtMs: 'keepMs' in ending ? this.#nowMs() + ending.keepMs : expiresAtMs };
@@ -103,13 +105,13 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   }
 
   forget(id: string): Promise<'forgotten' | 'running' | 'absent'> {
-    const { state } = this.#present(id);
+    const { state } = this.#current(id);
     if (state === ABSENT) return Promise.resolve('absent');
     return Promise.resolve(this.#step(id, { type: 'forget' }, { expiresAtMs: 0 }) ? 'forgotten' : 'running');
   }
 
   read(id: string): Promise<StoredRecord | null> {
-    const { state, label, leaseEndsAtMs, expiresAtMs } = this.#present(id);
+    const { state, label, leaseEndsAtMs, expiresAtMs } = this.#current(id);
     if (state === ABSENT) return Promise.resolve(null);
     return Promise.resolve({
       state: state.kind,
@@ -126,26 +128,26 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   purge(limit: number): Promise<number> {
     const expired = [...this.#records].filter(([, { expiresAtMs }]) => expiresAtMs <= this.#nowMs());
     expired.sort(([, a], [, b]) => a.expiresAtMs - b.expiresAtMs);
-    const doomed = expired.slice(0, limit);
-    for (const [id] of doomed) this.#delete(id);
-    return Promise.resolve(doomed.length);
+    const purged = expired.slice(0, limit);
+    for (const [id] of purged) this.#delete(id);
+    return Promise.resolve(purged.length);
   }
 
-  /** Ends nothing: two applications of one process may share the store. */
+  /** Does nothing, because two applications in one process may share the store. */
   close(): Promise<void> {
     return Promise.resolve();
   }
 
-  /** The record as it is now: what only the passing of time has done to it is done here. */
-  #present(id: string): Kept {
-    const kept = this.#records.get(id);
-    if (!kept || kept.expiresAtMs <= this.#nowMs()) return NOTHING;
-    if (kept.leaseEndsAtMs > this.#nowMs()) return kept;
-    return { ...kept, state: nextRecordState(kept.state, { type: 'lease-ended' }) };
+  /** The current state of a record. The expiry of its lease and of its retention is applied here, on read. */
+  #current(id: string): Entry {
+    const entry = this.#records.get(id);
+    if (!entry || entry.expiresAtMs <= this.#nowMs()) return NO_ENTRY;
+    if (entry.leaseEndsAtMs > this.#nowMs()) return entry;
+    return { ...entry, state: nextRecordState(entry.state, { type: 'lease-ended' }) };
   }
 
   #step(id: string, step: RecordStep, times: Times): boolean {
-    const { state } = this.#present(id);
+    const { state } = this.#current(id);
     const next = nextRecordState(state, step);
     if (next === state) return false;
     this.#put(id, next, times);
@@ -153,7 +155,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   }
 
   #put(id: string, state: RecordState, times: Times): void {
-    const { label } = this.#records.get(id) ?? NOTHING;
+    const { label } = this.#records.get(id) ?? NO_ENTRY;
     this.#delete(id);
     if (state.kind === 'absent' && state.attempts === 0) return;
     const leaseEndsAtMs = state.kind === 'running' ? (times.leaseEndsAtMs ?? Infinity) : Infinity;
@@ -162,12 +164,12 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   }
 
   #delete(id: string): void {
-    const kept = this.#records.get(id);
-    if (kept) this.#characters -= charactersOf(kept.state);
+    const entry = this.#records.get(id);
+    if (entry) this.#characters -= charactersOf(entry.state);
     this.#records.delete(id);
   }
 
-  #answer(claim: RecordClaim, state: RecordState): ClaimAnswer {
+  #claimResponse(claim: RecordClaim, state: RecordState): ClaimAnswer {
     if (state.kind === 'running' && state.ownerId === claim.ownerId) {
       const { fence, attempt, takenOver, changedRequest } = state;
       return { kind: 'claimed', fence, attempt, takenOver, ...(changedRequest && { changedRequest }) };
@@ -176,10 +178,10 @@ class MemoryIdempotencyStore implements IdempotencyStore {
     if (state.kind === 'absent' || !sameRequest(state.fingerprint, claim.fingerprint))
       return { kind: 'mismatch' };
     if (state.kind === 'done') return { kind: 'done', result: state.result };
-    return { kind: 'running', retryAfterMs: this.#present(claim.id).leaseEndsAtMs - this.#nowMs() };
+    return { kind: 'running', retryAfterMs: this.#current(claim.id).leaseEndsAtMs - this.#nowMs() };
   }
 
-  /** Looks for room only when there seems to be none. */
+  /** Purges expired records only when the store is full. */
   #hasRoom(): boolean {
     if (this.#fits()) return true;
     void this.purge(Infinity);
@@ -199,7 +201,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
     );
   }
 
-  /** One counter for all records: larger than the last fence of each, without remembering each. */
+  /** One counter for all records. It exceeds the last fence of each record without storing one per record. */
   #clockFence(): number {
     this.#lastFence = Math.max(this.#lastFence + 1, Math.floor(this.#clock.wallMs() * 1_000));
     return this.#lastFence;
@@ -210,7 +212,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   }
 }
 
-const NOTHING: Kept = { state: ABSENT, label: '', leaseEndsAtMs: Infinity, expiresAtMs: Infinity };
+const NO_ENTRY: Entry = { state: ABSENT, label: '', leaseEndsAtMs: Infinity, expiresAtMs: Infinity };
 
 function stepOf(ownerId: string, ending: RecordEnding | FinalAnswer): RecordStep {
   switch (ending.kind) {

@@ -25,8 +25,8 @@ describe('memoryStore', () => {
     for (const backMs of [0, 0, 3_600_000, 0]) {
       clock.wall -= backMs;
       const claim = { key: 'k', ownerId: `owner ${tokens.length}`, ttlMs: 1_000 };
-      const answer = await store.tryAcquire(claim, 0);
-      tokens.push(answer.kind === 'granted' ? answer.token : 0);
+      const response = await store.tryAcquire(claim, 0);
+      tokens.push(response.kind === 'granted' ? response.token : 0);
       await store.release({ ...claim, keepForMs: 0 }, 0);
     }
     const [first = 0] = tokens;
@@ -44,7 +44,7 @@ describe('memoryStore', () => {
     expect(await store.renew([claim], 0)).toEqual(['lost']);
   });
 
-  it('answers at once, so that nobody sets a timer to wait for it', async () => {
+  it('responds immediately, so its callers need no timeout', async () => {
     const schedule = jest.spyOn(settable, 'schedule');
     const locks = new LockService({ stores: { default: memoryStore({ clock: settable }) }, clock: settable });
     await locks.withLock('k', { ttlMs: 9_000 }, () => undefined);

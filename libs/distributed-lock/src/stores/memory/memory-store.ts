@@ -1,3 +1,5 @@
+// The lock store in process memory. Applications and `storesAt()` create it, and the core calls it as a `LockStore`.
+
 import {
   readOptions,
   systemClock,
@@ -15,12 +17,12 @@ import {
   type RenewalAnswer,
 } from '../../core/index.js';
 
-/** One owner of a key. It has several if it has permits. */
+/** One holder of a key. A semaphore has several. */
 interface Held {
   readonly token: number;
   readonly takenAtMs: number;
   readonly permits: number | undefined;
-  /** Null once it was released with `keepForMs`: taken, and nobody's. */
+  /** Null after a release with `keepForMs`: the key stays taken, but has no owner. */
   ownerId: string | null;
   endsAtMs: number;
 }
@@ -32,7 +34,7 @@ export interface MemoryStoreOptions {
 }
 
 /**
- * Keeps locks in the memory of this process. No other process sees them, and they are gone when it ends. For
+ * Stores locks in the memory of this process. No other process sees them, and they are gone when it ends. For
  * tests, and for applications with a single replica.
  *
  * Tokens are microseconds of the wall clock. They never repeat or fall while the process lives. After a
@@ -48,7 +50,7 @@ export function memoryStore(given: MemoryStoreOptions = {}): LockStore {
 }
 
 const SMALLEST_SWEEP = 1_000;
-const NOBODY: readonly Held[] = [];
+const NO_HOLDERS: readonly Held[] = [];
 
 class MemoryStore implements LockStore {
   readonly kind = 'memory';
@@ -71,11 +73,11 @@ class MemoryStore implements LockStore {
     },
   };
   readonly #reports = new Map<string, { text: string; postedAtMs: number; endsAtMs: number }>();
-  /** The longest held first. */
+  /** The holders of each key, oldest first. */
   readonly #held = new Map<string, readonly Held[]>();
-  /** Only for permits: the callers of one process queue for a lock, and hear of its release from each other. */
+  /** Notifies only for permits. The core queues the local callers of a plain lock, and wakes them itself. */
   readonly #waiters = new Waiters({ hears: (key) => this.#held.get(key)?.[0]?.permits !== undefined });
-  /** One counter for all keys: larger than the last token of each, without remembering each. */
+  /** One counter for all keys. It exceeds the last token of each key without storing one per key. */
   #lastToken = 0;
   #sweepAtSize = SMALLEST_SWEEP;
 
@@ -83,10 +85,10 @@ class MemoryStore implements LockStore {
 
   tryAcquire({ key, ownerId, ttlMs, permits }: Claim): Promise<Grant | Busy> {
     const nowMs = this.clock.monotonicMs();
-    const present = this.#present(key, nowMs);
+    const present = this.#currentHolders(key, nowMs);
     const own = present.find((held) => held.ownerId === ownerId);
     if (own) {
-      own.endsAtMs = Math.max(own.endsAtMs, nowMs + ttlMs); // a claim that comes again may be older than an `extend()`
+      own.endsAtMs = Math.max(own.endsAtMs, nowMs + ttlMs); // a retried claim may be older than an `extend()`
       return Promise.resolve({ kind: 'granted', token: own.token });
     }
     const [first] = present;
@@ -98,7 +100,7 @@ class MemoryStore implements LockStore {
     this.#sweepWhenGrown(nowMs);
     const token = this.#nextToken();
     const held = { ownerId, token, takenAtMs: nowMs, permits, endsAtMs: nowMs + ttlMs };
-    this.#keep(key, [...present, held]);
+    this.#setHolders(key, [...present, held]);
     return Promise.resolve({ kind: 'granted', token });
   }
 
@@ -108,14 +110,14 @@ class MemoryStore implements LockStore {
 
   release({ key, ownerId, keepForMs }: ReleaseRequest): Promise<ReleaseAnswer> {
     const nowMs = this.clock.monotonicMs();
-    const present = this.#present(key, nowMs);
+    const present = this.#currentHolders(key, nowMs);
     const own = present.find((held) => held.ownerId === ownerId);
     if (!own) return Promise.resolve('not-owner');
     if (keepForMs > 0) {
       Object.assign(own, { ownerId: null, endsAtMs: nowMs + keepForMs });
       return Promise.resolve('released');
     }
-    this.#keep(
+    this.#setHolders(
       key,
       present.filter((held) => held !== own),
     );
@@ -125,7 +127,7 @@ class MemoryStore implements LockStore {
 
   look(key: string): Promise<Holder | null> {
     const nowMs = this.clock.monotonicMs();
-    const holders = this.#present(key, nowMs).map(
+    const holders = this.#currentHolders(key, nowMs).map(
       ({ ownerId, token, takenAtMs, permits, endsAtMs }): Holder => ({
         ownerId: ownerId ?? '',
         token: ownerId === null ? null : token,
@@ -142,36 +144,38 @@ class MemoryStore implements LockStore {
     return this.#waiters.watch(key, wake);
   }
 
-  /** Ends nothing: two applications may share the store, and what is kept for a minimum hold outlives both. */
+  /** Does nothing: two applications may share the store, and a minimum hold outlives both. */
   close(): Promise<void> {
     return Promise.resolve();
   }
 
   #renewOne({ key, ownerId, ttlMs }: Claim): RenewalAnswer {
     const nowMs = this.clock.monotonicMs();
-    const own = this.#present(key, nowMs).find((held) => held.ownerId === ownerId);
+    const own = this.#currentHolders(key, nowMs).find((held) => held.ownerId === ownerId);
     if (!own) return 'lost';
     own.endsAtMs = nowMs + ttlMs;
     return 'renewed';
   }
 
-  #present(key: string, nowMs: number): readonly Held[] {
+  #currentHolders(key: string, nowMs: number): readonly Held[] {
     const held = this.#held.get(key);
-    if (!held) return NOBODY;
+    if (!held) return NO_HOLDERS;
     const isPresent = ({ endsAtMs }: Held): boolean => endsAtMs > nowMs;
-    return held.every(isPresent) ? held : this.#keep(key, held.filter(isPresent));
+    return held.every(isPresent) ? held : this.#setHolders(key, held.filter(isPresent));
   }
 
-  #keep(key: string, held: readonly Held[]): readonly Held[] {
+  #setHolders(key: string, held: readonly Held[]): readonly Held[] {
     if (held.length > 0) this.#held.set(key, held);
     else this.#held.delete(key);
     return held;
   }
 
-  /** Keys that were kept after their release, and then never asked for again, would pile up. */
+  /**
+   * Removes expired keys. Those that stayed taken after a release, and were never requested again, would accumulate.
+   */
   #sweepWhenGrown(nowMs: number): void {
     if (this.#held.size < this.#sweepAtSize) return;
-    for (const key of this.#held.keys()) this.#present(key, nowMs);
+    for (const key of this.#held.keys()) this.#currentHolders(key, nowMs);
     this.#sweepAtSize = Math.max(SMALLEST_SWEEP, this.#held.size * 2);
   }
 

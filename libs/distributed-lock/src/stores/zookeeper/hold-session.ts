@@ -1,8 +1,11 @@
+// The ZooKeeper session of one lock, and the limit on open connections that all sessions share. The ZooKeeper store
+// creates one session per lock.
+
 import { backoffMs } from '../../core/index.js';
 import { ConnectionLost, type ZkConnection } from './zk-connection.js';
 import { hasZkCode, NO_TICKET, ZkCode, type SessionTicket } from './zk-protocol.js';
 
-/** For a session of another process that we come back to only in order to end it. */
+/** The timeout for another process's session, which we resume only in order to close it. */
 const SHORT_MS = 1_000;
 
 export type OpenConnection = (
@@ -18,11 +21,11 @@ export type OpenConnection = (
  */
 export class HoldSession implements Slotted {
   #connection: ZkConnection | undefined;
-  #asked = 0;
+  #pendingUses = 0;
   #usedAtMs = performance.now();
-  /** What the server was asked for last. */
+  /** The session timeout that was last requested. */
   #timeoutMs = SHORT_MS;
-  /** Commands take turns, because a second connection to the session would end the first. */
+  /** Commands run one at a time, because a second connection to the session would close the first. */
   #turn: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -31,23 +34,23 @@ export class HoldSession implements Slotted {
     public ticket: SessionTicket = NO_TICKET,
   ) {}
 
-  /** True once the server has said that there is such a session. */
+  /** True once the server has confirmed the session. */
   get begun(): boolean {
     return this.ticket.id !== 0n;
   }
 
-  /** True when nobody has used it for so long that the server has ended it. */
+  /** True if the session has been idle for so long that the server has expired it. */
   get outlived(): boolean {
     return !this.inUse && performance.now() - this.#usedAtMs > 2 * this.#timeoutMs;
   }
 
   get inUse(): boolean {
-    return this.#asked > 0;
+    return this.#pendingUses > 0;
   }
 
   /**
-   * Lets `work` use a connection in this session, and begins the session if it is new. Its timeout is `timeoutMs` from then on;
-   * undefined leaves it as it is.
+   * Runs `work` on a connection of this session, and creates the session if it is new. `timeoutMs` becomes the session
+   * timeout. Undefined leaves it unchanged.
    *
    * @throws {SessionEnded} there is no such session any more
    */
@@ -56,17 +59,17 @@ export class HoldSession implements Slotted {
     signal: AbortSignal,
     work: (connection: ZkConnection) => Promise<T>,
   ): Promise<T> {
-    this.#asked += 1;
+    this.#pendingUses += 1;
     this.#usedAtMs = performance.now();
     const turn = this.#turn.then(() => this.#inTurn(timeoutMs, signal, work));
     this.#turn = turn.catch(() => undefined);
     return turn.finally(() => {
-      this.#asked -= 1;
+      this.#pendingUses -= 1;
       this.slots.changed(this, !this.#connection?.open);
     });
   }
 
-  /** Gives the connection up; the session goes on at the server. */
+  /** Closes the connection. The session stays alive on the server. */
   vacate(): void {
     const connection = this.#connection;
     this.#connection = undefined;
@@ -88,8 +91,8 @@ export class HoldSession implements Slotted {
     }
   }
 
-  async #connected(wishMs: number | undefined, signal: AbortSignal): Promise<ZkConnection> {
-    const timeoutMs = wishMs ?? this.#timeoutMs;
+  async #connected(requestedMs: number | undefined, signal: AbortSignal): Promise<ZkConnection> {
+    const timeoutMs = requestedMs ?? this.#timeoutMs;
     if (this.#connection?.open && this.#timeoutMs === timeoutMs) {
       this.slots.used(this);
       return this.#connection;
@@ -106,26 +109,27 @@ export class HoldSession implements Slotted {
   }
 }
 
-/** When two use one session, each ends the other's connection by coming back, until one of them is done. */
+/** Two clients of one session close each other's connection with each reconnect, until one of them is done. */
 const TRIES = 6;
 const LONGEST_PAUSE_MS = 30;
-/** How long the first try waits for an answer. Each further one waits twice as long, because the server may only be slow. */
+/** The timeout of the first attempt. It doubles with each retry, because the server may only be slow. */
 const FIRST_TIMEOUT_MS = 500;
 
 /**
- * Repeats `step` when its connection was broken. The connection may have broken long ago, or somebody else uses the session, which ends it.
- * Only for steps that may be done twice.
+ * Retries `step` if its connection breaks. The connection may have broken long ago, or another client may have resumed
+ * the session, which closes it. The step must be idempotent.
  *
- * Silence counts as broken, too. When two connections come into a session at once, the server may forget one without closing it. Once the
- * session has ended, the server drops what arrives there, and says nothing (`ZooKeeperServer.submitRequestNow`).
+ * A timeout also counts as a broken connection. If two connections resume a session at once, the server may forget one
+ * without closing it. Once the session has ended, the server drops requests on it without a response
+ * (`ZooKeeperServer.submitRequestNow`).
  */
-export async function again<T>(signal: AbortSignal, step: (signal: AbortSignal) => Promise<T>): Promise<T> {
+export async function withReconnect<T>(signal: AbortSignal, step: (signal: AbortSignal) => Promise<T>): Promise<T> {
   for (let tries = 1; ; tries += 1) {
-    const silence = AbortSignal.timeout(backoffMs({ firstMs: FIRST_TIMEOUT_MS }, tries - 1));
+    const attemptTimeout = AbortSignal.timeout(backoffMs({ firstMs: FIRST_TIMEOUT_MS }, tries - 1));
     try {
-      return await step(AbortSignal.any([signal, silence]));
+      return await step(AbortSignal.any([signal, attemptTimeout]));
     } catch (error) {
-      const broken = error instanceof ConnectionLost || isMoved(error) || silence.aborted;
+      const broken = error instanceof ConnectionLost || isMoved(error) || attemptTimeout.aborted;
       if (!broken || signal.aborted || tries === TRIES) throw error;
       if (tries > 1) await new Promise((resolve) => setTimeout(resolve, Math.random() * LONGEST_PAUSE_MS));
     }
@@ -137,28 +141,30 @@ const isMoved = (error: unknown): boolean => hasZkCode(error, ZkCode.sessionMove
 export class TimeoutTooLong extends Error {
   override readonly name = 'TimeoutTooLong';
 
-  constructor(askedMs: number, keptMs: number) {
+  constructor(requestedMs: number, grantedMs: number) {
     super(
-      `ZooKeeper keeps sessions for ${keptMs} ms at most, and ttlMs is ${askedMs}: ` +
+      `ZooKeeper keeps sessions for ${grantedMs} ms at most, and ttlMs is ${requestedMs}: ` +
         'use a shorter ttlMs, or raise maxSessionTimeout of the server',
     );
   }
 }
 
-/** Something that has a connection, and can do without it while nobody uses it. */
+/** The owner of a connection that may be closed while it is idle. */
 export interface Slotted {
   readonly inUse: boolean;
   vacate(): void;
 }
 
-/** Limits how many connections are open. Who needs one gets the place of the longest idle, or waits. */
+/** Limits the open connections. A new connection replaces the least recently used idle one, or waits. */
 export class ConnectionSlots {
   readonly #open = new Set<Slotted>();
   readonly #waiting = new Set<() => void>();
 
   constructor(private readonly limit: number) {}
 
-  /** Resolves once there is room. The connection counts until {@link changed} says that it has closed. */
+  /**
+   * Resolves once a slot is free. The slot stays occupied until {@link changed} reports that the connection has closed.
+   */
   async enter(one: Slotted, signal: AbortSignal): Promise<void> {
     while (!this.#open.has(one) && !this.#makeRoom()) {
       await this.#change(signal);
@@ -167,13 +173,13 @@ export class ConnectionSlots {
     this.used(one);
   }
 
-  /** It was used just now, so it is the last that has to make room. */
+  /** Marks the connection as the most recently used, so it is the last to be closed. */
   used(one: Slotted): void {
     this.#open.delete(one);
     this.#open.add(one);
   }
 
-  /** To be called when a connection is not in use any more, or has closed: somebody may be waiting for that. */
+  /** Call it when a connection becomes idle or closes. It wakes the next caller that waits for a slot. */
   changed(one: Slotted, closed: boolean): void {
     if (closed) this.#open.delete(one);
     for (const next of this.#waiting) return next();

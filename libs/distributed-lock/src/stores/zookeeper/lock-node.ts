@@ -1,3 +1,5 @@
+// Creates and checks the ephemeral node that represents a lock. The ZooKeeper store calls it.
+
 import { isSessionEnded, SessionEnded, type ZkConnection } from './zk-connection.js';
 import {
   checkOf,
@@ -13,15 +15,15 @@ import {
   type ZkNode,
 } from './zk-protocol.js';
 
-/** What a lock's node says of its owner. */
+/** The owner that is stored in a lock's node. */
 export interface LockOwner {
   readonly ownerId: string;
   readonly ticket: SessionTicket;
 }
 
 /**
- * The path of a key. Punctuation and characters of other alphabets are encoded. So no key reaches out of the root, and no two share a
- * node.
+ * The node path of a key. Punctuation and non-ASCII characters are encoded, so no key escapes the root, and no two keys
+ * share a node.
  */
 export function pathOf(root: string, key: string): string {
   return `${root}/${encodeURIComponent(Buffer.from(key).toString()).replace(/[.!~*'()]/g, hexOf)}`;
@@ -29,12 +31,15 @@ export function pathOf(root: string, key: string): string {
 
 const hexOf = (sign: string): string => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`;
 
-/** Holds the password of the session, so that every process that knows the owner id can renew and release the lock. */
+/**
+ * The node's data includes the session password, so that any process that knows the owner id can renew and release the
+ * lock.
+ */
 export function ownerData(ownerId: string, { password }: SessionTicket): Buffer {
   return Buffer.from(JSON.stringify({ ownerId, password: password.toString('base64') }));
 }
 
-/** Null for a node that is no lock. */
+/** Null if the node is not a lock. */
 export function ownerOf({ data, sessionId }: ZkNode): LockOwner | null {
   try {
     const { ownerId, password } = JSON.parse(data.toString()) as Record<string, unknown>;
@@ -45,7 +50,9 @@ export function ownerOf({ data, sessionId }: ZkNode): LockOwner | null {
   }
 }
 
-/** Makes the lock's node in the session of the connection; null when there is one already. Makes the root if it is missing. */
+/**
+ * Creates the lock's node in the connection's session, and the root if it is missing. Null if the node already exists.
+ */
 export async function createLockNode(
   connection: ZkConnection,
   path: string,
@@ -56,7 +63,7 @@ export async function createLockNode(
   const data = ownerData(ownerId, connection.ticket);
   const node = newNode(path, data, { ephemeral: true, owned: where.auth !== undefined });
   try {
-    const reply = await connection.ask(ZkRequest.create2, node, signal);
+    const reply = await connection.send(ZkRequest.create2, node, signal);
     reply.text();
     return readStat(reply, data);
   } catch (error) {
@@ -67,20 +74,20 @@ export async function createLockNode(
   }
 }
 
-/** Makes every node on the way to the root. They stay. */
+/** Creates the root and its ancestors as persistent nodes. */
 export async function createRoot(connection: ZkConnection, root: string, signal: AbortSignal): Promise<void> {
   const names = root.split('/').slice(1);
   for (const [i] of names.entries()) {
     const path = `/${names.slice(0, i + 1).join('/')}`;
     const node = newNode(path, Buffer.alloc(0), { ephemeral: false, owned: false });
     try {
-      await connection.ask(ZkRequest.create, node, signal);
+      await connection.send(ZkRequest.create, node, signal);
     } catch (error) {
       if (hasZkCode(error, ZkCode.nodeExists)) continue;
       if (!hasZkCode(error, ZkCode.noAuth)) throw error;
       // ZooKeeper checks the parent's ACL first, so the node may exist. Only the root itself has to be accessible.
       if (path !== root) continue;
-      await connection.ask(ZkRequest.exists, pathAndWatch(path, false), signal);
+      await connection.send(ZkRequest.exists, pathAndWatch(path, false), signal);
     }
   }
 }
@@ -88,19 +95,19 @@ export async function createRoot(connection: ZkConnection, root: string, signal:
 /**
  * Whether the node at the path belongs to the session of the connection. Keeps the session alive.
  *
- * A server that has lost the others may still read what is no longer so. Therefore a transaction goes first. It changes nothing, but the
- * leader and a majority have to agree to it.
+ * A partitioned server may serve stale reads. So a transaction goes first. It changes nothing, but needs the leader and
+ * a majority.
  */
 export async function readOwnNode(
   connection: ZkConnection,
   path: string,
   signal: AbortSignal,
 ): Promise<boolean> {
-  const agreed = connection.ask(ZkRequest.multi, checkOf(path), signal).catch((error: unknown) => {
+  const agreed = connection.send(ZkRequest.multi, checkOf(path), signal).catch((error: unknown) => {
     if (!(error instanceof ZkError) || isSessionEnded(sessionError(error))) throw sessionError(error);
-    // The node is missing, which fails the check. The read says the same.
+    // The node is missing, which fails the check. The read reports that too.
   });
-  const read = connection.ask(ZkRequest.exists, pathAndWatch(path, false), signal).then(
+  const read = connection.send(ZkRequest.exists, pathAndWatch(path, false), signal).then(
     (reply) => readStat(reply),
     (error: unknown) => {
       if (hasZkCode(error, ZkCode.noNode)) return null;
@@ -111,9 +118,9 @@ export async function readOwnNode(
   return node?.sessionId === connection.ticket.id;
 }
 
-/** Ends the session, and with it all that was made in it. */
+/** Closes the session, which deletes its ephemeral nodes. */
 export async function endSession(connection: ZkConnection, signal: AbortSignal): Promise<void> {
-  await connection.ask(ZkRequest.closeSession, undefined, signal);
+  await connection.send(ZkRequest.closeSession, undefined, signal);
   connection.destroy();
 }
 

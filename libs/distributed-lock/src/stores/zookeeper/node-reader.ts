@@ -1,3 +1,5 @@
+// Reads lock nodes and watches them for deletion. The ZooKeeper store uses one reader for all its reads and watches.
+
 import {
   Backoff,
   jittered,
@@ -20,18 +22,18 @@ import {
   type ZkNode,
 } from './zk-protocol.js';
 
-/** After so much silence, another connection is tried. */
+/** After this long without a response, the reader reconnects. */
 const TIMEOUT_MS = 3_000;
 const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 
 interface Watched {
-  /** The connection that will tell of the next change. Undefined: none will. */
+  /** The connection that will report the next change. Undefined if no watch is set. */
   armedOn: ZkConnection | undefined;
-  /** The connection that has told of the changes so far. Nobody has heard what happened before it. */
+  /** The connection that has reported the changes so far. Changes before it was opened may have been missed. */
   knownFrom: ZkConnection | undefined;
 }
 
-/** Reads nodes, and hears when they are deleted. It has one connection, in a session that owns nothing. */
+/** It has one connection, in a session that owns no nodes. */
 export class NodeReader {
   readonly #watched = new Map<string, Watched>();
   readonly #waiters = new Waiters({
@@ -50,11 +52,11 @@ export class NodeReader {
 
   constructor(private readonly connect: (signal: AbortSignal) => Promise<ZkConnection>) {}
 
-  /** What is at the path; null when nothing is. A follower answers, so it may be a moment old. */
+  /** Reads a node. Null if it does not exist. A follower may serve the read, so it can be slightly stale. */
   async read(path: string, signal: AbortSignal): Promise<ZkNode | null> {
     try {
-      const ask = (): Promise<JuteReader> => this.#ask(ZkRequest.getData, path, false);
-      const reply = await withinTime(systemClock, Infinity, ask, { signals: [signal] });
+      const getData = (): Promise<JuteReader> => this.#send(ZkRequest.getData, path, false);
+      const reply = await withinTime(systemClock, Infinity, getData, { signals: [signal] });
       const data = Buffer.from(reply.bytes());
       return readStat(reply, data);
     } catch (error) {
@@ -73,28 +75,28 @@ export class NodeReader {
     this.#connection?.destroy();
   }
 
-  /** Sets a watch on every path that somebody waits for and that has none. Never rejects. */
+  /** Sets a watch on every path that has waiters but no watch. Never rejects. */
   async #rearm(): Promise<void> {
     if (this.#rearming) return;
     this.#rearming = true;
     const backoff = new Backoff(RECONNECTS);
     while (!this.#closed) {
       const delayMs = backoff.nextMs();
-      const deaf = [...this.#watched].filter(([, { armedOn }]) => !armedOn?.open);
-      if (deaf.length === 0) break;
+      const unwatched = [...this.#watched].filter(([, { armedOn }]) => !armedOn?.open);
+      if (unwatched.length === 0) break;
       const armed = await Promise.all(
-        deaf.map(([path, watched]) => this.#arm(path, watched).catch(() => false)),
+        unwatched.map(([path, watched]) => this.#arm(path, watched).catch(() => false)),
       );
       if (armed.includes(false)) await new Promise((resolve) => setTimeout(resolve, jittered(delayMs)));
     }
     this.#rearming = false;
   }
 
-  /** Looks at the node and watches it in one request, so that nothing can happen in between. */
+  /** Checks the node and sets the watch in one request, so that no change is missed in between. */
   async #arm(path: string, watched: Watched): Promise<boolean> {
     const connection = await this.#connected();
-    watched.armedOn = connection; // before the answer is read: the next change may come right behind it
-    const there = await this.#ask(ZkRequest.exists, path, true).then(
+    watched.armedOn = connection; // before the response is read, since a notification may follow it immediately
+    const nodeExists = await this.#send(ZkRequest.exists, path, true).then(
       () => true,
       (error: unknown) => {
         if (hasZkCode(error, ZkCode.noNode)) return false;
@@ -102,23 +104,23 @@ export class NodeReader {
         throw error;
       },
     );
-    const heardNothingBefore = watched.knownFrom !== connection;
+    const mayHaveMissedChanges = watched.knownFrom !== connection;
     watched.knownFrom = connection;
-    if (heardNothingBefore || !there) this.#waiters.wake(path);
+    if (mayHaveMissedChanges || !nodeExists) this.#waiters.wake(path);
     return true;
   }
 
   #changed(path: string, type: number): void {
     const watched = this.#watched.get(path);
     if (!watched) return;
-    watched.armedOn = undefined; // a watch of ZooKeeper tells of one change only
+    watched.armedOn = undefined; // a ZooKeeper watch fires only once
     if (type === NODE_DELETED) this.#waiters.wake(path);
     void this.#rearm();
   }
 
-  async #ask(type: number, path: string, watch: boolean): Promise<JuteReader> {
+  async #send(type: number, path: string, watch: boolean): Promise<JuteReader> {
     const connection = await this.#connected();
-    return withDeadline(TIMEOUT_MS, (signal) => connection.ask(type, pathAndWatch(path, watch), signal));
+    return withDeadline(TIMEOUT_MS, (signal) => connection.send(type, pathAndWatch(path, watch), signal));
   }
 
   #connected(): Promise<ZkConnection> {
@@ -142,7 +144,7 @@ export class NodeReader {
     return connection;
   }
 
-  /** The next ping is planned when this one was answered or given up, so that no two overlap. */
+  /** The next ping is scheduled after this one has succeeded or timed out, so that no two overlap. */
   #pingLater(connection: ZkConnection): void {
     if (connection !== this.#connection || !connection.open) return; // there is a newer one, with pings of its own
     clearTimeout(this.#nextPing);

@@ -1,3 +1,6 @@
+// One TCP connection to a ZooKeeper server, which matches responses to requests. The ZooKeeper store opens it for
+// `HoldSession` and `NodeReader`.
+
 import { connect, isIP, type Socket } from 'node:net';
 import { connect as connectTls, type ConnectionOptions } from 'node:tls';
 
@@ -23,13 +26,13 @@ export interface ZkHost {
   readonly port: number;
 }
 
-export interface ConnectionWish {
+export interface ConnectionSettings {
   readonly at: ZkHost;
   readonly tls?: ConnectionOptions | undefined;
   readonly auth: ZkAuth | undefined;
-  /** The session to go on with, or none for a new one. */
+  /** The session to resume, or `NO_TICKET` for a new one. */
   readonly ticket: SessionTicket;
-  /** How long the server should keep the session after it has heard of it last. */
+  /** The session timeout: how long the server retains the session after its last request. */
   readonly timeoutMs: number;
 }
 
@@ -39,12 +42,12 @@ interface Pending {
   reject(error: Error): void;
 }
 
-/** The connection ended before the answer came: whether the request was carried out is unknown. */
+/** The connection closed before the response arrived. It is unknown whether the request was applied. */
 export class ConnectionLost extends Error {
   override readonly name = 'ConnectionLost';
 }
 
-/** The session had ended when we came back to it. */
+/** The session had already ended when we tried to use it. */
 export class SessionEnded extends Error {
   override readonly name = 'SessionEnded';
 
@@ -55,7 +58,7 @@ export class SessionEnded extends Error {
 
 export const isSessionEnded = (error: unknown): boolean => error instanceof SessionEnded;
 
-/** One connection to one server, in one session. It ends with the first thing that goes wrong, and never connects anew. */
+/** A connection to one server, in one session. It closes on the first failure, and never reconnects. */
 export class ZkConnection {
   onWatch: (path: string, type: number) => void = () => undefined;
   onClose: () => void = () => undefined;
@@ -77,7 +80,7 @@ export class ZkConnection {
 
   /** @throws {SessionEnded} there is no such session any more */
   static async open(
-    { at, tls, auth, ticket, timeoutMs }: ConnectionWish,
+    { at, tls, auth, ticket, timeoutMs }: ConnectionSettings,
     signal: AbortSignal,
   ): Promise<ZkConnection> {
     const connection = new ZkConnection(at, tls);
@@ -104,17 +107,17 @@ export class ZkConnection {
     return (this.#connected as Connected).ticket;
   }
 
-  /** What the server made of the timeout that it was asked for. */
+  /** The session timeout that the server has granted. */
   get timeoutMs(): number {
     return (this.#connected as Connected).timeoutMs;
   }
 
   /**
-   * The answer to one request; requests are carried out in order.
+   * Sends one request, and resolves with its response. The server applies requests in order.
    *
-   * @throws {ZkError} what ZooKeeper refused
+   * @throws {ZkError} ZooKeeper rejected the request
    */
-  ask(
+  send(
     type: number,
     write: ((body: JuteWriter) => void) | undefined,
     signal: AbortSignal,
@@ -127,7 +130,7 @@ export class ZkConnection {
     return this.#expect(ZkReplyTo.ping, requestFrame(ZkReplyTo.ping, ZkRequest.ping), signal);
   }
 
-  /** The session goes on at the server, for as long as its timeout. */
+  /** Closes the connection. The session stays alive on the server until its timeout. */
   destroy(): void {
     this.#end(new ConnectionLost('this connection to ZooKeeper was closed'));
   }
@@ -135,7 +138,7 @@ export class ZkConnection {
   async #expect(xid: number, frame: Buffer, signal: AbortSignal): Promise<JuteReader> {
     signal.throwIfAborted();
     if (this.#ended) throw this.#ended;
-    // Without an answer in time, the connection may be half-open. The next command needs a new one.
+    // Without a response in time, the connection may be half-open. The next command needs a new one.
     const giveUp = (): void => this.destroy();
     signal.addEventListener('abort', giveUp);
     try {

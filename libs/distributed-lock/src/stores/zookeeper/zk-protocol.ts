@@ -1,4 +1,6 @@
-/** Types of requests, as they go over the wire. */
+// Encodes and decodes the part of ZooKeeper's wire protocol that locks need. `ZkConnection` and its callers use it.
+
+/** The opcodes of requests. */
 export const ZkRequest = {
   exists: 3,
   getData: 4,
@@ -10,7 +12,7 @@ export const ZkRequest = {
   closeSession: -11,
 } as const;
 
-/** These replies have no request number. In its place they say what they are. */
+/** These replies have a fixed xid that identifies their type, instead of a request number. */
 export const ZkReplyTo = { watch: -1, ping: -2, auth: -4 } as const;
 
 export const ZkCode = {
@@ -18,7 +20,7 @@ export const ZkCode = {
   noNode: -101,
   noAuth: -102,
   nodeExists: -110,
-  /** The session is gone. While it is about to go, it is called expired. */
+  /** The session no longer exists. While it is being closed, the code is `sessionExpired`. */
   sessionUnknown: -12,
   sessionExpired: -112,
   sessionMoved: -118,
@@ -32,7 +34,7 @@ const ANY_VERSION = -1;
 const ALL_PERMISSIONS = 31;
 const EPHEMERAL = 1;
 
-/** What ZooKeeper refused. */
+/** An error response from ZooKeeper. */
 export class ZkError extends Error {
   override readonly name = 'ZkError';
 
@@ -50,17 +52,17 @@ export interface ZkAuth {
   readonly credentials: string;
 }
 
-/** What it takes to go on with a session. Everything that was made in a session ends with it. */
+/** The credentials for resuming a session. Its ephemeral nodes are deleted when it ends. */
 export interface SessionTicket {
   readonly id: bigint;
-  /** Whoever knows it may go on with the session, on any connection. */
+  /** Any client that knows it can resume the session, on any connection. */
   readonly password: Buffer;
 }
 
 export interface ZkNode {
   readonly data: Buffer;
   readonly createZxid: number;
-  /** 0 for one that belongs to no session. */
+  /** 0 for a persistent node. */
   readonly sessionId: bigint;
 }
 
@@ -72,7 +74,7 @@ export function connectFrame({ id, password }: SessionTicket, timeoutMs: number)
 }
 
 export interface Connected {
-  /** What the server made of the timeout; 0 when the session has ended. */
+  /** The granted session timeout. 0 if the session has ended. */
   readonly timeoutMs: number;
   readonly ticket: SessionTicket;
 }
@@ -114,10 +116,10 @@ export const authOf =
   (body: JuteWriter): void =>
     void body.int(0).text(scheme).bytes(Buffer.from(credentials));
 
-/** Reads a `Stat`, and keeps what a lock needs of it. */
+/** Reads a `Stat`, and returns the fields that a lock needs. */
 export function readStat(reader: JuteReader, data: Buffer = Buffer.alloc(0)): ZkNode {
   const createZxid = Number(reader.long()); // exact to 2^53: two million elections
-  for (let i = 0; i < 3; i += 1) reader.long(); // modified at, created and modified when
+  for (let i = 0; i < 3; i += 1) reader.long(); // mzxid, ctime, mtime
   for (let i = 0; i < 3; i += 1) reader.int(); // versions
   return { data, createZxid, sessionId: reader.long() };
 }
@@ -150,7 +152,7 @@ export class JuteWriter {
     return this.bytes(Buffer.from(value));
   }
 
-  /** What was written, with its length in front. */
+  /** The written bytes, prefixed with their length. */
   frame(): Buffer {
     const body = Buffer.concat(this.#parts);
     return Buffer.concat([new JuteWriter().int(body.length).#joined(), body]);
@@ -197,7 +199,7 @@ export class JuteReader {
   }
 }
 
-/** Cuts a stream into frames. */
+/** Splits a stream into frames. */
 export class JuteFrames {
   #rest: Buffer = Buffer.alloc(0);
 

@@ -17,22 +17,22 @@ describe('zookeeperStore', () => {
     ['a root that leads elsewhere', { hosts, root: '/locks/../app' }],
     ['no connection at all', { hosts, maxConnections: 0 }],
     ['a negative offset', { hosts, tokenOffset: -1 }],
-  ])('refuses %s, and says what to write', (_, options) => {
-    const refusal = expect.objectContaining({
+  ])('rejects %s, and names the fix', (_, options) => {
+    const rejection = expect.objectContaining({
       code: 'LOCK_CONFIG_INVALID',
       message: expect.stringMatching(/Write/),
     });
-    expect(() => zookeeperStore(options as ZooKeeperStoreOptions)).toThrow(refusal);
+    expect(() => zookeeperStore(options as ZooKeeperStoreOptions)).toThrow(rejection);
   });
 
-  it('takes hosts as a list and in one text, by name, number and in brackets', () => {
+  it('accepts hosts as a list or one string, with names, IPv4 and bracketed IPv6 addresses', () => {
     expect(settingsOf({ hosts: 'a:1, b.example:2' }).hosts).toEqual(
       settingsOf({ hosts: ['a:1', 'b.example:2'] }).hosts,
     );
     expect(settingsOf({ hosts: '[::1]:2181' }).hosts).toEqual([{ host: '::1', port: 2181 }]);
   });
 
-  it('answers nothing once it is closed', async () => {
+  it('rejects commands once it is closed', async () => {
     const store = zookeeperStore({ hosts });
     await store.close();
     const claim = { key: 'a', ownerId: 'a', ttlMs: 1_000 };
@@ -42,14 +42,14 @@ describe('zookeeperStore', () => {
 });
 
 describe('the node of a lock', () => {
-  it('never reaches out of the root, and is another one for every key', () => {
+  it('never escapes the root, and is unique for every key', () => {
     const keys = ['a', 'A', '.', '..', '/', 'a/b', 'a%2Fb', '../x', 'счёт', '\0', "'", '(a)', 'a b', '~'];
     const paths = keys.map((key) => pathOf('/locks', key));
     expect(new Set(paths).size).toBe(keys.length);
     for (const path of paths) expect(path).toMatch(/^\/locks\/[\w%-]+$/);
   });
 
-  it('tells its owner, and is none when a session or a part is missing', () => {
+  it('names its owner, and is not a lock if the session or a field is missing', () => {
     const data = ownerData('owner', { id: 5n, password: Buffer.from('secret') });
     const node = { data, createZxid: 1, sessionId: 5n };
     expect(ownerOf(node)).toEqual({ ownerId: 'owner', ticket: { id: 5n, password: Buffer.from('secret') } });
@@ -61,7 +61,7 @@ describe('the node of a lock', () => {
 });
 
 describe('the encoding', () => {
-  it('gives back what was put in, however the stream was cut', () => {
+  it('decodes what was encoded, however the stream is split', () => {
     const frame = new JuteWriter()
       .int(-7)
       .long(2n ** 62n)
@@ -82,7 +82,7 @@ describe('the encoding', () => {
     }
   });
 
-  it('refuses an answer that ends too early, and takes a length of -1 for nothing', () => {
+  it('rejects a truncated response, and reads a length of -1 as empty', () => {
     expect(() => new JuteReader(Buffer.alloc(3)).int()).toThrow('is truncated');
     expect(() => new JuteReader(new JuteWriter().int(9).frame().subarray(4)).bytes()).toThrow('is truncated');
     expect(new JuteReader(new JuteWriter().int(-1).frame().subarray(4)).text()).toBe('');
@@ -96,7 +96,7 @@ describe('slots for connections', () => {
     return one;
   };
 
-  it('take the place of the longest idle, and wait while all are in use', async () => {
+  it('replace the least recently used idle connection, and wait while all are in use', async () => {
     const slots = new ConnectionSlots(2);
     const [busy, idle, next, last] = [slotted(true), slotted(false), slotted(true), slotted(true)];
     for (const each of [busy, idle, next]) await slots.enter(each, never);
@@ -111,13 +111,13 @@ describe('slots for connections', () => {
     expect(busy.vacated).toBe(1);
   });
 
-  it('are not lost to somebody who gave up waiting', async () => {
+  it('are not lost to a caller that has stopped waiting', async () => {
     const slots = new ConnectionSlots(1);
-    const [first, impatient, patient] = [slotted(true), slotted(true), slotted(true)];
+    const [first, aborting, waiting] = [slotted(true), slotted(true), slotted(true)];
     await slots.enter(first, never);
     const deadline = new AbortController();
-    const gaveUp = slots.enter(impatient, deadline.signal).catch((error: unknown) => error);
-    const entering = slots.enter(patient, never);
+    const gaveUp = slots.enter(aborting, deadline.signal).catch((error: unknown) => error);
+    const entering = slots.enter(waiting, never);
     deadline.abort();
     expect(await gaveUp).toMatchObject({ name: 'AbortError' });
     slots.changed(first, true);

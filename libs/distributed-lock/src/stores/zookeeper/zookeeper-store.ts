@@ -1,3 +1,5 @@
+// The lock store for ZooKeeper. Applications and `storesAt()` create it, and the core calls it as a `LockStore`.
+
 import type { ConnectionOptions } from 'node:tls';
 
 import {
@@ -22,7 +24,7 @@ import {
   type ReleaseRequest,
   type RenewalAnswer,
 } from '../../core/index.js';
-import { again, ConnectionSlots, HoldSession, type OpenConnection } from './hold-session.js';
+import { withReconnect, ConnectionSlots, HoldSession, type OpenConnection } from './hold-session.js';
 import { readOwnNode, createLockNode, createRoot, endSession, ownerOf, pathOf } from './lock-node.js';
 import { NodeReader } from './node-reader.js';
 import { isSessionEnded, ZkConnection, type ZkHost } from './zk-connection.js';
@@ -64,28 +66,28 @@ interface ZooKeeperSettings {
   readonly tokenOffset: number;
 }
 
-/** Of the session that only reads and listens. It owns nothing, and is pinged three times per timeout. */
+/** The timeout of the reader's session. That session owns no nodes, and is pinged three times per timeout. */
 const READER_TIMEOUT_MS = 30_000;
-/** Until the server was asked. It makes a timeout longer that is too short for it. */
+/** Used until `open()` has read the real limits. The server extends a timeout that is too short. */
 const UNKNOWN_LIMITS: SessionLimits = { minMs: 1, maxMs: 2 ** 31 - 1 };
 
 /**
- * Keeps locks in ZooKeeper 3.5 or newer. It needs no client library.
+ * Stores locks in ZooKeeper 3.5 or newer. It needs no client library.
  *
- * A lock is one ephemeral node. It lives in a session of its own, whose timeout is the ttl. Only renewals
+ * A lock is one ephemeral node. It lives in a session of its own, whose timeout is the TTL. Only renewals
  * keep the session alive.
  *
  * - **TTLs** are 4 to 40 s, unless the servers are configured otherwise (2 to 20 ticks).
- * - **After a crash** a lock is free when its ttl has passed, up to a tick late.
+ * - **After a crash** a lock is free when its TTL has passed, up to a tick late.
  * - **Tokens** are the transactions that created the nodes (czxid), plus `tokenOffset`. They fall only when
  *   the ensemble loses its data. A process that has seen a higher one then takes no locks. Raise
  *   `tokenOffset` above the last token.
- * - **`minHoldMs` is rejected**: a node cannot be kept after its release.
+ * - **`minHoldMs` is rejected**: a node cannot stay taken after its release.
  *
  * @example
  * DistributedLockModule.forRoot({ store: zookeeperStore({ hosts: '127.0.0.1:2181' }) });
  *
- * @throws {LockConfigInvalidError} hosts, root or numbers make no sense
+ * @throws {LockConfigInvalidError} the hosts, the root or a number is invalid
  */
 export function zookeeperStore(given: ZooKeeperStoreOptions): LockStore {
   const options = readOptions('zookeeperStore()', given, {
@@ -106,7 +108,7 @@ class ZooKeeperStore implements LockStore {
   readonly #reader: NodeReader;
   readonly #tokens: NativeTokens;
   readonly #slots: ConnectionSlots;
-  /** Of the locks that this process has taken, or is about to take. */
+  /** The sessions of the locks that this process holds or is acquiring. */
   readonly #sessions = new ByOwner<HoldSession>(({ outlived }) => outlived);
   #limits = UNKNOWN_LIMITS;
   #host = 0;
@@ -145,8 +147,8 @@ class ZooKeeperStore implements LockStore {
     this.#limits = await withDeadline(BOOT_TIMEOUT_MS, async (signal) => {
       await this.#makeRoot(signal);
       return {
-        minMs: await keptFor(this.#connect, 1, signal),
-        maxMs: await keptFor(this.#connect, LONGEST_MS, signal),
+        minMs: await grantedTimeoutMs(this.#connect, 1, signal),
+        maxMs: await grantedTimeoutMs(this.#connect, LONGEST_MS, signal),
       };
     });
     await probeLock(this, BOOT_TIMEOUT_MS);
@@ -155,7 +157,7 @@ class ZooKeeperStore implements LockStore {
   tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
     return withDeadline(timeoutMs, async (signal) => {
       const node = await this.#reader.read(this.#pathOf(claim), signal);
-      return node ? this.#found(claim, node, signal) : this.#create(claim, signal);
+      return node ? this.#onExisting(claim, node, signal) : this.#create(claim, signal);
     });
   }
 
@@ -170,8 +172,8 @@ class ZooKeeperStore implements LockStore {
       const session = await this.#sessionOf(request, signal);
       if (!session) return 'not-owner';
       const owned = await this.#owns(session, request, undefined, signal);
-      // If the session has ended already, we did it and the answer was lost, or it has just run out.
-      await again(signal, (one) => session.use(undefined, one, (each) => endSession(each, one))).catch(
+      // If the session has already ended, either we closed it and the response was lost, or it has just expired.
+      await withReconnect(signal, (attemptSignal) => session.use(undefined, attemptSignal, (each) => endSession(each, attemptSignal))).catch(
         (error: unknown) => {
           if (!isSessionEnded(error)) throw error;
         },
@@ -194,7 +196,7 @@ class ZooKeeperStore implements LockStore {
     return this.#reader.watch(this.#pathOf({ key }), wake);
   }
 
-  /** Locks that are still held stay at the server until their ttl has passed. */
+  /** Locks that are still held remain on the server until their TTL has passed. */
   close(): Promise<void> {
     this.#closed = true;
     this.#reader.close();
@@ -253,12 +255,12 @@ class ZooKeeperStore implements LockStore {
         return created;
       });
     } catch (error) {
-      if (!session.begun) this.#forget(claim); // there is nothing to give back
+      if (!session.begun) this.#forget(claim); // there is nothing to release
       throw error;
     }
   }
 
-  async #found(claim: Claim, node: ZkNode, signal: AbortSignal): Promise<Grant | Busy> {
+  async #onExisting(claim: Claim, node: ZkNode, signal: AbortSignal): Promise<Grant | Busy> {
     const owner = ownerOf(node);
     if (!owner) {
       throw new Error(
@@ -277,7 +279,7 @@ class ZooKeeperStore implements LockStore {
     return (await this.#owns(session, claim, timeoutOf(claim), signal)) ? 'renewed' : 'lost';
   }
 
-  /** Whether the lock lives in the session. The question renews the session. */
+  /** Whether the session owns the lock's node. The request also renews the session. */
   async #owns(
     session: HoldSession,
     owner: LockClaimer,
@@ -286,8 +288,8 @@ class ZooKeeperStore implements LockStore {
   ): Promise<boolean> {
     const path = this.#pathOf(owner);
     try {
-      return await again(signal, (one) =>
-        session.use(timeoutMs, one, (connection) => readOwnNode(connection, path, one)),
+      return await withReconnect(signal, (attemptSignal) =>
+        session.use(timeoutMs, attemptSignal, (connection) => readOwnNode(connection, path, attemptSignal)),
       );
     } catch (error) {
       if (!isSessionEnded(error)) throw error;
@@ -296,7 +298,7 @@ class ZooKeeperStore implements LockStore {
     }
   }
 
-  /** The session of this owner's lock. It is known here, or written at the node when another process has made it. */
+  /** The session of this owner's lock. It is cached, or read from the node if another process created it. */
   async #sessionOf(owner: LockClaimer, signal: AbortSignal): Promise<HoldSession | null> {
     const known = this.#sessions.of(owner);
     if (known) return known;
@@ -318,7 +320,7 @@ class ZooKeeperStore implements LockStore {
 const timeoutOf = ({ ttlMs }: Claim): number => Math.ceil(ttlMs);
 
 const BOOT_TIMEOUT_MS = 5_000;
-/** The largest number that the protocol takes. */
+/** The largest timeout that the protocol can encode. */
 const LONGEST_MS = 2 ** 31 - 1;
 
 /** The shortest and the longest timeout that the server gives to sessions. */
@@ -332,22 +334,22 @@ function isDenied(error: unknown): boolean {
   return [ZkCode.noAuth, ZkCode.authFailed, ZkCode.noNode].some((code) => hasZkCode(error, code));
 }
 
-/** What the server makes of a timeout. */
-async function keptFor(connect: OpenConnection, wishMs: number, signal: AbortSignal): Promise<number> {
-  const connection = await connect(NO_TICKET, wishMs, signal);
-  await connection.ask(ZkRequest.closeSession, undefined, signal);
+/** The session timeout that the server grants for a requested one. */
+async function grantedTimeoutMs(connect: OpenConnection, requestedMs: number, signal: AbortSignal): Promise<number> {
+  const connection = await connect(NO_TICKET, requestedMs, signal);
+  await connection.send(ZkRequest.closeSession, undefined, signal);
   connection.destroy();
   return connection.timeoutMs;
 }
 
-/** @throws {LockConfigInvalidError} says which option to change, and into what */
+/** @throws {LockConfigInvalidError} an option is invalid. The message names it and the fix */
 export function settingsOf(options: ZooKeeperStoreOptions): ZooKeeperSettings {
   const { root = '/locks', auth, maxConnections = 20, tokenOffset = 0 } = options;
   if (!/^(?:\/[\w-][\w.-]*)+$/.test(root)) {
-    refuse('root', root, 'the path of a node, e.g. "/locks": slashes, letters, digits, "_" and "-"');
+    rejectOption('root', root, 'the path of a node, e.g. "/locks": slashes, letters, digits, "_" and "-"');
   }
   if (!Number.isSafeInteger(maxConnections) || maxConnections < 1) {
-    refuse('maxConnections', maxConnections, 'a whole number from 1');
+    rejectOption('maxConnections', maxConnections, 'a whole number from 1');
   }
   return {
     hosts: hostsOf(options.hosts),
@@ -373,6 +375,6 @@ function hostsOf(hosts: string | readonly string[] | undefined): ZkHost[] {
   );
 }
 
-function refuse(option: string, value: unknown, what: string): never {
+function rejectOption(option: string, value: unknown, what: string): never {
   throw new LockConfigInvalidError(`${option} is ${JSON.stringify(value)}. Write ${what}.`);
 }
