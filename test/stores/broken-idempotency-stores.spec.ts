@@ -4,7 +4,7 @@ import { idempotencyStoreConformance } from 'nestjs-distributed-lock/testing';
 
 import { brokenStores, spoiltHarness, type BrokenStore } from './broken-idempotency-stores.js';
 
-/** The steps are the same in every run, and with them what they bring to light. */
+/** The steps are the same in every run, so they find the same faults. */
 const SEED = 20;
 
 describe('the conformance suite of idempotency stores', () => {

@@ -19,7 +19,7 @@ export function spoiltHarness(spoil: BrokenStore['spoil'] = () => ({})): Idempot
 
 const LISTEN_MS = 1_000;
 
-/** A store whose every claim is changed on its way. */
+/** A store that modifies every claim before it is applied. */
 function withClaims(change: (claim: RecordClaim) => Partial<RecordClaim>): BrokenStore['spoil'] {
   return (honest) => ({ claim: (claim) => honest.claim({ ...claim, ...change(claim) }, LISTEN_MS) });
 }
@@ -32,16 +32,16 @@ function owners(
   return {
     of: (id, other) => known.get(id) ?? other,
     claim: async (claim) => {
-      const answer = await honest.claim(claim, LISTEN_MS);
-      if (answer.kind === 'claimed') known.set(claim.id, claim.ownerId);
-      return answer;
+      const response = await honest.claim(claim, LISTEN_MS);
+      if (response.kind === 'claimed') known.set(claim.id, claim.ownerId);
+      return response;
     },
   };
 }
 
 export const brokenStores: readonly BrokenStore[] = [
   {
-    fault: 'lets anybody settle a record, as stores do that look at the key alone',
+    fault: 'lets any owner settle a record, as stores do that check only the key',
     caughtBy: 'lets only the owner renew or settle',
     spoil(honest) {
       const { claim, of } = owners(honest);
@@ -60,9 +60,9 @@ export const brokenStores: readonly BrokenStore[] = [
       return {
         claim: async (wanted, timeoutMs) => {
           const owner = of(wanted.id, '');
-          const answer = await claim(wanted, timeoutMs);
-          if (answer.kind === 'claimed') former.add(owner);
-          return answer;
+          const response = await claim(wanted, timeoutMs);
+          if (response.kind === 'claimed') former.add(owner);
+          return response;
         },
         settle: (id, ownerId, ending) =>
           honest.settle(id, former.has(ownerId) ? of(id, ownerId) : ownerId, ending, LISTEN_MS),
@@ -70,7 +70,7 @@ export const brokenStores: readonly BrokenStore[] = [
     },
   },
   {
-    fault: 'lets anybody renew a record',
+    fault: 'lets any owner renew a record',
     caughtBy: 'lets only the owner renew or settle',
     spoil(honest) {
       const { claim, of } = owners(honest);
@@ -93,14 +93,14 @@ export const brokenStores: readonly BrokenStore[] = [
     }),
   },
   {
-    fault: 'gives a lapsed record to everybody who asks',
+    fault: 'gives a lapsed record to every claimant',
     caughtBy: 'gives a lapsed record to exactly one of 50 concurrent claims, with a higher fence',
     spoil: (honest) => ({
       claim: async (claim) => {
         const found = await honest.read(claim.id, LISTEN_MS);
         await new Promise((resolve) => setImmediate(resolve));
-        const answer = await honest.claim(claim, LISTEN_MS);
-        if (found?.state !== 'lapsed' || answer.kind !== 'running') return answer;
+        const response = await honest.claim(claim, LISTEN_MS);
+        if (found?.state !== 'lapsed' || response.kind !== 'running') return response;
         return { kind: 'claimed', fence: found.fence + 1, attempt: found.attempt + 1, takenOver: true };
       },
     }),
@@ -110,8 +110,8 @@ export const brokenStores: readonly BrokenStore[] = [
     caughtBy: 'forgets any record but a running one, and never lets the fence of its successor fall',
     spoil: (honest) => ({
       claim: async (claim) => {
-        const answer = await honest.claim(claim, LISTEN_MS);
-        return answer.kind === 'claimed' ? { ...answer, fence: answer.attempt } : answer;
+        const response = await honest.claim(claim, LISTEN_MS);
+        return response.kind === 'claimed' ? { ...response, fence: response.attempt } : response;
       },
     }),
   },
@@ -122,11 +122,11 @@ export const brokenStores: readonly BrokenStore[] = [
       const fences = new Map<string, number>();
       return {
         claim: async (claim) => {
-          const answer = await honest.claim(claim, LISTEN_MS);
-          if (answer.kind !== 'claimed') return answer;
-          const fence = fences.get(claim.id) ?? answer.fence;
+          const response = await honest.claim(claim, LISTEN_MS);
+          if (response.kind !== 'claimed') return response;
+          const fence = fences.get(claim.id) ?? response.fence;
           fences.set(claim.id, fence);
-          return { ...answer, fence };
+          return { ...response, fence };
         },
       };
     },
@@ -137,12 +137,12 @@ export const brokenStores: readonly BrokenStore[] = [
     spoil: withClaims(({ leaseMs, keepMs }) => ({ leaseMs: leaseMs + keepMs })),
   },
   {
-    fault: 'forgets a record together with its lease, and with it that somebody had begun',
+    fault: 'deletes a record with its lease, and so forgets that an attempt had started',
     caughtBy: 'keeps a lapsed record for as long as asked, and no longer',
     spoil: withClaims(() => ({ keepMs: 0 })),
   },
   {
-    fault: 'runs a crashed call again whatever it was told',
+    fault: 'reruns a crashed call even if the claim forbids it',
     caughtBy: 'abandons a lapsed record that may not be taken over, permanently and for all callers',
     spoil: withClaims(() => ({ takeOver: true })),
   },
@@ -157,15 +157,15 @@ export const brokenStores: readonly BrokenStore[] = [
     spoil: withClaims(() => ({ fingerprint: '' })),
   },
   {
-    fault: 'says that another request is running where it should be refused',
+    fault: 'reports a different request as running instead of rejecting it',
     caughtBy: 'rejects another fingerprint while a record is running or done',
     spoil: (honest) => ({
       claim: async (claim) => {
-        const answer = await honest.claim(claim, LISTEN_MS);
+        const response = await honest.claim(claim, LISTEN_MS);
         const found = await honest.read(claim.id, LISTEN_MS);
-        return answer.kind === 'mismatch' && found?.state === 'running'
+        return response.kind === 'mismatch' && found?.state === 'running'
           ? { kind: 'running', retryAfterMs: 1 }
-          : answer;
+          : response;
       },
     }),
   },
@@ -187,16 +187,16 @@ export const brokenStores: readonly BrokenStore[] = [
     caughtBy: 'says of an abandoned record that it is abandoned, whatever the fingerprint',
     spoil: (honest) => ({
       claim: async (claim) => {
-        const answer = await honest.claim(claim, LISTEN_MS);
+        const response = await honest.claim(claim, LISTEN_MS);
         const found = await honest.read(claim.id, LISTEN_MS);
-        return answer.kind === 'abandoned' && found?.fingerprint !== claim.fingerprint
+        return response.kind === 'abandoned' && found?.fingerprint !== claim.fingerprint
           ? { kind: 'mismatch' }
-          : answer;
+          : response;
       },
     }),
   },
   {
-    fault: 'tells the owner of a claim that is sent again to wait for itself',
+    fault: 'makes the owner of a retried claim wait for itself',
     caughtBy:
       'responds equally to a claim that is sent twice, also when it took over, and counts its lease anew',
     spoil(honest) {
@@ -230,14 +230,14 @@ export const brokenStores: readonly BrokenStore[] = [
       'begins anew after a record was freed, with any fingerprint, and counts only the attempts that count',
     spoil: (honest) => ({
       settle: async (id, ownerId, ending) => {
-        const answer = await honest.settle(id, ownerId, ending, LISTEN_MS);
-        if (answer === 'settled' && ending.kind === 'freed') await honest.forget(id, LISTEN_MS);
-        return answer;
+        const response = await honest.settle(id, ownerId, ending, LISTEN_MS);
+        if (response === 'settled' && ending.kind === 'freed') await honest.forget(id, LISTEN_MS);
+        return response;
       },
     }),
   },
   {
-    fault: 'refuses a completion whose first answer was lost',
+    fault: 'rejects a completion whose first response was lost',
     caughtBy:
       'settles as done twice, since the first response may have been lost, and then lets its owner do nothing else',
     spoil(honest) {
@@ -252,7 +252,7 @@ export const brokenStores: readonly BrokenStore[] = [
     },
   },
   {
-    fault: 'drops the answer that went out in the end',
+    fault: 'drops the final response',
     caughtBy: 'replaces the result of a record that is done, only for the owner that completed it',
     spoil: (honest) => ({
       settle: async (id, ownerId, ending) =>
@@ -260,7 +260,7 @@ export const brokenStores: readonly BrokenStore[] = [
     }),
   },
   {
-    fault: 'refuses an owner whose lease has ended though nobody took over',
+    fault: 'rejects an owner whose lease has ended although no other owner took over',
     caughtBy: 'lets an owner whose lease has ended renew and complete until a takeover',
     spoil: (honest) => ({
       settle: async (id, ownerId, ending) => {
@@ -274,8 +274,8 @@ export const brokenStores: readonly BrokenStore[] = [
     caughtBy: 'never makes a record by renewing or settling what is not there',
     spoil: (honest) => ({
       renew: async (renewal) => {
-        const answer = await honest.renew(renewal, LISTEN_MS);
-        if (answer === 'renewed') return answer;
+        const response = await honest.renew(renewal, LISTEN_MS);
+        if (response === 'renewed') return response;
         const claim = { ...renewal, fingerprint: '', takeOver: false, maxAttempts: 1, label: '' };
         return (await honest.claim(claim, LISTEN_MS)).kind === 'claimed' ? 'renewed' : 'lost';
       },
@@ -302,13 +302,13 @@ export const brokenStores: readonly BrokenStore[] = [
     caughtBy: 'forgets any record but a running one, and never lets the fence of its successor fall',
     spoil: (honest) => ({
       forget: async (id) => {
-        const answer = await honest.forget(id, LISTEN_MS);
-        return answer === 'running' ? 'forgotten' : answer;
+        const response = await honest.forget(id, LISTEN_MS);
+        return response === 'running' ? 'forgotten' : response;
       },
     }),
   },
   {
-    fault: 'lets an operator write over an answer',
+    fault: 'lets an operator overwrite a result',
     caughtBy: 'resolves lapsed and abandoned records, for as long as asked, and no others',
     spoil: (honest) => ({
       resolve: async (id, result, keepMs) => {
@@ -318,7 +318,7 @@ export const brokenStores: readonly BrokenStore[] = [
     }),
   },
   {
-    fault: 'gives answers that have expired',
+    fault: 'returns expired results',
     caughtBy: 'takes an expired record for absent in every call, whether or not it is still stored',
     spoil: (honest) => ({
       settle: (id, ownerId, ending) =>
@@ -326,7 +326,7 @@ export const brokenStores: readonly BrokenStore[] = [
     }),
   },
   {
-    fault: 'purges answers that are still good',
+    fault: 'purges results that have not expired',
     caughtBy: 'purges what has expired, in batches, and nothing else',
     spoil(honest) {
       const ids = new Set<string>();

@@ -43,8 +43,8 @@ export const brokenStores: readonly BrokenStore[] = [
       return {
         ...bound(honest),
         tryAcquire: async (claim) => {
-          const answer = await honest.tryAcquire(claim, LISTEN_MS);
-          return answer.kind === 'busy' ? answer : { ...answer, token: answer.token + ++extra };
+          const response = await honest.tryAcquire(claim, LISTEN_MS);
+          return response.kind === 'busy' ? response : { ...response, token: response.token + ++extra };
         },
       };
     },
@@ -55,8 +55,8 @@ export const brokenStores: readonly BrokenStore[] = [
     spoil: (honest) => ({
       ...bound(honest),
       tryAcquire: async (claim) => {
-        const answer = await honest.tryAcquire(claim, LISTEN_MS);
-        return answer.kind === 'busy' ? answer : { ...answer, token: answer.token * 1_000 };
+        const response = await honest.tryAcquire(claim, LISTEN_MS);
+        return response.kind === 'busy' ? response : { ...response, token: response.token * 1_000 };
       },
     }),
   },
@@ -76,7 +76,7 @@ export const brokenStores: readonly BrokenStore[] = [
     },
   },
   {
-    fault: 'lets anybody release a key',
+    fault: 'lets any owner release a key',
     caughtBy: 'does not let a stale owner release its successor',
     spoil(honest) {
       const owners = new Owners(honest);
@@ -87,7 +87,7 @@ export const brokenStores: readonly BrokenStore[] = [
     },
   },
   {
-    fault: 'lets anybody renew a key',
+    fault: 'lets any owner renew a key',
     caughtBy: 'does not let a stale owner renew the grant of its successor',
     spoil(honest) {
       const owners = new Owners(honest);
@@ -107,8 +107,8 @@ export const brokenStores: readonly BrokenStore[] = [
       renew: (claims) =>
         Promise.all(
           claims.map(async (claim) => {
-            const [answer] = await honest.renew([claim], LISTEN_MS);
-            if (answer === 'renewed') return answer;
+            const [response] = await honest.renew([claim], LISTEN_MS);
+            if (response === 'renewed') return response;
             return (await honest.tryAcquire(claim, LISTEN_MS)).kind === 'granted' ? 'renewed' : 'lost';
           }),
         ),
@@ -119,13 +119,13 @@ export const brokenStores: readonly BrokenStore[] = [
     caughtBy: 'renews a grant for the ttl that the renewal asks for',
     spoil(honest) {
       const owners = new Owners(honest);
-      const answer = async (claim: Claim): Promise<RenewalAnswer> =>
+      const renewOne = async (claim: Claim): Promise<RenewalAnswer> =>
         owners.of(claim) === claim.ownerId && !(await isFree(honest, claim)) ? 'renewed' : 'lost';
-      return { ...owners.store, renew: (claims) => Promise.all(claims.map(answer)) };
+      return { ...owners.store, renew: (claims) => Promise.all(claims.map(renewOne)) };
     },
   },
   {
-    fault: 'answers renewals in another order',
+    fault: 'returns renewals in another order',
     caughtBy: 'responds to a batch in order, mixing renewed and lost, each with its own ttl',
     spoil: (honest) => ({
       ...bound(honest),
@@ -151,11 +151,11 @@ export const brokenStores: readonly BrokenStore[] = [
     caughtBy: 'admits no owner before the ttl has passed, and one soon after',
     spoil: (honest) => ({
       ...bound(honest),
-      minTtlMs: 30_000, // cases keep leases of twice that: a machine that stands still does not outlast it
+      minTtlMs: 30_000, // cases use leases of twice that, which outlast a stalled machine
       tryAcquire: async (claim) => {
-        const answer = await honest.tryAcquire(claim, LISTEN_MS);
-        const early = answer.kind === 'busy';
-        return early ? { kind: 'granted', token: Date.now() * 1_000 } : answer;
+        const response = await honest.tryAcquire(claim, LISTEN_MS);
+        const early = response.kind === 'busy';
+        return early ? { kind: 'granted', token: Date.now() * 1_000 } : response;
       },
     }),
   },
@@ -184,7 +184,7 @@ export const brokenStores: readonly BrokenStore[] = [
     },
   },
   {
-    fault: 'frees a key at once although it was to be kept',
+    fault: 'frees a key at once despite its minimum hold',
     caughtBy: 'keeps a key taken after its release for as long as asked, or frees it where it cannot',
     spoil: (honest) => ({
       ...bound(honest),
@@ -192,14 +192,14 @@ export const brokenStores: readonly BrokenStore[] = [
     }),
   },
   {
-    fault: 'leaves a kept key to its last owner',
+    fault: 'leaves a key in its minimum hold to its last owner',
     caughtBy: 'gives a kept key to no owner: its last owner can neither renew, release nor take it',
     spoil: (honest) => ({
       ...bound(honest),
       release: async (request) => {
         if (request.keepForMs === 0) return honest.release(request, LISTEN_MS);
-        const kept = await honest.renew([{ ...request, ttlMs: request.keepForMs }], LISTEN_MS);
-        return kept[0] === 'renewed' ? 'released' : 'not-owner';
+        const renewals = await honest.renew([{ ...request, ttlMs: request.keepForMs }], LISTEN_MS);
+        return renewals[0] === 'renewed' ? 'released' : 'not-owner';
       },
     }),
   },
@@ -222,15 +222,15 @@ export const brokenStores: readonly BrokenStore[] = [
     spoil: (honest) => withKeys(honest, (key) => key.replace(/ +$/, '')),
   },
   {
-    fault: 'tells the remaining time in seconds',
+    fault: 'reports the remaining time in seconds',
     caughtBy: 'reports how long a held key remains held',
     spoil: (honest) => ({
       ...bound(honest),
       tryAcquire: async (claim) => {
-        const answer = await honest.tryAcquire(claim, LISTEN_MS);
-        return answer.kind === 'granted'
-          ? answer
-          : { ...answer, retryAfterMs: (answer.retryAfterMs ?? 0) / 1_000 };
+        const response = await honest.tryAcquire(claim, LISTEN_MS);
+        return response.kind === 'granted'
+          ? response
+          : { ...response, retryAfterMs: (response.retryAfterMs ?? 0) / 1_000 };
       },
     }),
   },
@@ -241,8 +241,8 @@ export const brokenStores: readonly BrokenStore[] = [
       ...bound(honest),
       tryAcquire: async (claim) => {
         for (;;) {
-          const answer = await honest.tryAcquire(claim, LISTEN_MS);
-          if (answer.kind !== 'busy') return answer;
+          const response = await honest.tryAcquire(claim, LISTEN_MS);
+          if (response.kind !== 'busy') return response;
           await pause(100);
         }
       },
@@ -260,15 +260,15 @@ export const brokenStores: readonly BrokenStore[] = [
     spoil: (honest) => withClaims(honest, ({ ttlMs }) => ({ ttlMs: ttlMs + 60_000 })),
   },
   {
-    fault: 'counts an owner twice that asks for a permit twice',
+    fault: 'counts an owner twice that requests a permit twice',
     caughtBy: 'gives one permit to an owner that asks twice, and never shortens its lease',
     spoil(honest) {
-      let asked = 0;
-      return withClaims(honest, ({ ownerId }) => ({ ownerId: `${ownerId}${++asked}` }));
+      let requests = 0;
+      return withClaims(honest, ({ ownerId }) => ({ ownerId: `${ownerId}${++requests}` }));
     },
   },
   {
-    fault: 'frees a permit at once although it was to be kept',
+    fault: 'frees a permit at once despite its minimum hold',
     caughtBy: 'keeps a permit taken after its release for as long as asked, without an owner',
     spoil: (honest) => ({
       ...bound(honest),
@@ -276,7 +276,7 @@ export const brokenStores: readonly BrokenStore[] = [
     }),
   },
   {
-    fault: 'has callers wait who have asked for another number of permits',
+    fault: 'makes callers wait that have requested another number of permits',
     caughtBy: 'reports the limit of a key to a lock and to permits of another limit, until the key is free',
     spoil: (honest) => ({
       ...bound(honest),

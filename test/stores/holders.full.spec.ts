@@ -13,7 +13,7 @@ interface Started {
   stop(): Promise<void>;
 }
 
-/** With a ttl that they all can keep; Consul keeps leases for longer, and has tests of its own. */
+/** With a TTL that they all support. Consul's leases last longer, so it has its own tests. */
 const kinds = [
   ...lockServers
     .filter(({ kind }) => kind !== 'consul')
@@ -56,7 +56,7 @@ describe.each(kinds)('a process that holds a lock on $title', ({ servers, start 
       await (await succeed(successor, 'k', TTL_MS)).release();
     });
 
-    it('by a stop beyond its ttl learns of its loss at the first read, before it calls anybody', async () => {
+    it('by a pause beyond its TTL detects its loss at the first check, before it sends any command', async () => {
       await holder.stopped();
       const next = await successor.acquire('k', { waitMs: 60_000 });
       await expectLossLearned(holder, next);

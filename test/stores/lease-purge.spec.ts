@@ -9,10 +9,10 @@ const DAY_MICROS = 86_400_000_000;
 const TIMEOUT_MS = 30_000;
 const TTL_MS = 60_000;
 const HOUR_MS = 3_600_000;
-/** Each hundredth lock of a process looks whether a purge is due. */
+/** Each hundredth lock of a process checks whether a purge is due. */
 const LOCKS = 100;
 
-describeOnEachDatabase('Lease rows of keys that nobody locks any more', (start) => {
+describeOnEachDatabase('Lease rows of keys that are no longer locked', (start) => {
   let database: TestDatabase;
   let users: DataSource;
   const stores: LockStore[] = [];
@@ -23,7 +23,7 @@ describeOnEachDatabase('Lease rows of keys that nobody locks any more', (start) 
     await createLockTables(users);
   });
   beforeEach(() => users.query('DELETE FROM lock_lease'));
-  /** A purge that is under way would keep out those of the next test. */
+  /** A running purge would block those of the next test. */
   afterEach(() => Promise.all(stores.splice(0).map((store) => store.close())));
   afterAll(async () => {
     await users.destroy();
@@ -39,10 +39,10 @@ describeOnEachDatabase('Lease rows of keys that nobody locks any more', (start) 
     const rows = await users.query<{ key: unknown }[]>('SELECT * FROM lock_lease');
     return rows.map(({ key }) => String(key)).sort();
   };
-  /** Undefined when somebody else has it. */
+  /** Undefined if another owner holds the key. */
   const acquire = async (store: LockStore, key: string, ownerId = key): Promise<number | undefined> => {
-    const answer = await store.tryAcquire({ key, ownerId, ttlMs: TTL_MS }, TIMEOUT_MS);
-    return answer.kind === 'granted' ? answer.token : undefined;
+    const response = await store.tryAcquire({ key, ownerId, ttlMs: TTL_MS }, TIMEOUT_MS);
+    return response.kind === 'granted' ? response.token : undefined;
   };
   const lock = async (store: LockStore, key: string, keepForMs = 0): Promise<number | undefined> => {
     const token = await acquire(store, key);
@@ -64,7 +64,7 @@ describeOnEachDatabase('Lease rows of keys that nobody locks any more', (start) 
     for (let i = 0; i < 10; i += 1) await lock(store, 'busy');
   };
 
-  it('are removed after a day; those that are held or kept stay, and tokens go on rising', async () => {
+  it('are removed after a day, unless they are held or in a minimum hold, and tokens keep rising', async () => {
     const store = process();
     const before = await lock(store, 'old');
     await lock(store, 'kept', TTL_MS);
@@ -76,7 +76,7 @@ describeOnEachDatabase('Lease rows of keys that nobody locks any more', (start) 
     expect(await lock(store, 'old')).toBeGreaterThan(Number(before));
   });
 
-  it('leave a free key to one of two who ask at the same moment, and the other hears that it is busy', async () => {
+  it('leave a free key to one of two concurrent callers, and the other finds it busy', async () => {
     const [one, other] = [process(), process()];
     for (let i = 0; i < 15; i += 1) {
       await lock(one, `race:${i}`);

@@ -32,7 +32,7 @@ describeWithServers(['redis', 'etcd', 'postgres'], 'an application that moves fr
   let redis: TestServer;
   let etcd: TestServer;
   let postgres: TestServer;
-  /** Of an operator, past all guards. */
+  /** An operator's connection, which bypasses all guards. */
   let operator: DataSource;
 
   beforeAll(async () => {
@@ -61,7 +61,7 @@ describeWithServers(['redis', 'etcd', 'postgres'], 'an application that moves fr
     expect(await operator.query('SELECT changes FROM invoice')).toEqual([{ changes: 3 * ROUNDS }]);
   });
 
-  it('to etcd is refused by its fences when it leaves out either half of the recipe', async () => {
+  it('to etcd is rejected by its fences when it omits either half of the recipe', async () => {
     const [fromRedis = 0] = await work(redisStore({ url: redis.url }));
     await expect(work(etcdStore({ hosts: etcd.url, tokenOffset: fromRedis + 10 }))).rejects.toMatchObject({
       code: 'LOCK_CONFIG_INVALID',
@@ -70,7 +70,7 @@ describeWithServers(['redis', 'etcd', 'postgres'], 'an application that moves fr
     await expect(work(etcdStore({ hosts: etcd.url }))).rejects.toMatchObject({ code: 'FENCED_OUT' });
   });
 
-  /** The recipe of docs/stores.md: gives the largest token, and tells the fences of the move. */
+  /** The recipe of docs/stores.md: returns the largest token, and records the move in the fences. */
   async function moveFences(from: string, to: string): Promise<number> {
     const [row] = await operator.query('SELECT max(token) AS largest FROM lock_fence WHERE store_id = $1', [
       from,
@@ -79,7 +79,7 @@ describeWithServers(['redis', 'etcd', 'postgres'], 'an application that moves fr
     return Number(row.largest);
   }
 
-  /** Changes one invoice again and again under its lock, as one application would; gives the tokens. */
+  /** Changes one invoice again and again under its lock, as one application would; returns the tokens. */
   async function work(store: LockStore): Promise<number[]> {
     const dataSource = await databaseOf(postgres).initialize();
     const locks = new LockService({ stores: { default: store } });

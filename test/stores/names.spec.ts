@@ -44,7 +44,7 @@ const InvoiceKey = lockKey('invoice:<id>');
 const owner = { ownerId: 'owner', ttlMs: 10_000 };
 const keys = { namespace: 'billing', tenant: () => 'acme' };
 
-/** Holds what one store or another has to write in another way. */
+/** Has characters that at least one store must escape. */
 const KEY = 'billing:~acme:invoice:10%3A30 {é}';
 
 describe('The name that a lock has', () => {
@@ -57,7 +57,7 @@ describe('The name that a lock has', () => {
 
   it('in Redis', async () => {
     const { client, sent } = listeningRedis();
-    await ask(redisStore({ client }));
+    await tryLock(redisStore({ client }));
     expect(sent).toEqual([
       'lock:fence',
       'lock:{billing:~acme:invoice:10%253A30 %7Bé%7D}:fence',
@@ -68,7 +68,7 @@ describe('The name that a lock has', () => {
 
   it('on each server of a Redlock', async () => {
     const { client, sent } = listeningRedis();
-    await ask(redlockStore({ clients: [{ ...client }, { ...client }, client] }));
+    await tryLock(redlockStore({ clients: [{ ...client }, { ...client }, client] }));
     expect([...new Set(sent)]).toEqual([
       'redlock:server',
       'redlock:{billing:~acme:invoice:10%253A30 %7Bé%7D}:owner',
@@ -77,20 +77,20 @@ describe('The name that a lock has', () => {
   });
 
   it('in etcd', async () => {
-    const [request] = await requestsTo((url) => ask(etcdStore({ hosts: url })));
+    const [request] = await requestsTo((url) => tryLock(etcdStore({ hosts: url })));
     const { success } = JSON.parse(request?.body ?? '') as { success: { request_range: { key: string } }[] };
     const key = success[0]?.request_range.key ?? '';
     expect(Buffer.from(key, 'base64').toString()).toBe('lock/billing:~acme:invoice:10%3A30 {é}');
   });
 
   it('in Consul', async () => {
-    const [request] = await requestsTo((url) => ask(consulStore({ url })));
+    const [request] = await requestsTo((url) => tryLock(consulStore({ url })));
     expect(request?.path).toBe('/v1/kv/lock/billing.3A.7Eacme.3Ainvoice.3A10.253A30.20.7B.C3.A9.7D');
   });
 
   it('in ZooKeeper', async () => {
-    const heard = await heardByZooKeeper((hosts) => ask(zookeeperStore({ hosts })));
-    expect(heard).toContain('/locks/billing%3A%7Eacme%3Ainvoice%3A10%253A30%20%7B%C3%A9%7D\0');
+    const received = await receivedByZooKeeper((hosts) => tryLock(zookeeperStore({ hosts })));
+    expect(received).toContain('/locks/billing%3A%7Eacme%3Ainvoice%3A10%253A30%20%7B%C3%A9%7D\0');
   });
 });
 
@@ -166,13 +166,13 @@ it('Tables keep leases, fences and idempotent calls under these names', async ()
   rmSync(folder, { recursive: true });
 });
 
-/** The store need not come to an end: what it asks for is enough. */
-async function ask(store: LockStore): Promise<void> {
+/** The acquisition need not succeed: only its requests matter. */
+async function tryLock(store: LockStore): Promise<void> {
   await store.tryAcquire({ key: KEY, ...owner }, 500).catch(() => undefined);
   await store.close?.();
 }
 
-/** Says of itself that it is one of three servers of a Redlock, and notes the keys of each script. */
+/** Acts as one of three Redlock servers, and records the keys of each script. */
 function listeningRedis(): { readonly client: RedisClient; readonly sent: readonly string[] } {
   const sent: string[] = [];
   const run = (_script: string, count: number, ...rest: string[]): Promise<unknown> => {
@@ -204,9 +204,9 @@ async function requestsTo(talk: (url: string) => Promise<void>): Promise<readonl
   return requests;
 }
 
-/** Begins a session, and notes what is asked for in it. */
-async function heardByZooKeeper(talk: (hosts: string) => Promise<void>): Promise<string> {
-  let heard = '';
+/** Accepts a session, and records the requests in it. */
+async function receivedByZooKeeper(talk: (hosts: string) => Promise<void>): Promise<string> {
+  let received = '';
   const server = createTcpServer((socket) => {
     const session = Buffer.alloc(41);
     session.writeInt32BE(37, 0); // the length of the rest
@@ -214,11 +214,11 @@ async function heardByZooKeeper(talk: (hosts: string) => Promise<void>): Promise
     session.writeInt32BE(1, 16); // the session
     session.writeInt32BE(16, 20); // the length of its password
     socket.once('data', () => socket.write(session));
-    socket.on('data', (data) => (heard += data.toString()));
+    socket.on('data', (data) => (received += data.toString()));
     socket.on('error', () => undefined);
   });
   await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve));
   await talk(`127.0.0.1:${(server.address() as AddressInfo).port}`);
   await new Promise((resolve) => server.close(resolve));
-  return heard;
+  return received;
 }

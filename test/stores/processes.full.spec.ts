@@ -10,11 +10,11 @@ import { describeWithServers, startEtcd, startPostgres, startRedis } from '../su
 import { countThroughRestart, startCounting, type Crowd } from '../support/processes/counting.js';
 import type { CountingOrder } from '../support/processes/counting-process.js';
 
-/** Few that call again and again: who comes back meets the other processes each time. */
+/** A few callers in a loop, so that each call contends with the other processes. */
 const REGULARS: Crowd = { callers: 3, increments: 4 };
 /** Long enough for a server to be killed in the middle. */
 const LONG: Crowd = { callers: 3, increments: 8 };
-/** A hundred calls at once in each process, all of which have to be answered. */
+/** A hundred concurrent calls in each process, all of which must complete. */
 const RUSH: Crowd = { callers: 100, increments: 1 };
 /** On a machine that is busy with other things. */
 const LIMIT_MS = 300_000;
@@ -39,7 +39,7 @@ describe('processes that count under one lock', () => {
 
 describeWithServers(['redis'], 'processes that count under one lock on Redis', () => {
   it(
-    'lose no increment when each of them makes 100 calls at once, and end by themselves when all are answered',
+    'lose no increment when each of them makes 100 calls at once, and end by themselves when all have completed',
     async () => {
       const server = await startRedis();
       await countIn({ place: server.url }, RUSH).finally(() => server.stop());

@@ -13,9 +13,9 @@ export class Owners {
     this.store = {
       ...bound(honest),
       tryAcquire: async (claim) => {
-        const answer = await honest.tryAcquire(claim, LISTEN_MS);
-        if (answer.kind === 'granted') this.#owners.set(claim.key, claim.ownerId);
-        return answer;
+        const response = await honest.tryAcquire(claim, LISTEN_MS);
+        if (response.kind === 'granted') this.#owners.set(claim.key, claim.ownerId);
+        return response;
       },
     };
   }
@@ -34,10 +34,11 @@ export function withTokens(
   return {
     ...bound(honest),
     tryAcquire: async (claim) => {
-      const answer = await honest.tryAcquire(claim, LISTEN_MS);
-      if (answer.kind === 'busy') return answer;
+      const response = await honest.tryAcquire(claim, LISTEN_MS);
+      if (response.kind === 'busy') return response;
       const last = tokens.get(claim.key) ?? { honest: 0, counted: 0 };
-      const next = last.honest === answer.token ? last : { honest: answer.token, counted: last.counted + 1 };
+      const next =
+        last.honest === response.token ? last : { honest: response.token, counted: last.counted + 1 };
       tokens.set(claim.key, next);
       return { kind: 'granted', token: next.counted };
     },
@@ -58,10 +59,10 @@ export function withKeys(honest: LockStore, change: (key: string) => string): Lo
   };
 }
 
-/** Whether a newcomer could have the key now. Takes nothing for longer than it looks. */
+/** Whether a new owner could acquire the key now. It holds the key only during the check. */
 export async function isFree(honest: LockStore, claim: Claim): Promise<boolean> {
   const stranger = { ...claim, ownerId: `${claim.ownerId} looks` };
-  const answer = await honest.tryAcquire(stranger, LISTEN_MS);
-  if (answer.kind === 'granted') await honest.release({ ...stranger, keepForMs: 0 }, LISTEN_MS);
-  return answer.kind === 'granted';
+  const response = await honest.tryAcquire(stranger, LISTEN_MS);
+  if (response.kind === 'granted') await honest.release({ ...stranger, keepForMs: 0 }, LISTEN_MS);
+  return response.kind === 'granted';
 }

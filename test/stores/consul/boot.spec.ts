@@ -14,14 +14,14 @@ const MASTER = '5f0d7f3e-1111-4c4e-9a52-0d9a2f4a7c01';
 describeWithServers(['consul'], 'the Consul store at boot', () => {
   const opened = new Opened();
 
-  it('says where nothing answers', async () => {
+  it('names the address of an unreachable agent', async () => {
     const nowhere = storeAt({ url: `http://127.0.0.1:${await freePort()}` });
     await expect(nowhere.open?.()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
   });
 
   it.each<[string, string, RegExp, RequestListener]>([
     [
-      'that something else answers',
+      'that another kind of server responds',
       'LOCK_CONFIG_INVALID',
       /not the API of Consul/,
       (_, response) => void response.writeHead(404).end('404 page not found'),
@@ -43,7 +43,7 @@ describeWithServers(['consul'], 'the Consul store at boot', () => {
     await expect(store.open?.()).rejects.toMatchObject({ code, message: expect.stringMatching(message) });
   });
 
-  it("refuses a ttl below Consul's own shortest session, and one above its longest", async () => {
+  it("rejects a TTL outside Consul's session limits", async () => {
     const server = await started({ minTtlMs: 10_000 });
     const service = new LockService({ stores: { default: storeAt({ url: server.url }) } });
     await service.open();
@@ -62,14 +62,14 @@ describeWithServers(['consul'], 'the Consul store at boot', () => {
     expect(await server.ask('GET', 'kv/?keys')).toEqual([]);
   });
 
-  it('learns a shorter one from servers that are told to keep it', async () => {
+  it('detects a shorter minimum TTL that the servers are configured for', async () => {
     const server = await started({ minTtlMs: 300 });
     const store = storeAt({ url: server.url });
     await store.open?.();
     expect(store).toMatchObject({ minTtlMs: 300, maxTtlMs: 86_400_000 });
   });
 
-  it('says what a token must be allowed, works with one that is, and never shows it', async () => {
+  it('names the permissions that a token needs, works with one that has them, and never shows it', async () => {
     const server = await started({ masterToken: MASTER });
     const token = await tokenFor(
       server,
@@ -78,19 +78,22 @@ describeWithServers(['consul'], 'the Consul store at boot', () => {
     const noKeys = await tokenFor(server, 'session_prefix "" { policy = "write" }');
     const noSessions = await tokenFor(server, 'key_prefix "lock/" { policy = "write" }');
     const stranger = '5f0d7f3e-2222-4c4e-9a52-0d9a2f4a7c01';
-    const refused: [Partial<ConsulStoreOptions>, RegExp][] = [
+    const rejected: [Partial<ConsulStoreOptions>, RegExp][] = [
       [{}, /session:write/],
       [{ token: noKeys }, /key:write/],
       [{ token: noSessions }, /session:write/],
       [{ token, keyPrefix: 'other/' }, /keys that begin with "other\/"/],
       [{ token: stranger }, /does not know this ACL token/],
     ];
-    for (const [options, message] of refused) {
-      const refusal: unknown = await storeAt({ url: server.url, ...options })
+    for (const [options, message] of rejected) {
+      const rejection: unknown = await storeAt({ url: server.url, ...options })
         .open?.()
         .catch((error: unknown) => error);
-      expect(refusal).toMatchObject({ code: 'LOCK_CONFIG_INVALID', message: expect.stringMatching(message) });
-      expect(String(refusal) + JSON.stringify(refusal)).not.toMatch(new RegExp(`${token}|${stranger}`));
+      expect(rejection).toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+        message: expect.stringMatching(message),
+      });
+      expect(String(rejection) + JSON.stringify(rejection)).not.toMatch(new RegExp(`${token}|${stranger}`));
     }
     const service = new LockService({ stores: { default: storeAt({ url: server.url, token }) } });
     await service.open();

@@ -26,7 +26,7 @@ describeWithServers(['consul'], 'the Consul store', () => {
       },
       tokenFloor: () => OFFSET,
       tellsRemainingTime: false,
-      endsLateByMs: 500, // sessions are kept for twice their ttl, which is 400 ms where a case waits for its end
+      endsLateByMs: 500, // sessions last twice their TTL, which is 400 ms in the cases that wait for an expiry
       peek: async (key) => ((await server.ask('GET', pathOf(key))) === undefined ? 'free' : 'taken'),
     };
   });
@@ -35,7 +35,7 @@ describeWithServers(['consul'], 'the Consul store', () => {
   itConforms(() => harness, 200);
 });
 
-/** What the cases need of the names, spelled out once more: keys of theirs that are looked at consist of these. */
+/** Repeats the store's key encoding, as far as the keys that the cases inspect need it. */
 function pathOf(key: string): string {
   return `kv/lock/${key.replaceAll(':', '.3A')}`;
 }

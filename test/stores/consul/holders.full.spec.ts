@@ -9,8 +9,8 @@ import { succeed } from '../../support/succession.js';
 import { expectTaken } from '../../support/expect-taken.js';
 
 const TTL_MS = 1_500;
-/** Consul keeps a session for twice its ttl, and then looks when it comes to it. */
-const KEPT_MS = 2 * TTL_MS;
+/** Consul expires a session after twice its TTL, or slightly later. */
+const SESSION_LIFETIME_MS = 2 * TTL_MS;
 const LOCK_DELAY_MS = 2_000;
 
 describeWithServers(['consul'], 'a process that holds a lock on Consul', () => {
@@ -33,7 +33,7 @@ describeWithServers(['consul'], 'a process that holds a lock on Consul', () => {
     const holder = await stopped('killed');
     holder.kill();
     await expectTaken(successor, 'killed');
-    const next = await succeed(successor, 'killed', KEPT_MS);
+    const next = await succeed(successor, 'killed', SESSION_LIFETIME_MS);
     await next.release();
   });
 
@@ -52,7 +52,7 @@ describeWithServers(['consul'], 'a process that holds a lock on Consul', () => {
     expect((await taken) - heldAtMs).toBeGreaterThanOrEqual(LOCK_DELAY_MS - 50);
   });
 
-  it('learns of its loss at the first read when it was stopped beyond its ttl, before it calls anybody', async () => {
+  it('detects its loss at the first check after a pause beyond its TTL, before it sends any command', async () => {
     const holder = await stopped('stopped');
     const next = await successor.acquire('stopped', { waitMs: 60_000 });
     await expectLossLearned(holder, next);

@@ -20,7 +20,9 @@ export interface ConsulSession {
   readonly TTL: string;
 }
 
-/** One Consul server for the tests of a file, empty before each of them, and what they open on it, closed after each. */
+/**
+ * One Consul server for the tests of a file. It is emptied before each test, and the test's stores are closed after it.
+ */
 export class ConsulPlace {
   readonly #ends: (() => Promise<void>)[] = [];
 
@@ -78,7 +80,7 @@ export class ConsulPlace {
     await work(service, acquired).finally(() => service.close(0));
   }
 
-  /** Changes a key ten times a second, until it is told to stop. */
+  /** Changes a key ten times a second, until it is stopped. */
   keepWriting(key: string): () => Promise<void> {
     let writing = true;
     const stop = (): void => void (writing = false);
@@ -90,7 +92,7 @@ export class ConsulPlace {
     return () => (stop(), written);
   }
 
-  /** Gives back what {@link claim} has taken, or another one. */
+  /** Releases {@link claim}, or another claim. */
   release(store: LockStore, taken: Claim = claim): Promise<string> {
     return store.release({ ...taken, keepForMs: 0 }, TIMEOUT_MS);
   }
@@ -104,5 +106,5 @@ export class ConsulPlace {
   }
 }
 
-/** What a command does, without whom or what it names. */
+/** A command's operation, without its key or session id. */
 export const verbOf = (path: string): string => /^\/v1\/(kv|txn|session\/\w+)/.exec(path)?.[1] ?? path;

@@ -16,7 +16,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
   afterEach(() => place.tidy());
   afterAll(() => place.close());
 
-  it('sends three commands to take a lock, one to find one taken, two to give one back, 102 to renew a hundred', async () => {
+  it('sends three commands to acquire a lock, one to find it busy, two to release it, 102 to renew a hundred', async () => {
     const proxy = await place.proxied();
     const counted = place.storeAt({ url: proxy.url });
     const held = Array.from({ length: 100 }, (_, i): Claim => ({ ...claim, key: `invoice:${i}` }));
@@ -31,7 +31,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     ]);
     const behind = await place.proxied();
     const own = place.storeAt({ url: behind.url });
-    await own.renew(held.slice(1), TIMEOUT_MS); // learns where the locks live
+    await own.renew(held.slice(1), TIMEOUT_MS); // caches the sessions of the locks
     const before = behind.commands.length;
     await own.renew(held.slice(1), TIMEOUT_MS);
     const renewal = behind.commands.slice(before).map(verbOf).sort();
@@ -43,35 +43,35 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     const slow = place.storeAt({ url: proxy.url });
     const letGo = proxy.hold(2); // the transaction that makes the key
     const taken = expect(slow.tryAcquire({ ...claim, ttlMs: 200 }, TIMEOUT_MS)).rejects;
-    const refused = taken.toThrow(/invalid session/);
+    const rejected = taken.toThrow(/invalid session/);
     while (proxy.commands.length < 3) await pause(5);
     await eventually(async () => expect(await place.sessions()).toEqual([]));
     letGo();
-    await refused;
+    await rejected;
     expect(await place.keys()).toEqual([]);
   });
 
   it.each(['kv', 'session/create', 'txn'])(
-    'does not take a lock that was given back while its acquire was still under way, with its %s',
+    'does not take a lock that was released while its acquire was in flight, with its %s',
     async (command) => {
       const proxy = await place.proxied();
       const slow = place.storeAt({ url: proxy.url });
       const nr = ['kv', 'session/create', 'txn'].indexOf(command);
       const letGo = proxy.hold(nr);
       const taken = slow.tryAcquire(claim, TIMEOUT_MS);
-      const refused = expect(taken).rejects.toThrow();
+      const rejected = expect(taken).rejects.toThrow();
       while (proxy.commands.length < nr + 1) await pause(5);
       expect(await place.release(slow)).toBe('not-owner');
       letGo();
-      await refused;
-      await proxy.passed(); // what was held has arrived
+      await rejected;
+      await proxy.passed(); // the delayed request has arrived
       expect(await place.keys()).toEqual([]);
-      await eventually(async () => expect(await place.sessions()).toEqual([])); // a late one is ended when it is told
-      expect((await slow.tryAcquire(claim, TIMEOUT_MS)).kind).toBe('granted'); // the owner id is not spoilt
+      await eventually(async () => expect(await place.sessions()).toEqual([])); // a late session is destroyed when its id arrives
+      expect((await slow.tryAcquire(claim, TIMEOUT_MS)).kind).toBe('granted'); // the owner id is still usable
     },
   );
 
-  it('keeps no session after release, throw, timeout, refusal, eviction and another ttl', async () => {
+  it('leaves no session after release, throw, timeout, rejection, eviction and a change of TTL', async () => {
     await place.withService({}, async (service) => {
       await (await service.acquire('a')).release();
       await expect(service.withLock('b', {}, () => Promise.reject(new Error('no')))).rejects.toThrow('no');
@@ -96,7 +96,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     expect(await place.keys()).toEqual(['lock/c', NAME]);
   });
 
-  it('ends a session whose creation was answered when nobody waited for it any more', async () => {
+  it('destroys a session whose id arrives after the acquire has timed out', async () => {
     const proxy = await place.proxied();
     const slow = place.storeAt({ url: proxy.url });
     const letGo = proxy.hold(1);
@@ -107,14 +107,14 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     expect(await place.keys()).toEqual([]);
   });
 
-  it('is not confused by a lost answer to any of its commands, and leaves no key behind', async () => {
+  it('survives a lost response to any of its commands, and leaves no key behind', async () => {
     const { length } = await useWithout(undefined);
     expect(length).toBeGreaterThanOrEqual(12);
     await Promise.all(Array.from({ length }, (_, place) => useWithout(place)));
     expect(await place.keys()).toEqual([]);
   });
 
-  it('tells a holder at its next renewal that its session was ended by hand, and takes nothing back', async () => {
+  it('reports a session that an operator destroyed at the next renewal, and does not reacquire the lock', async () => {
     await place.withService({}, async (service) => {
       const lease = await service.acquire('k', { ttlMs: 6_000 });
       const [session] = await place.sessions();
@@ -140,11 +140,11 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     expect(await place.storeAt().tryAcquire({ ...claim, ttlMs: 40_000 }, TIMEOUT_MS)).toEqual(granted);
   });
 
-  it('gives back a lock whose move to another session was carried out and not answered', async () => {
+  it('releases a lock whose move to another session was applied without a response', async () => {
     const proxy = await place.proxied();
     const cut = place.storeAt({ url: proxy.url });
     await cut.tryAcquire(claim, TIMEOUT_MS);
-    proxy.loseAnswer(proxy.commands.length + 3); // after a renewal, a look and a new session
+    proxy.loseAnswer(proxy.commands.length + 3); // after a renewal, a read and a new session
     await expect(cut.renew([{ ...claim, ttlMs: 50_000 }], TIMEOUT_MS)).rejects.toThrow();
     expect(proxy.commands.map(verbOf).slice(-4)).toEqual(['session/renew', 'txn', 'session/create', 'txn']);
     expect(await place.sessions()).toHaveLength(2);
@@ -176,7 +176,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
 
   it.each([
     ['that was never locked', `kv/${NAME}`],
-    ['that somebody else locked, and left', `kv/${NAME}?release=`],
+    ['that another client locked, and left', `kv/${NAME}?release=`],
   ])(
     'names its key when it finds a value %s, and neither calls that busy nor overwrites it',
     async (_, path) => {
@@ -196,25 +196,25 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     },
   );
 
-  it('neither overwrites nor locks what was put at its key after it had looked', async () => {
+  it('neither overwrites nor locks a value that was written to its key after its read', async () => {
     const proxy = await place.proxied();
     const slow = place.storeAt({ url: proxy.url });
     const letGo = proxy.hold(2); // the transaction that makes the key
-    const refusal = expect(slow.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/is not usable/);
+    const rejection = expect(slow.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/is not usable/);
     while (proxy.commands.length < 3) await pause(5);
     await place.server.ask('PUT', `kv/${NAME}`, 'x');
     letGo();
-    await refusal;
+    await rejection;
     expect(await place.server.ask('GET', `kv/${NAME}`)).toMatchObject([{ Value: base64('x'), LockIndex: 0 }]);
     expect(await place.sessions()).toEqual([]);
   });
 
-  it('refuses offsets that would leave the safe integers', async () => {
+  it('rejects offsets that would leave the safe integers', async () => {
     const high = place.storeAt({ tokenOffset: Number.MAX_SAFE_INTEGER });
     await expect(high.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/Lower tokenOffset/);
   });
 
-  /** Takes, renews and gives back where one answer is lost; meanwhile others are kept out, and then they get in. */
+  /** Acquires, renews and releases while one response is lost. Other owners are excluded until the release. */
   async function useWithout(lost: number | undefined): Promise<readonly string[]> {
     const proxy = await place.proxied();
     if (lost !== undefined) proxy.loseAnswer(lost);
@@ -228,8 +228,8 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
       lease.assertHeld();
       await lease.release().catch((error: unknown) => expect(error).toMatchObject({ outcome: 'committed' }));
     });
-    const answer = await place.store.tryAcquire({ ...claim, key }, TIMEOUT_MS);
-    if (answer.kind === 'granted') tokens.push(answer.token);
+    const response = await place.store.tryAcquire({ ...claim, key }, TIMEOUT_MS);
+    if (response.kind === 'granted') tokens.push(response.token);
     await place.store.release({ ...claim, key, keepForMs: 0 }, TIMEOUT_MS);
     expect(tokens).toHaveLength(2);
     expect(tokens[1]).toBeGreaterThan(tokens[0] as number);

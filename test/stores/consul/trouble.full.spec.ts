@@ -45,13 +45,13 @@ describeWithServers(['consul'], 'Consul in trouble', () => {
     expect(await held?.release()).toBe('released');
   });
 
-  it('tells the holder in time when it is frozen for two ttls, and serves the next owner when it goes on', async () => {
+  it('notifies the holder in time when it is frozen for two TTLs, and serves the next owner when it resumes', async () => {
     const server = await started();
     const both = [serviceAt({ url: server.url }), serviceAt({ url: server.url })] as const;
     await expectFreezeSurvived(server, both, { ttlMs: 1_500, waitMs: 60_000 });
   });
 
-  it('keeps a lease over a restart that is shorter than it, and wakes who waits for it afterwards', async () => {
+  it('keeps a lease across a shorter restart, and wakes its waiter afterwards', async () => {
     const server = await started();
     const held = await serviceAt({ url: server.url }).acquire('k', { ttlMs: LONG_TTL_MS });
     const beside = serviceAt({ url: server.url });
@@ -71,7 +71,7 @@ describeWithServers(['consul'], 'Consul in trouble', () => {
     await countThroughRestart({ place: `consul:${server.url}` }, { callers: 3, increments: 5 }, server);
   });
 
-  it('refuses to let tokens fall when it has lost its data, and says what to set; with that they rise again', async () => {
+  it('rejects lower tokens after a loss of data, and names the offset with which they rise again', async () => {
     const server = await started();
     const store = storeAt({ url: server.url });
     for (let i = 0; i < 15; i += 1) {

@@ -58,7 +58,7 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
     expect(woken).toBe(before);
   });
 
-  it('wakes some and lets others ask when more keys are waited for than there are connections for', async () => {
+  it('wakes some waiters and lets the others poll if more keys have waiters than there are connections', async () => {
     const keys = Array.from({ length: 8 }, (_, i) => `many:${i}`);
     for (const key of keys) await place.store.tryAcquire({ ...claim, key }, TIMEOUT_MS);
     await place.withService({ maxConnections: 6 }, async (service) => {
@@ -70,7 +70,7 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
     });
   });
 
-  it('closes keys for their lock-delay after a session has ended under them, and not after a release', async () => {
+  it('blocks keys for their lock-delay after their session has ended, but not after a release', async () => {
     const proxy = await place.proxied();
     const delayed = place.storeAt({ lockDelayMs: LOCK_DELAY_MS });
     const claims = Array.from({ length: 8 }, (_, i) => ({ ...claim, key: `invoice:${i}` }));
@@ -81,7 +81,7 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
     }
     const endingAtMs = performance.now();
     for (const { ID } of await place.sessions()) await place.server.ask('PUT', `session/destroy/${ID}`);
-    const stopWriting = place.keepWriting('other'); // which wakes all who wait for a key that is not there
+    const stopWriting = place.keepWriting('other'); // which wakes all waiters of a missing key
     await place.withService({ url: proxy.url }, async (service) => {
       const acquiring = claims.map(({ key }) => service.acquire(key, { waitMs: 60_000 }));
       const first = Promise.race(acquiring).then(() => performance.now());

@@ -15,12 +15,12 @@ describeWithServers(['etcd'], 'the etcd store at boot', () => {
     for (const end of ends.splice(0).reverse()) await end();
   });
 
-  it('says where nothing answers', async () => {
+  it('names the address of an unreachable server', async () => {
     const nowhere = storeAt(await freePort());
     await expect(nowhere.open?.()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
   });
 
-  it('says that the gateway is missing where something else answers', async () => {
+  it('reports a missing gateway if another kind of server responds', async () => {
     const other = createServer((_, response) => response.writeHead(404).end('404 page not found'));
     other.listen(0, '127.0.0.1');
     await once(other, 'listening');
@@ -31,7 +31,7 @@ describeWithServers(['etcd'], 'the etcd store at boot', () => {
     });
   });
 
-  it('learns the shortest lease of the server, and refuses a shorter ttl', async () => {
+  it("detects the server's minimum lease, and rejects a shorter TTL", async () => {
     const slow = await startEtcd({ electionMs: 2_000 });
     ends.push(() => slow.stop());
     const service = new LockService({ stores: { default: storeAt(slow.port) } });

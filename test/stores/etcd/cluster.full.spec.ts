@@ -35,7 +35,7 @@ describeWithServers(['etcd'], 'etcd in trouble', () => {
     leader.pause();
     tokens.push(await tokenOf(other, 'invoice:1'), await tokenOf(one, 'invoice:1'));
     await expectTakenAfterOutage(other, 'held');
-    await eventually(() => held.extend(LONG_TTL_MS)); // by the members that are there now
+    await eventually(() => held.extend(LONG_TTL_MS)); // on the remaining members
     held.assertHeld();
     leader.resume();
     tokens.push(await tokenOf(other, 'invoice:1'));
@@ -43,7 +43,7 @@ describeWithServers(['etcd'], 'etcd in trouble', () => {
     expect(await held.release()).toBe('released');
   });
 
-  it('tells the holder in time when it is frozen for two ttls, and serves the next owner when it goes on', async () => {
+  it('notifies the holder in time when it is frozen for two TTLs, and serves the next owner when it resumes', async () => {
     const server = await started();
     const both = [serviceAt({ hosts: server.url }), serviceAt({ hosts: server.url })] as const;
     await expectFreezeSurvived(server, both, { ttlMs: 2_000, waitMs: 60_000 });
@@ -62,7 +62,7 @@ describeWithServers(['etcd'], 'etcd in trouble', () => {
     expect(await held.release()).toBe('released');
   });
 
-  it('refuses to let tokens fall when it has lost its data, and says what to set; with that they rise again', async () => {
+  it('rejects lower tokens after a loss of data, and names the offset with which they rise again', async () => {
     const server = await started();
     const store = storeAt({ hosts: server.url });
     for (let i = 0; i < 5; i += 1) {
@@ -82,15 +82,15 @@ describeWithServers(['etcd'], 'etcd in trouble', () => {
     expect(next.kind === 'granted' && next.token).toBeGreaterThan(lastToken);
   });
 
-  it('logs in, logs in anew when its token is no longer known, and never shows the password', async () => {
+  it('logs in, logs in again when its token is no longer known, and never shows the password', async () => {
     const server = await started();
     await withUser(server, 'locks', 'secret');
     const stranger = storeAt({ hosts: server.url });
     await expect(stranger.open?.()).rejects.toThrow(/Pass the right auth/);
     const wrong = storeAt({ hosts: server.url, auth: { username: 'locks', password: 'wrong secret' } });
-    const refusal: unknown = await wrong.open?.().catch((error: unknown) => error);
-    expect(refusal).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
-    expect(String(refusal) + JSON.stringify(refusal)).not.toContain('secret');
+    const rejection: unknown = await wrong.open?.().catch((error: unknown) => error);
+    expect(rejection).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+    expect(String(rejection) + JSON.stringify(rejection)).not.toContain('secret');
 
     const auth = { username: 'locks', password: 'secret' };
     const elsewhere = storeAt({ hosts: server.url, auth, keyPrefix: 'other/' });
@@ -125,7 +125,7 @@ async function leaderOf(members: readonly EtcdServer[]): Promise<EtcdServer> {
   throw new Error('there is no leader');
 }
 
-/** A user who may use keys that begin with `lock/`, and a root user, without whom nobody would have to log in. */
+/** Creates a user for keys that begin with `lock/`, and the root user that etcd needs to enable authentication. */
 async function withUser(server: EtcdServer, name: string, password: string): Promise<void> {
   const perm = { permType: 'READWRITE', key: base64('lock/'), range_end: base64('lock0') };
   await server.ask('auth/user/add', { name: 'root', password: 'root secret' });

@@ -39,7 +39,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     await server.stop();
   });
 
-  it('sends three commands to take a lock, two to renew a hundred, two to give one back, two to find one taken', async () => {
+  it('sends three commands to acquire a lock, two to renew a hundred, two to release one, two to find one busy', async () => {
     const proxy = await proxied();
     const counted = storeAt(proxy.url);
     const held = Array.from({ length: 100 }, (_, i): Claim => ({ ...claim, key: `invoice:${i}` }));
@@ -49,7 +49,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     await counted.tryAcquire({ ...claim, key: 'invoice:7', ownerId: 'b' }, TIMEOUT_MS);
     await counted.release({ ...claim, key: 'invoice:0', keepForMs: 0 }, TIMEOUT_MS);
     const commands = proxy.commands.map((path) => path.replace('/v3/', ''));
-    // The gateway may leave leases of a batch out, which are then asked for again.
+    // The gateway may omit leases of a batch, whose renewals are then resent.
     const once = commands.filter(
       (command, i) => command !== 'lease/keepalive' || commands[i - 1] !== command,
     );
@@ -62,7 +62,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
   });
 
   it.each([1_000, 15_000])(
-    'wakes who waits when the key becomes free, without asking for it again and again: ttl %d, held',
+    'wakes a waiter when the key becomes free, without polling: ttl %d, held',
     async (ttlMs) => {
       const holder = await store.tryAcquire({ ...claim, ttlMs }, TIMEOUT_MS);
       expect(holder.kind).toBe('granted');
@@ -85,7 +85,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     await expectWokenAtEveryRelease(store, storeAt(server.url), claim);
   });
 
-  it('hears of releases again after the server was restarted', async () => {
+  it('receives release notifications again after a server restart', async () => {
     await store.tryAcquire(claim, TIMEOUT_MS);
     const listening = etcdStore({ hosts: server.url });
     await expectWokenAfterRestart(server, claim.key, {
@@ -100,15 +100,15 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     const slow = storeAt(proxy.url);
     const letGo = proxy.hold(2); // the transaction that makes the key
     const taken = slow.tryAcquire({ ...claim, ttlMs: 1_000 }, TIMEOUT_MS);
-    const refused = expect(taken).rejects.toThrow(/requested lease not found/);
+    const rejected = expect(taken).rejects.toThrow(/requested lease not found/);
     while (proxy.commands.length < 3) await pause(5);
     await eventually(async () => expect(await leases()).toEqual([]));
     letGo();
-    await refused;
+    await rejected;
     expect(await keys()).toBe(0);
   });
 
-  it('does not take a lock that was given back while its acquire was still under way', async () => {
+  it('does not take a lock that was released while its acquire was in flight', async () => {
     const proxy = await proxied();
     const slow = storeAt(proxy.url);
     const letGo = proxy.hold(2);
@@ -120,7 +120,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     expect(await keys()).toBe(0);
   });
 
-  it('keeps no lease after release, throw, timeout and refusal', async () => {
+  it('leaves no lease after release, throw, timeout and rejection', async () => {
     await withService({}, async (service) => {
       await (await service.acquire('a')).release();
       await expect(service.withLock('b', {}, () => Promise.reject(new Error('no')))).rejects.toThrow('no');
@@ -137,7 +137,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     await eventually(async () => expect(await leases()).toHaveLength(2)); // of the two locks that are held
   });
 
-  it('is not confused by a lost answer to any of its commands, and leaves no key behind', async () => {
+  it('survives a lost response to any of its commands, and leaves no key behind', async () => {
     const { length } = await useWithout(undefined);
     expect(length).toBeGreaterThanOrEqual(12);
     for (let place = 0; place < length; place += 1) await useWithout(place);
@@ -149,12 +149,12 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/"lock\/invoice:1" is not usable/);
   });
 
-  it('refuses offsets that would leave the safe integers', async () => {
+  it('rejects offsets that would leave the safe integers', async () => {
     const high = storeAt(server.url, Number.MAX_SAFE_INTEGER);
     await expect(high.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/Lower tokenOffset/);
   });
 
-  /** Takes, renews and gives back where one answer is lost; meanwhile others are kept out, and then they get in. */
+  /** Acquires, renews and releases while one response is lost. Other owners are excluded until the release. */
   async function useWithout(lost: number | undefined): Promise<readonly string[]> {
     const proxy = await proxied();
     if (lost !== undefined) proxy.loseAnswer(lost);
@@ -168,8 +168,8 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
       lease.assertHeld();
       await lease.release().catch((error: unknown) => expect(error).toMatchObject({ outcome: 'committed' }));
     });
-    const answer = await store.tryAcquire({ ...claim, key }, TIMEOUT_MS);
-    if (answer.kind === 'granted') tokens.push(answer.token);
+    const response = await store.tryAcquire({ ...claim, key }, TIMEOUT_MS);
+    if (response.kind === 'granted') tokens.push(response.token);
     await store.release({ ...claim, key, keepForMs: 0 }, TIMEOUT_MS);
     expect(tokens).toHaveLength(2);
     expect(tokens[1]).toBeGreaterThan(tokens[0] as number);

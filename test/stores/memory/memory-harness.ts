@@ -26,7 +26,7 @@ export function memoryHarness(spoil: (honest: LockStore) => LockStore = (store) 
 interface Place {
   readonly honest: LockStore;
   readonly spoilt: LockStore;
-  /** Who was granted a key last: what a thief needs to know. */
+  /** The last owner of each key, which the harness needs to evict it. */
   readonly owners: ReadonlyMap<string, string>;
 }
 
@@ -36,9 +36,9 @@ function newPlace(spoil: (honest: LockStore) => LockStore): Place {
   const recorded: LockStore = {
     ...bound(honest),
     tryAcquire: async (claim, timeoutMs) => {
-      const answer = await honest.tryAcquire(claim, timeoutMs);
-      if (answer.kind === 'granted') owners.set(claim.key, claim.ownerId);
-      return answer;
+      const response = await honest.tryAcquire(claim, timeoutMs);
+      if (response.kind === 'granted') owners.set(claim.key, claim.ownerId);
+      return response;
     },
   };
   return { honest, owners, spoilt: spoil(recorded) };

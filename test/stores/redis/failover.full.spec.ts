@@ -21,7 +21,7 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
   beforeAll(async () => void (redis = await startRedisSentinel()));
   afterAll(() => redis.stop());
 
-  it('is refused at boot where the address is that of a sentinel or a replica, or replicas are too few', async () => {
+  it('is rejected at boot if the address is that of a sentinel or a replica, or there are too few replicas', async () => {
     const master = await redis.master();
     const replica = redis.servers.find((server) => server !== master);
     const { host, port } = redis.sentinels[0] as { host: string; port: number };
@@ -58,21 +58,21 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
     await until('it hears of releases on the new master', async () => {
       const before = wakes;
       await (await one.acquire('w', { waitMs: TIMEOUT_MS })).release();
-      await pause(100); // the message comes beside the answer, before or after it
+      await pause(100); // the notification may arrive before or after the response
       return wakes > before && watch?.hears === true;
     });
     watch?.stop();
   });
 
-  it('may grant a lock twice when the replica had not heard of it; the later token is higher, and minReplicas says no before', async () => {
+  it('may grant a lock twice if it was not replicated; the later token is higher, and minReplicas prevents it', async () => {
     const master = await redis.master();
     const replica = await onlyReplicaOf(master);
     const [loose, strict, next] = [serviceOf({}), serviceOf({ minReplicas: 1 }), serviceOf({})];
     for (const service of [loose, strict, next]) await tokenOf(service);
     replica.pause();
     await redisCommand(master.port, 'CLIENT', 'KILL', 'TYPE', 'replica');
-    const refusal: unknown = await strict.acquire('s', { waitMs: 4_000 }).catch((error: unknown) => error);
-    expect(refusal).toMatchObject({
+    const rejection: unknown = await strict.acquire('s', { waitMs: 4_000 }).catch((error: unknown) => error);
+    expect(rejection).toMatchObject({
       code: 'STORE_UNAVAILABLE',
       cause: { message: expect.stringMatching(/only 0 of 1 replicas/) },
     });
@@ -84,11 +84,11 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
     replica.resume();
     await redis.failedOver(master);
     const second = await next.acquire('k', { waitMs: 60_000 });
-    first.assertHeld(); // both believe: from here on only the fence decides
+    first.assertHeld(); // both believe that they hold the lock, so only the fence decides
     expect(second.token).toBeGreaterThan(first.token);
     await until('the first owner has heard of it', async () => {
-      const answer: unknown = await first.extend(LONG_TTL_MS).catch((error: unknown) => error);
-      return (answer as { readonly code?: string }).code === 'LEASE_LOST';
+      const result: unknown = await first.extend(LONG_TTL_MS).catch((error: unknown) => error);
+      return (result as { readonly code?: string }).code === 'LEASE_LOST';
     });
     second.assertHeld();
     expect(await second.release()).toBe('released');
@@ -139,7 +139,7 @@ async function tokenOf(service: LockService): Promise<number> {
 
 type Acquiring = ReturnType<LockService['acquire']>;
 
-/** The tokens in the order in which the leases were had; each is given back, so that the next one gets it. */
+/** The tokens in the order of acquisition. Each lease is released, so that the next one gets the lock. */
 async function inTurn(waiting: readonly Acquiring[]): Promise<number[]> {
   const tokens: number[] = [];
   const take = async (acquiring: Acquiring): Promise<void> => {

@@ -41,27 +41,27 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     expect(first).toEqual(['evalsha', 'evalsha']);
     const replay = await commandsDuring(() => calls.runOnce('k', { fingerprint }, () => ({ total: 6n })));
     expect(replay).toEqual(['evalsha']);
-    const refused = await commandsDuring(() =>
+    const rejected = await commandsDuring(() =>
       calls.runOnce('k', { fingerprint: fingerprintOf('other') }, () => 1).catch(() => undefined),
     );
-    expect(refused).toEqual(['evalsha']);
+    expect(rejected).toEqual(['evalsha']);
     const failed = await commandsDuring(() =>
       calls.runOnce('k2', {}, () => Promise.reject(new Error('x'))).catch(() => undefined),
     );
     expect(failed).toEqual(['evalsha', 'evalsha']);
   });
 
-  it('sends claims that come together in one command, and answers each of them', async () => {
+  it('sends concurrent claims in one command, and returns a response for each', async () => {
     const calls = new IdempotencyService({ store });
     await calls.runOnce('k0', {}, () => 'stored');
     const keys = Array.from({ length: 130 }, (_, nr) => `k${nr % 100}`);
     const together = (): Promise<string[]> =>
       Promise.all(keys.map((key) => calls.runOnce(key, { waitMs: 0 }, () => `${key} ran`).catch(codeOf)));
     const expected = keys.map((key, i) => (i === 0 ? 'stored' : `${key} ran`));
-    const answers: string[] = [];
-    const sent = await commandsDuring(async () => void answers.push(...(await together())));
-    expect(answers.slice(0, 100)).toEqual(expected.slice(0, 100));
-    expect(answers.slice(100)).toEqual(['stored', ...Array<string>(29).fill('IDEMPOTENCY_IN_PROGRESS')]);
+    const responses: string[] = [];
+    const sent = await commandsDuring(async () => void responses.push(...(await together())));
+    expect(responses.slice(0, 100)).toEqual(expected.slice(0, 100));
+    expect(responses.slice(100)).toEqual(['stored', ...Array<string>(29).fill('IDEMPOTENCY_IN_PROGRESS')]);
     expect(sent).toHaveLength(1 + 5 + 99); // the first claim does not wait for the others, and the completions come one by one
     expect(await commandsDuring(together)).toHaveLength(5);
   });
@@ -84,23 +84,23 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     expect(await store.read(other.id, TIMEOUT_MS)).toMatchObject({ state: 'running' });
   });
 
-  it('gives an answer to every claim beside one whose key holds something else', async () => {
+  it('serves the other claims of a batch if one key holds foreign data', async () => {
     const claims = [claimOn(newId()), claimOn(newId()), claimOn(newId())] as const;
     await raw.set(`idempotency:${claims[1].id}`, 'text');
-    const answers = await Promise.allSettled(claims.map((claim) => store.claim(claim, TIMEOUT_MS)));
-    expect(answers.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled']);
-    await store.renew(claims[0], TIMEOUT_MS).then((answer) => expect(answer).toBe('renewed'));
+    const responses = await Promise.allSettled(claims.map((claim) => store.claim(claim, TIMEOUT_MS)));
+    expect(responses.map(({ status }) => status)).toEqual(['fulfilled', 'rejected', 'fulfilled']);
+    await store.renew(claims[0], TIMEOUT_MS).then((response) => expect(response).toBe('renewed'));
   });
 
-  it('asks about each key by itself where a command may be about one only, as in a cluster', async () => {
-    const asked: number[] = [];
-    const ask = (digest: string, keys: number, ...more: string[]): Promise<unknown> => {
-      asked.push(keys);
+  it('sends one command per key if the server rejects several keys, as a cluster does', async () => {
+    const keyCounts: number[] = [];
+    const send = (digest: string, keys: number, ...more: string[]): Promise<unknown> => {
+      keyCounts.push(keys);
       if (keys === 1) return raw.evalsha(digest, keys, ...more);
       return Promise.reject(new Error("CROSSSLOT Keys in request don't hash to the same slot"));
     };
     const client: RedisClient = {
-      evalsha: ask,
+      evalsha: send,
       eval: (text, keys, ...more) => raw.eval(text, keys, ...more),
       info: () => raw.info(),
     };
@@ -110,22 +110,22 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
       Promise.all(['a', 'b', 'c'].map((key, i) => calls.runOnce(key, {}, () => i)));
     expect(await runs()).toEqual([0, 1, 2]);
     expect(await runs()).toEqual([0, 1, 2]);
-    expect(asked.filter((keys) => keys > 1)).toEqual([2]); // the first goes alone in any case
+    expect(keyCounts.filter((keys) => keys > 1)).toEqual([2]); // the first goes alone in any case
   });
 
-  it('never writes a key without an end, and keeps one hash for each record beside the generation', async () => {
-    const [answered, failed, running] = [claimOn(newId()), claimOn(newId()), claimOn(newId())];
-    for (const claim of [answered, failed, running]) await take(store, claim);
-    await settle(store, answered, done('1', 5_000));
+  it('never writes a key without a TTL, and stores one hash for each record beside the generation', async () => {
+    const [completed, failed, running] = [claimOn(newId()), claimOn(newId()), claimOn(newId())];
+    for (const claim of [completed, failed, running]) await take(store, claim);
+    await settle(store, completed, done('1', 5_000));
     await settle(store, failed, freed(true));
     const keys = await raw.keys('*');
     const records = keys.filter((key) => key !== 'idempotency:generation');
-    expect(records.sort()).toEqual([answered, failed, running].map(({ id }) => `idempotency:${id}`).sort());
+    expect(records.sort()).toEqual([completed, failed, running].map(({ id }) => `idempotency:${id}`).sort());
     for (const key of keys) expect(await raw.pttl(key)).toBeGreaterThan(0);
     const endOf = ({ id }: { readonly id: string }): Promise<number> => raw.pttl(`idempotency:${id}`);
-    expect(await endOf(answered)).toBeLessThanOrEqual(5_000);
-    expect(await endOf(running)).toBeGreaterThan(1.9 * LONG_MS); // the lease and what is kept beyond it
-    for (const claim of [answered, failed, running]) expect(await endOf(claim)).toBeGreaterThan(0);
+    expect(await endOf(completed)).toBeLessThanOrEqual(5_000);
+    expect(await endOf(running)).toBeGreaterThan(1.9 * LONG_MS); // the lease plus the retention
+    for (const claim of [completed, failed, running]) expect(await endOf(claim)).toBeGreaterThan(0);
   });
 
   it('keeps every digit of a fence', async () => {
@@ -134,16 +134,16 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     expect((await take(store, claim)).fence).toBe(4_000_000_000_000_001);
   });
 
-  it('takes no value that it did not write for a record', async () => {
+  it('never reads foreign data as a record', async () => {
     const claim = claimOn(newId());
     const key = `idempotency:${claim.id}`;
-    const refused = async (): Promise<void> =>
+    const rejected = async (): Promise<void> =>
       expect(store.claim(claim, TIMEOUT_MS)).rejects.toThrow(/is not usable as an idempotency record/);
     await raw.set(key, 'text');
-    await refused();
+    await rejected();
     await raw.del(key);
     await raw.hset(key, { something: 'else' });
-    await refused();
+    await rejected();
   });
 
   it('works through a client of the application, and goes on when the server has forgotten its scripts', async () => {
@@ -160,7 +160,7 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     );
   });
 
-  it('refuses at boot a server that may evict records', async () => {
+  it('rejects at boot a server that may evict records', async () => {
     await raw.config('SET', 'maxmemory-policy', 'allkeys-lru');
     await expect(store.open?.()).rejects.toThrow(/may evict/);
     await raw.config('SET', 'maxmemory-policy', 'noeviction');

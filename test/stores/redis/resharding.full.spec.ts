@@ -18,14 +18,14 @@ import { SectionHistory } from '../../support/section-history.js';
 
 const TIMEOUT_MS = 30_000;
 const ROUNDS = 3;
-/** What a busy machine can keep, and a test can wait for. */
+/** Long enough for a busy machine to renew, and short enough for a test to wait for. */
 const TTL_MS = 5_000;
 const OWNER_OF_K = 'lock:{k}:owner';
 
 describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
   let redis: RedisCluster;
   let client: Cluster;
-  /** To each of the nodes, without a look at who has which slot. */
+  /** A direct client for each node, regardless of slots. */
   let direct: Redis[];
   const opened = new Opened();
 
@@ -41,7 +41,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     await redis.stop();
   });
 
-  it('is refused at boot as a single server, and when one of its nodes may evict; no replica confirms there', async () => {
+  it('is rejected at boot as a single server, and if one of its nodes may evict; no replica confirms there', async () => {
     const [first, , third] = redis.nodes as [RedisServer, RedisServer, RedisServer];
     const single = opened.store(redisStore({ url: first.url }));
     await expect(single.open?.()).rejects.toThrow(/it is a node of a Redis Cluster/);
@@ -72,7 +72,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     expect(history.faults()).toEqual([]);
   });
 
-  it('lets nobody in beside an owner whose lock moves; a client that takes the lock for free where it has not arrived is seen to get in', async () => {
+  it('admits no second owner while a lock moves, unlike a client that treats it as free on the target node', async () => {
     for (const [store, faults] of [
       [own(), []],
       [hasty(own()), [expect.stringMatching(/^two owners/)]],
@@ -81,7 +81,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     }
   });
 
-  it('renews a lease whose slot is on its way, and releases it', async () => {
+  it('renews a lease whose slot is migrating, and releases it', async () => {
     const service = opened.service(own());
     const lease = await service.acquire('moving', { ttlMs: 60_000 });
     const slot = await redis.slotOf('lock:{moving}:owner');
@@ -90,7 +90,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     await (await service.acquire('moving')).release();
   });
 
-  it('wakes who waits for a lock, whichever node it lies on, and whoever the client belongs to', async () => {
+  it('wakes the waiter of a lock on any node, with a client of the store or of the application', async () => {
     for (const waiting of [opened.store(own()), opened.store(redisStore({ client }))]) {
       const releasing = opened.store(own());
       await waiting.open?.();
@@ -123,7 +123,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     for (const lease of [again, ...rest]) expect(await lease.release()).toBe('released');
   });
 
-  it('keeps idempotency records on all of its nodes, also of claims that come together', async () => {
+  it('stores idempotency records on all of its nodes, also for concurrent claims', async () => {
     const store = redisIdempotencyStore({ cluster: redis.addresses });
     opened.atEnd(() => store.close());
     await store.open?.();
@@ -166,7 +166,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     }
   });
 
-  it('is told apart from what it holds: a foreign value is named', async () => {
+  it('names the key that holds a foreign value', async () => {
     await client.lpush('lock:{foreign}:owner', 'x');
     const claim = { key: 'foreign', ownerId: 'a', ttlMs: 1_000 };
     await expect(opened.store(own()).tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(
@@ -174,7 +174,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     );
   });
 
-  /** What is wrong with what both saw when the second asks again and again for a lock of the first that moves. */
+  /** The violations that occur while the second service keeps trying to acquire a migrating lock of the first. */
   async function faultsOfMove(owner: LockService, intruder: LockService): Promise<string[]> {
     const history = new SectionHistory();
     const held = await owner.acquire('k', { ttlMs: 60_000, waitMs: 60_000 });
@@ -183,7 +183,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     let tries = 0;
     await redis.move(slot, await anotherOwner(slot), async () => {
       tries += 1;
-      const got = await intruder.tryAcquire('k').catch(() => null); // refused, or nobody could tell
+      const got = await intruder.tryAcquire('k').catch(() => null); // busy, or the outcome is unknown
       if (got) history.enter(got.token);
     });
     leave();
@@ -192,23 +192,23 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
     return history.faults();
   }
 
-  /** As careless clients are: a lock that cannot be had is free all the same where another node has not received it yet. */
+  /** A careless client: it treats a busy lock as free if the target node has not received it yet. */
   function hasty(store: LockStore): LockStore {
     return {
       ...bound(store),
       tryAcquire: async (claim, timeoutMs) => {
-        const answer = store.tryAcquire(claim, timeoutMs);
-        const refused = await answer.then(({ kind }) => kind === 'busy').catch(() => true);
-        const goes = refused && (await isOnItsWay(OWNER_OF_K));
-        return goes ? { kind: 'granted', token: Date.now() * 1_000 } : answer;
+        const response = store.tryAcquire(claim, timeoutMs);
+        const rejected = await response.then(({ kind }) => kind === 'busy').catch(() => true);
+        const goes = rejected && (await isOnItsWay(OWNER_OF_K));
+        return goes ? { kind: 'granted', token: Date.now() * 1_000 } : response;
       },
     };
   }
 
-  /** Whether of two nodes which serve its slot one has the key, and the other has not. */
+  /** Whether only one of the two nodes that serve the key's slot has the key. */
   async function isOnItsWay(redisKey: string): Promise<boolean> {
-    const answers = await Promise.all(direct.map((node) => existsAt(node, redisKey)));
-    return answers.includes(1) && answers.includes(0);
+    const replies = await Promise.all(direct.map((node) => existsAt(node, redisKey)));
+    return replies.includes(1) && replies.includes(0);
   }
 
   function own(): LockStore {
@@ -231,9 +231,9 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
   }
 });
 
-/** 1 or 0 where the slot is, comes or goes; undefined on other nodes. */
+/** 1 or 0 on a node that owns, imports or exports the slot. Undefined on other nodes. */
 async function existsAt(node: Redis, redisKey: string): Promise<unknown> {
-  const answers = await node.pipeline().call('ASKING').exists(redisKey).exec();
-  const [error, count] = answers?.[1] ?? [];
+  const replies = await node.pipeline().call('ASKING').exists(redisKey).exec();
+  const [error, count] = replies?.[1] ?? [];
   return error ? undefined : count;
 }

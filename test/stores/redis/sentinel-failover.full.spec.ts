@@ -61,7 +61,7 @@ describeWithServers(['redis'], 'tokens of Redis over a failover by sentinels', (
     expect(await held.release()).toBe('released');
   });
 
-  it('rise without it while clocks agree, though a lock is granted twice: the fence in the database refuses the older owner', async () => {
+  it('rise without it while clocks agree, though a lock is granted twice: the fence in the database rejects the older owner', async () => {
     const rivals = await rivalsOver('1');
     const { master, behind } = await loseTouch(2);
     const lost = await rivals.begin();
@@ -69,7 +69,7 @@ describeWithServers(['redis'], 'tokens of Redis over a failover by sentinels', (
     await rivals.expectSuccession(lost);
   });
 
-  it('fall without it when they are ahead of the clock: the fence in the database refuses the newer owner until an operator raises them', async () => {
+  it('fall without it when they are ahead of the clock: the fence in the database rejects the newer owner until an operator raises them', async () => {
     const rivals = await rivalsOver('1');
     await setClockBack('invoice:1');
     const { master, behind } = await loseTouch(2);
@@ -116,7 +116,7 @@ describeWithServers(['redis'], 'tokens of Redis over a failover by sentinels', (
     await redisCommand(port, 'WAIT', '2', '0');
   }
 
-  /** So many replicas hear nothing of the master any more. */
+  /** Cuts this many replicas off from the master. */
   async function loseTouch(
     count: number,
   ): Promise<{ readonly master: RedisServer; readonly behind: readonly RedisServer[] }> {

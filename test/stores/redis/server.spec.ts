@@ -32,7 +32,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     await server.stop();
   });
 
-  it('sends one command to take a lock, one to renew three, and one to give a lock back', async () => {
+  it('sends one command to acquire a lock, one to renew three, and one to release a lock', async () => {
     const held = [claim, { ...claim, key: 'b' }, { ...claim, key: 'c' }];
     for (const each of held) await store.tryAcquire(each, TIMEOUT_MS);
     await store.renew(held, TIMEOUT_MS);
@@ -46,7 +46,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     expect(sent).toEqual(['evalsha', 'evalsha', 'evalsha']);
   });
 
-  it('never writes a key without an end: the owner lives for the ttl, the last token for a month', async () => {
+  it('never writes a key without a TTL: the owner lives for the ttl, the last token for a month', async () => {
     await store.tryAcquire(claim, TIMEOUT_MS);
     expect(await raw.pttl(OWNER)).toBeGreaterThan(claim.ttlMs / 2);
     expect(await raw.pttl(OWNER)).toBeLessThanOrEqual(claim.ttlMs);
@@ -66,8 +66,8 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
   )('counts on in %s from the token %d without losing a digit', async (fence, last) => {
     await raw.set(fence, String(last));
     for (let i = 1; i <= 10; i += 1) {
-      const answer = await store.tryAcquire({ ...claim, ownerId: `owner ${i}` }, TIMEOUT_MS);
-      const token = answer.kind === 'granted' ? answer.token : 0;
+      const response = await store.tryAcquire({ ...claim, ownerId: `owner ${i}` }, TIMEOUT_MS);
+      const token = response.kind === 'granted' ? response.token : 0;
       if (last > 2_000_000_000_000_000) expect(token).toBe(last + i);
       else expect(token).toBeGreaterThan(1_700_000_000_000_000);
       expect(await raw.mget(FENCE, OWN_FENCE)).toContain(String(token));
@@ -75,7 +75,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     }
   });
 
-  it.each([FENCE, OWN_FENCE])('refuses to count in %s beyond what a double holds', async (fence) => {
+  it.each([FENCE, OWN_FENCE])('rejects a token in %s beyond the safe integers', async (fence) => {
     await raw.set(fence, String(2 ** 53 - 1));
     await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(
       /fence" is not usable: it holds a token beyond 2\^53/,
@@ -127,18 +127,18 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     for (const each of [claim, other]) await store.tryAcquire(each, TIMEOUT_MS);
     await raw.config('SET', 'maxmemory', '1');
     try {
-      const [kept, freed] = await Promise.allSettled([
+      const [withMinHold, freed] = await Promise.allSettled([
         store.release({ ...claim, keepForMs: 100_000 }, TIMEOUT_MS),
         store.release({ ...other, keepForMs: 0 }, TIMEOUT_MS),
       ]);
-      expect(String((kept as PromiseRejectedResult).reason)).toMatch(/OOM/);
+      expect(String((withMinHold as PromiseRejectedResult).reason)).toMatch(/OOM/);
       expect(freed).toMatchObject({ value: 'released' });
     } finally {
       await raw.config('SET', 'maxmemory', '0');
     }
   });
 
-  it('calls a demoted server unavailable, and goes on when it is master again', async () => {
+  it('reports a demoted server as unavailable, and recovers when it is master again', async () => {
     const readOnly = redisStore({ url: server.url });
     await readOnly.tryAcquire(claim, TIMEOUT_MS);
     await raw.replicaof('127.0.0.1', await freePort());
@@ -165,15 +165,15 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
       ['allkeys-lru', '0', {}],
       ['allkeys-random', '0', {}],
       ['volatile-lru', '100mb', {}],
-    ])('refuses the eviction policy %s with maxmemory %s', async (policy, maxmemory) => {
+    ])('rejects the eviction policy %s with maxmemory %s', async (policy, maxmemory) => {
       await raw.config('SET', 'maxmemory-policy', policy);
       await raw.config('SET', 'maxmemory', maxmemory);
       try {
-        const refusal = expect.objectContaining({
+        const rejection = expect.objectContaining({
           code: 'LOCK_CONFIG_INVALID',
           message: expect.stringContaining(policy),
         });
-        await expect(store.open?.()).rejects.toEqual(refusal);
+        await expect(store.open?.()).rejects.toEqual(rejection);
         const accepting = redisStore({ url: server.url, allowEviction: true });
         await accepting.open?.();
         await accepting.close();
@@ -183,9 +183,9 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
       }
     });
 
-    it('accepts a server without a memory limit, and one that does not tell about itself', async () => {
+    it('accepts a server without a memory limit, and one that forbids INFO', async () => {
       await store.open?.();
-      const warn = jest.spyOn(console, 'warn').mockReturnValue(); // ioredis tells that it cannot look either
+      const warn = jest.spyOn(console, 'warn').mockReturnValue(); // ioredis warns that it cannot run INFO either
       await raw.call('ACL', 'SETUSER', 'app', 'on', '>secret', '~*', '+@all', '-info', '-config');
       const { host, port } = server;
       const managed = redisStore({ url: `redis://app:secret@${host}:${port}` });
@@ -195,7 +195,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
       warn.mockRestore();
     });
 
-    it('refuses a proxy that spreads keys over several servers', async () => {
+    it('rejects a proxy that spreads keys over several servers', async () => {
       const second = await startRedis();
       const others = new Redis(second.url);
       const serverOf = (key = ''): Redis =>
@@ -217,10 +217,10 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
       }
     });
 
-    it('says where nothing answers, without the password', async () => {
+    it('names the address of an unreachable server, without the password', async () => {
       const port = await freePort();
       const nowhere = redisStore({ url: `redis://user:secret@127.0.0.1:${port}/2?password=secret` });
-      const error: unknown = await nowhere.open?.().catch((refusal: unknown) => refusal);
+      const error: unknown = await nowhere.open?.().catch((rejection: unknown) => rejection);
       expect(error).toMatchObject({ code: 'STORE_UNAVAILABLE' });
       expect(String(error)).toContain(`redis://127.0.0.1:${port}/2`);
       expect(JSON.stringify(error) + String(error)).not.toContain('secret');
@@ -236,7 +236,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     expect(await client.ping()).toBe('PONG');
   });
 
-  it('closes its own connection, before and after it was used, and answers no more', async () => {
+  it('closes its own connection, before and after it was used, and then rejects commands', async () => {
     const countBefore = await connections();
     const unused = redisStore({ url: server.url });
     await unused.close();
@@ -253,7 +253,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     return list.trim().split('\n').length;
   }
 
-  /** What the server was sent during `work` by others than scripts and this test. */
+  /** The commands that the server received during `work`, except those of scripts and of this test. */
   async function commandsDuring(work: () => Promise<void>): Promise<string[]> {
     const monitor = await raw.monitor();
     const sent: string[] = [];
@@ -272,7 +272,7 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
   }
 });
 
-/** The store without its end: a service that is thrown away must not close it. */
+/** The store without `close()`, so that a discarded service does not close it. */
 function bare(store: LockStore): LockStore {
   const { kind, minTtlMs, keepsReleasedKeys } = store;
   return {

@@ -13,7 +13,7 @@ const TIMEOUT_MS = 30_000;
 const TTL_MS = 600_000;
 const HOUR_S = 3_600;
 const DAY_MS = 24 * HOUR_S * 1_000;
-/** Databases take a handed-over token for forged when it is further ahead of their clock. */
+/** Databases treat a received token as forged if it is further ahead of their clock than this. */
 const FURTHEST_AHEAD_MICROS = 60_000_000;
 
 describeWithServers(['redis'], 'tokens of Redis', () => {
@@ -66,9 +66,9 @@ describeWithServers(['redis'], 'tokens of Redis', () => {
     } finally {
       clock.mockRestore();
     }
-    const keptMs = await raw.pttl('lock:{k}:fence');
-    expect(keptMs).toBeGreaterThan(29 * DAY_MS);
-    expect(keptMs).toBeLessThan(31 * DAY_MS);
+    const retentionMs = await raw.pttl('lock:{k}:fence');
+    expect(retentionMs).toBeGreaterThan(29 * DAY_MS);
+    expect(retentionMs).toBeLessThan(31 * DAY_MS);
   });
 
   it('rise for each key whatever the clock of Redis does', async () => {
@@ -122,7 +122,7 @@ describeWithServers(['redis'], 'tokens of Redis', () => {
       expect(history.faults()).toEqual([]);
     });
 
-    it('are kept by renewals of their own version alone', async () => {
+    it('are renewed only by their own version', async () => {
       const [earlier, present] = [earlierRedisStore(client), opened.store(redisStore({ client }))];
       const mine = { key: 'k', ownerId: randomUUID(), ttlMs: TTL_MS };
       const theirs = { ...mine, ownerId: randomUUID() };
@@ -156,7 +156,7 @@ class MovedClient implements RedisClient {
     );
   }
 
-  /** So that every text comes by above. */
+  /** So that the code above sees the text of every script. */
   evalsha(): Promise<unknown> {
     return Promise.reject(new Error('NOSCRIPT No matching script. Please use EVAL.'));
   }
@@ -170,11 +170,11 @@ function keys(count: number): string[] {
   return Array.from({ length: count }, () => randomUUID());
 }
 
-/** Takes a free key, and gives it back. */
+/** Acquires a free key, and releases it. */
 async function tokenOf(store: LockStore, key: string): Promise<number> {
   const ownerId = randomUUID();
-  const answer = await store.tryAcquire({ key, ownerId, ttlMs: TTL_MS }, TIMEOUT_MS);
-  if (answer.kind !== 'granted') throw new Error('the key should be free');
+  const response = await store.tryAcquire({ key, ownerId, ttlMs: TTL_MS }, TIMEOUT_MS);
+  if (response.kind !== 'granted') throw new Error('the key should be free');
   await store.release({ key, ownerId, keepForMs: 0 }, TIMEOUT_MS);
-  return answer.token;
+  return response.token;
 }

@@ -13,10 +13,10 @@ export interface Command {
   readonly script: ScriptName;
   /** Whose grant it is about; nothing for commands about servers and about several grants. */
   readonly owner: string | undefined;
-  /** Carries it out on the real server, and does not tell the sender. */
+  /** Runs it on the real server, without responding to the sender. */
   execute(): Promise<unknown>;
   /** Undefined for a command that is delivered a second time. */
-  readonly sender?: { tell(reply: unknown): void; fail(error: unknown): void };
+  readonly sender?: { respond(reply: unknown): void; fail(error: unknown): void };
 }
 
 /** How likely each fault is at each step. */
@@ -33,7 +33,7 @@ export interface Odds {
  */
 export class Adversary {
   readonly pending: Command[] = [];
-  /** How many commands have been looked at: the time of a history. */
+  /** How many commands have been processed. It is the logical clock of a history. */
   steps = 0;
   readonly #texts = new ScriptTexts();
   readonly #stores: LockStore[] = [];
@@ -43,7 +43,7 @@ export class Adversary {
     private readonly servers: readonly Redis[],
     readonly keyPrefix: string,
     private readonly rewrite: (script: string, server: number) => string = (script) => script,
-    /** Scripts that pass at once, by nobody's leave. */
+    /** Scripts that are delivered at once, without `pump()`. */
     private readonly undisturbed: readonly ScriptName[] = ['look', 'admit'],
   ) {}
 
@@ -84,7 +84,7 @@ export class Adversary {
     if (sender && dice.lucky(odds.sentAgain)) this.pending.push({ ...command, sender: undefined });
     const reply = await command.execute();
     if (dice.lucky(odds.replyLost)) sender?.fail(new Error('its answer was lost'));
-    else sender?.tell(reply);
+    else sender?.respond(reply);
   }
 
   #client(server: number): RedisClient {
@@ -106,8 +106,8 @@ export class Adversary {
     const isProbe = input.some((each) => each.includes('distributed-lock:boot'));
     if (isProbe || this.undisturbed.includes(script)) return this.#pass(execute());
     const owner = script === 'grant' || script === 'raise' ? input[keys + 1] : undefined;
-    return new Promise((tell, fail) =>
-      this.pending.push({ server, script, owner, execute, sender: { tell, fail } }),
+    return new Promise((respond, fail) =>
+      this.pending.push({ server, script, owner, execute, sender: { respond, fail } }),
     );
   }
   async #pass(executed: Promise<unknown>): Promise<unknown> {
@@ -116,7 +116,7 @@ export class Adversary {
   }
 }
 
-/** Texts are much longer than what is said with them: they are sent once. */
+/** Script texts are much longer than their arguments, so each is sent only once. */
 async function evaluate(server: Redis, text: string, keys: number, input: string[]): Promise<unknown> {
   try {
     return await server.evalsha(digestOf(text), keys, ...input);

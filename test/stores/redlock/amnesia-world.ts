@@ -17,8 +17,8 @@ const WIPE_ODDS = 0.02;
 const ROUND_MS = 8;
 const KEY = 'k';
 /**
- * Each run goes on until it has seen so many of both, and else the test is over its limit: from the second loss on, a server
- * has come back before.
+ * Each run continues until it has seen this many of both, or the test times out. From the second loss on, a server has
+ * rejoined before.
  */
 const FEWEST_ACQUIRED = 6;
 const FEWEST_WIPED = 2;
@@ -31,7 +31,7 @@ interface AmnesiaOutcome {
   readonly faults: readonly string[];
 }
 
-/** Runs for at least as long as that on the clock by which servers are kept out, all runs beside each other. */
+/** Runs all worlds concurrently, for at least this long on the clock that times the exclusion of servers. */
 export async function runAmnesia(
   setting: Setting,
   seeds: readonly number[],
@@ -96,10 +96,10 @@ class AmnesiaWorld implements World {
   async #contend(store: LockStore, dice: Dice): Promise<void> {
     while (performance.now() < this.endsAtMs || !this.#hasSeenEnough) {
       const claim = { key: KEY, ownerId: `${dice.below(2 ** 31)}`, ttlMs: TTL_MS };
-      const askedAt = this.#adversary.steps;
-      const answer = await store.tryAcquire(claim, TIMEOUT_MS).catch(() => null);
-      if (answer?.kind === 'granted') {
-        this.#history.push({ askedAt, toldAt: this.#adversary.steps, token: answer.token });
+      const requestedAt = this.#adversary.steps;
+      const response = await store.tryAcquire(claim, TIMEOUT_MS).catch(() => null);
+      if (response?.kind === 'granted') {
+        this.#history.push({ requestedAt, grantedAt: this.#adversary.steps, token: response.token });
         await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS).catch(() => null);
       }
       await pause(dice.below(20));

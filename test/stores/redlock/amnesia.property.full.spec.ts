@@ -11,11 +11,11 @@ import { SEED } from '../../support/seed.js';
 
 const ODDS = { requestLost: 0.05, replyLost: 0.05, sentAgain: 0, keyVanishes: 0.05 };
 const WORLDS = 6;
-/** Twice as long as a server is kept out. */
+/** Twice as long as a server is excluded. */
 const RUN_MS = 11_000;
 const MEMBERS_ONLY = `if node[1] ~= ARGV[1] then return {'outside', node[1] or ''} end`;
 
-/** Hundreds of rounds, in each of which the servers answer: seconds, and minutes on a busy machine. */
+/** Hundreds of rounds, in each of which the servers respond: seconds, and minutes on a busy machine. */
 const LIMIT_MS = 300_000;
 jest.setTimeout(LIMIT_MS);
 

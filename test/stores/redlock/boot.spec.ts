@@ -28,7 +28,7 @@ describe('redlockStore', () => {
     ['one address twice', { urls: [a, b, a] }, /the same server twice/],
     ['an address of something else', { urls: [a, b, 'http://127.0.0.1'] }, /names no server/],
     ['braces in the prefix', { urls: [a, b, c], keyPrefix: '{x}:' }, /without braces/],
-  ])('refuses %s', (_what, options, message) => {
+  ])('rejects %s', (_what, options, message) => {
     expect(() => redlockStore(options as RedlockStoreOptions)).toThrow(message);
   });
 });
@@ -50,68 +50,68 @@ describeWithServers(['redis'], 'Redlock at boot', () => {
     await Promise.all(servers.map((server) => server.stop()));
   });
 
-  async function refusalOf(options: RedlockStoreOptions): Promise<unknown> {
+  async function bootErrorOf(options: RedlockStoreOptions): Promise<unknown> {
     const store = redlockStore(options);
-    const refusal = await store.open?.().catch((error: unknown) => error);
+    const rejection = await store.open?.().catch((error: unknown) => error);
     await store.close();
-    return refusal;
+    return rejection;
   }
 
-  it('refuses one server under two addresses, which would vote twice', async () => {
+  it('rejects one server under two addresses, which would vote twice', async () => {
     const again = urls[0]?.replace('127.0.0.1', 'localhost') as string;
-    const refusal = await refusalOf({ urls: [urls[0] as string, urls[1] as string, again] });
-    expect(refusal).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
-    expect(String(refusal)).toContain(`${urls[0]} and ${again} are the same server`);
+    const rejection = await bootErrorOf({ urls: [urls[0] as string, urls[1] as string, again] });
+    expect(rejection).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+    expect(String(rejection)).toContain(`${urls[0]} and ${again} are the same server`);
   });
 
-  it('refuses replicas and evicting servers, and names each of them', async () => {
+  it('rejects replicas and evicting servers, and names each of them', async () => {
     await raw[1]?.replicaof('127.0.0.1', (servers[0] as RedisServer).port);
     await raw[2]?.config('SET', 'maxmemory-policy', 'allkeys-lru');
     try {
-      const refusal = await refusalOf({ urls: urls.slice(0, 3) });
-      expect(refusal).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
-      expect(String(refusal)).toContain(`Redis at ${urls[1]} cannot keep locks: its role is "slave"`);
-      expect(String(refusal)).toContain(`Redis at ${urls[2]} cannot keep locks: under memory pressure`);
+      const rejection = await bootErrorOf({ urls: urls.slice(0, 3) });
+      expect(rejection).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+      expect(String(rejection)).toContain(`Redis at ${urls[1]} cannot keep locks: its role is "slave"`);
+      expect(String(rejection)).toContain(`Redis at ${urls[2]} cannot keep locks: under memory pressure`);
     } finally {
       await raw[1]?.replicaof('NO', 'ONE');
       await raw[2]?.config('SET', 'maxmemory-policy', 'noeviction');
     }
   });
 
-  it('refuses servers of another set, of which no two majorities need to meet', async () => {
-    expect(await refusalOf({ urls: urls.slice(0, 3) })).toBeUndefined();
-    const refusal = await refusalOf({ urls });
-    expect(refusal).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
-    expect(String(refusal)).toContain('it is one of 3 servers, and 5 are given here');
+  it('rejects servers of another set, whose majorities need not overlap', async () => {
+    expect(await bootErrorOf({ urls: urls.slice(0, 3) })).toBeUndefined();
+    const rejection = await bootErrorOf({ urls });
+    expect(rejection).toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+    expect(String(rejection)).toContain('it is one of 3 servers, and 5 are given here');
   });
 
-  it('needs all servers for its first use, then a majority, and names those that are away', async () => {
-    const away = servers[2] as RedisServer;
-    await away.kill();
-    const first = await refusalOf({ urls: urls.slice(0, 3) });
+  it('needs all servers for its first use, then a majority, and names those that are unavailable', async () => {
+    const unavailable = servers[2] as RedisServer;
+    await unavailable.kill();
+    const first = await bootErrorOf({ urls: urls.slice(0, 3) });
     expect(first).toMatchObject({ code: 'STORE_UNAVAILABLE' });
-    expect(String(first)).toContain(`${away.url}: not connected`);
-    await away.start();
-    expect(await refusalOf({ urls: urls.slice(0, 3) })).toBeUndefined();
-    await away.kill();
-    expect(await refusalOf({ urls: urls.slice(0, 3) })).toBeUndefined();
+    expect(String(first)).toContain(`${unavailable.url}: not connected`);
+    await unavailable.start();
+    expect(await bootErrorOf({ urls: urls.slice(0, 3) })).toBeUndefined();
+    await unavailable.kill();
+    expect(await bootErrorOf({ urls: urls.slice(0, 3) })).toBeUndefined();
     await servers[1]?.kill();
-    const majority = await refusalOf({ urls: urls.slice(0, 3) });
+    const majority = await bootErrorOf({ urls: urls.slice(0, 3) });
     expect(majority).toMatchObject({ code: 'STORE_UNAVAILABLE' });
     expect(String(majority)).toContain('2 of 3 Redis servers did not respond');
-    await away.start();
+    await unavailable.start();
     await servers[1]?.start();
   });
 
-  it('is founded by many processes at once, and keeps apart from what redisStore() wrote', async () => {
+  it('is initialized by many processes at once, and is separate from the keys of redisStore()', async () => {
     const other = redisStore({ url: urls[0] as string });
     await other.tryAcquire({ ...claim, ownerId: 'other' }, 1_000);
     const stores = Array.from({ length: 8 }, () => redlockStore({ urls }));
     await Promise.all(stores.map(async (store) => store.open?.()));
-    const answers = await Promise.all(
+    const responses = await Promise.all(
       stores.map((store, i) => store.tryAcquire({ ...claim, ownerId: `owner ${i}` }, 2_000)),
     );
-    expect(answers.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
+    expect(responses.filter(({ kind }) => kind === 'granted')).toHaveLength(1);
     await Promise.all([other, ...stores].map((store) => store.close()));
   });
 
@@ -128,7 +128,7 @@ describeWithServers(['redis'], 'Redlock at boot', () => {
     const store = redlockStore({ clients: network.clients });
     const lock = async (key: string): Promise<void> => {
       expect(await store.tryAcquire({ ...claim, key }, 2_000)).toMatchObject({ kind: 'granted' });
-      await network.silence(); // the last server's answer is not waited for
+      await network.idle(); // the store does not wait for the last server's response
     };
     await lock('warm'); // from here on the servers know the scripts
     await Promise.all(fences.map((fence, i) => (raw[i] as Redis).set('redlock:{k}:fence', fence)));
@@ -144,7 +144,7 @@ describeWithServers(['redis'], 'Redlock at boot', () => {
 class CountedNetwork {
   sent = 0;
   readonly clients: readonly RedisClient[];
-  readonly #underWay = new Set<Promise<unknown>>();
+  readonly #inFlight = new Set<Promise<unknown>>();
 
   constructor(servers: readonly Redis[]) {
     this.clients = servers.map((server) => ({
@@ -154,17 +154,17 @@ class CountedNetwork {
     }));
   }
 
-  /** Resolves when every command has been answered, and no answer has led to another one. */
-  async silence(): Promise<void> {
-    while (this.#underWay.size > 0) {
-      await Promise.allSettled(this.#underWay);
+  /** Resolves when every command has its response, and no response has caused another command. */
+  async idle(): Promise<void> {
+    while (this.#inFlight.size > 0) {
+      await Promise.allSettled(this.#inFlight);
       await turn();
     }
   }
 
-  #count(answer: Promise<unknown>): Promise<unknown> {
+  #count(response: Promise<unknown>): Promise<unknown> {
     this.sent += 1;
-    this.#underWay.add(answer);
-    return answer.finally(() => this.#underWay.delete(answer));
+    this.#inFlight.add(response);
+    return response.finally(() => this.#inFlight.delete(response));
   }
 }

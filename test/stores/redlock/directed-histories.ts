@@ -18,8 +18,8 @@ const [LOW, HIGH] = [100, 104];
 type Rewrite = Setting['rewrite'];
 
 /**
- * What two owners, x and then y, were told when commands came in one certain order. Nothing is left to chance: schemes
- * that are too weak for the order repeat a token each time.
+ * The tokens that two owners, x and then y, receive when commands arrive in one fixed order. It is deterministic: a
+ * scheme that is too weak for this order repeats a token every time.
  */
 class DirectedHistory {
   readonly history: Acquired[] = [];
@@ -43,19 +43,19 @@ class DirectedHistory {
     );
   }
 
-  /** Asks for the lock. Resolves when what came of it is in the history. */
+  /** Requests the lock. Resolves when the outcome is in the history. */
   acquire(ownerId: string): Promise<void> {
-    const askedAt = (this.#steps += 1);
+    const requestedAt = (this.#steps += 1);
     const claim = { key: KEY, ownerId, ttlMs: TTL_MS };
     return this.#adversary
       .connect()
       .tryAcquire(claim, TIMEOUT_MS)
       .then(
-        (answer) => {
-          if (answer.kind !== 'granted') return;
-          this.history.push({ askedAt, toldAt: (this.#steps += 1), token: answer.token });
+        (response) => {
+          if (response.kind !== 'granted') return;
+          this.history.push({ requestedAt, grantedAt: (this.#steps += 1), token: response.token });
         },
-        () => undefined, // unknown: the core would try anew
+        () => undefined, // unknown: the core would retry
       );
   }
 
@@ -81,8 +81,8 @@ class DirectedHistory {
 }
 
 /**
- * Both owners are granted the key by servers that are behind, and each by another one that is not: their tokens are the
- * same, unless servers refuse what x writes back. That comes late, when they have given the key to y.
+ * Both owners are granted the key by servers whose fences lag, and each by another server that does not lag. Their
+ * tokens are equal unless the servers reject x's raise, which arrives after they have granted the key to y.
  */
 export async function lateRaises(servers: readonly Redis[], rewrite?: Rewrite): Promise<Acquired[]> {
   const majority = (servers.length + 1) / 2;

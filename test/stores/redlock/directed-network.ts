@@ -2,7 +2,7 @@ import { setImmediate as turn } from 'node:timers/promises';
 
 import type { Adversary, Command } from './adversary.js';
 
-/** The real clock, taken before a test puts a fake in its place: servers answer in real time. */
+/** The real clock, taken before a test puts a fake in its place: servers respond in real time. */
 const nowMs = performance.now.bind(performance);
 const LONGEST_WAIT_MS = 60_000;
 
@@ -13,10 +13,10 @@ export type Which = Pick<Command, 'script' | 'server' | 'owner'>;
 export class DirectedNetwork {
   constructor(private readonly adversary: Adversary) {}
 
-  /** It arrives, and so does its answer. Returned, to be delivered once more. Fails when nobody sent it. */
+  /** Delivers a command and its response. Returns the command, to deliver it again. Fails if it was never sent. */
   async deliver(which: Which): Promise<Command> {
     const command = await this.#take(which);
-    command.sender?.tell(await command.execute());
+    command.sender?.respond(await command.execute());
     await settle();
     return command;
   }
@@ -26,18 +26,18 @@ export class DirectedNetwork {
     await settle();
   }
 
-  /** It is carried out, and its sender hears nothing of it. */
-  async loseAnswer(which: Which): Promise<void> {
+  /** Applies a command, and drops its response. */
+  async loseResponse(which: Which): Promise<void> {
     const command = await this.#take(which);
     await command.execute();
     command.sender?.fail(new Error('its answer was lost'));
     await settle();
   }
 
-  /** What an owner writes back arrives, until it has been told what came of its acquisition. */
-  async deliverRaises(owner: string, told: Promise<unknown>): Promise<void> {
+  /** Delivers an owner's raises until its acquisition has a result. */
+  async deliverRaises(owner: string, result: Promise<unknown>): Promise<void> {
     let over = false;
-    void told.finally(() => (over = true));
+    void result.finally(() => (over = true));
     for (; !over; await turn()) {
       const raise = this.adversary.pending.find((each) => each.script === 'raise' && each.owner === owner);
       if (raise) await this.deliver(raise);

@@ -13,11 +13,11 @@ import {
   type TcpProxy,
 } from '../../support/servers/index.js';
 import { faultsOf, type Acquired } from './history.js';
-import { PATIENT_CLOCK, WatchedEars } from './observed-subscriptions.js';
+import { NO_POLLING_CLOCK, ObservedSubscription } from './observed-subscriptions.js';
 
 const SERVERS = 5;
 const MINORITY = 2;
-/** No lease ends by itself: what is free within a test was given back. */
+/** No lease expires, so a key that becomes free during a test was released. */
 const TTL_MS = 600_000;
 /** Of a lease whose renewal is to time out: a third of it passes, and more than half of it is left for another one. */
 const RENEWED_TTL_MS = 12_000;
@@ -29,13 +29,13 @@ const TEST_LIMIT_MS = 90_000;
 describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own network', () => {
   let servers: RedisServer[];
   let proxies: TcpProxy[];
-  /** Past the proxies, and past all stores. */
+  /** Bypasses the proxies and all stores. */
   let raw: Redis[];
   /** Behind the proxies. */
   let service: LockService;
   let store: LockStore;
   let events: LockEvent[];
-  /** Another process, with a way of its own. */
+  /** Another process, with its own connections. */
   let other: LockService;
   let key: string;
 
@@ -73,19 +73,19 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
   ];
 
   it.each(faults)(
-    'takes, keeps and gives back locks while a minority is %s, and when it is back',
+    'acquires, renews and releases locks while a minority is %s, and when it is back',
     async (_what, begin, end) => {
       const held = await service.acquire(`${key}:held`, { ttlMs: TTL_MS });
       for (let i = 0; i < MINORITY; i += 1) await begin(i);
       const history: Acquired[] = [];
       try {
-        for (let i = 0; i < 6; i += 1) await takeAndGiveBack(i % 2 ? service : other, history);
+        for (let i = 0; i < 6; i += 1) await acquireAndRelease(i % 2 ? service : other, history);
         await held.extend(TTL_MS); // a renewal
         held.assertHeld();
       } finally {
         for (let i = 0; i < MINORITY; i += 1) await end(i);
       }
-      for (let i = 0; i < 6; i += 1) await takeAndGiveBack(i % 2 ? service : other, history);
+      for (let i = 0; i < 6; i += 1) await acquireAndRelease(i % 2 ? service : other, history);
       expect(await other.tryAcquire(`${key}:held`)).toBeNull();
       expect(await held.release()).toBe('released');
       expect(history).toHaveLength(12);
@@ -94,13 +94,13 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
   );
 
   it.each(faults)(
-    'answers STORE_UNAVAILABLE and never busy while a majority is %s, and goes on by itself',
+    'throws STORE_UNAVAILABLE and never busy while a majority is %s, and recovers by itself',
     async (_what, begin, end) => {
       const held = await other.acquire(key, { ttlMs: TTL_MS });
       for (let i = 0; i <= MINORITY; i += 1) await begin(i);
       try {
-        const refusal = await service.acquire(key, { waitMs: 700 }).catch((error: unknown) => error);
-        expect(refusal).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
+        const rejection = await service.acquire(key, { waitMs: 700 }).catch((error: unknown) => error);
+        expect(rejection).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
       } finally {
         for (let i = 0; i <= MINORITY; i += 1) await end(i);
       }
@@ -110,9 +110,9 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
   );
 
   it.each([1, MINORITY])(
-    'hides that the answers of %d servers are lost, to every command of a lease',
-    async (away) => {
-      const lose = (): void => proxies.slice(0, away).forEach((proxy) => proxy.dropReplies(1));
+    'tolerates that the responses of %d servers are lost, for every command of a lease',
+    async (affected) => {
+      const lose = (): void => proxies.slice(0, affected).forEach((proxy) => proxy.dropReplies(1));
       lose();
       const lease = await service.acquire(key, { ttlMs: TTL_MS });
       await healed();
@@ -127,7 +127,7 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     },
   );
 
-  it('takes a lock although all answers to the grants were lost, and leaves no grant behind', async () => {
+  it('takes a lock although all responses to the grants were lost, and leaves no grant behind', async () => {
     loseAll();
     const lease = await service.acquire(key, { ttlMs: TTL_MS, waitMs: LONG_WAIT_MS });
     expect(events.map(({ type }) => type)).toContain('acquire-unanswered');
@@ -146,7 +146,7 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     await until('no server has it', () => isOwnedBy(null));
   });
 
-  it('keeps a lease although all answers to a renewal were lost', async () => {
+  it('keeps a lease although all responses to a renewal were lost', async () => {
     const lease = await service.acquire(key, { ttlMs: RENEWED_TTL_MS });
     loseAll();
     await expect(lease.extend(RENEWED_TTL_MS)).rejects.toMatchObject({ code: 'LEASE_UNCERTAIN' });
@@ -157,7 +157,7 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     expect(await lease.release()).toBe('released');
   });
 
-  it('has freed the key although all answers to the release were lost', async () => {
+  it('has freed the key although all responses to the release were lost', async () => {
     const lease = await service.acquire(key, { ttlMs: TTL_MS });
     const { ownerId } = lease;
     loseAll();
@@ -171,7 +171,7 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     expect(await next.release()).toBe('released');
   });
 
-  it('says of a lease that ended a moment ago that it had ended, once and at once', async () => {
+  it('reports at once, without a retry, that a lease has just ended', async () => {
     const claim = { key, ownerId: 'a', ttlMs: TTL_MS };
     expect(await store.tryAcquire(claim, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
     await until('all servers have it', () => isOwnedBy('a'), TEST_LIMIT_MS);
@@ -179,10 +179,10 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     await until('no server has it', () => isOwnedBy(null), TEST_LIMIT_MS);
     const before = await commandsOfStores();
     expect(await store.release({ ...claim, keepForMs: 0 }, LONG_WAIT_MS)).toBe('not-owner');
-    expect((await commandsOfStores()) - before).toBeLessThanOrEqual(SERVERS); // each server was asked once
+    expect((await commandsOfStores()) - before).toBeLessThanOrEqual(SERVERS); // each server got one request
   });
 
-  it('answers the other leases of a batch when one has lost a majority and a server is away', async () => {
+  it('renews the other leases of a batch when one has lost its majority and a server is unavailable', async () => {
     const mine = ['a', 'b'].map((name) => ({ key: `${key}:${name}`, ownerId: name, ttlMs: TTL_MS }));
     for (const claim of mine) await store.tryAcquire(claim, TIMEOUT_MS);
     await servers[0]?.kill();
@@ -190,20 +190,24 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     expect(await store.renew(mine, TIMEOUT_MS)).toEqual(['lost', 'renewed']);
   });
 
-  it('wakes who waits for a release, although a minority is away and nobody asks by himself', async () => {
+  it('wakes a waiter on release without polling, although a minority is unavailable', async () => {
     for (let i = 0; i < MINORITY; i += 1) await servers[i]?.kill();
     const waiter = redlockStore({ urls: urlsOfProxies() });
-    const ears = new WatchedEars(waiter);
-    const patient = new LockService({ stores: { default: waiter }, clock: PATIENT_CLOCK });
+    const subscription = new ObservedSubscription(waiter);
+    const nonPolling = new LockService({ stores: { default: waiter }, clock: NO_POLLING_CLOCK });
     for (let i = 0; i < 3; i += 1) {
       const lease = await other.acquire(key, { ttlMs: TTL_MS });
-      const waiting = patient.acquire(key, { waitMs: LONG_WAIT_MS });
-      await until('only a release makes it ask again', () => ears.haveAskedSinceTheyHear, TEST_LIMIT_MS);
+      const waiting = nonPolling.acquire(key, { waitMs: LONG_WAIT_MS });
+      await until(
+        'only a release makes it ask again',
+        () => subscription.hasRetriedSinceSubscribing,
+        TEST_LIMIT_MS,
+      );
       await lease.release();
       await (await waiting).release();
-      ears.reset();
+      subscription.reset();
     }
-    await patient.close(0);
+    await nonPolling.close(0);
   });
 
   function loseAll(): void {
@@ -214,7 +218,7 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     return proxies.map(({ port }) => `redis://127.0.0.1:${port}`);
   }
 
-  /** By the word of each server; null: by nobody. */
+  /** The holder according to each server. Null if the key is free there. */
   async function isOwnedBy(ownerId: string | null): Promise<boolean> {
     const owners = await Promise.all(raw.map((client) => client.get(ownerKey(key))));
     return owners.every((owner) => owner === ownerId);
@@ -230,10 +234,10 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
     await Promise.all(proxies.map((proxy) => proxy.heal()));
   }
 
-  async function takeAndGiveBack(by: LockService, history: Acquired[]): Promise<void> {
-    const askedAt = performance.now();
+  async function acquireAndRelease(by: LockService, history: Acquired[]): Promise<void> {
+    const requestedAt = performance.now();
     const lease = await by.acquire(key, { ttlMs: 10_000, waitMs: 15_000 });
-    history.push({ askedAt, toldAt: performance.now(), token: lease.token });
+    history.push({ requestedAt, grantedAt: performance.now(), token: lease.token });
     await lease.release();
   }
 });

@@ -33,7 +33,7 @@ describeWithServers(['redis'], 'a process that holds a lock on Redlock and gets 
     await (await succeed(successor, 'k', TTL_MS)).release();
   });
 
-  it('by a stop beyond its ttl learns of its loss at the first read, before it calls anybody', async () => {
+  it('by a pause beyond its TTL detects its loss at the first check, before it sends any command', async () => {
     await holder.stopped();
     const next = await successor.acquire('k', { waitMs: 60_000 });
     await expectLossLearned(holder, next);

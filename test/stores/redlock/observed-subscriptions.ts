@@ -1,40 +1,40 @@
 import { systemClock, type Clock, type KeyWatch, type LockStore } from 'nestjs-distributed-lock';
 
-/** Its pauses are a thousand times as long: whoever waits by it asks when it is woken, and never by itself. */
-export const PATIENT_CLOCK: Clock = {
+/** Its pauses are a thousand times as long, so a waiter retries only when it is woken, and never polls. */
+export const NO_POLLING_CLOCK: Clock = {
   ...systemClock,
   schedule: (delayMs, run) => systemClock.schedule(delayMs * 1_000, run),
 };
 
-/** What one waiter hears of releases, and whether it has looked since it hears. */
-export class WatchedEars {
-  #askedSince = false;
-  #hears = false;
+/** Tracks whether one waiter is subscribed to releases, and whether it has retried since it subscribed. */
+export class ObservedSubscription {
+  #hasRetried = false;
+  #isSubscribed = false;
 
   constructor(store: LockStore) {
     const tryAcquire = store.tryAcquire.bind(store);
     const watch = store.watch?.bind(store);
     store.tryAcquire = async (claim, timeoutMs) => {
-      const heard = this.#hears;
-      const answer = await tryAcquire(claim, timeoutMs);
-      this.#askedSince ||= heard;
-      return answer;
+      const wasSubscribed = this.#isSubscribed;
+      const response = await tryAcquire(claim, timeoutMs);
+      this.#hasRetried ||= wasSubscribed;
+      return response;
     };
     store.watch = (key, wake): KeyWatch => {
-      const heard = watch?.(key, () => {
-        this.#hears = heard?.hears ?? false;
+      const keyWatch = watch?.(key, () => {
+        this.#isSubscribed = keyWatch?.hears ?? false;
         wake();
       });
-      return heard ?? { hears: false, stop: () => undefined };
+      return keyWatch ?? { hears: false, stop: () => undefined };
     };
   }
 
-  /** It was told that the key is taken after it had begun to hear: from now on only a release makes it ask again. */
-  get haveAskedSinceTheyHear(): boolean {
-    return this.#askedSince;
+  /** It has found the key busy after subscribing. From now on, only a release makes it retry. */
+  get hasRetriedSinceSubscribing(): boolean {
+    return this.#hasRetried;
   }
 
   reset(): void {
-    this.#askedSince = this.#hears = false;
+    this.#hasRetried = this.#isSubscribed = false;
   }
 }

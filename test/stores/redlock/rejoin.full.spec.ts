@@ -7,8 +7,8 @@ import { redlockStore } from 'nestjs-distributed-lock/redis';
 import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
 
 /** The longest acquisition, which is longer than all leases here. */
-const KEPT_OUT_MS = 5_000;
-/** As long as an acquisition may take at most: nobody is to give up because the machine is slow. */
+const EXCLUDED_MS = 5_000;
+/** The time limit of an acquisition, so that none times out because the machine is slow. */
 const TIMEOUT_MS = 5_000;
 const NODE = 'redlock:server';
 const claim = { key: 'k', ownerId: 'x', ttlMs: 4_000 };
@@ -35,10 +35,10 @@ describeWithServers(['redis'], 'a Redlock server that lost its data', () => {
   });
 
   async function tokenOf(ownerId: string): Promise<number> {
-    const answer = await store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
-    if (answer.kind !== 'granted') throw new Error('it should be free');
+    const response = await store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
+    if (response.kind !== 'granted') throw new Error('it should be free');
     await store.release({ ...claim, ownerId, keepForMs: 0 }, TIMEOUT_MS);
-    return answer.token;
+    return response.token;
   }
 
   const votes = async (server: number): Promise<boolean> =>
@@ -47,19 +47,19 @@ describeWithServers(['redis'], 'a Redlock server that lost its data', () => {
   async function untilVoting(...wanted: number[]): Promise<void> {
     const startedAtMs = performance.now();
     while (!(await Promise.all(wanted.map(votes))).every(Boolean)) {
-      if (performance.now() - startedAtMs > 4 * KEPT_OUT_MS) throw new Error('it is still kept out');
+      if (performance.now() - startedAtMs > 4 * EXCLUDED_MS) throw new Error('it is still kept out');
       await pause(50);
     }
   }
 
-  it('is kept out for longer than the longest lease, and then votes above every token', async () => {
+  it('is excluded for longer than the longest lease, and then votes above every token', async () => {
     const tokens = [await tokenOf('a')];
     await raw[0]?.flushall();
     const lostAtMs = performance.now();
     tokens.push(await tokenOf('b'));
     expect(await votes(0)).toBe(false);
     await untilVoting(0);
-    expect(performance.now() - lostAtMs).toBeGreaterThan(KEPT_OUT_MS);
+    expect(performance.now() - lostAtMs).toBeGreaterThan(EXCLUDED_MS);
     expect(Number(await raw[0]?.hget(NODE, 'high'))).toBeGreaterThanOrEqual(tokens[1] as number);
     expect(await raw[0]?.keys('redlock:{*')).toEqual([]); // nothing was written meanwhile
     await servers[1]?.kill(); // from here on it is needed
@@ -81,12 +81,12 @@ describeWithServers(['redis'], 'a Redlock server that lost its data', () => {
     if (letIn) await raw[0]?.hset(NODE, { servers: 3, high: 0, longestMs: 0 });
     const another = redlockStore({ urls: servers.map(({ url }) => url) });
     await another.open?.();
-    const answer = await another.tryAcquire({ ...claim, ownerId: 'y' }, TIMEOUT_MS).catch(() => null);
-    expect(answer?.kind === 'granted').toBe(letIn);
+    const response = await another.tryAcquire({ ...claim, ownerId: 'y' }, TIMEOUT_MS).catch(() => null);
+    expect(response?.kind === 'granted').toBe(letIn);
     await another.close();
   });
 
-  it('finds company in a majority: tokens go on above those that one server remembers, after the same time', async () => {
+  it('together with a majority: after the same delay, tokens continue above those that one server still has', async () => {
     const before = await tokenOf('a');
     await Promise.all([raw[0]?.flushall(), raw[1]?.flushall()]);
     const lostAtMs = performance.now();
@@ -94,17 +94,17 @@ describeWithServers(['redis'], 'a Redlock server that lost its data', () => {
       /has lost its data/,
     );
     await untilVoting(0, 1);
-    expect(performance.now() - lostAtMs).toBeGreaterThan(KEPT_OUT_MS);
+    expect(performance.now() - lostAtMs).toBeGreaterThan(EXCLUDED_MS);
     expect(await tokenOf('c')).toBeGreaterThan(before);
   });
 
-  it('finds company in all others: then they begin anew at once, with tokens from their clocks', async () => {
+  it('together with all others: they restart at once, with tokens from their clocks', async () => {
     const before = await tokenOf('a');
     await Promise.all(raw.map((client) => client.flushall()));
     await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/has lost its data/);
     await untilVoting(0, 1, 2);
     const longest = await Promise.all(raw.map((client) => client.hget(NODE, 'longestMs')));
-    expect(longest).toEqual(['0', '0', '0']); // whoever was kept out is let in with how long leases may be
+    expect(longest).toEqual(['0', '0', '0']); // a server that had been excluded would have been admitted with the longest lease
     expect(await tokenOf('b')).toBeGreaterThan(before);
   });
 });

@@ -9,8 +9,8 @@ export interface World {
 }
 
 /**
- * Worlds beside each other, all of which make one step in each round. Timers and clocks of this process are Jest's, and go on
- * by `roundMs` for each round: however slow the machine is, no patience of a store ends because of it.
+ * Runs worlds side by side, one step of each per round. Jest's fake timers and clocks advance by `roundMs` per round,
+ * so a slow machine never causes a timeout in a store.
  */
 export async function runRounds(worlds: readonly World[], roundMs: number): Promise<void> {
   for (let working = worlds; working.length > 0; working = working.filter((world) => world.working)) {
@@ -28,7 +28,7 @@ export async function whileTimePasses(work: Promise<unknown>, turnMs: number): P
   await ended;
 }
 
-/** Servers answer in real time, and are not to be timed out by {@link runRounds}: connect before. */
+/** Servers respond in real time, and {@link runRounds} must not time them out. So connect first. */
 export function stopClocks(): void {
   jest.useFakeTimers({ doNotFake: ['nextTick', 'queueMicrotask', 'setImmediate', 'clearImmediate'] });
 }

@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto';
 /** A script of the store as it was sent, or a weaker one in its place. */
 export type Rewrite = (script: string) => string;
 
-/** The store sends digests once a server knows a text: here the texts are kept, so that each can be replaced. */
+/** The store sends digests once a server knows a text: here the texts are recorded, so that each can be replaced. */
 export class ScriptTexts {
   readonly #texts = new Map<string, string>();
 

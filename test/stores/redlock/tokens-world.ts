@@ -80,10 +80,10 @@ class TokensWorld implements World {
   async #contend(store: LockStore, dice: Dice): Promise<void> {
     for (let attempt = 0; attempt < ATTEMPTS; attempt += 1) {
       const claim = { key: KEY, ownerId: `${dice.below(2 ** 31)}`, ttlMs: TTL_MS };
-      const askedAt = this.#adversary.steps;
-      const answer = await store.tryAcquire(claim, TIMEOUT_MS).catch(() => null); // unknown: the core would try anew
-      if (answer?.kind !== 'granted') continue;
-      this.#history.push({ askedAt, toldAt: this.#adversary.steps, token: answer.token });
+      const requestedAt = this.#adversary.steps;
+      const response = await store.tryAcquire(claim, TIMEOUT_MS).catch(() => null); // unknown: the core would retry
+      if (response?.kind !== 'granted') continue;
+      this.#history.push({ requestedAt, grantedAt: this.#adversary.steps, token: response.token });
       await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS).catch(() => null);
     }
     this.#contending -= 1;

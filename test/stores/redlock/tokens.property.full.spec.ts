@@ -28,7 +28,7 @@ const naive: readonly {
   readonly rewrite: (text: string, server: number) => string;
 }[] = [
   {
-    scheme: 'the highest of the counters, written back to nobody',
+    scheme: 'the highest of the counters, written back to no server',
     rewrite: (text) => (nameOf(text) === 'raise' ? `return {'raised'}` : text),
   },
   {
@@ -38,7 +38,7 @@ const naive: readonly {
   { scheme: 'written back without a look at the owner', rewrite: (text) => withoutOwner(text) },
 ];
 
-/** Hundreds of rounds, in each of which the servers answer: seconds, and minutes on a busy machine. */
+/** Hundreds of rounds, in each of which the servers respond: seconds, and minutes on a busy machine. */
 const LIMIT_MS = 300_000;
 jest.setTimeout(LIMIT_MS);
 
@@ -60,7 +60,7 @@ describeWithServers(['redis'], 'tokens of Redlock under a timeless adversary', (
     });
 
     it.each([
-      ['requests and answers are lost and keys vanish', ODDS],
+      ['requests and responses are lost and keys vanish', ODDS],
       ['commands are delivered again at any later time as well', RE_SENDS],
     ])('never repeat and never fall when %s', async (_what, odds) => {
       let acquired = 0;
@@ -75,14 +75,14 @@ describeWithServers(['redis'], 'tokens of Redlock under a timeless adversary', (
       expect(acquired).toBeGreaterThanOrEqual(ENOUGH);
     });
 
-    it('do not either in the one order of commands that is the undoing of weaker schemes', async () => {
+    it('do not either in the one order of commands that breaks weaker schemes', async () => {
       const history = await lateRaises(raw);
       expect(history).toHaveLength(1);
       expect(faultsOf(history)).toEqual([]);
     });
 
     // The other schemes repeat tokens among owners who come one after another as well, this one only among owners at once.
-    it('do so in random runs when they are written back without a look at the owner (positive control)', async () => {
+    it('do so in random runs when they are written back without checking the owner (positive control)', async () => {
       let faulty = 0;
       for (let batch = 0; batch < MOST_CONTROL_BATCHES && faulty === 0; batch += 1) {
         const setting = { servers: raw, odds: CROWDED, rewrite: withoutOwner };

@@ -25,14 +25,14 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
     await Promise.all(raw.map((client) => client.ping()));
   });
   beforeEach(() => (keyPrefix = `${randomBytes(6).toString('hex')}:`));
-  beforeEach(stopClocks); // nobody's patience ends because the machine is slow
+  beforeEach(stopClocks); // a slow machine must not cause a timeout
   afterEach(() => void jest.useRealTimers());
   afterAll(async () => {
     for (const client of raw) client.disconnect();
     await Promise.all(servers.map((server) => server.stop()));
   });
 
-  /** Founds the set of servers, and lets their fences begin where the test says. */
+  /** Initializes the set of servers, with the fences that the test specifies. */
   async function begin(fences: readonly number[]): Promise<void> {
     const founder = redlockStore({ clients: raw, keyPrefix });
     await founder.open?.();
@@ -57,7 +57,7 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
     nameOf(text) === 'raise' ? replaced(text, NOT_BEYOND, `if not fence then return {'refused'} end`) : text;
 
   it.each([
-    { what: 'is refused', rewrite: unchanged, duplicate: false },
+    { what: 'is rejected', rewrite: unchanged, duplicate: false },
     {
       what: 'repeats a token if only the owner is looked at (positive control)',
       rewrite: withoutLimit,
@@ -121,18 +121,18 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
     await whileTimePasses(adversary.end(), 1);
   });
 
-  it('a raise that was carried out and never answered takes no lock, leaves none, and repeats no token', async () => {
+  it('a raise that was applied without a response takes no lock, leaves none, and repeats no token', async () => {
     await begin([100, 104, 104]);
     const adversary = new Adversary(raw, keyPrefix);
     const network = new DirectedNetwork(adversary);
-    const unanswered = adversary
+    const pending = adversary
       .connect()
       .tryAcquire(x, TIMEOUT_MS)
       .catch(() => null);
     for (const server of [0, 1]) await network.deliver({ script: 'grant', server, owner: 'x' });
     await network.lose({ script: 'grant', server: 2, owner: 'x' });
-    await network.loseAnswer({ script: 'raise', server: 0, owner: 'x' });
-    expect(await unanswered).toBeNull();
+    await network.loseResponse({ script: 'raise', server: 0, owner: 'x' });
+    expect(await pending).toBeNull();
     expect(await raw[0]?.get(`${keyPrefix}{k}:fence`)).toBe('105');
     for (const server of [0, 1, 2]) await network.deliver({ script: 'release', server, owner: undefined });
     await whileTimePasses(adversary.end(), 1);
@@ -141,7 +141,7 @@ describeWithServers(['redis'], 'rare orders of the commands of Redlock', () => {
   });
 
   it.each([0, 1, 2])(
-    'a server that granted when the others had decided does not tell its own token (server %i)',
+    'a server that granted when the others had decided does not report its own token (server %i)',
     async (late) => {
       await begin([100, 100, 100]);
       const store = redlockStore({ clients: raw, keyPrefix });

@@ -2,7 +2,7 @@ import { createClient, type Client } from 'node-zookeeper-client';
 
 import { zookeeperWord, type TestServer } from '../../support/servers/index.js';
 
-/** Looks into a ZooKeeper past the library, with another client; one connection for each command. */
+/** Inspects ZooKeeper with an independent client, on one connection per command. */
 export class ZooKeeperAdmin {
   constructor(private readonly server: Pick<TestServer, 'host' | 'port'>) {}
 
@@ -22,19 +22,19 @@ export class ZooKeeperAdmin {
     return this.#with((client, done) => client.getChildren(path, (error, names) => done(error, names)));
   }
 
-  /** What the server says to one of its four-letter words. */
+  /** The server's response to a four-letter command. */
   word(word: string): Promise<string> {
     return zookeeperWord(this.server.host, this.server.port, word);
   }
 
-  #with<T>(command: (client: Client, done: (error: unknown, answer?: T) => void) => void): Promise<T> {
+  #with<T>(command: (client: Client, done: (error: unknown, response?: T) => void) => void): Promise<T> {
     const client = createClient(`${this.server.host}:${this.server.port}`, { retries: 3 });
-    const answer = new Promise<T>((resolve, reject) => {
+    const response = new Promise<T>((resolve, reject) => {
       const done = (error: unknown, found?: T): void =>
         error instanceof Error ? reject(error) : resolve(found as T);
       client.once('connected', () => command(client, done));
       client.connect();
     });
-    return answer.finally(() => client.close());
+    return response.finally(() => client.close());
   }
 }

@@ -34,7 +34,7 @@ describeWithServers(['zookeeper'], 'ZooKeeper in trouble', () => {
     leader.pause();
     tokens.push(await tokenOf(other, 'invoice:1'), await tokenOf(one, 'invoice:1'));
     await expectTakenAfterOutage(other, 'held');
-    await eventually(() => held.extend(LONG_TTL_MS)); // by the members that are there now
+    await eventually(() => held.extend(LONG_TTL_MS)); // on the remaining members
     held.assertHeld();
     leader.resume();
     tokens.push(await tokenOf(other, 'invoice:1'));
@@ -42,7 +42,7 @@ describeWithServers(['zookeeper'], 'ZooKeeper in trouble', () => {
     expect(await held.release()).toBe('released');
   });
 
-  it('tells the holder in time when it is frozen for two ttls, and serves the next owner when it goes on', async () => {
+  it('notifies the holder in time when it is frozen for two TTLs, and serves the next owner when it resumes', async () => {
     const server = await started();
     await expectFreezeSurvived(server, [serviceAt([server]), serviceAt([server])], {
       ttlMs: 2_000,
@@ -63,26 +63,26 @@ describeWithServers(['zookeeper'], 'ZooKeeper in trouble', () => {
     expect(await held.release()).toBe('released');
   });
 
-  it('refuses to let tokens fall when it has lost its data, and says what to set; with that they rise again', async () => {
+  it('rejects lower tokens after a loss of data, and names the offset with which they rise again', async () => {
     const server = await started();
     const hosts = `127.0.0.1:${server.port}`;
     const store = opened.store(zookeeperStore({ hosts }));
     let lastToken = 0;
     for (const ownerId of ['a', 'b', 'c']) {
-      const answer = await store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
-      lastToken = answer.kind === 'granted' ? answer.token : 0;
+      const response = await store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
+      lastToken = response.kind === 'granted' ? response.token : 0;
       await store.release({ ...claim, ownerId, keepForMs: 0 }, TIMEOUT_MS);
     }
     await loseData(server);
-    const refusal = async (ownerId: string): Promise<string> => {
-      const answer = store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
-      const message = await answer.then(JSON.stringify, (error: Error) => error.message);
+    const rejection = async (ownerId: string): Promise<string> => {
+      const response = store.tryAcquire({ ...claim, ownerId }, TIMEOUT_MS);
+      const message = await response.then(JSON.stringify, (error: Error) => error.message);
       await store.release({ ...claim, ownerId, keepForMs: 0 }, TIMEOUT_MS); // as the core does
       return message;
     };
-    const refusals = [await refusal('d'), await refusal('e')]; // one of them may find its old connection broken
-    expect(refusals.join('; ')).toMatch(`tokens would fall. Set tokenOffset above ${lastToken} `);
-    expect(refusals.join('; ')).not.toMatch('granted');
+    const rejections = [await rejection('d'), await rejection('e')]; // one of them may find its old connection broken
+    expect(rejections.join('; ')).toMatch(`tokens would fall. Set tokenOffset above ${lastToken} `);
+    expect(rejections.join('; ')).not.toMatch('granted');
     const raised = opened.store(zookeeperStore({ hosts, tokenOffset: lastToken }));
     const next = await raised.tryAcquire(claim, TIMEOUT_MS);
     expect(next.kind === 'granted' && next.token).toBeGreaterThan(lastToken);

@@ -42,7 +42,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
   afterAll(() => server.stop());
 
   it.each([1_000, 15_000])(
-    'wakes who waits when the key becomes free, without asking for it again and again: ttl %d, held',
+    'wakes a waiter when the key becomes free, without polling: ttl %d, held',
     async (ttlMs) => {
       await store.tryAcquire({ ...claim, ttlMs }, TIMEOUT_MS);
       const { service, attempts } = serviceAt({}, ttlMs > 1_000 ? clockWithoutPolling : undefined);
@@ -60,7 +60,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     await expectWokenAtEveryRelease(store, storeAt(), claim);
   });
 
-  it('hears of releases again after the server was restarted', async () => {
+  it('receives release notifications again after a server restart', async () => {
     await store.tryAcquire(claim, TIMEOUT_MS);
     const listening = storeOf({});
     await expectWokenAfterRestart(server, claim.key, {
@@ -70,7 +70,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     });
   });
 
-  it('takes no node of a session that has ended for its own when it comes back', async () => {
+  it('does not treat the node of an ended session as its own after a reconnect', async () => {
     const proxy = opened.server(await startProxy(server.port));
     const cut = storeAt({ hosts: `127.0.0.1:${proxy.port}` });
     const old = { ...claim, ttlMs: 1_000 };
@@ -87,7 +87,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     expect(await next.release()).toBe('released');
   });
 
-  it('gives a lock back whose release was cut off, as soon as the link is there again', async () => {
+  it('releases a lock whose release was cut off, as soon as the connection is back', async () => {
     const proxy = opened.server(await startProxy(server.port));
     const { service } = serviceAt({ hosts: `127.0.0.1:${proxy.port}` });
     const lease = await service.acquire(claim.key, { ttlMs: LONG_MS });
@@ -99,22 +99,22 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     await (await service.acquire(claim.key, { waitMs: 60_000 })).release();
   });
 
-  it('asks again where a connection fell silent: what is held is renewed, what has ended is lost, in the same call', async () => {
+  it('retries on an unresponsive connection in the same call: held locks are renewed, and ended ones are lost', async () => {
     const proxy = opened.server(await startProxy(server.port));
-    const silent = storeAt({ hosts: `127.0.0.1:${proxy.port}` });
-    await silent.tryAcquire(claim, TIMEOUT_MS);
+    const proxied = storeAt({ hosts: `127.0.0.1:${proxy.port}` });
+    await proxied.tryAcquire(claim, TIMEOUT_MS);
     proxy.dropReplies(1);
-    expect(await silent.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
+    expect(await proxied.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
     await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
     proxy.dropReplies(1);
-    expect(await silent.renew([claim], TIMEOUT_MS)).toEqual(['lost']);
-    await silent.tryAcquire(claim, TIMEOUT_MS);
+    expect(await proxied.renew([claim], TIMEOUT_MS)).toEqual(['lost']);
+    await proxied.tryAcquire(claim, TIMEOUT_MS);
     proxy.dropReplies(1);
-    expect(await silent.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)).toBe('released');
+    expect(await proxied.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)).toBe('released');
     expect(await admin.has(PATH)).toBe(false);
   });
 
-  it('answers a renewal that crosses a release on another connection, in each of 50 rounds', async () => {
+  it('completes a renewal that races a release on another connection, in each of 50 rounds', async () => {
     const other = storeAt();
     for (let round = 0; round < 50; round += 1) {
       const owner = { ...claim, ownerId: `${round}` };
@@ -125,17 +125,17 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     }
   });
 
-  it('is not confused by a lost answer to any of its commands, and leaves no node behind', async () => {
+  it('survives a lost response to any of its commands, and leaves no node behind', async () => {
     await Promise.all(Array.from({ length: 14 }, (_, place) => useWithout(place)));
     expect(await admin.children('/locks')).toEqual([]);
   });
 
-  it('needs no connection for each lock: 60 locks are held, renewed and given back over three', async () => {
+  it('needs no connection for each lock: 60 locks are held, renewed and released over three', async () => {
     const few = storeAt({ maxConnections: 3 });
     const claims = Array.from({ length: 60 }, (_, i): Claim => ({ ...claim, key: `many:${i}` }));
     const taken = await Promise.all(claims.map((each) => few.tryAcquire(each, TIMEOUT_MS)));
     expect(taken.every(({ kind }) => kind === 'granted')).toBe(true);
-    expect(await connections()).toBeLessThanOrEqual(3 + 1 + 2); // the reader's, and those that ask
+    expect(await connections()).toBeLessThanOrEqual(3 + 1 + 2); // the reader's, and those of this check
     expect(new Set(await few.renew(claims, TIMEOUT_MS))).toEqual(new Set(['renewed']));
     const given = claims.map((each) => few.release({ ...each, keepForMs: 0 }, TIMEOUT_MS));
     expect(new Set(await Promise.all(given))).toEqual(new Set(['released']));
@@ -152,19 +152,19 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     },
   );
 
-  it('makes its root when somebody has removed it', async () => {
+  it('recreates its root if it was deleted', async () => {
     const deep = storeAt({ root: '/apps/billing/locks' });
     expect(await deep.tryAcquire(claim, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
     expect(await admin.has('/apps/billing/locks/invoice%3A1')).toBe(true);
   });
 
   describe('at boot', () => {
-    it('says where nothing answers', async () => {
+    it('names the address of an unreachable server', async () => {
       const nowhere = storeAt({ hosts: `127.0.0.1:${await freePort()}` });
       await expect(nowhere.open?.()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
     });
 
-    it('learns for how long the server keeps sessions, and refuses other ttls', async () => {
+    it("detects the server's session limits, and rejects other TTLs", async () => {
       const { service } = serviceAt();
       await service.open();
       for (const ttlMs of [499, 120_001]) {
@@ -184,7 +184,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     expect(await mine.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS)).toBe('released');
   });
 
-  /** Takes, renews and gives back where one answer is lost; meanwhile others are kept out, and then they get in. */
+  /** Acquires, renews and releases while one response is lost. Other owners are excluded until the release. */
   async function useWithout(place: number): Promise<void> {
     const proxy = opened.server(await startProxy(server.port));
     proxy.dropReplies(1, place);

@@ -83,7 +83,9 @@ describe('HttpClient', () => {
         void (error || outgoing.destroyed || outgoing.write('x'.repeat(65_536), more));
       more();
     }, 1);
-    await expect(client.send(get(), AbortSignal.timeout(30_000))).rejects.toThrow('longer than 4194304 bytes');
+    await expect(client.send(get(), AbortSignal.timeout(30_000))).rejects.toThrow(
+      'longer than 4194304 bytes',
+    );
   });
 
   it('frees the connection after a response that switches protocols', async () => {

@@ -70,7 +70,10 @@ async function createStores(target: StoreAddress, options: StoresAtOptions): Pro
     }
     case 'redlock': {
       const { redlockStore } = await import('../stores/redis/index.js');
-      return { locks: redlockStore({ urls: target.urls, tls, keyPrefix, allowEviction }), records: undefined };
+      return {
+        locks: redlockStore({ urls: target.urls, tls, keyPrefix, allowEviction }),
+        records: undefined,
+      };
     }
     case 'etcd': {
       const { etcdStore } = await import('../stores/etcd/index.js');

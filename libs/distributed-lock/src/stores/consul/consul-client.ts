@@ -76,7 +76,11 @@ export class ConsulClient {
     };
     const response = await http.send(request, signal, responseSignal);
     const index = Number(response.headers['x-consul-index']);
-    return { status: response.status, body: response.body, index: Number.isSafeInteger(index) ? index : null };
+    return {
+      status: response.status,
+      body: response.body,
+      index: Number.isSafeInteger(index) ? index : null,
+    };
   }
 }
 

@@ -128,7 +128,10 @@ export class ConsulCommands {
     // Trust a 404 only from Consul, which names the session. A proxy's 404 would end a lease that is still held.
     if (response.status === 404 && response.body.includes(sessionId)) return null;
     if (response.status !== 200) throw errorOf(response);
-    const [session] = listIn(response) as readonly ({ readonly ID?: unknown; readonly TTL?: unknown } | null)[];
+    const [session] = listIn(response) as readonly ({
+      readonly ID?: unknown;
+      readonly TTL?: unknown;
+    } | null)[];
     if (session?.ID === sessionId) return durationMs(String(session.TTL));
     throw new ConsulError('the response to a session renewal has no session');
   }
@@ -175,7 +178,8 @@ export class ConsulCommands {
   /** The `keys` that their sessions still hold, as confirmed by a majority. */
   async heldOf(keys: readonly HeldKey[], signal: AbortSignal): Promise<ReadonlySet<HeldKey>> {
     const parts: (readonly HeldKey[])[] = [];
-    for (let i = 0; i < keys.length; i += MAX_TRANSACTION_STEPS) parts.push(keys.slice(i, i + MAX_TRANSACTION_STEPS));
+    for (let i = 0; i < keys.length; i += MAX_TRANSACTION_STEPS)
+      parts.push(keys.slice(i, i + MAX_TRANSACTION_STEPS));
     const held = await Promise.all(parts.map((part) => this.#heldOfPart(part, signal)));
     return new Set(held.flat());
   }

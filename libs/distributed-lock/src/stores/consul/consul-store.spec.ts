@@ -100,7 +100,9 @@ describe('responses of Consul', () => {
 
   it('are distinguished from those of other servers', () => {
     for (const body of ['<html>', '', '404 page not found']) {
-      expect(() => transactionIn(response(200, body))).toThrow(expect.objectContaining({ status: undefined }));
+      expect(() => transactionIn(response(200, body))).toThrow(
+        expect.objectContaining({ status: undefined }),
+      );
     }
   });
 

@@ -207,7 +207,11 @@ class ConsulStore implements LockStore {
     return this.#onRejected(claim, response, signal);
   }
 
-  async #onRejected(claim: Claim, { delayed, why }: LockRejection, signal: AbortSignal): Promise<Grant | Busy> {
+  async #onRejected(
+    claim: Claim,
+    { delayed, why }: LockRejection,
+    signal: AbortSignal,
+  ): Promise<Grant | Busy> {
     if (delayed) {
       this.#pauseAfterDelay(claim.key);
       return BUSY;
@@ -368,7 +372,11 @@ async function checkAgent(commands: ConsulCommands, address: string, keyPrefix: 
   }
 }
 
-async function probeAgent(commands: ConsulCommands, keyPrefix: string, signal: AbortSignal): Promise<TtlLimits> {
+async function probeAgent(
+  commands: ConsulCommands,
+  keyPrefix: string,
+  signal: AbortSignal,
+): Promise<TtlLimits> {
   const limits = await commands.ttlLimits(signal);
   const name = nameOf(keyPrefix, `boot:${randomBytes(16).toString('hex')}`);
   const ttlMs = Math.min(Math.max(limits.minMs, MIN_PROBE_SESSION_MS), limits.maxMs);

@@ -56,7 +56,10 @@ export class HoldSessions {
   }
 
   remember(claim: Claim, sessionId: string): void {
-    this.#known.remember(claim, { sessionId, outlivedAtMs: performance.now() + SESSION_TTL_FACTOR * claim.ttlMs });
+    this.#known.remember(claim, {
+      sessionId,
+      outlivedAtMs: performance.now() + SESSION_TTL_FACTOR * claim.ttlMs,
+    });
   }
 
   forget(owner: LockClaimer): void {

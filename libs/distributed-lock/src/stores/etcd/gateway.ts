@@ -191,7 +191,9 @@ function errorOf(body: string, path: string, status: number | undefined): Error 
 export const isLeaseTaken = hasMessage(/lease already exists/);
 export const isLeaseGone = hasMessage(/requested lease not found/);
 export const isForbidden = hasMessage(/permission denied/);
-export const isLoginWrong = hasMessage(/user name is empty|authentication failed|authentication is not enabled/);
+export const isLoginWrong = hasMessage(
+  /user name is empty|authentication failed|authentication is not enabled/,
+);
 const isAuthExpired = hasMessage(/invalid auth token|revision (?:of auth store|in header) is old/);
 
 /** Matches errors by their message, because the code of the same error differs between versions and members. */

@@ -151,7 +151,10 @@ export class RedisPairedStores implements PairedStores {
       const [claimed, acquired] = reply as unknown[];
       return { record: records.readClaim(claimed, key), lock: this.#grantIn(acquired, ownerKey) };
     };
-    return this.#orUnpaired(this.#claims.submit(records.recordKey(record.id), args, timeoutMs, read), unpaired);
+    return this.#orUnpaired(
+      this.#claims.submit(records.recordKey(record.id), args, timeoutMs, read),
+      unpaired,
+    );
   }
 
   releaseAndSettle(
@@ -174,7 +177,10 @@ export class RedisPairedStores implements PairedStores {
       result,
       how,
     ];
-    return this.#orUnpaired(this.#releases.submit(locks.ownerKey(lock.key), args, timeoutMs, readRelease), unpaired);
+    return this.#orUnpaired(
+      this.#releases.submit(locks.ownerKey(lock.key), args, timeoutMs, readRelease),
+      unpaired,
+    );
   }
 
   #grantIn(reply: unknown, ownerKey: string): Grant | Busy | undefined {

@@ -40,7 +40,9 @@ interface RecordKeyPrefix {
   readonly keyPrefix?: string;
 }
 
-type ConnectionOptionsOf<Options> = Options extends unknown ? Omit<Options, 'minReplicas' | 'keyPrefix'> : never;
+type ConnectionOptionsOf<Options> = Options extends unknown
+  ? Omit<Options, 'minReplicas' | 'keyPrefix'>
+  : never;
 
 /** Options as for `redisStore()`, without `minReplicas`. */
 export type RedisIdempotencyStoreOptions = RecordKeyPrefix & ConnectionOptionsOf<RedisStoreOptions>;
@@ -434,17 +436,8 @@ function claimResponseOf(word: string | undefined, details: readonly string[]): 
 }
 
 function recordOf(reply: readonly string[]): StoredRecord {
-  const [
-    word = '',
-    attempt,
-    fence,
-    fingerprint = '',
-    label = '',
-    leaseMs,
-    expiresInMs,
-    body = '',
-    how = '',
-  ] = reply;
+  const [word = '', attempt, fence, fingerprint = '', label = '', leaseMs, expiresInMs, body = '', how = ''] =
+    reply;
   const state = word === 'running' && Number(leaseMs) <= 0 ? 'lapsed' : (word as StoredRecord['state']);
   return {
     state,
@@ -463,7 +456,9 @@ const DEFAULT_ENCODING = { outcome: 'value', codec: 'typed-json/1' } as const;
 
 /** The fields `answer` and `how`. Outcome and codec are defined by this library, and contain no spaces. */
 function textsOf({ outcome, codec, body }: StoredResult): string[] {
-  return outcome === DEFAULT_ENCODING.outcome && codec === DEFAULT_ENCODING.codec ? [body] : [body, `${outcome} ${codec}`];
+  return outcome === DEFAULT_ENCODING.outcome && codec === DEFAULT_ENCODING.codec
+    ? [body]
+    : [body, `${outcome} ${codec}`];
 }
 
 function resultOf(body: string, how: string): StoredResult {

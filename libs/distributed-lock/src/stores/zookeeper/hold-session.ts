@@ -123,7 +123,10 @@ const FIRST_TIMEOUT_MS = 500;
  * without closing it. Once the session has ended, the server drops requests on it without a response
  * (`ZooKeeperServer.submitRequestNow`).
  */
-export async function withReconnect<T>(signal: AbortSignal, step: (signal: AbortSignal) => Promise<T>): Promise<T> {
+export async function withReconnect<T>(
+  signal: AbortSignal,
+  step: (signal: AbortSignal) => Promise<T>,
+): Promise<T> {
   for (let tries = 1; ; tries += 1) {
     const attemptTimeout = AbortSignal.timeout(backoffMs({ firstMs: FIRST_TIMEOUT_MS }, tries - 1));
     try {

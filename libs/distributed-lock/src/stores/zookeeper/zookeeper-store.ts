@@ -173,11 +173,11 @@ class ZooKeeperStore implements LockStore {
       if (!session) return 'not-owner';
       const owned = await this.#owns(session, request, undefined, signal);
       // If the session has already ended, either we closed it and the response was lost, or it has just expired.
-      await withReconnect(signal, (attemptSignal) => session.use(undefined, attemptSignal, (each) => endSession(each, attemptSignal))).catch(
-        (error: unknown) => {
-          if (!isSessionEnded(error)) throw error;
-        },
-      );
+      await withReconnect(signal, (attemptSignal) =>
+        session.use(undefined, attemptSignal, (each) => endSession(each, attemptSignal)),
+      ).catch((error: unknown) => {
+        if (!isSessionEnded(error)) throw error;
+      });
       this.#forget(request);
       return owned ? 'released' : 'not-owner';
     });
@@ -335,7 +335,11 @@ function isDenied(error: unknown): boolean {
 }
 
 /** The session timeout that the server grants for a requested one. */
-async function grantedTimeoutMs(connect: OpenConnection, requestedMs: number, signal: AbortSignal): Promise<number> {
+async function grantedTimeoutMs(
+  connect: OpenConnection,
+  requestedMs: number,
+  signal: AbortSignal,
+): Promise<number> {
   const connection = await connect(NO_TICKET, requestedMs, signal);
   await connection.send(ZkRequest.closeSession, undefined, signal);
   connection.destroy();

@@ -83,7 +83,9 @@ export class Ballot {
   }
 
   get #granted(): readonly Granted[] {
-    return [...this.#responses.values()].filter((response): response is Granted => response.kind === 'granted');
+    return [...this.#responses.values()].filter(
+      (response): response is Granted => response.kind === 'granted',
+    );
   }
 
   get #taken(): readonly Taken[] {

@@ -67,10 +67,11 @@ export class Membership {
   async #majorityVotes(): Promise<boolean> {
     const pending = this.nodes.map((node) => this.#readNode(node));
     const votes = (found: Found<LookResponse>): boolean =>
-      found.filter(([, response]) => response.kind === 'member' && response.servers === this.nodes.length).length >=
-      majorityOf(this.nodes.length);
+      found.filter(([, response]) => response.kind === 'member' && response.servers === this.nodes.length)
+        .length >= majorityOf(this.nodes.length);
     const established = votes(await poll(pending, votes));
-    for (const each of pending) void each.then(([node, { kind }]) => kind === 'joining' && this.noticed(node));
+    for (const each of pending)
+      void each.then(([node, { kind }]) => kind === 'joining' && this.noticed(node));
     return established;
   }
 
@@ -96,13 +97,18 @@ export class Membership {
     return this.#readAll();
   }
 
-  async #admitRejoining(startedAtMs: number, found: Found<LookResponse>, joining: Found<Joining>): Promise<void> {
+  async #admitRejoining(
+    startedAtMs: number,
+    found: Found<LookResponse>,
+    joining: Found<Joining>,
+  ): Promise<void> {
     const members = found.flatMap(([, response]) => (response.kind === 'member' ? [response] : []));
     const longestMs = Math.max(LONGEST_ACQUISITION_MS, ...members.map((member) => member.longestMs));
     const waitMs = longestMs * (1 + DRIFT_SHARE) + MARGIN_MS;
     const due = joining.filter(([node]) => startedAtMs - this.#seenAtMs(node) > waitMs);
     const high = this.#startingFence(members, joining, found);
-    if (high !== null) await Promise.all(due.map(([node, { id }]) => this.#admitNode(node, id, high, longestMs)));
+    if (high !== null)
+      await Promise.all(due.map(([node, { id }]) => this.#admitNode(node, id, high, longestMs)));
     this.#scheduleRound(high === null || due.length < joining.length ? this.#nextMs(joining, waitMs) : null);
   }
 
@@ -112,7 +118,11 @@ export class Membership {
    * have data, their clocks, from which tokens start, are the best remaining bound. That fallback is not used while an
    * unavailable server may still have its data.
    */
-  #startingFence(members: readonly Member[], joining: Found<Joining>, found: Found<LookResponse>): number | null {
+  #startingFence(
+    members: readonly Member[],
+    joining: Found<Joining>,
+    found: Found<LookResponse>,
+  ): number | null {
     const known = members.map(({ high }) => high);
     if (members.length >= majorityOf(this.nodes.length)) return Math.max(...known);
     if (found.some(([, { kind }]) => kind === 'silent')) return null;

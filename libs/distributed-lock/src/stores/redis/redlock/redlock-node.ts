@@ -141,7 +141,12 @@ export class RedlockNode {
     const keys = [this.#serverKey, owner, fence];
     return this.#send(HOLDER, keys, [this.#size], timeoutMs, ([word, ...details]): HolderResponse => {
       if (word !== 'held') return { kind: 'free' };
-      return { kind: 'held', holder: String(details[0]), remainingMs: Number(details[1]), fence: Number(details[2]) };
+      return {
+        kind: 'held',
+        holder: String(details[0]),
+        remainingMs: Number(details[1]),
+        fence: Number(details[2]),
+      };
     });
   }
 
@@ -221,10 +226,12 @@ export class RedlockNode {
     timeoutMs: number,
     read: (reply: readonly unknown[]) => A,
   ): Promise<A | Outside | NoResponse> {
-    const response = this.#execute(script, keys, args, timeoutMs, read).catch((cause: unknown): NoResponse => ({
-      kind: 'silent',
-      cause,
-    }));
+    const response = this.#execute(script, keys, args, timeoutMs, read).catch(
+      (cause: unknown): NoResponse => ({
+        kind: 'silent',
+        cause,
+      }),
+    );
     this.#inFlight.add(response);
     void response.then(() => this.#inFlight.delete(response));
     return response;

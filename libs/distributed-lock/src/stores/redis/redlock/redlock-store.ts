@@ -133,11 +133,14 @@ class RedlockStore implements LockStore {
     if (claims.length === 0) return [];
     const votes = await this.#poll(
       (node) => node.renew(claims, timeoutMs),
-      (responses) => claims.every((_, i) => this.#isDecided(responses.map((response) => renewedBy(response, i)))),
+      (responses) =>
+        claims.every((_, i) => this.#isDecided(responses.map((response) => renewedBy(response, i)))),
     );
     const responded = [...votes.values()].filter(({ kind }) => kind !== 'silent');
     if (responded.length < this.#majority) throw this.#tooFew('Leases were not renewed', votes);
-    return claims.map((_, i) => (this.#hasMajority(responded.map((vote) => renewedBy(vote, i))) ? 'renewed' : 'lost'));
+    return claims.map((_, i) =>
+      this.#hasMajority(responded.map((vote) => renewedBy(vote, i))) ? 'renewed' : 'lost',
+    );
   }
 
   /**
@@ -211,7 +214,10 @@ class RedlockStore implements LockStore {
   }
 
   /** The responses that agree on `what`, if they are a majority of all servers. */
-  #majorityGroup<A>(responses: readonly A[], what: (response: A) => unknown): readonly [A, ...A[]] | undefined {
+  #majorityGroup<A>(
+    responses: readonly A[],
+    what: (response: A) => unknown,
+  ): readonly [A, ...A[]] | undefined {
     const groups = responses.map((one) => responses.filter((other) => what(other) === what(one)));
     const largest = groups.find((group) => group.length >= this.#majority);
     return largest as [A, ...A[]] | undefined;

@@ -187,7 +187,8 @@ export class ScriptBatches {
     const commands = this.singleKey ? requests.length : Math.ceil(requests.length / this.maxBatchSize);
     const batchSize = Math.ceil(requests.length / commands);
     this.#singles = batchSize === 1 ? this.#singles + 1 : 0;
-    for (let i = 0; i < requests.length; i += batchSize) void this.#sendBatch(requests.slice(i, i + batchSize));
+    for (let i = 0; i < requests.length; i += batchSize)
+      void this.#sendBatch(requests.slice(i, i + batchSize));
   }
 
   async #sendBatch(requests: readonly ScriptRequest[]): Promise<void> {
