@@ -1,3 +1,6 @@
+// Creates and drops the tables of this package through TypeORM. Applications call these functions, usually in a
+// migration.
+
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import {
@@ -14,12 +17,12 @@ import { dataSourceOf, databaseOf, placeOf } from './database/index.js';
 import { runStatements } from './migrations/index.js';
 
 /**
- * Creates the tables of this package, if they are not there yet:
+ * Creates the tables of this package, unless they exist:
  *
- * - `lock_lease` keeps the locks of `typeormStore()`
+ * - `lock_lease` stores the locks of `typeormStore()`
  * - `lock_process` lets processes see each other's locks, for `list()` and `show()`
- * - `lock_fence` keeps the newest token of each lock, so that stale writes are rejected
- * - `idempotency_record` keeps the records of `typeormIdempotencyStore()`
+ * - `lock_fence` stores the newest token of each lock, so that stale writes are rejected
+ * - `idempotency_record` stores the records of `typeormIdempotencyStore()`
  *
  * With the query runner of a migration, this is a part of its transaction. With a DataSource, it has a
  * connection of its own. The schema is the one of the DataSource.
@@ -67,8 +70,8 @@ function isRunner(target: DataSource | QueryRunner): target is QueryRunner {
 }
 
 /**
- * Creates only the table `lock_fence`, which knows the newest token of each key. `createLockTables()` creates all tables. Does nothing if
- * the table is there. It runs on a connection of its own, outside of all transactions.
+ * Creates only the table `lock_fence`, which stores the newest token of each key. `createLockTables()` creates all
+ * tables. Does nothing if the table exists. It runs on a connection of its own, outside of all transactions.
  *
  * @example
  * await createFenceTable(dataSource);
@@ -81,7 +84,7 @@ export async function createFenceTable(dataSource: DataSource): Promise<void> {
 
 /**
  * Creates only the table of `typeormStore()`, in the schema of the DataSource. `createLockTables()` creates all tables. Does nothing if the
- * table is there. It runs on a connection of its own, outside of all transactions.
+ * table exists. It runs on a connection of its own, outside of all transactions.
  *
  * @example
  * await createLeaseTable(dataSource);
@@ -94,7 +97,7 @@ export async function createLeaseTable(dataSource: DataSource, table = DEFAULT_L
 
 /**
  * Creates only the table of `typeormIdempotencyStore()`, in the schema of the DataSource. `createLockTables()` creates all tables. Does
- * nothing if the table is there. It runs on a connection of its own, outside of all transactions.
+ * nothing if the table exists. It runs on a connection of its own, outside of all transactions.
  *
  * @example
  * await createIdempotencyTable(dataSource);

@@ -1,3 +1,6 @@
+// Runs a transactional idempotent call in a transaction of the application's DataSource, which also completes its
+// record. `typeormIdempotencyStore()` creates it.
+
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import { contextLeases, LockConfigInvalidError } from '../core/index.js';
@@ -10,7 +13,6 @@ import {
 import { dialectOf } from './database/index.js';
 import { type DataSourceGuard, guardOf, pinnedTransaction } from './guard/index.js';
 
-/** Transactions of the application's own DataSource that end with the completion of a record. */
 export class GuardedTransactions extends SqlRecordTransactions {
   constructor(
     private readonly dataSource: DataSource,
@@ -23,7 +25,9 @@ export class GuardedTransactions extends SqlRecordTransactions {
     this.#guard();
   }
 
-  /** A renewal is a newer version of the row, which a transaction with one snapshot could not change any more. */
+  /**
+   * A renewal writes a newer version of the record, which a transaction with one snapshot could then no longer update.
+   */
   renewable(isolation: IsolationLevel | undefined): boolean {
     const level = isolation ?? this.dataSource.options.isolationLevel;
     const dialect = dialectOf(this.dataSource);
@@ -37,7 +41,7 @@ export class GuardedTransactions extends SqlRecordTransactions {
     work: (transaction: RecordTransaction) => Promise<T>,
   ): Promise<T> {
     const guard = this.#guard();
-    // Locks that were taken before this call may be somebody else's: a queue may have started it in their chain.
+    // Locks that were taken before this call may belong to another call: a queue may have started it in their chain.
     const { callBegunAt } = guard.transactions;
     const leases = contextLeases().filter(
       (lease) =>
@@ -45,14 +49,14 @@ export class GuardedTransactions extends SqlRecordTransactions {
     );
     for (const lease of leases) lease.assertHeld();
     const limits = [idleLimitMs, ...leases.map((lease) => lease.remainingMs)];
-    const keeping = (_manager: unknown, runner: QueryRunner): Promise<T> => {
+    const runCall = (_manager: unknown, runner: QueryRunner): Promise<T> => {
       guard.transactions.keepAllWrites(runner);
       const oneSnapshot = guard.transactions.of(runner)?.oneSnapshot;
       return work({ session: runner, manager: runner.manager, oneSnapshot }).finally(() =>
         guard.transactions.mayEnd(runner),
       );
     };
-    return pinnedTransaction(guard, { leases, isolation, idleLimitMs: Math.min(...limits) }, keeping);
+    return pinnedTransaction(guard, { leases, isolation, idleLimitMs: Math.min(...limits) }, runCall);
   }
 
   #guard(): DataSourceGuard {

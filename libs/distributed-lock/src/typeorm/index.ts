@@ -1,3 +1,5 @@
+// The entry point `nestjs-distributed-lock/typeorm`.
+
 export {
   mysqlNamedLockStore,
   type MysqlNamedLockStoreOptions,

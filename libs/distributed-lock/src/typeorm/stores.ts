@@ -1,3 +1,6 @@
+// The factories that applications call to store locks and idempotency records in the database of a DataSource. The
+// stores themselves are in stores/sql.
+
 import type { DataSource } from 'typeorm';
 
 import { LockConfigInvalidError, type LockStore, readOptions } from '../core/index.js';
@@ -22,7 +25,7 @@ export interface TypeOrmStoreOptions {
 }
 
 /**
- * Keeps locks in a table of your database: PostgreSQL, MariaDB, MySQL, or a SQLite file that all processes of
+ * Stores locks in a table of your database: PostgreSQL, MariaDB, MySQL, or a SQLite file that all processes of
  * one machine share.
  *
  * It has connections of its own, and its statements autocommit. So it takes no connection of your pool, and a

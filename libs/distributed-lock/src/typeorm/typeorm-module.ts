@@ -1,3 +1,5 @@
+// The Nest module that guards a DataSource and runs the self-test at boot. Applications import it in their root module.
+
 import {
   Inject,
   Module,
@@ -63,7 +65,7 @@ export class DistributedLockTypeOrmModule implements OnModuleInit, OnApplication
 
   /** @throws {LockConfigInvalidError} at boot, when entities do not fit their locks or the DataSource has guards already */
   static forRoot({ dataSource, ...options }: TypeOrmGuardOptions = {}): DynamicModule {
-    // A factory and not the value: Nest 10 prints the values of dynamic modules to tell them apart.
+    // A factory and not a value, because Nest 10 serializes the values of dynamic modules to compute their identity.
     return registration(dataSource, { provide: OPTIONS, useFactory: () => options });
   }
 
@@ -112,7 +114,7 @@ function registration(name: string | undefined, options: Provider): DynamicModul
   };
 }
 
-/** As @nestjs/typeorm does it, which need not be installed. */
+/** The injection token that @nestjs/typeorm uses. It is repeated here because that package need not be installed. */
 function dataSourceToken(name: string | undefined): InjectionToken {
   return name === undefined || name === 'default' ? DataSource : `${name}DataSource`;
 }

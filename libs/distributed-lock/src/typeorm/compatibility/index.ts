@@ -1,4 +1,4 @@
-// Names of 0.1 that need TypeORM. The others are in idempotency/deprecated.ts.
+// The deprecated exports of 0.1 that need TypeORM. Only applications call them, through the `/typeorm` entry point.
 import type { DataSource, EntityManager } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';

@@ -1,16 +1,19 @@
+// Reads the dialect, schema and replication settings of a DataSource, on TypeORM 0.3 and 1.x. The whole TypeORM
+// integration uses it.
+
 import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
 import type { Dialect, TablePlace } from '../../sql/index.js';
 
-/** TypeORM 0.3 knows it as `connection`. */
+/** TypeORM 0.3 calls this property `connection`. */
 export function dataSourceOf(owner: EntityManager | QueryRunner): DataSource {
   const manager = 'manager' in owner ? owner.manager : owner;
   const { dataSource, connection } = manager as { dataSource?: DataSource; connection?: DataSource };
   return (dataSource ?? connection) as DataSource;
 }
 
-/** What TypeORM itself works with. NestJS 12 puts a proxy around each provider if the application has an `instrument`. */
+/** The DataSource without a proxy. NestJS 12 wraps each provider in one if the application has an `instrument`. */
 export function realDataSource({ manager }: DataSource): DataSource {
   return dataSourceOf(manager);
 }
@@ -25,7 +28,7 @@ const DIALECTS: Readonly<Record<string, Dialect>> = {
 /**
  * The dialect of a DataSource.
  *
- * @throws {LockConfigInvalidError} its type is none that is supported; names the type and those that are
+ * @throws {LockConfigInvalidError} its type is not supported; the message lists the supported types
  */
 export function dialectOf({ options }: { readonly options: { readonly type: string } }): Dialect {
   const dialect = DIALECTS[options.type];
@@ -46,7 +49,7 @@ export function placeOf(dataSource: DataSource): TablePlace {
 /**
  * Replicas lag behind: what a new owner reads there may be from before its predecessor's last write.
  *
- * @throws {LockConfigInvalidError} the DataSource reads from replicas unless it is told otherwise
+ * @throws {LockConfigInvalidError} the DataSource reads from replicas by default
  */
 export function requirePrimaryReads(dataSource: DataSource): void {
   const { replication } = dataSource.options as { readonly replication?: { readonly defaultMode?: string } };

@@ -1,3 +1,5 @@
+// Replaces methods on single TypeORM objects, without changing their classes. The guard installs its hooks with it.
+
 /** Replaces a method of this one object. Other objects of the class keep theirs. */
 export function override<T extends object, K extends keyof T>(object: T, name: K, method: T[K]): void {
   Object.defineProperty(object, name, { value: method, configurable: true, writable: true });
@@ -5,17 +7,17 @@ export function override<T extends object, K extends keyof T>(object: T, name: K
 
 type AnyMethod = (...args: unknown[]) => unknown;
 
-/** Stands for a method: gets the object, the method that it replaces, and the arguments. */
+/** Replaces a method. It receives the object, the original method, and the arguments. */
 type Replacement<T> = (self: T, original: never, ...args: never[]) => unknown;
 
 /**
- * Replaces methods of objects that are made again and again, such as query runners.
+ * Replaces methods of objects that are created very often, such as query runners.
  *
- * All objects of a class get the same functions. A new prototype would be shorter to write, but V8 then takes each object for one of a new
- * kind, and all that TypeORM does with it becomes slow.
+ * All objects of a class get the same functions. A new prototype per object would be shorter to write, but V8 would
+ * then give each object its own hidden class, which slows down all that TypeORM does with it.
  */
 export class MethodLayer<T extends object> {
-  /** By the method that they replace. */
+  /** The replacement for each original method. */
   readonly #replaced = new WeakMap<AnyMethod, AnyMethod>();
 
   constructor(private readonly replacements: Partial<Record<keyof T, Replacement<T>>>) {}

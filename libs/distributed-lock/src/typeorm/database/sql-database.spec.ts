@@ -86,11 +86,11 @@ describe('databaseOf', () => {
 
   it('refuses other databases by name', async () => {
     const other = { options: { type: 'oracle' } } as unknown as DataSource;
-    const refusal = Promise.resolve(other)
+    const rejection = Promise.resolve(other)
       .then(databaseOf)
       .catch((error: unknown) => error);
-    expect(hasCode(await refusal, 'LOCK_CONFIG_INVALID')).toBe(true);
-    expect(String(await refusal)).toMatch(
+    expect(hasCode(await rejection, 'LOCK_CONFIG_INVALID')).toBe(true);
+    expect(String(await rejection)).toMatch(
       /type "oracle" is not supported; use one of type "postgres", "mysql", "mariadb" or "better-sqlite3"/,
     );
     const inMemory = { options: { type: 'sqljs' } } as unknown as DataSource;

@@ -1,3 +1,6 @@
+// Adapts a DataSource to `SqlDatabase`, so that the stores and the fence can open their own pools with its driver and
+// settings.
+
 import type { DataSource, DataSourceOptions } from 'typeorm';
 
 import { WarnOnce } from '../../core/index.js';

@@ -1,3 +1,6 @@
+// Schedules the statements of a SQLite DataSource, which has one connection for all calls. `RunnerGuard` sends each
+// statement through it, and `EntityManagers` takes a turn for each transaction.
+
 import { AsyncLocalStorage } from 'node:async_hooks';
 
 import type { DataSource } from 'typeorm';
@@ -5,10 +8,12 @@ import type { DataSource } from 'typeorm';
 import { driverCode, isTransient, retryTransient } from '../../sql/index.js';
 import { ENDS, READS, settleStatements, type SqliteHandle } from '../../sql/drivers/index.js';
 
-/** What better-sqlite3 and libsql wait inside the driver when they are told nothing. */
+/** The default busy timeout of better-sqlite3 and libsql. */
 const DRIVER_TIMEOUT_MS = 5_000;
 
-/** Not when the snapshot of the transaction is too old for it to write: it stays so. */
+/**
+ * Excludes SQLITE_BUSY_SNAPSHOT: the snapshot of the transaction is too old to write, and a retry cannot change that.
+ */
 function isBusy(error: unknown): boolean {
   return isTransient(error) && driverCode(error) !== 'SQLITE_BUSY_SNAPSHOT';
 }
@@ -16,82 +21,85 @@ function isBusy(error: unknown): boolean {
 /** How the statements of a SQLite DataSource wait: for each other in this process, and for other processes. */
 export class SqliteConnection {
   readonly turns: SingleConnectionTurns;
-  readonly #patienceMs: number;
-  /** What has been sent and is not answered yet. */
-  readonly #underWay = new Set<Promise<unknown>>();
+  readonly #timeoutMs: number;
+  /** The statements that were sent and have no response yet. */
+  readonly #inFlight = new Set<Promise<unknown>>();
 
-  /** Takes the waiting out of the driver, where it would block the event loop and every renewal with it. */
+  /** Turns off the driver's own busy wait, which would block the event loop and with it every renewal. */
   constructor(dataSource: DataSource) {
     const { timeout } = dataSource.options as { readonly timeout?: number };
-    this.#patienceMs = timeout ?? DRIVER_TIMEOUT_MS;
-    this.turns = new SingleConnectionTurns(this.#patienceMs);
+    this.#timeoutMs = timeout ?? DRIVER_TIMEOUT_MS;
+    this.turns = new SingleConnectionTurns(this.#timeoutMs);
     const { databaseConnection } = dataSource.driver as unknown as { databaseConnection: SqliteHandle };
     databaseConnection.pragma('busy_timeout = 0');
     settleStatements(databaseConnection);
-    // What was prepared before, for example by migrations, is prepared anew.
+    // Statements that were prepared earlier, for example by migrations, must be prepared again.
     (dataSource.createQueryRunner() as { stmtCache?: Map<string, unknown> }).stmtCache?.clear();
   }
 
   /**
-   * A transaction takes the write lock when it begins. One that took it at its first write would fail whenever anybody,
-   * for example a renewal, has written since its first read.
+   * Makes a transaction take the write lock when it begins. One that took it at its first write would fail whenever
+   * another connection, for example that of a renewal, has written since its first read.
    */
   immediate(sql: string): string {
     return sql === 'BEGIN TRANSACTION' ? 'BEGIN IMMEDIATE TRANSACTION' : sql;
   }
 
   /**
-   * Sends a statement when it is its turn, and again while another connection is writing.
+   * Sends a statement in its turn, and retries it while another connection is writing.
    *
    * @param isUrgent true for a read that blocks other statements. It does not wait for earlier writes, which may be waiting for those
    */
   send<T>(sql: string, statement: () => Promise<T>, isUrgent = false): Promise<T> {
-    const patiently = (): Promise<T> =>
-      retryTransient(this.#patienceMs, () => this.#sendInOrder(sql, statement), isBusy);
-    if (!READS.test(sql)) return this.turns.takeForStatement(patiently);
+    const sendWithRetries = (): Promise<T> =>
+      retryTransient(this.#timeoutMs, () => this.#sendInOrder(sql, statement), isBusy);
+    if (!READS.test(sql)) return this.turns.takeForStatement(sendWithRetries);
     const earlier = isUrgent ? undefined : this.turns.earlierWritesSent();
-    return earlier?.then(patiently) ?? patiently();
+    return earlier?.then(sendWithRetries) ?? sendWithRetries();
   }
 
-  /** TypeORM hands a ROLLBACK to the driver faster than a write. So it could overtake the write, which would then stay. */
+  /**
+   * TypeORM passes a ROLLBACK to the driver faster than a write. It could overtake the write, which would then
+   * autocommit.
+   */
   #sendInOrder<T>(sql: string, statement: () => Promise<T>): Promise<T> {
-    if (this.#underWay.size > 0 && ENDS.test(sql)) return Promise.allSettled(this.#underWay).then(statement);
-    const answer = statement();
-    this.#underWay.add(answer);
-    const answered = (): unknown => this.#underWay.delete(answer);
-    answer.then(answered, answered);
-    return answer;
+    if (this.#inFlight.size > 0 && ENDS.test(sql)) return Promise.allSettled(this.#inFlight).then(statement);
+    const response = statement();
+    this.#inFlight.add(response);
+    const onSettled = (): unknown => this.#inFlight.delete(response);
+    response.then(onSettled, onSettled);
+    return response;
   }
 }
 
-/** Call chains that write through one connection, one after the other. */
+/** Serializes the call chains that write through one connection. */
 export interface Turns {
-  /** Runs `work` when nobody else has the turn. Inside a turn of the same chain it runs at once. */
+  /** Runs `work` when no other call chain has the turn. Inside a turn of the same chain it runs at once. */
   take<T>(work: () => Promise<T>): Promise<T>;
 }
 
-/** Where each chain has a connection of its own, nobody has to wait. */
+/** For databases where each call chain has its own connection, so that none has to wait. */
 export const noTurns: Turns = { take: (work) => work() };
 
 interface Turn {
   open: boolean;
 }
 
-/** The driver would say the same of a second connection. */
+/** Has the code that the driver would report if the caller had a second connection. */
 class TurnTakenError extends Error {
   readonly code = 'SQLITE_BUSY';
 
-  constructor(patienceMs: number) {
+  constructor(timeoutMs: number) {
     super(
-      `Another transaction of this process kept the only connection to SQLite for ${patienceMs} ms. Nothing was written. ` +
+      `Another transaction of this process kept the only connection to SQLite for ${timeoutMs} ms. Nothing was written. ` +
         'Keep transactions short, and do not await in one what another call chain writes.',
     );
   }
 }
 
 /**
- * A DataSource on SQLite has one connection for all. Without turns, whatever is written while a transaction is open becomes
- * part of it, and is lost when it rolls back, though its caller was told that it had been saved.
+ * A DataSource on SQLite has one connection for all calls. Without turns, any write during an open transaction would
+ * join it. A rollback would then undo a write that has already been reported as saved.
  */
 class SingleConnectionTurns implements Turns {
   readonly #turn = new AsyncLocalStorage<Turn>();
@@ -102,7 +110,7 @@ class SingleConnectionTurns implements Turns {
   /** Resolves when the last statement that waits for the turn has been sent, or has timed out. */
   #lastSent: Promise<void> | undefined;
 
-  constructor(private readonly patienceMs: number) {}
+  constructor(private readonly timeoutMs: number) {}
 
   async take<T>(work: () => Promise<T>): Promise<T> {
     if (this.#hasTurn()) return work();
@@ -159,13 +167,13 @@ class SingleConnectionTurns implements Turns {
       };
       const timer = setTimeout(() => {
         this.#waiting.delete(enter);
-        reject(new TurnTakenError(this.patienceMs));
-      }, this.patienceMs);
+        reject(new TurnTakenError(this.timeoutMs));
+      }, this.timeoutMs);
       this.#waiting.add(enter);
     });
   }
 
-  /** Straight to the longest waiter, so that a newcomer cannot slip in between. */
+  /** Passes the turn directly to the longest waiter, so that a new call cannot overtake it. */
   #pass(): void {
     const [next] = this.#waiting;
     if (!next) {

@@ -1,3 +1,6 @@
+// The decorators with which an application marks an entity as fenced. They only store metadata, which
+// fenced-entities.ts reads.
+
 import { Column, type DataSource, type EntityMetadata, type EntitySchemaColumnOptions } from 'typeorm';
 
 import {
@@ -28,18 +31,18 @@ export interface FencedByOptions {
   readonly acceptCascades?: string;
 }
 
-/** What the decorators have noted on a class. Subclasses inherit it with the columns. */
+/** The metadata that the decorators store on a class. Subclasses inherit it with the columns. */
 interface FenceNotes {
   readonly fencedBy?: FencedByOptions & { readonly template: KeyTemplate };
   readonly tokenProperty?: string;
 }
 
-/** Two copies of this package have the same symbols, so that they read each other's notes. */
+/** Global symbols, so that two copies of this package can read each other's metadata. */
 const FENCED_BY = Symbol.for('nestjs-distributed-lock/fenced-by');
 const HAS_GUARD = Symbol.for('nestjs-distributed-lock/has-guard');
 const TOKEN_PROPERTY = Symbol.for('nestjs-distributed-lock/token-property');
 
-/** Drivers give a bigint as text. A token is a safe integer, so it can be a number. */
+/** Drivers return a bigint as text. A token is a safe integer, so it can be a number. */
 const TOKENS = { from: numberOrNothing, to: (value: unknown) => value };
 const TOKEN_COLUMN = { type: 'bigint', default: 0, select: false } as const;
 
@@ -120,7 +123,7 @@ export function lockTokenColumn(
   return { ...TOKEN_COLUMN, transformer };
 }
 
-/** What was noted on the class of an entity, or in its schema. */
+/** The fencing metadata of an entity, from its class or its `EntitySchema`. */
 export function fenceNotes({ target, columns }: EntityMetadata): FenceNotes {
   const { [FENCED_BY]: byClass, [TOKEN_PROPERTY]: tokenProperty } = notesOn(target);
   const column = columns.find(({ transformer }) => notesOn(transformer)[FENCED_BY] !== undefined);
@@ -130,7 +133,7 @@ export function fenceNotes({ target, columns }: EntityMetadata): FenceNotes {
   };
 }
 
-/** Without this note, the Nest module reports the fenced entities of `dataSource` as unguarded. */
+/** Without this mark, the Nest module reports the fenced entities of `dataSource` as unguarded. */
 export function noteGuarded(dataSource: DataSource): void {
   note(dataSource, HAS_GUARD, true);
 }
@@ -139,7 +142,7 @@ function notesOn(noted: unknown): Readonly<Record<symbol, unknown>> {
   return noted instanceof Object ? (noted as unknown as Record<symbol, unknown>) : {};
 }
 
-/** As a static property, so that subclasses inherit it. */
+/** Stores the value as a static property, so that subclasses inherit it. */
 function note(target: object, name: symbol, value: unknown): void {
   Object.defineProperty(target, name, { value });
 }

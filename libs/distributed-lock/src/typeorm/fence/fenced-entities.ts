@@ -1,3 +1,6 @@
+// Finds and validates the fenced entities and junction tables of a DataSource, and computes the lock key of a row.
+// `guardDataSource()` calls it when it installs the guard.
+
 import type { DataSource, EntityMetadata, ObjectLiteral } from 'typeorm';
 
 import {
@@ -13,7 +16,7 @@ import { changesSample, keepsText } from './key-transformers.js';
 
 export type ColumnMetadata = EntityMetadata['columns'][number];
 
-/** Column types that the database writes in another way than a key does: `1.50` and `1.5`. */
+/** Column types whose text in the database may differ from that in a key, such as `1.50` and `1.5`. */
 const NOT_IN_KEYS =
   /date|time|interval|json|blob|bytea|binary|decimal|numeric|float|double|real|money|array|simple|point|range|^inet$|cidr/;
 
@@ -63,7 +66,10 @@ export class FencedEntity {
     );
   }
 
-  /** True when the database makes the missing part of the key, for this row alone. So nobody can have locked it. */
+  /**
+   * True when the database generates the missing part of the key, and it is unique to this row. No call can have locked
+   * such a key.
+   */
   getsItsKey(row: object): boolean {
     const missing = this.keyColumns.filter((column) => column.getEntityValue(row) == null);
     const isMade = (column: ColumnMetadata): boolean =>
@@ -101,13 +107,13 @@ function fencedEntityOf(
   const { fencedBy, tokenProperty } = fenceNotes(metadata);
   if (!fencedBy && tokenProperty === undefined) return null;
   if (!fencedBy) {
-    refuse(metadata, `has a @LockTokenColumn() but no lock. Write @FencedBy('…:<id>') above the class`);
+    reject(metadata, `has a @LockTokenColumn() but no lock. Write @FencedBy('…:<id>') above the class`);
   }
   const tokenColumn = metadata.columns.find((column) => column.propertyPath === tokenProperty);
   if (!tokenColumn) {
-    refuse(metadata, 'is @FencedBy and has no token column. Write @LockTokenColumn() lockToken!: number;');
+    reject(metadata, 'is @FencedBy and has no token column. Write @LockTokenColumn() lockToken!: number;');
   }
-  if (metadata.treeType) refuse(metadata, 'is a tree, which TypeORM writes past every hook. Do not fence it');
+  if (metadata.treeType) reject(metadata, 'is a tree, which TypeORM writes past every hook. Do not fence it');
   const { template, unfencedWrites = unfencedWritesByDefault } = fencedBy;
   const keyColumns = template.placeholders.map(({ source }) => keyColumn(metadata, template, source));
   for (const column of [tokenColumn, ...keyColumns]) requireOneProperty(metadata, column);
@@ -115,15 +121,15 @@ function fencedEntityOf(
 }
 
 /**
- * If two properties have the same column, we check only one of them. On most databases the last value counts, and that may be the other
- * one.
+ * If two properties map to the same column, the guard checks only one of them. Most databases store the last value,
+ * which may be the unchecked one.
  */
 function requireOneProperty(metadata: EntityMetadata, { databaseName, propertyPath }: ColumnMetadata): void {
   const twin = metadata.columns.find(
     (column) => column.databaseName === databaseName && column.propertyPath !== propertyPath,
   );
   if (twin) {
-    refuse(
+    reject(
       metadata,
       `writes its column "${databaseName}" as <${propertyPath}> and as <${twin.propertyPath}>. Keep the first`,
     );
@@ -134,23 +140,23 @@ function keyColumn(metadata: EntityMetadata, template: KeyTemplate, source: stri
   const column = metadata.columns.find((candidate) => pathsOf(candidate).includes(source));
   if (!column) {
     const known = metadata.columns.map((each) => `<${pathsOf(each).at(-1)}>`).join(', ');
-    refuse(metadata, `is @FencedBy('${template.text}') and has no column for <${source}>. It has ${known}`);
+    reject(metadata, `is @FencedBy('${template.text}') and has no column for <${source}>. It has ${known}`);
   }
   const type = typeof column.type === 'function' ? column.type.name.toLowerCase() : column.type;
   if (column.isArray || NOT_IN_KEYS.test(type) || changesSample(column, type)) {
-    refuse(
+    reject(
       metadata,
       `is @FencedBy('${template.text}'), but the database writes <${source}> in another way than a key does. ` +
         'Use a text, integer, uuid or boolean column. A transformer must keep the text of its values, as one from bigint to number does',
     );
   }
   if (!column.isInsert || column.asExpression !== undefined) {
-    refuse(
+    reject(
       metadata,
       `needs <${source}> for its key as the entity has it, and the database makes it. Remove insert: false and asExpression from it`,
     );
   }
-  if (!column.isSelect) refuse(metadata, `needs <${source}> for its key. Remove select: false from it`);
+  if (!column.isSelect) reject(metadata, `needs <${source}> for its key. Remove select: false from it`);
   return column;
 }
 
@@ -162,7 +168,7 @@ function pathsOf(column: ColumnMetadata): string[] {
     : [propertyPath];
 }
 
-function refuse(metadata: EntityMetadata, why: string): never {
+function reject(metadata: EntityMetadata, why: string): never {
   throw new LockConfigInvalidError(`Entity ${metadata.name} ${why}.`);
 }
 
@@ -220,7 +226,7 @@ function acceptsCascades({ metadata }: FencedEntity): boolean {
   const reason: unknown = fenceNotes(metadata).fencedBy?.acceptCascades;
   if (reason === undefined) return false;
   if (typeof reason === 'string' && reason.trim() !== '') return true;
-  refuse(metadata, "needs a reason in acceptCascades, e.g. { acceptCascades: 'tenants are never deleted' }");
+  reject(metadata, "needs a reason in acceptCascades, e.g. { acceptCascades: 'tenants are never deleted' }");
 }
 
 /** With `ON DELETE CASCADE`, the database itself writes rows of the child, without a guard. That is harmless if both have the same lock. */

@@ -1,3 +1,6 @@
+// `withExpectedLockToken()`, which an application calls to write with a fencing token that it received from the lock's
+// owner.
+
 import {
   type HandedOverToken,
   labelledKey,
@@ -12,9 +15,9 @@ import {
  * token. If there is a newer owner, the write is rejected. So is a token that the fence has never seen.
  * `@AcceptFencingToken` lets a service learn of new ones.
  *
- * `LockContext.token`, `tokenFor(key)` and `fencingHeaders()` give these tokens to calls further down.
- * `lease()` and `signal` do not know them, because this process does not know how long the lock is held. What
- * `work` leaves running when it ends has no token any more.
+ * `LockContext.token`, `tokenFor(key)` and `fencingHeaders()` return these tokens to nested calls. `lease()` and
+ * `signal` do not cover them, because this process does not know how long the lock is held. Code that is still running
+ * after `work` has ended has no token.
  *
  * @example
  * const message = { id: '42', fencingToken: 41 };
@@ -22,7 +25,7 @@ import {
  *
  * @throws {FencedOutError} the work around it was given another token for one of the keys; `work` did not run. If the key is locked here
  *   with another token, the write is rejected instead
- * @throws {LockConfigInvalidError | LockKeyInvalidError} a token is no safe integer from 0 on, a key is no key, or there is none; `work`
+ * @throws {LockConfigInvalidError | LockKeyInvalidError} a token is not a non-negative safe integer, a key is invalid, or `tokens` is empty; `work`
  *   did not run
  */
 export async function withExpectedLockToken<T>(

@@ -14,7 +14,7 @@ interface ColumnName {
 
 /** The column that receives the tokens: that of the entity's table, or of the table beneath its view. */
 export interface TokenStorage extends ColumnName {
-  /** `unknown`: a view whose writes cannot be followed to a table. */
+  /** `unknown`: a view whose writes cannot be traced to a table. */
   readonly state: 'not-null' | 'nullable' | 'missing' | 'unknown';
   /** PostgreSQL only: the domain that rejects NULL, unless another column of the table has it too. */
   readonly domain?: string | undefined;

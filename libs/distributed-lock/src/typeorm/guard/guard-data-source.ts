@@ -1,30 +1,19 @@
-/**
- * How a write is guarded. `invoices.save(invoice)` sends this, under the lock `invoice:7` with the token 41:
- *
- * ```sql
- * UPDATE "invoice" SET
- *   "lockToken" = CASE WHEN <the lock protects this row, and has no newer owner> THEN 41 END,
- *   "status" = 'PAID'
- * WHERE "id" = 7
- * ```
- *
- * The CASE is the guard. When the lock has a newer owner, it is NULL. The column refuses NULL, so the database refuses the whole statement.
- *
- * Who does what:
- *
- * - data-source-fence.ts writes the token of each new owner into the table `lock_fence`. There the guard looks for newer owners.
- * - write-guard.ts is called by TypeORM before each write, and gives the token column its guard.
- * - write-tokens.ts finds the token: that of the lock which is held around the write.
- * - guard-expression.ts writes the SQL of the guard. `forUpdate()` shows all of it.
- * - row-stamps.ts guards writes without values, such as DELETE. It sends an UPDATE before them that sets only the token.
- * - builder-guards.ts guards statements that select their rows by criteria. write-access.ts decides what entitles a write.
- * - guard-policy.ts decides whether a violation is rejected or only reported.
- * - guarded-runner.ts stands before every statement. With statement-check.ts it refuses writes that have no guard.
- * - single-save/ sends `save()` of one row as one UPDATE, where the result is the same.
- * - transactions.ts knows which transaction a write goes into, and refuses the wrong one.
- *
- * `guardDataSource()` puts all of them around a DataSource.
- */
+// Builds the parts of the guard and installs them on a DataSource. `DistributedLockTypeOrmModule` or the application
+// calls it.
+//
+// Where to read on:
+//
+// - hooks/guard-expression.ts explains why a stale write fails, and builds the SQL that makes it fail.
+// - guarded-runner.ts intercepts every statement, and lists the steps of guarding one.
+// - resume/resume-rules.ts explains when a retained lock is resumed.
+// - fence/data-source-fence.ts stores the token of each new owner in the table `lock_fence`.
+// - policy/write-tokens.ts finds the token of a write. policy/guard-policy.ts rejects or reports a violation.
+// - writes/write-guard.ts guards `save()` and `remove()`, and writes/builder-guards.ts guards query builders.
+// - writes/write-access.ts decides what entitles a write. writes/statement-check.ts rejects writes without a guard.
+// - writes/row-stamps.ts guards writes without values, such as DELETE, with an UPDATE that sets only the token.
+// - writes/single-saves.ts sends `save()` of one row as one UPDATE, where the result is the same.
+// - transactions/transactions.ts tracks which transaction a write goes into, and rejects it in the wrong one.
+
 import type { DataSource, EntityManager, EntityMetadata, QueryRunner } from 'typeorm';
 
 import {
@@ -56,7 +45,7 @@ import {
   noteGuarded,
   type UnfencedWrites,
 } from '../fence/index.js';
-import { makeWritesKnown } from '../migrations/index.js';
+import { markGuardedWrites } from '../migrations/index.js';
 import { currentPersistCall, isUnfenced } from './calls/call-context.js';
 import { bypassQueryCacheUnderLocks } from './calls/query-cache.js';
 import { trackHttpRequests, trackQuery } from './calls/request-reads.js';
@@ -179,14 +168,14 @@ export interface DataSourceGuard {
   readonly idleLimits: IdleLimits;
   /** Undefined for an entity that is not fenced. */
   entityOf(metadata: EntityMetadata): FencedEntity | undefined;
-  /** Gets each instance of a replayed result. */
+  /** Called with each entity instance of a replayed result. */
   readonly noteReplayed: (row: object) => void;
-  /** A unique key has kept `insertOnce()` from inserting a row again. */
+  /** Called when a unique key has prevented `insertOnce()` from inserting a duplicate. */
   emitInsertPrevented(metadata: EntityMetadata): void;
 }
 
 const guards = new WeakMap<DataSource, DataSourceGuard>();
-/** Those that are not destroyed yet. */
+/** The guarded DataSources that have not been destroyed. */
 const guardedNow = new Set<DataSource>();
 const guardsByLease = new WeakMap<Lease, DataSourceGuard[]>();
 
@@ -214,8 +203,8 @@ export function guardDataSource(
   options: GuardOptions = {},
 ): void {
   const dataSource = realDataSource(given);
-  if (!dataSource.isInitialized) refuse('is not initialised; await dataSource.initialize() first');
-  if (guards.has(dataSource)) refuse('is guarded already; guard it once');
+  if (!dataSource.isInitialized) reject('is not initialised; await dataSource.initialize() first');
+  if (guards.has(dataSource)) reject('is guarded already; guard it once');
   requireSharedDatabase(dataSource);
   const checked = readOptions('The TypeORM guard', options, RULES);
   installOnEachInitialize(dataSource, () => guardUntilDestroyed(dataSource, locks, checked));
@@ -288,7 +277,7 @@ function install(
   const idleLimits = new IdleLimits(dialect, transactions, idleLimitMs, new SessionWatch(locks.events));
   const staleSessions = new StaleSessions(databaseOf(dataSource), idleLimits, locks.events);
   const tenantKeys = new TenantKeys(locks, tenant);
-  const refusals = new Violations(locks, tenantKeys, policy, (key) => fence.newestOwner(key));
+  const violations = new Violations(locks, tenantKeys, policy, (key) => fence.newestOwner(key));
   const fence: DataSourceFence = new DataSourceFence({
     dataSource,
     dialect,
@@ -296,7 +285,7 @@ function install(
     entities,
     locks,
     tenantKeys,
-    refusals,
+    violations,
     transactions,
     idleLimits,
     staleSessions,
@@ -321,22 +310,22 @@ function install(
     writeTokens: new WriteTokens(
       tenantKeys,
       (lease) => fence.concerns(lease),
-      (entity, token) => refusals.emitStaleWrite(entity, token),
+      (entity, token) => violations.emitStaleWrite(entity, token),
       policy,
     ),
     expressions: new GuardExpressions(dialect, table, prepared),
     tenantKeys,
     transactions,
-    readings: new ReadTracker(fence, refusals, transactions),
+    readings: new ReadTracker(fence, violations, transactions),
     fence,
     policy,
-    refusals,
+    violations,
   };
   const singleSaves = new SingleSaves(shared, singleStatementSave);
   const foreignSubscribers = dataSource.subscribers.length;
   if (policy.observing) tolerateFailedRaises(fence);
   const { stamps, builders, check } = putGuardsIntoWrites(shared, singleSaves);
-  new EntityManagers(shared, sqlite?.turns ?? noTurns, singleSaves).follow();
+  new EntityManagers(shared, sqlite?.turns ?? noTurns, singleSaves).intercept();
   guardStatements(
     shared,
     new RunnerGuard(shared, { check, builders, idleLimits, staleSessions, prepared, sqlite }),
@@ -364,7 +353,10 @@ function install(
   return guard;
 }
 
-/** Before TypeORM writes, it tells its subscribers, and builds the statement with a query builder. Guards come in by both ways. */
+/**
+ * Before TypeORM writes, it notifies its subscribers, and builds the statement with a query builder. The guard hooks
+ * into both.
+ */
 function putGuardsIntoWrites(
   shared: GuardDependencies,
   singleSaves: SingleSaves,
@@ -384,7 +376,7 @@ function putGuardsIntoWrites(
   const builders = new BuilderGuards(shared, access, tokenValues, junctions);
   dataSource.subscribers.push(...writeGuards, junctions);
   interceptBuilders(dataSource, {
-    write: (builder, method) => builders.follow(builder, method),
+    write: (builder, method) => builders.intercept(builder, method),
     read: (loaded, query) => {
       const fenced = loaded.find(entityOf);
       return fenced && !currentPersistCall() ? trackQuery(fenced.name, query) : query();
@@ -395,7 +387,7 @@ function putGuardsIntoWrites(
   return { stamps, builders, check: new StatementCheck(shared, builders, access.probes) };
 }
 
-/** Puts `runners` before every statement, whoever sends it. */
+/** Makes `runners` intercept every statement of the DataSource. */
 function guardStatements(
   { dataSource, dialect, entities, transactions }: GuardDependencies,
   runners: RunnerGuard,
@@ -405,8 +397,8 @@ function guardStatements(
   for (const { foreignKeys } of writers)
     for (const key of foreignKeys) if (cascadesOf(key).length > 0) writers.add(key.referencedEntityMetadata);
   const tables = [...writers].map(({ tableName }) => tableName);
-  makeWritesKnown(dataSource, { dialect, tables, isUnfenced });
-  // Some code asks the driver for a query runner, and not the DataSource.
+  markGuardedWrites(dataSource, { dialect, tables, isUnfenced });
+  // Some code gets its query runner from the driver, and not from the DataSource.
   const { driver } = dataSource;
   const createRunner = driver.createQueryRunner.bind(driver);
   override(driver, 'createQueryRunner', (mode): QueryRunner => runners.guard(createRunner(mode)));
@@ -421,6 +413,6 @@ function guardStatements(
   });
 }
 
-function refuse(why: string): never {
+function reject(why: string): never {
   throw new LockConfigInvalidError(`The DataSource ${why}.`);
 }

@@ -1,3 +1,23 @@
+// Intercepts every statement of a DataSource. `guardDataSource()` installs it on each query runner, through which all
+// statements go, also those of `save()` and repositories.
+//
+// A statement is guarded in these steps. Steps 2 to 8 are in `#query()`.
+//
+// 1. Build: while TypeORM builds a write to a fenced entity, `WriteGuard` or `BuilderGuards` adds the guard to its SQL.
+// 2. Admit: reject the statement if its transaction is void, if it is a COMMIT after the loss of a lock, or if it is a
+//    write outside the transaction that it was meant for. This step is synchronous, so BEGIN marks the async context of
+//    its caller.
+// 3. Queue: wait until the earlier statements of the same runner have been sent.
+// 4. Raise the fence: wait until `lock_fence` has the tokens of the held locks, so that earlier owners cannot write any
+//    more.
+// 5. Tie the transaction to the locks: set its idle limit, mark its session, and retain the locks if it began before
+//    them.
+// 6. Check: reject a write to a fenced table that has neither a guard nor a stamp. Send the stamps and probes that it
+//    needs.
+// 7. Send: pass the statement to TypeORM, which ends its turn in the queue. The database evaluates the guard.
+// 8. Handle the response: update the state of the transaction, and settle the records and locks that waited for its
+//    end. If the guard has failed, throw FENCED_OUT and prevent the transaction from committing.
+
 import type { QueryRunner } from 'typeorm';
 
 import { FencedOutError, isLive } from '../../core/index.js';
@@ -26,15 +46,14 @@ interface RunnerGuardOptions {
   readonly builders: BuilderGuards;
   readonly idleLimits: IdleLimits;
   readonly staleSessions: StaleSessions;
-  /** PostgreSQL only, if the application has asked for it. */
+  /** PostgreSQL only, if the application has enabled it. */
   readonly prepared: PreparedStatements | undefined;
   /** SQLite only. It makes statements wait for each other. */
   readonly sqlite: SqliteConnection | undefined;
 }
 
-/** Stands before every statement of a DataSource. All of them go through a query runner, also those of `save()` and repositories. */
 export class RunnerGuard {
-  readonly #followed = new MethodLayer<QueryRunner>({
+  readonly #interceptors = new MethodLayer<QueryRunner>({
     query: (runner, original: Query, sql: string, ...rest) =>
       this.#query(this.#statement(runner, sql), (sent) => original(sent, ...rest)),
     stream: (runner, original: Query, sql: string, ...rest) =>
@@ -65,9 +84,9 @@ export class RunnerGuard {
     connection.isGuarded = true;
     const around = this.shared.transactions.current();
     if (around && !around.hasBegun) connection.createdBeside = around;
-    this.#followed.putOn(runner);
-    if (!this.options.sqlite) this.#poolWaits.follow(runner);
-    this.options.prepared?.follow(runner);
+    this.#interceptors.putOn(runner);
+    if (!this.options.sqlite) this.#poolWaits.intercept(runner);
+    this.options.prepared?.intercept(runner);
     return runner;
   }
 
@@ -75,17 +94,9 @@ export class RunnerGuard {
     return new Statement(runner, sql, this.shared.dialect, this.shared.transactions);
   }
 
-  /**
-   * Everything that happens to a statement:
-   *
-   * 1. It is checked as the application issues it. Up to here the call is synchronous, so BEGIN marks the call chain of its caller.
-   * 2. It waits for its turn, behind the earlier statements of its runner.
-   * 3. In its turn, the fence is raised, the session is marked, and stamps and probes run.
-   * 4. TypeORM gets it, which ends the turn.
-   * 5. The response updates the state of the transaction. Records and locks that waited for its end are settled.
-   */
+  /** Runs steps 2 to 8 of the list at the top of this file. */
   async #query(statement: Statement, send: Query): Promise<unknown> {
-    const { transactions, refusals } = this.shared;
+    const { transactions, violations } = this.shared;
     const { runner, control, connection } = statement;
     const open = connection.transaction;
     this.#admit(statement);
@@ -113,7 +124,7 @@ export class RunnerGuard {
       const explained = this.#explained(statement, error);
       if (explained instanceof FencedOutError) transactions.doom(runner, explained);
       statement.passTurn();
-      if (explained instanceof FencedOutError) await refusals.told;
+      if (explained instanceof FencedOutError) await violations.staleWritesEmitted;
       throw explained;
     } finally {
       if (open?.end.settling) await open.end.settling;
@@ -121,7 +132,7 @@ export class RunnerGuard {
     }
   }
 
-  /** Stamps are checked and not sent: what needs them never opens a stream. */
+  /** A stream is checked like any statement, but no stamps are sent: a write that needs them never opens a stream. */
   async #stream(statement: Statement, send: Query): Promise<unknown> {
     this.#admit(statement);
     try {
@@ -228,7 +239,8 @@ export class RunnerGuard {
   #connect(runner: QueryRunner, original: () => Promise<unknown>): Promise<unknown> {
     const { transactions, fence } = this.shared;
     const connection = transactions.connectionOf(runner);
-    // TypeORM connects its own runners from within their first statement. They are of no interest.
+    // TypeORM connects its own runners from within their first statement. Those say nothing about the caller's
+    // transaction.
     if (!connection.isUsed && !this.options.sqlite) fence.resumeRules.guesses?.context.beforeConnect(runner);
     connection.isUsed = true;
     // The runner keeps this promise and its async context. In a loop, that would chain each transaction to the one before.
@@ -246,7 +258,10 @@ export class RunnerGuard {
     });
   }
 
-  /** It takes a turn too: statements that were issued before it still get the connection, and later ones fail as in TypeORM. */
+  /**
+   * A release is queued too: statements that were issued before it still get the connection, and later ones fail as in
+   * TypeORM.
+   */
   #release(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
     const { transactions } = this.shared;
     // SQLite has no pool, and its runner stays usable.
@@ -280,16 +295,16 @@ export class RunnerGuard {
 
   /** Turns the database's error into FENCED_OUT if a guard was the cause. All other errors stay as they are. */
   #explained(statement: Statement, error: unknown): unknown {
-    const { expressions, refusals, writeTokens } = this.shared;
+    const { expressions, violations, writeTokens } = this.shared;
     const { check, builders } = this.options;
-    const isRefusedDelete = builders.isRejection(error);
-    if (!isRefusedDelete && !isNotNullViolation(error) && !isLaxSession(error)) return error;
+    const isRejectedDelete = builders.isRejection(error);
+    if (!isRejectedDelete && !isNotNullViolation(error) && !isLaxSession(error)) return error;
     const entity = check.guardedEntity(statement);
     if (!entity) return error;
-    if (isLaxSession(error)) return refusals.laxSession(entity, error);
-    if (!isRefusedDelete && !isAboutToken(entity, error)) return error;
+    if (isLaxSession(error)) return violations.laxSession(entity, error);
+    if (!isRejectedDelete && !isAboutToken(entity, error)) return error;
     return expressions.markIn(statement.sql) === 'free'
-      ? refusals.keyWasLocked(entity, error)
-      : refusals.byDatabase(entity, writeTokens.carriedTo(entity), error);
+      ? violations.keyWasLocked(entity, error)
+      : violations.byDatabase(entity, writeTokens.carriedTo(entity), error);
   }
 }

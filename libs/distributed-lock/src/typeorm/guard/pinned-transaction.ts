@@ -1,3 +1,6 @@
+// Opens or joins a transaction and pins the fence in it. `fencedTransaction()` and transactional idempotent calls use
+// it.
+
 import type { EntityManager, QueryRunner } from 'typeorm';
 
 import { type Lease } from '../../core/index.js';
@@ -11,7 +14,7 @@ export interface PinnedTransactionOptions {
   readonly isolation: Isolation | undefined;
   /** The server may end the transaction after this long without a statement. The ttl of `leases` also sets such a limit. */
   readonly idleLimitMs?: number;
-  /** Given: `work` runs in the open transaction of this manager. */
+  /** If set, `work` runs in the open transaction of this manager. */
   readonly manager?: EntityManager | undefined;
 }
 
@@ -33,7 +36,8 @@ export async function pinnedTransaction<T>(
       isolation,
       outer.isolation ?? guard.dataSource.options.isolationLevel,
     );
-  // Not `dataSource.manager`: typeorm-transactional puts that of the call chain there, which may be in somebody else's transaction.
+  // Not `dataSource.manager`: typeorm-transactional replaces it with that of the async context, which may be in another
+  // call's transaction.
   const beginner = joined ?? guard.dataSource;
   return runPinned<EntityManager, T>({
     isJoined: Boolean(outer),

@@ -10,7 +10,7 @@ export {
 export {
   installWriteTrigger,
   installWriteTriggerSql,
-  makeWritesKnown,
+  markGuardedWrites,
   removeWriteTrigger,
   removeWriteTriggerSql,
   type WriteTriggerOptions,

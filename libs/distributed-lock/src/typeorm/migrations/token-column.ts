@@ -1,3 +1,6 @@
+// Adds and drops the token column of a table, and validates and quotes names for that. Applications call it in their
+// migrations.
+
 import { createHash } from 'node:crypto';
 
 import type { QueryRunner } from 'typeorm';
@@ -101,7 +104,7 @@ export function dropLockTokenColumnSql(
   return [`ALTER TABLE ${tableName(dialect, table).quoted} DROP COLUMN ${quoteName(dialect, column)}`];
 }
 
-/** One after the other, through the runner of the migration and so in its transaction. */
+/** Runs the statements in order, through the runner of the migration and so in its transaction. */
 export async function runStatements(
   runner: QueryRunner,
   statements: (dialect: Dialect) => readonly string[],
@@ -110,17 +113,17 @@ export async function runStatements(
 }
 
 const NAME = /^[\p{L}_][\p{L}\p{N}_$-]*$/u;
-/** PostgreSQL cuts longer names off, and MySQL and MariaDB refuse them. */
+/** PostgreSQL truncates longer names, and MySQL and MariaDB reject them. */
 const LONGEST_NAME_BYTES = 63;
 const DIGEST_CHARACTERS = 16;
 const QUOTE: Readonly<Record<Dialect, string>> = { postgres: '"', sqlite: '"', mysql: '`' };
 
-/** A table of the application, in the words of one database. */
+/** The name of an application's table, in the SQL of one dialect. */
 export interface TableName {
   readonly name: string;
   /** Quoted, with its schema where one is given. */
   readonly quoted: string;
-  /** Quotes the name of something that lies in the schema of the table. */
+  /** Quotes the name of another object in the schema of the table. */
   beside(name: string): string;
 }
 
@@ -131,7 +134,7 @@ export interface TableName {
  */
 export function tableName(dialect: Dialect, table: string): TableName {
   const [name, schema, more] = String(table).split('.').reverse();
-  if (name === undefined || more !== undefined) refuse(table);
+  if (name === undefined || more !== undefined) reject(table);
   const quotedSchema = schema === undefined ? '' : `${quoteName(dialect, schema)}.`;
   return {
     name,
@@ -148,18 +151,18 @@ export function tableOf(runner: QueryRunner, table: string): string {
 
 /** @throws {LockConfigInvalidError} the name cannot be used */
 export function quoteName(dialect: Dialect, name: string): string {
-  if (!NAME.test(name) || Buffer.byteLength(name) > LONGEST_NAME_BYTES) refuse(name);
+  if (!NAME.test(name) || Buffer.byteLength(name) > LONGEST_NAME_BYTES) reject(name);
   return `${QUOTE[dialect]}${name}${QUOTE[dialect]}`;
 }
 
-/** A name for something that belongs to a table, as long as names may be. */
+/** A name for an object that belongs to a table. It uses a hash if the plain name would be too long. */
 export function derivedName(prefix: string, name: string): string {
   const plain = `${prefix}_${name}`;
   if (Buffer.byteLength(plain) <= LONGEST_NAME_BYTES) return plain;
   return `${prefix}_${createHash('sha256').update(name).digest('hex').slice(0, DIGEST_CHARACTERS)}`;
 }
 
-function refuse(name: string): never {
+function reject(name: string): never {
   throw new LockConfigInvalidError(
     `${JSON.stringify(name)} cannot name a table, schema or column here. Write "invoice" or "billing.invoice", in letters, ` +
       'digits, underscores and hyphens, of at most 63 bytes.',

@@ -1,3 +1,6 @@
+// The optional trigger that rejects writes from outside the guard. Applications install it in a migration, and
+// `guardDataSource()` marks its own statements so that the trigger accepts them.
+
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import { escapePattern } from '../../core/index.js';
@@ -79,7 +82,7 @@ async function primaryKeyOf(runner: QueryRunner, table: string): Promise<string[
   return rows.map((column) => column.name);
 }
 
-/** Words for the trigger of one table, in the SQL of one database. */
+/** The statements that install and remove the trigger of one table. */
 interface WriteTriggerSql {
   readonly install: readonly string[];
   readonly remove: readonly string[];
@@ -88,12 +91,12 @@ interface WriteTriggerSql {
 /** @param primaryKey columns; without them SQLite does not notice `INSERT OR REPLACE` */
 type WriteTriggerBuilder = (table: TableName, primaryKey: readonly string[]) => WriteTriggerSql;
 
-/** Of PostgreSQL: a class that nobody else uses, so that applications can tell it from other refusals. */
-const REFUSED = 'LOCK1';
-/** Of MySQL, in characters. */
+/** The SQLSTATE on PostgreSQL. Its class is otherwise unused, so applications can distinguish it from other errors. */
+const REJECTED_SQLSTATE = 'LOCK1';
+/** MySQL's limit for an error message, in characters. */
 const LONGEST_MESSAGE = 128;
 
-function sentence(verb: string, { name }: TableName): string {
+function rejectionMessage(verb: string, { name }: TableName): string {
   return `Rejected, nothing was changed: ${verb} of table ${name} did not come through the guards of its application`;
 }
 
@@ -109,8 +112,8 @@ const postgres: WriteTriggerBuilder = (table) => {
     install: [
       `CREATE OR REPLACE FUNCTION ${fn}() RETURNS trigger LANGUAGE plpgsql AS $lock$
 BEGIN
-  RAISE EXCEPTION '${sentence('%', table).replace(table.name, '%')}', TG_OP, TG_TABLE_NAME
-    USING ERRCODE = '${REFUSED}', HINT = 'Write through a guarded DataSource under the lock of the row, or inside unfenced(); '
+  RAISE EXCEPTION '${rejectionMessage('%', table).replace(table.name, '%')}', TG_OP, TG_TABLE_NAME
+    USING ERRCODE = '${REJECTED_SQLSTATE}', HINT = 'Write through a guarded DataSource under the lock of the row, or inside unfenced(); '
       'for a manual repair, remove the trigger first: see docs/migrations.md of nestjs-distributed-lock.';
 END $lock$`,
       ...remove,
@@ -121,14 +124,14 @@ END $lock$`,
   };
 };
 
-/** The mark is a database of the name, attached to the connection. */
+/** The mark is a database named `CONNECTION_MARK`, attached to the connection. */
 const sqlite: WriteTriggerBuilder = (table, primaryKey) => {
   const trigger = (verb: string): string =>
     table.beside(derivedName(`lock_guard_${verb.toLowerCase()}`, table.name));
   const outside = `NOT EXISTS (SELECT 1 FROM pragma_database_list WHERE name = '${CONNECTION_MARK}')`;
   const create = (verb: string, event: string, when: string): string =>
     `CREATE TRIGGER ${trigger(verb)} BEFORE ${event} ON ${quoteName('sqlite', table.name)} WHEN ${outside}${when} ` +
-    `BEGIN SELECT RAISE(ABORT, '${sentence(verb, table)}'); END`;
+    `BEGIN SELECT RAISE(ABORT, '${rejectionMessage(verb, table)}'); END`;
   const isThere = primaryKey
     .map((column) => quoteName('sqlite', column))
     .map((column) => `${column} = NEW.${column}`)
@@ -152,7 +155,7 @@ const mysql: WriteTriggerBuilder = (table) => {
     table.beside(derivedName(`lock_guard_${verb.toLowerCase()}`, table.name));
   const create = (verb: string): string =>
     `CREATE TRIGGER ${trigger(verb)} BEFORE ${verb} ON ${table.quoted} FOR EACH ROW IF @${CONNECTION_MARK} IS NULL THEN ` +
-    `SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${sentence(verb, table).slice(0, LONGEST_MESSAGE)}'; END IF`;
+    `SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${rejectionMessage(verb, table).slice(0, LONGEST_MESSAGE)}'; END IF`;
   const verbs = ['UPDATE', 'DELETE'];
   const remove = verbs.map((verb) => `DROP TRIGGER IF EXISTS ${trigger(verb)}`);
   return { install: [...remove, ...verbs.map(create)], remove };
@@ -166,7 +169,7 @@ const WRITE_TRIGGERS: Readonly<Record<Dialect, WriteTriggerBuilder>> = {
 
 /** Ends the text of every statement by which a guarded DataSource may write a fenced table, on PostgreSQL. */
 const STATEMENT_MARK = '/*guarded by nestjs-distributed-lock*/';
-/** The name by which a connection of a guarded DataSource can be told, where a trigger cannot see the statement. */
+/** Identifies a connection of a guarded DataSource on databases whose triggers cannot see the statement. */
 const CONNECTION_MARK = 'nestjs_distributed_lock';
 
 interface SqliteHandle {
@@ -183,23 +186,23 @@ interface KnownWritesOptions {
 
 type Send = (sql: string, ...rest: unknown[]) => Promise<unknown>;
 
-/** Sends a statement that may write a fenced table so that the trigger knows it. */
+/** Sends a statement that may write a fenced table, with the mark that the trigger accepts. */
 type SendKnown = (runner: QueryRunner, sql: string, send: Send) => Promise<unknown>;
 
 /**
- * Lets the trigger of `installWriteTrigger()` tell the statements of this DataSource from all others. Harmless where there
- * is no such trigger, so that it can be installed and removed while applications run.
+ * Marks the statements of this DataSource for the trigger of `installWriteTrigger()`. The mark is harmless without a
+ * trigger, so the trigger can be installed and removed while applications run.
  *
- * Has to come before the guards: what they refuse must not get here.
+ * Call it before `RunnerGuard` is installed, so that a statement that the guard rejects is never marked.
  */
-export function makeWritesKnown(dataSource: DataSource, options: KnownWritesOptions): void {
+export function markGuardedWrites(dataSource: DataSource, options: KnownWritesOptions): void {
   if (options.tables.length === 0) return;
   if (options.dialect === 'sqlite') return attachMark(dataSource);
   const mayWrite = writesOf(options);
   const sendKnown = options.dialect === 'postgres' ? markStatement : markConnection();
   const { driver } = dataSource;
   const create = driver.createQueryRunner.bind(driver);
-  const runners = followed(mayWrite, sendKnown);
+  const runners = markingLayer(mayWrite, sendKnown);
   driver.createQueryRunner = (mode) => runners.putOn(create(mode));
 }
 
@@ -212,7 +215,10 @@ function attachMark(dataSource: DataSource): void {
 /** On a line of its own, in case the statement ends in a comment. */
 const markStatement: SendKnown = (_runner, sql, send) => send(`${sql}\n${STATEMENT_MARK}`);
 
-/** Triggers of MySQL and MariaDB see variables of the connection, which a pool keeps: one statement in its life. */
+/**
+ * Triggers of MySQL and MariaDB see session variables. These last as long as the connection, so each one is marked only
+ * once.
+ */
 function markConnection(): SendKnown {
   const marked = new WeakSet<object>();
   const mark = (connection: MySqlConnection): void => {
@@ -235,7 +241,7 @@ interface MySqlConnection {
   query(sql: string, done: (error: Error | null) => void): unknown;
 }
 
-function followed(mayWrite: (sql: string) => boolean, sendKnown: SendKnown): MethodLayer<QueryRunner> {
+function markingLayer(mayWrite: (sql: string) => boolean, sendKnown: SendKnown): MethodLayer<QueryRunner> {
   const send = (runner: QueryRunner, original: Send, sql: string, ...rest: unknown[]): Promise<unknown> =>
     mayWrite(sql) ? sendKnown(runner, sql, (text) => original(text, ...rest)) : original(sql, ...rest);
   return new MethodLayer<QueryRunner>({ query: send, stream: send });

@@ -1,3 +1,5 @@
+// `withAdvisoryLock()`, which applications call to run a transaction under one of the database's own named locks.
+
 import { createHash } from 'node:crypto';
 import type { Socket } from 'node:net';
 
@@ -47,11 +49,11 @@ export type LockedTransaction<T> = (manager: EntityManager) => Promise<T> | T;
 interface AdvisoryLimits {
   /** The longest wait for the lock. */
   readonly timeoutMs: number;
-  /** The server ends a holder that has been silent for longer. Undefined: as it is configured. */
+  /** The server ends the session of a holder that is idle for longer. Undefined: the server's own setting applies. */
   readonly idleLimitMs: number | undefined;
 }
 
-/** Takes the lock, begins a transaction, runs `work` in it, ends the transaction, and only then gives the lock back. */
+/** Takes the lock, begins a transaction, runs `work` in it, ends the transaction, and only then releases the lock. */
 type AdvisoryLock = <T>(
   dataSource: DataSource,
   key: string,
@@ -107,13 +109,13 @@ export async function withAdvisoryLock<T>(
   const { key: name } = labelledKey(key);
   const dataSource = options.dataSource ?? onlyDataSource('withAdvisoryLock()', () => true);
   const timeoutMs = timeoutOf('withAdvisoryLock()', options, { onBusy: 'any' });
-  const course = new LockedCourse(name);
-  const entering: LockedTransaction<T> = (manager) => course.run(manager, work);
+  const progress = new TransactionProgress(name);
+  const entering: LockedTransaction<T> = (manager) => progress.run(manager, work);
   try {
     const idleLimitMs = usualIdleLimitMs(guardOf(dataSource)?.idleLimits);
     return await LOCKS[dialectOf(dataSource)](dataSource, name, { timeoutMs, idleLimitMs }, entering);
   } catch (error) {
-    if (course.begun || !isBusy(error)) throw course.explain(error);
+    if (progress.begun || !isBusy(error)) throw progress.explain(error);
     if (options.onBusy === 'skip') return undefined;
     throw busy(name, timeoutMs, error);
   }
@@ -127,12 +129,12 @@ function busy(key: string, timeoutMs: number, cause: unknown): LockTimeoutError 
   );
 }
 
-/** What servers say just before they close a connection. */
+/** The error codes that servers send just before they close a connection. */
 const CLOSING =
   /^(?:57P0[1-5]|25P0[34]|ER_CONNECTION_KILLED|ER_SERVER_SHUTDOWN|ER_CLIENT_INTERACTION_TIMEOUT)$/;
 
-/** Follows a transaction under an advisory lock, to say what a broken connection has left behind. */
-class LockedCourse {
+/** Tracks the progress of a transaction under an advisory lock, to report the outcome if its connection breaks. */
+class TransactionProgress {
   #step: 'waiting' | 'working' | 'committing' = 'waiting';
   #socket: Socket | undefined;
 
@@ -192,7 +194,10 @@ async function socketOf({ queryRunner }: EntityManager): Promise<Socket | undefi
   return connection?.stream ?? connection?.connection?.stream;
 }
 
-/** READ COMMITTED: at a higher level the snapshot would be taken before the lock, and show what was there before it. */
+/**
+ * Runs at READ COMMITTED. At a higher level the snapshot would be taken before the lock, and miss the previous owner's
+ * writes.
+ */
 const postgresAdvisoryLock: AdvisoryLock = (dataSource, key, { timeoutMs, idleLimitMs }, work) =>
   transactionWithin(dataSource.manager, timeoutMs, async (manager, remainingMs) => {
     // The limit comes with the lock, which may be taken twice by one transaction.
@@ -208,52 +213,52 @@ const postgresAdvisoryLock: AdvisoryLock = (dataSource, key, { timeoutMs, idleLi
   });
 
 /**
- * Two keys of a million have the same one with a probability of 1 : 37 000 000; they would only wait for each other. Never changed: during a
- * deploy the old and the new version would both let an owner in.
+ * Among a million keys, two collide with a probability of 1 in 37 million, and would then only wait for each other.
+ * Never change the digest: during a deploy, the old and the new version would each admit an owner.
  */
 function digestOf(key: string): string {
   return createHash('sha256').update(`nestjs-distributed-lock:${key}`).digest().readBigInt64BE().toString();
 }
 
-/** MySQL takes 64 characters, and looks at no case. */
+/** MySQL allows 64 characters in a lock name, and ignores case. */
 const DIGEST_CHARACTERS = 60;
 const local = new WeakSet<DataSource>();
 
-/** GET_LOCK belongs to the connection, so it is taken before the transaction and given back after it. */
+/** GET_LOCK belongs to the connection, so it is taken before the transaction and released after it. */
 const mysqlNamedLock: AdvisoryLock = async (dataSource, key, { timeoutMs, idleLimitMs }, work) => {
   const remainingMs = countdown(timeoutMs);
   const runner = dataSource.createQueryRunner('master');
   await connectWithin(runner, timeoutMs);
   const connection = (await runner.connect()) as MysqlConnection;
-  const putBack = idleLimitMs === undefined ? undefined : limitMysqlIdling(connection, idleLimitMs);
+  const restore = idleLimitMs === undefined ? undefined : limitMysqlIdling(connection, idleLimitMs);
   try {
     await requireOneNode(dataSource, runner);
     await lock(runner, key, Math.max(0, remainingMs()));
     try {
       return await runner.manager.transaction(async (manager) => {
         const result = await work(manager);
-        await requireStillMine(runner, key);
+        await requireStillHeld(runner, key);
         return result;
       });
     } finally {
       await unlock(runner, key);
     }
   } finally {
-    putBack?.();
+    restore?.();
     await runner.release();
   }
 };
 
 async function lock(runner: QueryRunner, key: string, timeoutMs: number): Promise<void> {
-  const got = await ask(runner, 'GET_LOCK(?, ?)', [nameOf(runner, key), timeoutMs / 1_000]);
+  const got = await selectNumber(runner, 'GET_LOCK(?, ?)', [nameOf(runner, key), timeoutMs / 1_000]);
   if (got === 1) return;
   if (got === 0) throw new LockTimeoutError('taken', { key, retryAfterMs: null });
   throw new Error(`GET_LOCK for "${key}" was broken off by the server. The work did not run.`);
 }
 
-/** A connection that died, or a proxy that changed it, has given the lock away. */
-async function requireStillMine(runner: QueryRunner, key: string): Promise<void> {
-  if ((await ask(runner, 'IS_USED_LOCK(?) = CONNECTION_ID()', [nameOf(runner, key)])) === 1) return;
+/** The lock is lost if the connection has died, or if a proxy has switched it. */
+async function requireStillHeld(runner: QueryRunner, key: string): Promise<void> {
+  if ((await selectNumber(runner, 'IS_USED_LOCK(?) = CONNECTION_ID()', [nameOf(runner, key)])) === 1) return;
   throw new LeaseLostError(
     `The advisory lock "${key}" was gone before the commit, so the transaction was rolled back. Behind a proxy that shares ` +
       'connections, use @Locked.',
@@ -264,7 +269,7 @@ async function requireStillMine(runner: QueryRunner, key: string): Promise<void>
 /** A connection that may still have the lock must not go back to the pool. */
 async function unlock(runner: QueryRunner, key: string): Promise<void> {
   const connection = (await runner.connect()) as { destroy(): void };
-  const freed = await ask(runner, 'RELEASE_LOCK(?)', [nameOf(runner, key)]).catch(() => null);
+  const freed = await selectNumber(runner, 'RELEASE_LOCK(?)', [nameOf(runner, key)]).catch(() => null);
   if (freed !== 1) connection.destroy();
 }
 
@@ -280,17 +285,17 @@ async function requireOneNode(dataSource: DataSource, runner: QueryRunner): Prom
   local.add(dataSource);
 }
 
-async function ask(runner: QueryRunner, expression: string, parameters: unknown[]): Promise<number | null> {
+async function selectNumber(runner: QueryRunner, expression: string, parameters: unknown[]): Promise<number | null> {
   const rows = (await runner.query(`SELECT ${expression} AS answer`, parameters)) as {
     readonly answer: unknown;
   }[];
-  const answer = rows[0]?.answer;
-  return answer == null ? null : Number(answer);
+  const value = rows[0]?.answer;
+  return value == null ? null : Number(value);
 }
 
 /**
- * The whole server shares the names, so the database is part of it. Never changed: during a deploy the old and the new version would both let
- * an owner in.
+ * Lock names are global to the server, so the name includes the database. Never change it: during a deploy, the old and
+ * the new version would each admit an owner.
  */
 function nameOf({ manager }: QueryRunner, key: string): string {
   const { database } = dataSourceOf(manager).driver;

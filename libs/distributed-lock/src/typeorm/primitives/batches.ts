@@ -1,3 +1,5 @@
+// `claimBatch()` and `leaseBatch()`, which applications call to share the rows of a queue table among workers.
+
 import {
   Column,
   type EntityManager,
@@ -52,7 +54,7 @@ const INSTEAD = 'leaseBatch() works there too';
  * });
  *
  * @throws {LockTimeoutError} no connection was free within `timeoutMs`; `work` did not run
- * @throws {LockConfigInvalidError} the database is SQLite, `limit` is no number of rows, or it is not clear which DataSource is meant
+ * @throws {LockConfigInvalidError} the database is SQLite, `limit` is not a positive integer, or it is not clear which DataSource is meant
  */
 export async function claimBatch<E extends ObjectLiteral, T>(
   rows: RowsOf<E>,
@@ -91,7 +93,7 @@ export function freeRows<E extends ObjectLiteral>(
   });
 }
 
-/** @throws {LockConfigInvalidError} it is no number of rows */
+/** @throws {LockConfigInvalidError} it is not a positive integer */
 export function requireLimit(limit: unknown): void {
   if (Number.isSafeInteger(limit) && (limit as number) >= 1) return;
   throw new LockConfigInvalidError(
@@ -186,7 +188,10 @@ class Batch<E extends ObjectLiteral> {
     return claimed;
   }
 
-  /** Only as it was read, and still free: on SQLite another process may have been faster, and even be through. */
+  /**
+   * Claims the row only if it is unchanged and still free. On SQLite, another process may have claimed or even
+   * completed it since the read.
+   */
   async #take(repository: Repository<E>, row: E): Promise<boolean> {
     const { ownerId } = this;
     const seen = this.claimOf(row);
@@ -257,7 +262,8 @@ export class LeasedRow<E extends ObjectLiteral> {
     const dataSource = dataSourceOf(this.#repository.manager);
     const before = dataSource.driver.escape(claimColumn(this.#repository, 'untilMs'));
     const now = `${NOW_MS[dialectOf(dataSource)]} + ${Math.ceil(ttlMs)}`;
-    // Always another value: a driver that counts changed rows must not take "the same" for "not there".
+    // The value always changes. Otherwise a driver that counts changed rows would report 0, as it does for a lost
+    // claim.
     const later = `CASE WHEN ${now} > ${before} THEN ${now} ELSE ${before} + 1 END`;
     if (!(await this.#write(this.#repository, { untilMs: () => later }, {}))) throw this.#lost('extended');
   }
@@ -299,7 +305,7 @@ export class LeasedRow<E extends ObjectLiteral> {
 
 const FREE = { ownerId: null, untilMs: 0 };
 
-/** PostgreSQL gives bigint as text; tokens and milliseconds are safe integers. */
+/** PostgreSQL returns bigint as text; tokens and milliseconds are safe integers. */
 const asNumber = {
   from: (stored: unknown): unknown => (stored == null ? stored : Number(stored)),
   to: (value: unknown): unknown => value,

@@ -1,3 +1,6 @@
+// Puts a timeout on the waits for a pool connection and for database locks. The primitives in this folder, such as
+// `withRowLock()` and `transition()`, run their statements through it.
+
 import type { EntityManager, ObjectLiteral, QueryRunner, Repository } from 'typeorm';
 
 import {
@@ -26,7 +29,7 @@ const SHORTEST_CONNECT_MS = 1_000;
 /** PostgreSQL; MariaDB; MySQL with NOWAIT. */
 const BUSY = /^(?:55P03|ER_LOCK_WAIT_TIMEOUT|ER_LOCK_NOWAIT)$/;
 
-/** @throws {LockConfigInvalidError} it is no number of milliseconds */
+/** @throws {LockConfigInvalidError} it is not a number of milliseconds */
 export function timeoutOf<Options extends TimeoutOption>(
   caller: string,
   options: Options,
@@ -36,7 +39,7 @@ export function timeoutOf<Options extends TimeoutOption>(
   return NUMBERS.timeoutMs.resolve(convertOptions(options, rules, caller).timeoutMs);
 }
 
-/** True when somebody else kept what was waited for. */
+/** True when a wait timed out because another transaction held the lock or the connection. */
 export function isBusy(error: unknown): boolean {
   return error instanceof LockTimeoutError || BUSY.test(driverCode(error));
 }
@@ -50,8 +53,8 @@ export function requireRowLocks(manager: EntityManager, caller: string, instead:
 }
 
 /**
- * Runs `work` in a transaction of its own, READ COMMITTED, or in a savepoint of the one that is open; `work` learns how much
- * time is left.
+ * Runs `work` in a new READ COMMITTED transaction, or in a savepoint of the open one. `work` receives the remaining
+ * time.
  *
  * @throws {LockTimeoutError} no connection was free in time; `work` did not run
  */
@@ -83,12 +86,12 @@ export function transactionWithin<T>(
 export function connectWithin(runner: QueryRunner, timeoutMs: number): Promise<void> {
   return new Promise((resolve, reject) => {
     let late = false;
-    const answered = onResponseTimeout(Math.max(timeoutMs, SHORTEST_CONNECT_MS), () => {
+    const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, SHORTEST_CONNECT_MS), () => {
       late = true;
       reject(noConnection(timeoutMs));
     });
     const connected = async (): Promise<void> => (late ? runner.release() : resolve());
-    runner.connect().finally(answered).then(connected).catch(reject);
+    runner.connect().finally(cancelTimeout).then(connected).catch(reject);
   });
 }
 
@@ -128,10 +131,10 @@ async function postgresLimit<T>(
 }
 
 /**
- * Runs `write`, which is a single statement, so that it waits no longer than `timeoutMs`; again, where the database asks for
- * it and no outer transaction would be lost. SQLite waits as its DataSource is configured.
+ * Runs `write`, which is a single statement, and waits no longer than `timeoutMs` for locks. It retries transient
+ * errors, unless it is part of an outer transaction. SQLite uses the timeout of its DataSource instead.
  *
- * @throws {LockTimeoutError} somebody else kept the row or the key
+ * @throws {LockTimeoutError} another transaction held the row or the key
  */
 export async function boundedWrite<E extends ObjectLiteral, T>(
   repository: Repository<E>,
@@ -144,7 +147,8 @@ export async function boundedWrite<E extends ObjectLiteral, T>(
   const isPart = isInTransaction(manager);
   const attempt = (): Promise<T> =>
     transactionWithin(manager, Math.max(0, leftMs()), (inner, remainingMs) => {
-      // Ours is there for the time limit: where another one is open, this write goes beside that.
+      // This transaction exists only for the timeout. If another one is open, the guard must see that the write
+      // bypasses it.
       if (!isPart)
         guardOf(dataSourceOf(manager))?.transactions.markImplicit(inner.queryRunner as QueryRunner);
       return withLockLimit(inner, remainingMs, () => write(inner.getRepository(target)));

@@ -1,3 +1,6 @@
+// `fencedTransaction()`, which applications call inside a lock. It selects the DataSource and the locks, and runs
+// `pinnedTransaction()`.
+
 import type { DataSource, EntityManager } from 'typeorm';
 
 import {
@@ -57,7 +60,7 @@ const RULES: OptionRules<FencedTransactionOptions> = {
  * @example
  * await locks.withLock('invoice:42', () => fencedTransaction((manager) => manager.save(invoice)));
  *
- * @throws {FencedOutError} a newer owner is there; nothing was written
+ * @throws {FencedOutError} there is a newer owner; nothing was written
  * @throws {LeaseLostError | LeaseUncertainError} a lock was lost or is in doubt; nothing was written
  * @throws {LockNotHeldError} no lock is held here; `work` did not run
  * @throws {LockInsideTransactionError} the transaction of `manager` began before the lock was taken; `work` did not run
@@ -79,21 +82,21 @@ export async function fencedTransaction<T>(
   const named = dataSource ?? (manager?.queryRunner && dataSourceOf(manager.queryRunner));
   const guard = named ? guardGiven(named) : guardMeant(held);
   const leases = held.filter((lease) => guard.fence.concerns(lease));
-  if (leases.length === 0) refuse(`${lockOf(held)} protects none of its entities. ${PASS_LEASES}`);
+  if (leases.length === 0) reject(`${lockOf(held)} protects none of its entities. ${PASS_LEASES}`);
   for (const lease of leases) lease.assertHeld();
   return pinnedTransaction(guard, { leases, isolation, manager }, work);
 }
 
 function guardGiven(dataSource: DataSource): DataSourceGuard {
   return (
-    guardOf(dataSource) ?? refuse('it has no guards. See DistributedLockTypeOrmModule and guardDataSource()')
+    guardOf(dataSource) ?? reject('it has no guards. See DistributedLockTypeOrmModule and guardDataSource()')
   );
 }
 
 function guardMeant(leases: readonly Lease[]): DataSourceGuard {
   const [guard, another] = new Set(leases.flatMap(guardsOfLease));
-  if (!guard) refuse(`${lockOf(leases)} protects no rows of a guarded DataSource. ${PASS_LEASES}`);
-  if (another) refuse(`${lockOf(leases)} protects rows of several. Write { dataSource }`);
+  if (!guard) reject(`${lockOf(leases)} protects no rows of a guarded DataSource. ${PASS_LEASES}`);
+  if (another) reject(`${lockOf(leases)} protects rows of several. Write { dataSource }`);
   return guard;
 }
 
@@ -101,7 +104,7 @@ function lockOf(leases: readonly Lease[]): string {
   return leases.map(({ key }) => `"${key}"`).join(', ') || 'no lock';
 }
 
-function refuse(why: string): never {
+function reject(why: string): never {
   throw new LockConfigInvalidError(
     `fencedTransaction() cannot choose its DataSource: ${why}. The work did not run.`,
   );

@@ -1,3 +1,5 @@
+// `fenced()`, a wrapper for applications that want a write to fail if its repository is not guarded.
+
 import type { DataSource, ObjectLiteral, Repository } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
@@ -27,7 +29,7 @@ export function fenced<Entity extends ObjectLiteral>(
   };
 }
 
-/** Asked at each call: a service may wrap its repositories before the guards are there. */
+/** Checks at each call, because a service may wrap its repositories before the guard is installed. */
 async function guarded<T>(
   repository: Repository<ObjectLiteral>,
   method: keyof FencedRepository<ObjectLiteral>,
@@ -39,9 +41,9 @@ async function guarded<T>(
   const { dataSource, connection } = manager as { dataSource?: DataSource; connection?: DataSource };
   const guard = guardOf((dataSource ?? connection) as DataSource);
   if (!guard)
-    refuse(path, 'its DataSource has no guards. See DistributedLockTypeOrmModule and guardDataSource()');
+    reject(path, 'its DataSource has no guards. See DistributedLockTypeOrmModule and guardDataSource()');
   if (!guard.entityOf(metadata)) {
-    refuse(
+    reject(
       path,
       `${metadata.name} is not fenced. Write @FencedBy('…:<id>') above it, or use the repository itself`,
     );
@@ -49,6 +51,6 @@ async function guarded<T>(
   return work();
 }
 
-function refuse(path: string, why: string): never {
+function reject(path: string, why: string): never {
   throw new LockConfigInvalidError(`${path} cannot be guarded: ${why}. Nothing was sent.`);
 }

@@ -1,3 +1,5 @@
+// `insertOnce()`, which applications call to deduplicate by a unique key of the table, without a lock.
+
 import type { DeepPartial, FindOneOptions, FindOptionsWhere, ObjectLiteral, Repository } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
@@ -25,9 +27,12 @@ type Attempt<E extends ObjectLiteral> = { readonly timeoutMs: number; readonly w
 
 /** PostgreSQL; MySQL and MariaDB; SQLite. */
 const DUPLICATE = /^(?:23505|ER_DUP_ENTRY|SQLITE_CONSTRAINT_(?:UNIQUE|PRIMARYKEY|ROWID))$/;
-/** Where a plain read inside a transaction may show less than a write meets. */
+/** The dialects on which a plain read in a transaction may miss a row that a write conflicts with. */
 const OLD_SNAPSHOTS: ReadonlySet<string> = new Set(['mysql']);
-/** The row that was in the way may have been removed before it could be read; a third time would be another fault. */
+/**
+ * The conflicting row may be deleted before it can be read, so the insert is retried once. If that fails too, the cause
+ * is another one.
+ */
 const ATTEMPTS = 2;
 
 /**
@@ -68,7 +73,7 @@ export async function insertOnce<E extends ObjectLiteral>(
       if (!DUPLICATE.test(driverCode(error))) throw error;
       duplicate = error;
     }
-    const row = await whatIsThere(repository, attempt);
+    const row = await findExisting(repository, attempt);
     if (row) {
       guardOf(dataSourceOf(repository.manager))?.emitInsertPrevented(repository.metadata);
       return { inserted: false, row };
@@ -90,8 +95,11 @@ function insert<E extends ObjectLiteral>(
   });
 }
 
-/** From the primary, as a write would find it; a snapshot of MySQL or MariaDB may be older than what was in the way. */
-function whatIsThere<E extends ObjectLiteral>(
+/**
+ * Reads the conflicting row from the primary. In a transaction of MySQL or MariaDB the read locks, because the snapshot
+ * may be older than the row.
+ */
+function findExisting<E extends ObjectLiteral>(
   repository: Repository<E>,
   { timeoutMs, where }: Attempt<E>,
 ): Promise<E | null> {
@@ -111,20 +119,20 @@ function keyOf<E extends ObjectLiteral>(
   values: DeepPartial<E>,
   key: readonly string[] | undefined,
 ): FindOptionsWhere<E> {
-  if (key?.length === 0) refuse('its key has no properties');
+  if (key?.length === 0) reject('its key has no properties');
   const columns = key
     ? key.map(
         (property) =>
-          metadata.findColumnWithPropertyName(property) ?? refuse(`it has no column "${property}"`),
+          metadata.findColumnWithPropertyName(property) ?? reject(`it has no column "${property}"`),
       )
     : metadata.primaryColumns;
   const parts = columns.map((column) => {
-    if (column.getEntityValue(values) == null) refuse(`the values have no "${column.propertyPath}"`);
+    if (column.getEntityValue(values) == null) reject(`the values have no "${column.propertyPath}"`);
     return column.getEntityValueMap(values) as object;
   });
   return Object.assign({}, ...parts) as FindOptionsWhere<E>;
 
-  function refuse(why: string): never {
+  function reject(why: string): never {
     throw new LockConfigInvalidError(
       `insertOnce() cannot detect an existing row of ${metadata.name}: ${why}. Nothing was written. Give all parts ` +
         "of a unique key, and name it if it is not the primary one: { key: ['orderId'] }.",

@@ -1,3 +1,5 @@
+// `managerOf()`, which applications call in the work of a transactional `runOnce()`.
+
 import type { EntityManager } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';

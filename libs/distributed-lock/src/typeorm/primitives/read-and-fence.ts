@@ -1,3 +1,6 @@
+// `readAndFence()`, which applications call inside a lock. It selects the DataSource, and `FencedReads` sends the
+// statements.
+
 import type { DataSource, EntityManager, EntityTarget, ObjectLiteral } from 'typeorm';
 
 import {
@@ -52,12 +55,12 @@ export async function readAndFence<Entity extends ObjectLiteral>(
   const entity = guard.dataSource.hasMetadata(target)
     ? guard.entityOf(guard.dataSource.getMetadata(target))
     : undefined;
-  if (!entity) refuse('the entity is not fenced there');
+  if (!entity) reject('the entity is not fenced there');
   return (await guard.reads.read(entity, id, manager ?? guard.dataSource.manager)) as Entity | null;
 }
 
 function guardGiven(dataSource: DataSource): DataSourceGuard {
-  return guardOf(dataSource) ?? refuse('its DataSource has no guards. See guardDataSource()');
+  return guardOf(dataSource) ?? reject('its DataSource has no guards. See guardDataSource()');
 }
 
 /** @throws {LockNotHeldError} nothing is held here */
@@ -67,8 +70,8 @@ function guardMeant(target: EntityTarget<ObjectLiteral>): DataSourceGuard {
     .flatMap(guardsOfLease)
     .filter(({ dataSource }) => dataSource.hasMetadata(target));
   const [guard, another] = new Set(guards);
-  if (!guard) refuse(`"${key}", held here, protects no rows of a guarded DataSource that has this entity`);
-  if (another) refuse('several DataSources have this entity. Write { dataSource }');
+  if (!guard) reject(`"${key}", held here, protects no rows of a guarded DataSource that has this entity`);
+  if (another) reject('several DataSources have this entity. Write { dataSource }');
   return guard;
 }
 
@@ -82,6 +85,6 @@ function requireAnyLease(): Lease {
   );
 }
 
-function refuse(why: string): never {
+function reject(why: string): never {
   throw new LockConfigInvalidError(`readAndFence() does not know where to read: ${why}. Nothing was read.`);
 }

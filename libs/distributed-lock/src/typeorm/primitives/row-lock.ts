@@ -1,3 +1,5 @@
+// `withRowLock()`, which applications call for a short read-modify-write under the database's own row lock.
+
 import {
   FindOperator,
   type EntityManager,
@@ -114,8 +116,8 @@ function lockedRow<E extends ObjectLiteral>(
 }
 
 /**
- * The columns of the primary key, as a condition for one row: TypeORM takes a part of them for a condition as well, and no
- * part for all rows.
+ * The whole primary key, as a condition for one row. TypeORM would also accept a partial key, and would match all rows
+ * for an empty one.
  *
  * @throws {LockConfigInvalidError} a part is missing, or is not one value
  */

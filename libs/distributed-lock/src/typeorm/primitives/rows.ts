@@ -1,3 +1,6 @@
+// Resolves the entity or repository that an application has passed to a repository and its DataSource. The primitives
+// in this folder call it.
+
 import type { DataSource, EntityTarget, ObjectLiteral, Repository } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
@@ -18,8 +21,6 @@ export interface DataSourceChoice {
 }
 
 /**
- * The repository that is meant.
- *
  * @throws {LockConfigInvalidError} it is not clear which DataSource is meant
  */
 export function repositoryOf<E extends ObjectLiteral>(
@@ -31,7 +32,7 @@ export function repositoryOf<E extends ObjectLiteral>(
 }
 
 /**
- * The DataSource that is meant where none is named.
+ * The only guarded DataSource that fits, for a call that names none.
  *
  * @throws {LockConfigInvalidError} there is none, or more than one
  */
@@ -55,7 +56,7 @@ function isRepository<E extends ObjectLiteral>(rows: RowsOf<E>): rows is Reposit
   return typeof rows === 'object' && 'manager' in rows && 'metadata' in rows;
 }
 
-/** How many rows a statement wrote; all databases here say so. */
+/** How many rows a statement wrote. All supported drivers report that. */
 export function affectedRows({ affected }: { readonly affected?: number | null }): number {
   if (typeof affected === 'number') return affected;
   throw new Error(

@@ -1,3 +1,5 @@
+// `transition()`, a compare-and-set on a status column, which applications call in place of a lock.
+
 import { In, IsNull, type FindOptionsWhere, type ObjectLiteral, type Repository } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
@@ -29,7 +31,7 @@ type Changes<E extends ObjectLiteral> = Parameters<Repository<E>['update']>[1];
  *
  * @param from the status to leave, or several
  * @param extra other columns that change with it
- * @throws {LockTimeoutError} another transaction kept the row for `timeoutMs`; nothing was written
+ * @throws {LockTimeoutError} another transaction held the row for `timeoutMs`; nothing was written
  * @throws {LockConfigInvalidError} `to` is among `from`, the property is not one, the id or a status is missing, or it is not clear which
  *   DataSource is meant
  */
@@ -67,14 +69,14 @@ function requireStep(
   to: unknown,
   extra: object,
 ): void {
-  if (!metadata.findColumnWithPropertyName(property)) refuse(`${metadata.name} has no column "${property}"`);
-  if (from.length === 0) refuse('it leaves no status');
-  if ([...from, to].includes(undefined)) refuse('a status is undefined');
-  if (from.includes(to)) refuse(`it leads from ${String(to)} to ${String(to)}, and every caller would win`);
-  if (from.length > 1 && from.includes(null)) refuse('null has to be the only status that it leaves');
-  if (property in extra) refuse(`"${property}" is among the other columns`);
+  if (!metadata.findColumnWithPropertyName(property)) reject(`${metadata.name} has no column "${property}"`);
+  if (from.length === 0) reject('it leaves no status');
+  if ([...from, to].includes(undefined)) reject('a status is undefined');
+  if (from.includes(to)) reject(`it leads from ${String(to)} to ${String(to)}, and every caller would win`);
+  if (from.length > 1 && from.includes(null)) reject('null has to be the only status that it leaves');
+  if (property in extra) reject(`"${property}" is among the other columns`);
 }
 
-function refuse(why: string): never {
+function reject(why: string): never {
   throw new LockConfigInvalidError(`transition() cannot work: ${why}. Nothing was written.`);
 }

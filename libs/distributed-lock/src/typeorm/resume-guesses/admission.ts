@@ -1,9 +1,8 @@
-/*
- * Decides when a call resumes a lock on a guess. `LockService` calls it in place of `RetainedLocks.take()`.
- *
- * A doubtful call is delayed, never rejected, because it may belong to a released program. The delays decide nothing about safety: however
- * it enters, the call is provisional.
- */
+// Decides when a call resumes a lock on a guess. `LockService` calls it in place of `RetainedLocks.take()`.
+//
+// A doubtful call is delayed, never rejected, because it may belong to a released program. The delays decide nothing
+// about safety: however it enters, the call is provisional.
+
 import {
   type Candidate,
   type Hold,
@@ -21,9 +20,12 @@ import { watchedBy, type WatchedTransaction } from './watched-transaction.js';
 
 /** An unidentified transaction that leaves its lock unused for this long may be waiting for a call of its own. */
 const STALLED_MS = 100;
-/** A probable stranger first waits for half of its `waitMs`, up to this. */
+/** A call that is probably unrelated to the transaction first waits for half of its `waitMs`, up to this limit. */
 const LONGEST_DOUBT_MS = 5_000;
-/** After this share of its `waitMs`, a call that may be the transaction's own makes a blocked provisional call give up. */
+/**
+ * After this share of its `waitMs`, a call that may belong to the transaction ends the wait of a blocked provisional
+ * call.
+ */
 const DEMAND_AFTER = 0.8;
 
 export function takeOnGuess(call: PendingCall): Promise<Hold> {
@@ -77,7 +79,7 @@ async function takeByContext(call: PendingCall): Promise<Hold> {
   return acquired ?? RetainedLocks.take(call);
 }
 
-/** Zero unless the earlier calls of the retaining transaction showed it more clearly than this one does. */
+/** Zero unless earlier calls gave stronger evidence of the retaining transaction than this call does. */
 function delayOf({ candidates, local, request }: PendingCall): number {
   const retaining = candidates.filter(({ locks }) => local?.hold?.retainedBy?.has(locks));
   const [owner] = watchedOf(retaining);

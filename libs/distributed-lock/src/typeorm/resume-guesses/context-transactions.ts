@@ -1,4 +1,6 @@
-/* Guesses from the async context and the HTTP request which transactions the running code belongs to. `ResumeGuesses` calls it. */
+// Guesses from the async context and the HTTP request which transactions the running code belongs to. `ResumeGuesses`
+// calls it.
+
 import type { QueryRunner } from 'typeorm';
 
 import { currentRequest, type RequestScope } from '../../core/index.js';

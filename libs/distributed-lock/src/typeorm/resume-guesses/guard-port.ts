@@ -1,4 +1,5 @@
-/* What this folder needs from the guard. `guard/resume-rules.ts` provides it. */
+// What this folder needs from the guard. `guard/resume/resume-rules.ts` provides it.
+
 import type { QueryRunner } from 'typeorm';
 
 import type { Lease, RetainedLocks } from '../../core/index.js';

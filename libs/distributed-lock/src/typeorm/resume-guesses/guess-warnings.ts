@@ -1,4 +1,5 @@
-/* Warns about a call that entered on a guess, and ended without confirming it. `admission.ts` calls it. */
+// Warns about a call that entered on a guess, and ended without confirming it. `admission.ts` calls it.
+
 import { printable, WarnOnce, type Hold } from '../../core/index.js';
 import type { GuardPort } from './guard-port.js';
 

@@ -1,13 +1,14 @@
-/*
- * A call that entered on a guess, a guest, shares one fencing token with the transaction. So the fence cannot stop one from overwriting the
- * other. This file does, for fenced rows. `WatchedTransaction` owns it.
- *
- * 1. The transaction does not overwrite the change of a guest, if it has read before that change and has not read the table since.
- * 2. A guest does not overwrite the change of the transaction, if one of its reads may have missed that change.
- * 3. Nothing overwrites the change of a guest with an object that was loaded before it.
- *
- * No statement shows which read its values come from. A write after a new read passes, because correct programs send just that.
- */
+// A call that entered on a guess, a guest, shares one fencing token with the transaction. So the fence cannot stop one
+// from overwriting the other. This file does, for fenced rows. `WatchedTransaction` owns it.
+//
+// 1. The transaction does not overwrite the change of a guest, if it has read before that change and has not read the
+//    table since.
+// 2. A guest does not overwrite the change of the transaction, if one of its reads may have missed that change.
+// 3. Nothing overwrites the change of a guest with an object that was loaded before it.
+//
+// No statement shows which read its values come from. A write after a new read passes, because correct programs send
+// just that.
+
 import { type Hold, nextSequenceNumber } from '../../core/index.js';
 import type { GuardPort, ObservedStatement, OpenTransaction } from './guard-port.js';
 import { overwrites, type RowChange } from './row-changes.js';
@@ -67,7 +68,7 @@ export class LostUpdates {
     const { change } = statement;
     if (!change) return false;
     if (this.#guestChanges.size > 0) {
-      // A token that was handed over comes without a lease.
+      // A received token comes without a lease.
       const holds = holdsOf(statement);
       const suspects = holds.length > 0 ? holds : [...this.#guestChanges.keys()];
       const lastReadAt = this.#lastReadAt.get(change.table) ?? 0;

@@ -1,4 +1,6 @@
-/* The guesses for one DataSource. The guard creates it unless `resume` is `explicit`, and reports its calls and statements to it. */
+// The guesses for one DataSource. The guard creates it unless `resume` is `explicit`, and reports its calls and
+// statements to it.
+
 import type { Candidate, Hold } from '../../core/index.js';
 import { takeOnGuess } from './admission.js';
 import { ContextTransactions } from './context-transactions.js';

@@ -1,4 +1,5 @@
-/* Decides whether one write to a fenced table replaces what another has stored. `LostUpdates` calls it. In doubt, it does. */
+// Decides whether one write to a fenced table replaces what another has stored. `LostUpdates` calls it. In doubt, it
+// assumes so.
 
 /** What one statement does to a fenced table, or to the junction table of a fenced entity. */
 export interface RowChange {

@@ -1,4 +1,5 @@
-/* Finds the tables that a statement names, from its text alone. It does not see what a view, a function or a trigger reads. */
+// Finds the tables that a statement names, from its text alone. It does not see what a view, a function or a trigger
+// reads. `ResumeGuesses` and `LostUpdates` call it.
 
 const NAME = String.raw`(?:"[^"]+"|\x60[^\x60]+\x60|[\p{L}_][\p{L}\p{N}_$]*)`;
 const TABLE = String.raw`(?:only\s+)?(?:${NAME}\.)*(?<table>${NAME})`;

@@ -1,4 +1,6 @@
-/* What the guesses know about one transaction that retains a lock. `ResumeGuesses` updates it, and `admission.ts` reads it. */
+// What the guesses know about one transaction that retains a lock. `ResumeGuesses` updates it, and `admission.ts` reads
+// it.
+
 import type { Hold } from '../../core/index.js';
 import type { GuardPort, OpenTransaction } from './guard-port.js';
 import { LostUpdates } from './lost-updates.js';

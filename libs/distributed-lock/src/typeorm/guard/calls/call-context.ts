@@ -1,3 +1,7 @@
+// What the async context says about the current write: whether it runs inside `unfenced()`, and which `save()` or
+// `remove()` it belongs to. Applications call `unfenced()`, `EntityManagers` starts the persist calls, and the write
+// guards read both.
+
 import 'reflect-metadata';
 import { AsyncLocalStorage } from 'node:async_hooks';
 
@@ -16,7 +20,7 @@ import { ContextSlot } from '../hooks/context-slot.js';
 import type { WriteToken } from '../hooks/guard-expression.js';
 import type { PresumedRow } from '../presumed-rows/presumed-row.js';
 
-/** The locks and handed-over tokens around a call of `unfenced()`. */
+/** The locks and received tokens around a call of `unfenced()`. */
 type HeldAround = ReadonlySet<Lease | HandedOverToken>;
 
 const unfencedCalls = (globalSlot<AsyncLocalStorage<HeldAround>>('unfenced').value ??=
@@ -66,7 +70,7 @@ export function isUnfenced(): boolean {
   return heldAround !== undefined && heldHere().every((one) => heldAround.has(one));
 }
 
-/** True when a write to this entity is refused here unless it carries a token. */
+/** True when a write to this entity is rejected here unless it carries a token. */
 export function demandsToken({ unfencedWrites }: FencedEntity): boolean {
   return unfencedWrites === 'refuse' && !isUnfenced();
 }
@@ -93,15 +97,15 @@ function inTheShapeOf<F extends (...args: unknown[]) => unknown>(original: objec
 
 /** A call of `save()`, `remove()`, `softRemove()` or `recover()`, with all its cascades. */
 export interface PersistCall {
-  /** What the method was given. */
+  /** The rows that were passed to the method. */
   readonly rows: readonly object[];
   /** From `save(row, { data: { expectedLockToken } })`. */
   readonly expectedLockToken: number | undefined;
-  /** Handed-over tokens that its writes carry. An error names them. */
-  readonly handedOver: WriteToken[];
+  /** The received tokens that its writes carry. An error names them. */
+  readonly receivedWriteTokens: WriteToken[];
   /** Stamps that are still to be sent, each before the statement that it is for. */
   readonly stamps: Stamp[];
-  /** The rows whose writes have got a guard. */
+  /** The rows whose writes have a guard. */
   readonly guardedRows: Set<object>;
   /** Set if this is the attempt to save one row with one statement. */
   readonly presumed?: PresumedRow | undefined;
@@ -110,13 +114,13 @@ export interface PersistCall {
 /**
  * An UPDATE that writes only the token onto a row: `UPDATE "invoice" SET "lockToken" = <guard> WHERE "id" = 7`.
  *
- * It is sent just before a statement that has no room for a guard, such as DELETE, and in the same transaction. If the guard refuses the
+ * It is sent just before a statement that has no room for a guard, such as DELETE, and in the same transaction. If the guard rejects the
  * stamp, the other statement is never sent.
  */
 export interface Stamp {
   /** The entity whose row is stamped. */
   readonly entity: FencedEntity;
-  /** The table that the other statement writes, as TypeORM spells its path: that of the entity, or a junction table. */
+  /** The table that the other statement writes, as TypeORM's table path: that of the entity, or a junction table. */
   readonly table: string;
   /** What the other statement does. */
   readonly verb: 'DELETE' | 'UPDATE' | 'INSERT';
@@ -124,7 +128,10 @@ export interface Stamp {
   run(runner: QueryRunner): Promise<void>;
 }
 
-/** Not in the `data` of the query runner: on SQLite all calls share one runner, and would see each other's. */
+/**
+ * The call is not stored in the query runner's `data`: on SQLite all calls share one runner, and would see each
+ * other's.
+ */
 const persistCalls = new ContextSlot<PersistCall>();
 
 export function currentPersistCall(): PersistCall | undefined {

@@ -1,10 +1,12 @@
+// Keeps queries under a lock from reading or filling TypeORM's query cache, because a cached result may predate the
+// lock. `guardDataSource()` installs it.
+
 import type { DataSource } from 'typeorm';
 
 import { contextLeases, receivedTokens } from '../../../core/index.js';
 import { override } from '../../database/index.js';
 import { currentPersistCall } from './call-context.js';
 
-/** A cached result may predate the lock, so queries under a lock neither read nor fill TypeORM's query cache. */
 export function bypassQueryCacheUnderLocks({ queryResultCache: cache }: DataSource): void {
   if (!cache) return;
   const [get, store] = [cache.getFromCache.bind(cache), cache.storeInCache.bind(cache)];

@@ -1,3 +1,6 @@
+// Records which fenced rows the current request or job has read, and their values. `ReadTracker` uses the record to
+// recognise a copy of a row that was read before its lock.
+
 import { channel } from 'node:diagnostics_channel';
 import type { ServerResponse } from 'node:http';
 
@@ -72,7 +75,7 @@ let trackers = 0;
 
 /** Starts a log for each HTTP request, before middleware and guards can read. Returns the function that stops it. */
 export function trackHttpRequests(): () => void {
-  // Node follows a storage only from its first use on. Without this, unrelated code would see the first read.
+  // Node propagates a storage only from its first use on. Without this, unrelated code would see the first read.
   contexts.run({ http: undefined, queries: [] }, () => undefined);
   if (trackers++ === 0) httpRequests.subscribe(onHttpRequest);
   let stopped = false;
@@ -111,8 +114,9 @@ export function trackQuery<T>(entity: string, query: () => Promise<T>): Promise<
 }
 
 /**
- * Called when a query or a lock request starts. Outside a request, `trackQuery()` also marks the context of the jobs that start after it in
- * one `Promise.all()`. They give themselves away by acting before the rows have arrived. This affects only rows that arrive from now on.
+ * Called when a query or a lock request starts. Outside a request, `trackQuery()` also marks the context of the jobs
+ * that start after it in one `Promise.all()`. Such a job is recognised because it acts before the rows have arrived.
+ * This affects only rows that arrive from now on.
  */
 export function noteNewWork(): void {
   const context = contexts.getStore();

@@ -1,3 +1,6 @@
+// Puts the current write call and its current statement into the async context. `EntityManagers`, `BuilderGuards` and
+// `JunctionGuard` start the calls, and the guard's checks and reports read them.
+
 import type { QueryRunner } from 'typeorm';
 
 import { CallSite } from '../hooks/call-site.js';
@@ -47,7 +50,7 @@ export class WriteCall {
 /** A query builder that is being executed. */
 export interface WriteStatement {
   readonly builder: StatementBuilder;
-  /** Reads that run just before the statement, and report what is not enforced. */
+  /** Reads that run just before the statement, and report violations of rules that are not enforced. */
   readonly probes: ((runner: QueryRunner) => Promise<void>)[];
   runner?: QueryRunner;
   sql?: string;

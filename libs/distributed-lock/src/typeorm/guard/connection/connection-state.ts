@@ -1,4 +1,6 @@
-/* All that the guard stores about one query runner. `Transactions.connectionOf()` creates it, and each `Statement` refers to it. */
+// All that the guard stores about one query runner. `Transactions.connectionOf()` creates it, and each `Statement`
+// refers to it.
+
 import type { QueryRunner } from 'typeorm';
 
 import type { Lease } from '../../../core/index.js';
@@ -28,10 +30,10 @@ export class ConnectionState {
   isUsed = false;
   /** The open transaction. */
   transaction: Transaction | undefined;
-  /** The last transaction of an idempotent call: a statement may come after its end. */
+  /** The last transaction of an idempotent call. It is needed to reject writes that arrive after its end. */
   lastIdempotent: Transaction | undefined;
   lastRollback: Rollback | undefined;
-  /** Of the last statement. */
+  /** The read point of the last statement. */
   readPoint: ReadPoint | undefined;
   /** On MySQL, `SET TRANSACTION` precedes the transaction that it is for. */
   nextHasOneSnapshot: boolean | undefined;

@@ -1,7 +1,6 @@
-/*
- * Keeps the statements of one query runner in the order in which the application issued them. `RunnerGuard` takes a turn for each
- * statement, so a ROLLBACK cannot overtake a write that still waits for a fence, a stamp or a probe.
- */
+// Keeps the statements of one query runner in the order in which the application issued them. `RunnerGuard` takes a
+// turn for each statement, so a ROLLBACK cannot overtake a write that still waits for a fence, a stamp or a probe.
+
 import type { QueryRunner } from 'typeorm';
 
 import { ContextSlot } from '../hooks/context-slot.js';

@@ -1,4 +1,5 @@
-/* The facts about one SQL statement, each derived once. `RunnerGuard` builds it, and passes it to every check. */
+// The facts about one SQL statement, each derived once. `RunnerGuard` builds it, and passes it to every check.
+
 import type { QueryRunner } from 'typeorm';
 
 import { contextLeases, type Lease } from '../../../core/index.js';

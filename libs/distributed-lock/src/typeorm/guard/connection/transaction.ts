@@ -1,4 +1,6 @@
-/* What the guard knows about one transaction of a DataSource, beyond the shared rules. `Transactions` creates it and drives its transitions. */
+// What the guard knows about one transaction of a DataSource, beyond the shared rules. `Transactions` creates it and
+// drives its transitions.
+
 import type { QueryRunner } from 'typeorm';
 
 import type { FencedOutError, Lease, LocksTogether } from '../../../core/index.js';
@@ -14,10 +16,13 @@ type RecordStage = 'open' | 'complete' | 'ending' | 'committed' | 'rolled back';
 interface SessionMark {
   /** False while the session does not show all of `owners`. */
   isCurrent: boolean;
-  /** The list that was last added to `owners`. Under many keys, each statement brings the same one. */
-  lastFollowed?: readonly Lease[];
+  /**
+   * The list that was last added to `owners`. Under many keys, each statement has the same list, so it is added only
+   * once.
+   */
+  lastTracked?: readonly Lease[];
   /** How many of `leases` have been added to `owners`. */
-  followedWrites?: number;
+  trackedWrites?: number;
   /** The `application_name` that the last mark was appended to. */
   assumedName?: string;
   /** The name that this mark has really replaced, as the server has shown it. */
@@ -34,7 +39,10 @@ export interface NewRow {
 }
 
 export class GuardedTransaction extends Transaction {
-  /** After this rejection it must not commit, also when user code has caught the error. See also `failure`: then it has rolled back. */
+  /**
+   * The rejection after which it must not commit, even if user code has caught the error. In contrast, `failure` means
+   * that it has already rolled back.
+   */
   doom: FencedOutError | undefined;
   /** The guard's own rollback, after the loss of a lock. Never rejects. */
   aborting: Promise<unknown> | undefined;
@@ -45,7 +53,7 @@ export class GuardedTransaction extends Transaction {
   implicit = false;
   /** True when its manager was passed to a locked call. */
   isPassed = false;
-  /** True once code that runs beside it was seen to have it in its async context. */
+  /** True once a concurrent job was seen to have this transaction in its async context. */
   isLeaked = false;
   /** Set when it belongs to a transactional idempotent call. All writes of that call have to go into it. */
   recordStage: RecordStage | undefined;

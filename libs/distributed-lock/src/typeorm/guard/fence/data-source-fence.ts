@@ -1,3 +1,6 @@
+// The fence of a DataSource: the shared `DatabaseFence`, plus what the guard knows about entities and open
+// transactions. `LockService` raises it for each new owner, and the write guards check tokens against it.
+
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import {
@@ -43,7 +46,7 @@ interface DataSourceFenceOptions extends ResumeOptions {
   readonly entities: readonly FencedEntity[];
   readonly locks: LockService;
   readonly tenantKeys: TenantKeys;
-  readonly refusals: Violations;
+  readonly violations: Violations;
   readonly transactions: Transactions;
   readonly idleLimits: IdleLimits;
   readonly staleSessions: StaleSessions;
@@ -53,7 +56,6 @@ interface DataSourceFenceOptions extends ResumeOptions {
   readonly onConcern: (lease: Lease) => void;
 }
 
-/** The fence of a DataSource. It adds what the write guard knows about entities and open transactions. */
 export class DataSourceFence extends DatabaseFence<FencedEntity> {
   readonly resumeRules: DataSourceResumeRules;
   readonly outer: OuterTransactions;
@@ -85,7 +87,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * Pins the fence: nobody can raise it until the transaction of `runner` has ended. So no next owner begins before that.
+   * Pins the fence: it cannot be raised until the transaction of `runner` has ended, so the next owner cannot begin
+   * before that.
    *
    * @throws {FencedOutError} there is a newer owner; the transaction will not commit
    * @throws {LockInsideTransactionError} the snapshot of the transaction is older than the lock
@@ -97,14 +100,14 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     transactions.cameUnder(runner, lease);
     const transaction = transactions.of(runner);
     if (transaction) transaction.isPinned = true;
-    const refusal = await this.tryPin(runner, lease);
-    if (!refusal) return;
-    transactions.doom(runner, refusal);
-    throw refusal;
+    const rejection = await this.tryPin(runner, lease);
+    if (!rejection) return;
+    transactions.doom(runner, rejection);
+    throw rejection;
   }
 
   /**
-   * Asks the fence in a statement of its own. It is for calls that found nothing to write, and so sent no guard.
+   * Checks the fence in a separate statement. This is for calls that found nothing to write, and so sent no guard.
    *
    * @throws {FencedOutError} there is a newer owner; the transaction of `runner` will not commit
    */
@@ -114,7 +117,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     tokens: readonly WriteToken[],
     { mayBeRolledBack = false } = {},
   ): Promise<void> {
-    const { transactions, refusals } = this.options;
+    const { transactions, violations } = this.options;
     transactions.checkPlace(runner, entity, tokens);
     for (const writeToken of tokens) {
       if (writeToken.lease) await this.outer.requireFresh(runner, writeToken.lease, entity);
@@ -122,10 +125,10 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
       const isOwner = writeToken.ownerId === null || fence?.ownerId === writeToken.ownerId;
       if (isOwner && fence?.token === writeToken.token) continue;
       if (mayBeRolledBack && writeToken.lease && (fence?.token ?? 0) < writeToken.token) continue;
-      const refusal = refusals.stale(entity, writeToken);
-      transactions.doom(runner, refusal);
-      await refusals.told;
-      throw refusal;
+      const rejection = violations.stale(entity, writeToken);
+      transactions.doom(runner, rejection);
+      await violations.staleWritesEmitted;
+      throw rejection;
     }
   }
 
@@ -149,18 +152,19 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   /**
    * Runs the self-test. With `synchronize: true` it creates the table first.
    *
-   * @throws {LockConfigInvalidError} the database does not refuse stale writes
+   * @throws {LockConfigInvalidError} the database does not reject stale writes
    */
   async proveAtBoot(): Promise<void> {
     const { dataSource, entities } = this.options;
     const [entity] = entities;
     if (!entity) return;
     const { synchronize } = dataSource.options;
-    if (synchronize) await createOnce(this.database, fenceTableSql(this.database)).catch(() => undefined); // it may be there already
+    if (synchronize) await createOnce(this.database, fenceTableSql(this.database)).catch(() => undefined); // it may already exist
     await this.#selfTest.passed().catch((error: unknown) => {
       throw isMissingTable(error) ? noFenceTable(entity, error) : error;
     });
-    // While you develop, the next start may keep its locks elsewhere. In production that is a move, with steps of its own.
+    // In development, each start may use another lock store. In production, a change of store needs an explicit
+    // migration.
     if (synchronize)
       await this.own.run(STEP_MS, (session) =>
         this.rows.forgetOtherStores(session, this.options.locks.storeIds),
@@ -177,8 +181,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   protected reportStale(entity: FencedEntity, token: TokenCheck): Promise<unknown> {
-    this.options.refusals.emitStaleWrite(entity, { ...token, ownerId: null, lease: null });
-    return this.options.refusals.told;
+    this.options.violations.emitStaleWrite(entity, { ...token, ownerId: null, lease: null });
+    return this.options.violations.staleWritesEmitted;
   }
 
   protected override raiseNow(lease: Lease, timeoutMs: number): Promise<void> {

@@ -1,3 +1,6 @@
+// Tests that the database rejects stale writes. `DataSourceFence` runs it before the first lock, and under Nest at
+// boot.
+
 import { randomBytes } from 'node:crypto';
 
 import type { DataSource, QueryRunner } from 'typeorm';
@@ -23,12 +26,10 @@ interface SelfTestOptions {
 
 const { template } = lockKey('lock self-test:<id>');
 
-/** Rolls the test back, and is no error. */
+/** Thrown to roll the test back. It does not mean a failure. */
 class Undone extends Error {}
 
 /**
- * Tests at boot that this database rejects stale writes.
- *
  * Real guards must evaluate to NULL for stale tokens, and each token column must be NOT NULL. Checking the two separately needs no failing
  * statement, which would show as an error in logs and traces. The fence row is rolled back.
  */
@@ -54,9 +55,9 @@ export class SelfTest {
     const { dataSource, dialect, entities, idleLimits, transactions } = this.options;
     if (entities.length === 0) return;
     const unmet = await unmetRequirements(dataSource, dialect, entities);
-    for (const { problem, isFatal } of unmet) if (isFatal) refuse(problem);
-    for (const { problem } of unmet) transactions.policy.checkSetup(() => refuse(problem));
-    await idleLimits.tryOut(dataSource);
+    for (const { problem, isFatal } of unmet) if (isFatal) reject(problem);
+    for (const { problem } of unmet) transactions.policy.checkSetup(() => reject(problem));
+    await idleLimits.detectSupport(dataSource);
     // Guards cannot be evaluated then, but observing still needs the table.
     if (unmet.length > 0) return void (await this.options.rows.read(dataSource, 'lock self-test'));
     const undone = new Undone();
@@ -86,7 +87,7 @@ async function evaluateGuards(
   const key = `lock self-test:${id}`;
   const current = { key, qualifiedKey: key, token: 2, ownerId: 'new', lease: null };
   if (!(await rows.raise(runner, { ...current, storeId: 'self-test' })))
-    refuse('a fence could not be raised for a new key');
+    reject('a fence could not be raised for a new key');
 
   const guards = new GuardExpressions(dialect, fenceTable);
   const update = (change: Partial<WriteToken>): string => guards.forUpdate(ROW, [{ ...current, ...change }]);
@@ -100,16 +101,16 @@ async function evaluateGuards(
   const [values = {}] = (await runner.query(
     `SELECT ${columns.join(', ')} FROM (SELECT '${id}' AS id, 0 AS lock_token) AS lock_self_test`,
   )) as Readonly<Record<string, unknown>>[];
-  if (Number(values['newest']) !== current.token) refuse('a write by the newest owner was rejected');
+  if (Number(values['newest']) !== current.token) reject('a write by the newest owner was rejected');
   const [accepted] = staleWrites.find((_, i) => values[`stale_${i}`] !== null) ?? [];
-  if (accepted) refuse(`a write ${accepted} was accepted`);
+  if (accepted) reject(`a write ${accepted} was accepted`);
 
   const touch = `UPDATE ${fenceTable} SET token = token WHERE ${quoteName(dialect, 'key')} = '${key}'`;
   const matched = rowsMatched(await runner.query(touch, undefined, true));
-  if (matched !== 1) refuse(`a write that changes nothing matched ${String(matched)} rows instead of 1`);
+  if (matched !== 1) reject(`a write that changes nothing matched ${String(matched)} rows instead of 1`);
 }
 
-function refuse(seen: string): never {
+function reject(seen: string): never {
   throw new LockConfigInvalidError(
     `This database does not guard: ${seen}. An enforcing guard grants no lock for its entities until that is fixed.`,
   );

@@ -1,3 +1,6 @@
+// Checks that the tables and sessions of a database can reject a stale write, for example that each token column is NOT
+// NULL. `SelfTest` calls it.
+
 import type { DataSource } from 'typeorm';
 
 import type { Dialect } from '../../../sql/index.js';

@@ -1,7 +1,10 @@
+// Finds the line of the application that made a read or a write, for the guard's warnings and errors. `WriteCall` and
+// `trackQuery()` capture it.
+
 import { contextLeases } from '../../../core/index.js';
 
 const CAPTURED_FRAMES = 32;
-/** The nearest frame is often a repository wrapper that all callers share. Its callers tell the places apart. */
+/** The nearest frame is often a repository wrapper that all callers share, so its callers are shown too. */
 const SHOWN_FRAMES = 3;
 const FRAMEWORK =
   /^node:|^$|[\\/]node_modules[\\/](?:typeorm[^\\/]*|nestjs-distributed-lock|@nestjs|@?nestjs-cls|@sentry|@opentelemetry|rxjs|tslib)[\\/]/;

@@ -1,3 +1,6 @@
+// A replacement for `AsyncLocalStorage` whose instances share one storage. The guard uses it for its own values in the
+// async context.
+
 import { AsyncLocalStorage } from 'node:async_hooks';
 
 /** Before Node.js 24, each storage in use slows down every promise of the process. So all slots share one. */

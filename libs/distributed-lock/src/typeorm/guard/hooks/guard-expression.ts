@@ -1,3 +1,31 @@
+// Builds the guard: the SQL expression that makes the database reject a stale write. `WriteAccess` and `RowStamps` call
+// it for each write to a fenced entity.
+//
+// Why a stale write fails:
+//
+// 1. Each owner of a lock gets a higher fencing token than the one before. Before its first statement, it stores that
+//    token in the table `lock_fence` (it "raises the fence").
+// 2. Each write sets the row's token column to the guard. Under the lock `invoice:7` with token 41, `save(invoice)`
+//    sends:
+//
+//        UPDATE "invoice" SET
+//          "lockToken" = CASE WHEN <the lock protects this row>
+//                              AND <the row's token is at most 41>
+//                              AND <lock_fence still has token 41 and this owner> THEN 41 END,
+//          "status" = 'PAID'
+//        WHERE "id" = 7
+//
+// 3. Once a newer owner has stored token 42, no WHEN matches, so the CASE is NULL.
+// 4. The token column is NOT NULL, so the database rejects the whole statement. `RunnerGuard` turns that error into
+//    FENCED_OUT.
+//
+// The check is part of the write, so a pause of the process cannot come between the two. The guard also share-locks the
+// fence row (SQLite has only one writer anyway), so a new owner waits until a write that has passed is committed or
+// rolled back.
+//
+// A DELETE has no column to set: see writes/row-stamps.ts and writes/builder-guards.ts. A write whose lease is already
+// known to be lost fails before it is sent: see policy/write-tokens.ts.
+
 import { randomBytes } from 'node:crypto';
 import { isDate } from 'node:util/types';
 
@@ -18,9 +46,9 @@ export interface WriteToken {
   readonly key: string;
   readonly qualifiedKey: string;
   readonly token: number;
-  /** Null when the token was handed over: then nobody here knows its owner. */
+  /** Null for a received token, whose owner this process does not know. */
   readonly ownerId: string | null;
-  /** Null when the token was handed over: then somebody else has the lease. */
+  /** Null for a received token: its sender has the lease. */
   readonly lease: Lease | null;
   /** The locks that were taken together with this one. The write needs them, too. */
   readonly beside?: readonly WriteToken[];
@@ -73,11 +101,8 @@ const MOST_PARAMETERS: Readonly<Record<Dialect, number>> = {
 };
 
 /**
- * Writes the guards: the SQL that gives the token column its value. {@link GuardExpressions.forUpdate} has an example.
- *
- * A guard is the token while the database agrees, and NULL otherwise. The column refuses NULL, and with it the whole statement.
- *
- * Each guard begins with a comment that has a random number in it. By this mark we tell statements with a guard from those without.
+ * Each guard begins with an SQL comment that contains a random number. This mark distinguishes statements with a guard
+ * from those without.
  */
 export class GuardExpressions {
   readonly #nonce = randomBytes(12).toString('hex');
@@ -98,7 +123,7 @@ export class GuardExpressions {
   }
 
   /**
-   * For rows that are there. With the lock on `invoice:7` and its token 41, on SQLite:
+   * For existing rows. With the lock on `invoice:7` and its token 41, on SQLite:
    *
    * ```sql
    * CASE WHEN CAST("id" AS TEXT) COLLATE BINARY IN ('7')     -- the lock protects this row
@@ -159,7 +184,7 @@ export class GuardExpressions {
     );
   }
 
-  /** For a new row whose lock is not held. It passes as long as nobody has locked one of these keys. */
+  /** For a new row whose lock is not held. It passes only if none of these keys has a row in the fence. */
   forFreeInsert(qualifiedKeys: readonly string[]): string {
     return this.#guard(this.#free, ({ text }) => {
       const keys = qualifiedKeys.map((key) => text(storedKey(key))).join(', ');
@@ -167,7 +192,9 @@ export class GuardExpressions {
     });
   }
 
-  /** For a new row whose key the database makes. Nobody can have locked it, so there is nothing to ask. */
+  /**
+   * For a new row whose key the database generates. No call can have locked that key, so there is nothing to check.
+   */
   forGeneratedKey(): string {
     return `${this.#free} 0`;
   }
@@ -182,7 +209,7 @@ export class GuardExpressions {
    * Runs `build`, with which TypeORM builds a statement, and puts the guards into its result.
    *
    * They are not put in earlier because TypeORM searches the whole text, word by word, while it builds. Until then each guard is a single
-   * word that means NULL, so the database would refuse a statement that was sent without them.
+   * word that means NULL, so the database would reject a statement that was sent without them.
    *
    * @param parameters the named parameters of the statement; those of the guards are added
    */
@@ -290,7 +317,7 @@ function isBoolean({ type }: GuardedColumn): boolean {
 
 /**
  * MySQL with an sql_mode that is not strict corrects bad values: NULL becomes 0, and a key that is too long is cut. A guard could not
- * refuse anything there. So this number overflows, and every guarded write of such a session fails.
+ * reject anything there. So this number overflows, and every guarded write of such a session fails.
  */
 const UNLESS_STRICT = "WHEN INSTR(@@sql_mode, 'STRICT_') = 0 THEN 18446744073709551615 + 1";
 const OVERFLOW = /18446744073709551615 \+ 1\b/;
@@ -300,7 +327,7 @@ export function isLaxSession(error: unknown): boolean {
   return driverCode(error) === 'ER_DATA_OUT_OF_RANGE' && OVERFLOW.test(String(error));
 }
 
-/** A NOT NULL column has refused NULL, in the words of PostgreSQL, SQLite and MySQL. */
+/** The error codes of a NOT NULL violation on PostgreSQL, SQLite and MySQL. */
 const NOT_NULL_VIOLATION = /^(?:23502|SQLITE_CONSTRAINT_NOTNULL|ER_BAD_NULL_ERROR)$/;
 
 interface NotNullViolation {
@@ -314,12 +341,14 @@ interface NotNullViolation {
   readonly where?: string;
 }
 
-/** True when the database refused a write because of a NULL. It may be that of a guard, or one of the user's. */
+/**
+ * True when the database rejected a write because of a NULL. The NULL may come from a guard or from the application.
+ */
 export function isNotNullViolation(error: unknown): boolean {
   return NOT_NULL_VIOLATION.test(driverCode(error));
 }
 
-/** True when the NULL was that of a guard: it stood in the token column. */
+/** True when the NULL came from a guard, which means that the error is about the token column. */
 export function isAboutToken(entity: FencedEntity, error: unknown): boolean {
   const { driverError } = error as { readonly driverError: NotNullViolation };
   const { metadata, tokenColumn } = entity;

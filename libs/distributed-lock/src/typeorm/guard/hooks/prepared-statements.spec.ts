@@ -21,7 +21,7 @@ async function failingOnce(code: string) {
     () => true,
     () => state.inTransaction,
   );
-  statements.follow(runner);
+  statements.intercept(runner);
   await runner.connect();
   const send = (what: string): Promise<string> => client.query(`${what} ${statements.mark}`);
   return { state, sent, send };

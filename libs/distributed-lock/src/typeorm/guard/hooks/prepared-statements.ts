@@ -1,3 +1,6 @@
+// Implements the option `preparedStatements` on PostgreSQL. `RunnerGuard` installs it on each query runner, and
+// `GuardExpressions` marks the statements that may be prepared.
+
 import { randomBytes } from 'node:crypto';
 
 import type { QueryRunner } from 'typeorm';
@@ -13,7 +16,10 @@ interface PostgresClient {
 
 /** Some applications make a new text for each call. Without a limit, these would fill the memory of the server. */
 const MOST_STATEMENTS = 200;
-/** The server does not know the name, or knows it already: somebody clears the names, or a pooler changes the connection. */
+/**
+ * The server does not know the name, or already has it: the application deallocates statements, or a pooler switches
+ * connections.
+ */
 const NAMES_DO_NOT_LAST = /^(?:26000|42P05)$/;
 /**
  * Errors of a statement that was parsed before a migration changed the type of a column. A result or parameter still has the former type. A
@@ -28,21 +34,21 @@ const MAY_BE_OUTDATED = /^(?:0A000|22P02|2200[378]|42804|42883|XX000)$/;
  * **After a migration** that changes the type of a column, the next statement with a name fails. It is sent again without a name. Inside
  * a transaction that is not possible. So there one statement fails, and the next one passes.
  *
- * **Some types silently change values** of the type that comes after them: `timestamp` drops the zone, `real` all but six digits.
- * Statements with such values get no name, see {@link keepsItsValues} and `GuardExpressions`.
+ * **Some former types silently change values** after such a migration: `timestamp` drops the zone, and `real` all but
+ * six digits. Statements with such values get no name, see {@link keepsItsValues} and `GuardExpressions`.
  */
 export class PreparedStatements {
   readonly #nonce = randomBytes(12).toString('hex');
   /** `GuardExpressions` puts it into statements whose text is the same under every lock. Only these get names. */
   readonly mark = `/*prepared ${this.#nonce}*/`;
   readonly #names = new Map<string, string>();
-  /** Who uses each client now. */
+  /** The runner that currently uses each client. */
   readonly #runners = new WeakMap<object, QueryRunner>();
   #count = 0;
-  readonly #followed = new MethodLayer<QueryRunner>({
+  readonly #interceptors = new MethodLayer<QueryRunner>({
     connect: async (runner, connect: () => Promise<PostgresClient>) => {
       const client = await connect();
-      if (!this.#runners.has(client)) this.#followClient(client);
+      if (!this.#runners.has(client)) this.#interceptClient(client);
       this.#runners.set(client, runner);
       return client;
     },
@@ -57,11 +63,11 @@ export class PreparedStatements {
     private readonly isInTransaction: (runner: QueryRunner) => boolean,
   ) {}
 
-  follow(runner: QueryRunner): void {
-    this.#followed.putOn(runner);
+  intercept(runner: QueryRunner): void {
+    this.#interceptors.putOn(runner);
   }
 
-  #followClient(client: PostgresClient): void {
+  #interceptClient(client: PostgresClient): void {
     const query = client.query.bind(client);
     override(client, 'query', (text, ...rest) => {
       const name = typeof text === 'string' ? this.#nameOf(text) : undefined;
@@ -72,22 +78,22 @@ export class PreparedStatements {
       const stoodAlone = standsAlone();
       return (query({ name, text }, ...rest) as Promise<unknown>).catch(async (error: unknown) => {
         const code = driverCode(error);
-        if (NAMES_DO_NOT_LAST.test(code)) this.#giveUp();
+        if (NAMES_DO_NOT_LAST.test(code)) this.#disable();
         else if (!MAY_BE_OUTDATED.test(code)) throw error;
-        // After an error, the server refuses the rest of a transaction. Behind its ROLLBACK, the write would stay by itself.
+        // After an error, the server rejects the rest of a transaction. A retry after its ROLLBACK would autocommit.
         if (!stoodAlone || !standsAlone()) {
           this.#forget(text, name);
           throw error;
         }
-        const answer = await query(text, ...rest); // if this fails as well, a value was wrong, and the name is still good
+        const result = await query(text, ...rest); // if this fails as well, a value was wrong, and the name is still good
         this.#forget(text, name);
-        return answer;
+        return result;
       });
     });
   }
 
-  /** No more names at all: otherwise each later transaction would fail, too. */
-  #giveUp(): void {
+  /** Stops naming statements for good. Otherwise each later transaction would fail too. */
+  #disable(): void {
     this.#names.clear();
     this.#count = MOST_STATEMENTS;
   }

@@ -1,3 +1,5 @@
+// Installs the guard again when a destroyed DataSource is initialised again. `guardDataSource()` calls it.
+
 import type { DataSource } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../../core/index.js';

@@ -1,3 +1,6 @@
+// Finds the primary keys of the rows that an entity object or the criteria of a query builder refer to. The checks for
+// stale reads, new rows and resumed calls identify rows with it.
+
 import { isDate } from 'node:util/types';
 
 import type { ObjectLiteral } from 'typeorm';

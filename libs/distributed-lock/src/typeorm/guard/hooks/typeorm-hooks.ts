@@ -1,3 +1,6 @@
+// Intercepts TypeORM's query builders, and declares the internal members of them that the guard relies on.
+// `guardDataSource()` installs the interceptors.
+
 import type { DataSource, EntityMetadata, ObjectLiteral, QueryRunner, SelectQueryBuilder } from 'typeorm';
 
 import { MethodLayer, override } from '../../database/index.js';
@@ -75,20 +78,23 @@ type Reader = Pick<AnyBuilder, 'expressionMap' | 'getMany'> & {
   executeEntitiesAndRawResults: Method<Promise<unknown>>;
 };
 
-/** Shows the query builders of a DataSource to `followers`. TypeORM uses one for every read and write, also in `find()` and `save()`. */
-export function interceptBuilders(dataSource: DataSource, followers: BuilderInterceptors): void {
+/**
+ * Passes each query builder of a DataSource to `interceptors`. TypeORM uses one for every read and write, also in
+ * `find()` and `save()`.
+ */
+export function interceptBuilders(dataSource: DataSource, interceptors: BuilderInterceptors): void {
   const write =
     (method: WriteMethod) =>
     (_builder: AnyBuilder, begin: Method<StatementBuilder>, ...args: unknown[]): StatementBuilder => {
       const started = begin(...args);
-      followers.write(started, method);
+      interceptors.write(started, method);
       return started;
     };
   const derive = (_builder: AnyBuilder, make: Method<AnyBuilder>, ...args: unknown[]): AnyBuilder =>
-    follow(make(...args));
+    intercept(make(...args));
   const change =
     (method: 'add' | 'remove') => (builder: RelationBuilder, _original: unknown, value: unknown) =>
-      followers.relation(builder, method, value, (on) =>
+      interceptors.relation(builder, method, value, (on) =>
         (Object.getPrototypeOf(on) as RelationBuilder)[method].call(on, value),
       );
   const builders = new MethodLayer<AnyBuilder>({
@@ -104,14 +110,14 @@ export function interceptBuilders(dataSource: DataSource, followers: BuilderInte
   const relations = new MethodLayer<RelationBuilder>({ add: change('add'), remove: change('remove') });
   const readers = new MethodLayer<Reader>({
     getMany: ({ expressionMap: { mainAlias } }, query: Method<Promise<unknown>>) =>
-      (mainAlias?.hasMetadata ? followers.knownRows(mainAlias.metadata) : undefined) ?? query(),
+      (mainAlias?.hasMetadata ? interceptors.knownRows(mainAlias.metadata) : undefined) ?? query(),
     executeEntitiesAndRawResults: ({ expressionMap }, query: Method<Promise<unknown>>, ...args: unknown[]) =>
-      followers.read(
+      interceptors.read(
         expressionMap.aliases.filter((alias) => alias.hasMetadata).map((alias) => alias.metadata),
         () => query(...args),
       ),
   });
-  function follow(builder: AnyBuilder): AnyBuilder {
+  function intercept(builder: AnyBuilder): AnyBuilder {
     if (Object.hasOwn(builder, 'relation')) return builder; // relation() on a relation builder returns itself
     if ('addAndRemove' in builder) relations.putOn(builder as unknown as RelationBuilder);
     else readers.putOn(builder as unknown as Reader);
@@ -119,14 +125,14 @@ export function interceptBuilders(dataSource: DataSource, followers: BuilderInte
   }
   const create = dataSource.createQueryBuilder.bind(dataSource) as Method<AnyBuilder>;
   override(dataSource, 'createQueryBuilder', ((...args: unknown[]) =>
-    follow(create(...args))) as DataSource['createQueryBuilder']);
+    intercept(create(...args))) as DataSource['createQueryBuilder']);
 }
 
 /**
  * For SQLite. There TypeORM writes numbers into the text of a statement, so each text is new and has to be compiled. With this, they are
  * parameters.
  *
- * The driver would pass the number 7 on as 7.0. SQLite makes the same of `'7' + 0` as of a 7 in the text.
+ * The driver would bind the number 7 as 7.0. SQLite treats `'7' + 0` like the literal 7.
  */
 export const numbersAsParameters = new MethodLayer<StatementBuilder>({
   createParameter: (_builder, create: StatementBuilder['createParameter'], value: unknown) =>

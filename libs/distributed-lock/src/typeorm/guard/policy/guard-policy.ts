@@ -1,3 +1,6 @@
+// Decides whether a violation is rejected, reported or allowed; all modes of the guard are cases of this one decision.
+// The guard's checks call it when they find a violation.
+
 import type { LockEvent, LockEventHub } from '../../../core/index.js';
 import { printable } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
@@ -32,7 +35,6 @@ interface PolicyOptions {
   readonly readBeforeLock: 'warn' | 'refuse';
 }
 
-/** Decides whether a violation is rejected, reported or allowed. All modes of the guard are cases of this one decision. */
 export class GuardPolicy {
   readonly observing: boolean;
   /** Numbers the reports, so that each is logged. */
@@ -120,7 +122,10 @@ export class GuardPolicy {
   }
 }
 
-/** A stale read loses an update only after a race, while a rejection always leaves half a transfer. The fence still checks the write. */
+/**
+ * A stale read loses an update only after a race, while rejecting the second write of a transfer always leaves it half
+ * done. The fence still checks the write.
+ */
 function isTooLateToReject({ kind, entity, key }: Violation): boolean {
   return kind === 'stale-read' && typeof entity !== 'string' && completesTransfer(entity, key);
 }

@@ -1,4 +1,4 @@
-/* Chooses the one likely fix for a write without the lock of its row. refusals.ts puts it into errors and reports. */
+// Chooses the one likely fix for a write without the lock of its row. violations.ts puts it into errors and reports.
 
 import { keyPartText, type KeyTemplate, type Lease, leasesAround, matchKey } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';

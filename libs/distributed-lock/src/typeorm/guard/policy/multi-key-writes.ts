@@ -1,3 +1,6 @@
+// Decides which locks a write needs when several keys were locked together, as for a transfer between two accounts.
+// `WriteTokens`, `Transactions` and `GuardPolicy` call it, so that a rejection does not leave a transfer half done.
+
 import {
   contextLeases,
   type Lease,

@@ -1,3 +1,6 @@
+// Creates the errors and events for violations of the guard's rules. The write guards, the fence and `RunnerGuard` call
+// it.
+
 import {
   FencedOutError,
   type Lease,
@@ -12,7 +15,7 @@ import { type WriteToken, writeTokenOf } from '../hooks/guard-expression.js';
 import { type GuardPolicy, NO_STORE, type Violation } from './guard-policy.js';
 import { lockedFor, missingLockAdvice } from './lock-advice.js';
 
-/** A write that may be refused, as errors and events name it. */
+/** A write that may be rejected, as errors and events name it. */
 export interface AttemptedWrite {
   readonly entity: FencedEntity;
   /** The method or statement, e.g. `update()`. */
@@ -22,15 +25,18 @@ export interface AttemptedWrite {
 }
 
 /**
- * Words the violations of the guard's rules. A method that returns no error asks the policy, and throws if the rule is enforced.
+ * A method that does not return an error consults the policy, and throws if the rule is enforced.
  *
- * Each error says what was written, whether it was sent, and what to do. Most of them are reported as events, too.
+ * Each error says what was written, whether it was sent, and what to do. Most of them are also emitted as events.
  */
 export class Violations {
-  /** Resolves when listeners have heard of all late writes so far. Whoever can wait for it throws its error after that. */
-  told: Promise<unknown> = Promise.resolve();
+  /**
+   * Resolves when the events of all stale writes so far have been emitted. Callers that can await it do so before they
+   * throw.
+   */
+  staleWritesEmitted: Promise<unknown> = Promise.resolve();
 
-  /** @param newestOwner asks the fence who has this key, or had it last */
+  /** @param newestOwner reads the current or last owner of a key from the fence */
   constructor(
     private readonly locks: LockService,
     private readonly tenantKeys: TenantKeys,
@@ -57,7 +63,7 @@ export class Violations {
     );
   }
 
-  /** The write comes by a way on which it cannot get a guard. */
+  /** The write uses a method or SQL to which no guard can be added. */
   unguarded(write: AttemptedWrite, fix: string): void {
     this.policy.enforce({ ...write, kind: 'unguardable', problem: 'cannot be guarded', fix }, () =>
       this.#unfenced(
@@ -89,7 +95,7 @@ export class Violations {
     );
   }
 
-  /** Somebody has removed the row since this owner read it. */
+  /** Another writer has deleted the row since this owner read it. */
   rowIsGone(entity: FencedEntity, tokens: readonly WriteToken[]): FencedOutError {
     for (const writeToken of tokens) this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
@@ -142,7 +148,7 @@ export class Violations {
     );
   }
 
-  /** The guard in the statement made the database refuse it. */
+  /** The guard in the statement made the database reject it. */
   byDatabase(
     entity: FencedEntity,
     tokens: readonly WriteToken[],
@@ -164,7 +170,7 @@ export class Violations {
     );
   }
 
-  /** This session of MySQL corrects bad values, so it would not refuse a stale write. */
+  /** This session of MySQL corrects bad values, so it would not reject a stale write. */
   laxSession({ name }: FencedEntity, cause: unknown): LockConfigInvalidError {
     return new LockConfigInvalidError(
       `A write to ${name} was rejected: the sql_mode of this session is not strict, so the database would correct values that ` +
@@ -173,7 +179,7 @@ export class Violations {
     );
   }
 
-  /** A new row came without a lock, and somebody has locked its key before. */
+  /** A row was inserted without a lock, and its key has been locked before. */
   keyWasLocked(entity: FencedEntity, cause: unknown): UnfencedWriteError {
     return this.#unfenced(
       { entity, path: 'insert' },
@@ -183,22 +189,24 @@ export class Violations {
     );
   }
 
-  /** No refusal: the write passes without a token, because the application allows it. */
+  /** Reports a write that passes without a token, because the application allows it. */
   passes({ entity, path, key }: AttemptedWrite): void {
-    this.#tellUnfenced({ entity, path, key }, false);
+    this.#emitUnfenced({ entity, path, key }, false);
   }
 
-  /** Tells listeners of a late write, as soon as the fence has said who had taken over. See {@link told}. */
+  /**
+   * Emits the event of a stale write, once the new owner has been read from the fence. See {@link staleWritesEmitted}.
+   */
   emitStaleWrite(entity: FencedEntity, writeToken: WriteToken): void {
     const heldMs = writeToken.lease?.heldMs ?? null;
-    const telling = this.newestOwner(writeToken.qualifiedKey)
+    const emitted = this.newestOwner(writeToken.qualifiedKey)
       .catch(() => null)
-      .then((newest) => this.emitLateWrite('stale-write-refused', entity, writeToken, newest, heldMs));
-    this.told = this.told.then(() => telling);
+      .then((newest) => this.emitStaleWriteEvent('stale-write-refused', entity, writeToken, newest, heldMs));
+    this.staleWritesEmitted = this.staleWritesEmitted.then(() => emitted);
   }
 
-  /** @param newest who has the key by now, if that is known */
-  emitLateWrite(
+  /** @param newest the current owner of the key, if it is known */
+  emitStaleWriteEvent(
     type: 'stale-write-refused' | 'stale-write-passed',
     { name, template }: FencedEntity,
     { key, token, ownerId, lease }: WriteToken,
@@ -211,11 +219,11 @@ export class Violations {
   }
 
   #unfenced(write: AttemptedWrite, message: string, cause?: unknown): UnfencedWriteError {
-    this.#tellUnfenced(write, true);
+    this.#emitUnfenced(write, true);
     return new UnfencedWriteError(message, { key: write.key ?? undefined, cause });
   }
 
-  #tellUnfenced({ entity, path, key }: AttemptedWrite, refused: boolean): void {
+  #emitUnfenced({ entity, path, key }: AttemptedWrite, isRejected: boolean): void {
     const template = entity.template.text;
     this.locks.events.emit({
       type: 'unfenced-write',
@@ -224,7 +232,7 @@ export class Violations {
       store: NO_STORE,
       entity: entity.name,
       path,
-      refused,
+      refused: isRejected,
     });
   }
 }

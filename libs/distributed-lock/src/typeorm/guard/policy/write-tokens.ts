@@ -1,3 +1,6 @@
+// Finds the token that a write carries: that of the held lock on its row, or a token received from the lock's owner.
+// The write guards call it, and it throws if the lock is already known to be lost.
+
 import {
   contextLeases,
   FencedOutError,
@@ -17,16 +20,12 @@ import { type WriteToken, writeTokenOf } from '../hooks/guard-expression.js';
 import type { GuardPolicy } from './guard-policy.js';
 import { assertedWith, assertWritable, neededWith } from './multi-key-writes.js';
 
-/**
- * Finds the token that a write carries: that of the lock on its row, which is held around the write. If somebody else holds the lock, it is
- * the token that was handed over.
- */
 export class WriteTokens {
   readonly #fencedTokens = oncePerList((leases: readonly Lease[]) =>
     leases.filter(this.hasFence).map(writeTokenOf),
   );
 
-  /** @param onStale called when a write is refused because its lock is over */
+  /** @param onStale called when a write is rejected because its lock has ended */
   constructor(
     private readonly tenantKeys: TenantKeys,
     /** True when the lock has a row in the fence of this database. */
@@ -41,17 +40,17 @@ export class WriteTokens {
   }
 
   /**
-   * For a row whose lock has this key. Null when the lock is not held here, and no token was handed over.
+   * For a row whose lock has this key. Null when the lock is not held here, and no token was received.
    *
    * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the lock is over or in doubt
-   * @throws {FencedOutError} another token is expected than that of the lock
+   * @throws {FencedOutError} the expected token differs from that of the lock
    */
   forKey(entity: FencedEntity, key: string): WriteToken | null {
     const expected = this.#expectedFor(entity, key);
     const leases = this.#leasesOf(entity, key);
     const live = leases.find(isNotReleased);
     if (live) return this.#agreeing(entity, this.#tokenOf(live, entity), expected);
-    if (expected !== undefined) return this.#handedOver(key, expected);
+    if (expected !== undefined) return this.#received(key, expected);
     // The error says which lock has ended. Where no token is demanded, such a lock counts as none.
     const outlived = demandsToken(entity) ? leases[0] : undefined;
     return outlived ? this.#tokenOf(outlived, entity) : null;
@@ -62,13 +61,13 @@ export class WriteTokens {
    * then finds the right one for each row.
    *
    * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} all these locks are over or in doubt
-   * @throws {FencedOutError} another token was handed over than that of the lock
+   * @throws {FencedOutError} a received token differs from that of the lock
    */
   forEntity(entity: FencedEntity): readonly WriteToken[] {
     const leases = this.#leasesOf(entity).filter((lease) => demandsToken(entity) || isNotReleased(lease));
     const reliable = leases.filter(this.policy.observing ? isNotReleased : reliability());
-    const live = [...reliable.map((lease) => this.#carriedBy(lease)), ...this.#handedOverFor(entity)];
-    // A lock that is over may be somebody else's, so its error is thrown only where there is no other lock.
+    const live = [...reliable.map((lease) => this.#carriedBy(lease)), ...this.#receivedFor(entity)];
+    // A lock that has ended may belong to another call, so its error is thrown only if there is no other lock.
     const [outlived] = leases;
     return live.length > 0 || !outlived ? live : [this.#tokenOf(outlived, entity)];
   }
@@ -82,10 +81,13 @@ export class WriteTokens {
     return isComplete ? found.flat().map((lease) => this.#carriedBy(lease)) : undefined;
   }
 
-  /** What a write to `entity` carries here, also from locks that have ended meanwhile. Refuses nothing: for errors and waits. */
+  /**
+   * The tokens that a write to `entity` carries here, including those of locks that have ended. It ignores lost leases,
+   * because it serves errors and waits.
+   */
   carriedTo(entity: FencedEntity): readonly WriteToken[] {
     const held = this.#leasesOf(entity).map(writeTokenOf);
-    return [...held, ...(currentPersistCall()?.handedOver ?? this.#handedOverFor(entity))];
+    return [...held, ...(currentPersistCall()?.receivedWriteTokens ?? this.#receivedFor(entity))];
   }
 
   /** The locks around this code that are lost or in doubt. */
@@ -142,7 +144,7 @@ export class WriteTokens {
     return held;
   }
 
-  /** The token that was handed over for this key: with `save()`, or to the work around it. */
+  /** The token that was received for this key: as an option of `save()`, or by the enclosing work. */
   #expectedFor(entity: FencedEntity, key: string): number | undefined {
     const given = currentPersistCall()?.expectedLockToken;
     const around = !isUnfenced() ? receivedToken(key)?.token : undefined;
@@ -168,22 +170,25 @@ export class WriteTokens {
     );
   }
 
-  /** Only for keys that are not locked here. A lock brings its own token, and the one that was handed over has to be the same. */
-  #handedOverFor(entity: FencedEntity): readonly WriteToken[] {
+  /**
+   * The received tokens for keys that are not locked here. A held lock has its own token, and a received one must equal
+   * it.
+   */
+  #receivedFor(entity: FencedEntity): readonly WriteToken[] {
     const given = receivedTokensOf(entity);
     if (given.length === 0) return [];
     const held = this.#leasesOf(entity).filter(isNotReleased);
     return given.flatMap(({ key, token }) => {
       const lease = held.find((candidate) => candidate.key === key);
-      if (!lease) return this.#handedOver(key, token);
+      if (!lease) return this.#received(key, token);
       this.#agreeing(entity, writeTokenOf(lease), token);
       return [];
     });
   }
 
-  #handedOver(key: string, token: number): WriteToken {
+  #received(key: string, token: number): WriteToken {
     const writeToken = { key, qualifiedKey: this.tenantKeys.qualify(key), token, ownerId: null, lease: null };
-    const carried = currentPersistCall()?.handedOver;
+    const carried = currentPersistCall()?.receivedWriteTokens;
     if (carried && !carried.some((one) => one.key === key)) carried.push(writeToken);
     return writeToken;
   }

@@ -1,7 +1,6 @@
-/*
- * The allow-list of column types whose values the database can compare as TypeORM would after a SELECT. `PresumedRow` builds the WHERE
- * clause of a single-statement save from it.
- */
+// The allow-list of column types whose values the database can compare as TypeORM would after a SELECT. `PresumedRow`
+// builds the WHERE clause of a single-statement save from it.
+
 import { isDate } from 'node:util/types';
 
 import type { DataSource } from 'typeorm';

@@ -1,4 +1,6 @@
-/* Decides once per entity whether its rows can be saved with one statement, and how each column is compared. `SingleSaves` calls it. */
+// Decides once per entity whether its rows can be saved with one statement, and how each column is compared.
+// `SingleSaves` calls it.
+
 import type { DataSource, EntityMetadata } from 'typeorm';
 
 import type { Dialect } from '../../../sql/index.js';

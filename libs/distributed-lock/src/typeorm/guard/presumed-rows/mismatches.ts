@@ -1,7 +1,7 @@
-/*
- * Counts the presumptions that fail in a row, for `SingleSaves`. Each costs a statement, and some always fail: those of code that inserts
- * with `save({ id, … })`, or that copies a whole row. Both ways to save give the same result, so this decides only about speed.
- */
+// Counts the presumptions that fail consecutively, for `SingleSaves`. Each costs a statement, and some always fail:
+// those of code that inserts with `save({ id, … })`, or that copies a whole row. Both ways to save give the same
+// result, so this decides only about speed.
+
 const MISMATCHES_BEFORE_PAUSE = 8;
 /** During a pause, one of this many saves tries again. */
 const PAUSE_LENGTH = 64;

@@ -1,9 +1,9 @@
-/*
- * Replaces the SELECT of one `save()`. `SingleSaves` creates it, and the hooks on TypeORM's query builders call it.
- *
- * TypeORM reads a row again only to find the changed columns. It gets presumed values instead, and the WHERE clause of its UPDATE verifies
- * each of them. So the UPDATE either is the one that TypeORM would have built after a SELECT, or it matches no row.
- */
+// Replaces the SELECT of one `save()`. `SingleSaves` creates it, and the hooks on TypeORM's query builders call it.
+//
+// TypeORM reads a row again only to find the changed columns. It gets presumed values instead, and the WHERE clause of
+// its UPDATE verifies each of them. So the UPDATE either is the one that TypeORM would have built after a SELECT, or it
+// matches no row.
+
 import { isDate } from 'node:util/types';
 
 import type { DeleteResult, EntityMetadata, ObjectLiteral } from 'typeorm';
@@ -50,7 +50,7 @@ export class PresumedRow {
       parameters[name] = value;
       return `:${name}`;
     };
-    // Without autocommit, the write would wait for a COMMIT that nobody sends.
+    // Without autocommit, the write would wait for a COMMIT that is never sent.
     const conditions = plan.dialect === 'mysql' ? ['@@autocommit = 1'] : [];
     for (const [i, column] of plan.columns.entries()) {
       // TypeORM ignores a column whose property is undefined.
@@ -105,8 +105,8 @@ function presume(
   // A function is SQL. After a mismatch, TypeORM would call it a second time.
   if (!isPlain || typeof given === 'function') return undefined;
   if (isKey) {
-    const isKept = comparison?.isExact && given !== null && (earlier === undefined || earlier === given);
-    return isKept ? holds(column, given, add) : undefined;
+    const isUnchanged = comparison?.isExact && given !== null && (earlier === undefined || earlier === given);
+    return isUnchanged ? holds(column, given, add) : undefined;
   }
   if (earlier !== undefined) return holds(column, earlier, add);
   // The column was not loaded, so it is presumed to change.

@@ -1,3 +1,6 @@
+// Detects stale reads: rows that were read before a lock and are written under it. `WriteGuard` reports each loaded row
+// here, and `WriteAccess` checks each write.
+
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import { contextLeases, type Lease, leasesOn, nextSequenceNumber } from '../../../core/index.js';
@@ -37,8 +40,8 @@ interface ValueTrace {
 /** By row. All DataSources share it, because `reload()` belongs to the class of the row. */
 const readings = new WeakMap<object, Reading>();
 const BEFORE_ANY_LOCK: Reading = { at: 0, under: [], atWork: [], site: undefined };
-/** The prototypes whose `reload()` is followed. */
-const followed = new WeakSet<object>();
+/** The prototypes whose `reload()` is intercepted. */
+const intercepted = new WeakSet<object>();
 
 /**
  * Remembers when each row was read, so that an old row is not saved under a new lock.
@@ -51,14 +54,14 @@ const followed = new WeakSet<object>();
  * The fence cannot see this, because the token is the newest one. Loaded objects are tracked by identity, copies by primary key.
  */
 export class ReadTracker {
-  /** Tells the rows of different DataSources apart. */
+  /** Distinguishes the rows of different DataSources. */
   readonly #source = nextSequenceNumber();
-  /** For the other rows of the same query. */
+  /** Cached, so that all rows of one query share one reading. */
   #latest: { readonly sent?: ReadPoint; readonly reading: Reading } = { reading: readingAt(0) };
 
   constructor(
     private readonly fence: DataSourceFence,
-    private readonly refusals: Violations,
+    private readonly violations: Violations,
     private readonly transactions: Transactions,
   ) {}
 
@@ -108,8 +111,8 @@ export class ReadTracker {
     const leases = leasesOf(tokens);
     if (!reading || leases.length === 0 || this.#isFresh(reading, leases)) return;
     const again = leases.find((lease) => reading.under.some((held) => isEarlier(held, lease)));
-    if (again) this.refusals.readUnderAnotherHold(write, again, reading.site);
-    else this.refusals.readBeforeLock(write, reading.site);
+    if (again) this.violations.readUnderAnotherHold(write, again, reading.site);
+    else this.violations.readBeforeLock(write, reading.site);
   }
 
   /**
@@ -125,7 +128,7 @@ export class ReadTracker {
   ): void {
     const leases = leasesOf(tokens);
     const { reads, fresh, source, mayBeForeign } = this.#traceValues(write.entity, criteria, values, leases);
-    if (source) return this.refusals.readBeforeLock(write, source.reading.site, mayBeForeign);
+    if (source) return this.violations.readBeforeLock(write, source.reading.site, mayBeForeign);
     if (fresh) for (const read of reads) read.consumed = true;
   }
 
@@ -174,7 +177,7 @@ export class ReadTracker {
   }
 }
 
-/** Empty if a token was handed over: the time at which its lock was acquired is unknown. */
+/** Empty if one of the tokens was received: the time at which its lock was acquired is unknown. */
 function leasesOf(tokens: readonly WriteToken[]): readonly Lease[] {
   const leases = tokens.flatMap(({ lease }) => lease ?? []);
   return leases.length < tokens.length ? [] : leases;
@@ -192,8 +195,8 @@ function readingAt(at: number): Reading {
 }
 
 /**
- * False when an earlier owner of the key has read the row. It may have lost its lock and gone on: then it reads after the new lock was
- * taken, and still before the new owner writes.
+ * False when an earlier owner of the key has read the row. That owner may have continued after losing its lock, so its
+ * read can come after the new lock was acquired and still before the new owner's write.
  */
 function isOwn({ atWork }: Reading, lease: Lease): boolean {
   // The innermost lock is the reader's own. One around it may belong to another call, in which a queue has started the reader.
@@ -213,9 +216,10 @@ function isEarlier({ qualifiedKey, hold }: Lease, lease: Lease): boolean {
 }
 
 /**
- * True when all reads of the transaction show the data of its beginning. Unless the server was asked, the options tell.
+ * True when all reads of the transaction use one snapshot. If the level was not read from the server, the options
+ * decide.
  *
- * Always false on SQLite: there a statement of somebody else may go through the same connection.
+ * Always false on SQLite, where statements of other calls may use the same connection.
  */
 function seesOneSnapshot(dataSource: DataSource, { isolation, oneSnapshot }: Transaction): boolean {
   const dialect = dialectOf(dataSource);
@@ -225,13 +229,13 @@ function seesOneSnapshot(dataSource: DataSource, { isolation, oneSnapshot }: Tra
 }
 
 /** `row.reload()` of TypeORM's BaseEntity puts new values into an old object, so from then on the row is as new as they are. */
-export function followReload({ target }: FencedEntity): void {
+export function interceptReload({ target }: FencedEntity): void {
   const prototype = (typeof target === 'function' ? target.prototype : {}) as {
     reload?: () => Promise<void>;
   };
   const { reload } = prototype;
-  if (!reload || followed.has(prototype)) return;
-  followed.add(prototype);
+  if (!reload || intercepted.has(prototype)) return;
+  intercepted.add(prototype);
   override(prototype, 'reload', async function (this: object) {
     const reading = readingAt(nextSequenceNumber());
     await reload.call(this as never);

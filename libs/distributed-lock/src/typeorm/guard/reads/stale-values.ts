@@ -1,3 +1,6 @@
+// Decides whether the values that a write sets come from an earlier read, by the rules of ADR 29. `ReadTracker` calls
+// it for writes of copies and partial objects.
+
 import { isDeepStrictEqual } from 'node:util';
 
 import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
@@ -9,7 +12,6 @@ const VALUES_THAT_SHOW_A_COPY = 2;
 /** `balance >= amount` still matches after a concurrent change. */
 const LOWER_BOUND = /^(?:moreThan|between)/;
 
-/** The values that a write sets. Tells whether they come from an earlier read, by the rules of ADR 29. */
 export class WrittenValues {
   readonly #written: readonly { column: ColumnMetadata; index: number; value: unknown }[];
 

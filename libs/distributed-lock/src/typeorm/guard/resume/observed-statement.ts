@@ -1,4 +1,6 @@
-/* Describes a statement for the checks of calls that resume a lock: what it reads, and which fenced rows it changes. `OuterTransactions` calls it. */
+// Describes a statement for the checks of calls that resume a lock: what it reads, and which fenced rows it changes.
+// `OuterTransactions` calls it.
+
 import type { EntityMetadata, ObjectLiteral } from 'typeorm';
 
 import { mayHideWrite } from '../../../sql/index.js';

@@ -1,3 +1,7 @@
+// Makes a transaction that began outside a lock, in an interceptor or a calling service, retain that lock until it
+// ends, and rejects writes that may rest on its older snapshot. `RunnerGuard` calls it before each statement. See ADR
+// 28.
+
 import type { QueryRunner } from 'typeorm';
 
 import { type Lease, MANY_KEYS } from '../../../core/index.js';
@@ -37,14 +41,13 @@ export interface GuardedWrite {
   readonly leases: readonly Lease[];
 }
 
-/** Makes transactions safe that begin outside the lock, in an interceptor or a calling service. See ADR 28. */
 export class OuterTransactions {
   readonly #known = new WeakMap<object, Outer>();
   readonly #resumed: ResumedCalls;
 
   /**
    * @param guesses undefined with `resume: 'explicit'`
-   * @param fencedAt since when earlier owners of a lock cannot write any more
+   * @param fencedAt the sequence number from which earlier owners of a lock cannot write any more
    */
   constructor(
     private readonly dialect: Dialect,
@@ -70,7 +73,7 @@ export class OuterTransactions {
     if (takesNoSnapshot(statement.sql)) return undefined;
     return statement.leases.some(({ hold }) => hold.resumption)
       ? this.#beforeResumedStatement(statement, guarded())
-      : this.#follow(statement, guarded);
+      : this.#track(statement, guarded);
   }
 
   /** A statement that is rejected must not make its transaction retain the lock, so the checks come first. */
@@ -80,10 +83,10 @@ export class OuterTransactions {
       const wait = this.#resumed.beforeStatement(lease, observed, statement.transaction);
       if (wait) await wait;
     }
-    await this.#follow(statement, () => write);
+    await this.#track(statement, () => write);
   }
 
-  #follow(statement: Statement, guarded: () => GuardedWrite | undefined): Promise<void> | undefined {
+  #track(statement: Statement, guarded: () => GuardedWrite | undefined): Promise<void> | undefined {
     const { transaction, leases } = statement;
     if (!transaction) return undefined;
     transaction.noteRead();

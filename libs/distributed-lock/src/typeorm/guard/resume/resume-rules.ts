@@ -1,4 +1,23 @@
-/* Decides which calls may resume a lock that a transaction of one DataSource retains. `LockService` calls it before each lock. See ADR 28. */
+// Decides which calls may resume a lock that a transaction of one DataSource retains. `LockService` calls it before
+// each lock.
+//
+// A transaction that began before a lock and is used under it retains that lock: the lock stays held after the locked
+// method has returned, until COMMIT or ROLLBACK (outer-transactions.ts). A later call of the same transaction would
+// wait for it forever, so it resumes the lock instead.
+//
+// A retained lock is resumed when no other call is using it, and the new call shows the retaining transaction in one of
+// these ways:
+//
+// 1. It passes the transaction's manager, as an argument of the locked method or as the option `transaction`. This is
+//    proof.
+// 2. The option `currentManager` returns that manager. The call is provisional until its first statement in the
+//    transaction. With `resume: 'explicit'`, this does not apply to `acquire()`.
+// 3. Only with `resume: 'guess'`, the default: the async context, the HTTP request or the call's timing suggests the
+//    transaction (../../resume-guesses). Such a call is provisional too.
+//
+// Every other call waits until the transaction has ended. resumed-calls.ts delays or rejects the statements of a
+// resumed call that bypass the transaction. ADR 28 gives the reasons.
+
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import {

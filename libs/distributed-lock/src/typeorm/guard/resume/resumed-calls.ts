@@ -1,7 +1,6 @@
-/*
- * Checks the statements of a call that resumed a retained lock, when they bypass the retaining transaction. `OuterTransactions` calls it.
- * See ADR 28.
- */
+// Checks the statements of a call that resumed a retained lock, when they bypass the retaining transaction.
+// `OuterTransactions` calls it. See ADR 28.
+
 import {
   commandTimeoutMs,
   type Hold,
@@ -48,7 +47,7 @@ export interface Retaining {
   readonly written: Set<string>;
   /** True once it has a guarded write or a pin under one of these locks. */
   isGuarded: boolean;
-  /** True once a statement has waited for its end in vain. */
+  /** True once a statement has timed out waiting for its end. */
   isOverdue: boolean;
 }
 
@@ -134,9 +133,10 @@ export class ResumedCalls {
   }
 
   /**
-   * If a queue or an event started the call, the transaction ends by itself. If it does not end, the statement is rejected, with one
-   * exception outside explicit mode: without guarded writes, a call of the transaction may know what it does. Such code ran before locks
-   * were retained, so it is only reported.
+   * Waits for the retaining transaction, which ends by itself if a queue or an event started the call. If it does not
+   * end, the statement is rejected. There is one exception outside explicit mode: if the transaction has no guarded
+   * writes, one of its own calls may bypass it on purpose. Such code worked before locks were retained, so it is only
+   * reported.
    */
   async #awaitEnd(
     other: Retaining,
@@ -159,16 +159,19 @@ export class ResumedCalls {
     else policy.report({ kind: 'transaction', entity, key: lease.key, ...UNCOMMITTED });
   }
 
-  /** A probable stranger waits as long as it would have for the lock, unless a call of the transaction needs that lock. */
-  async #waitForEnd(transaction: Transaction, hold: Hold, isStranger: boolean): Promise<void> {
-    const strangerMs = isStranger ? Math.min(hold.resumption?.waitMs ?? 0, LONGEST_WAIT_MS) : 0;
+  /**
+   * A call that is probably unrelated waits as long as it would have for the lock, unless a call of the transaction
+   * needs that lock.
+   */
+  async #waitForEnd(transaction: Transaction, hold: Hold, isUnrelated: boolean): Promise<void> {
+    const unrelatedWaitMs = isUnrelated ? Math.min(hold.resumption?.waitMs ?? 0, LONGEST_WAIT_MS) : 0;
     let unsubscribe: (() => void) | undefined;
     const ended = (): Promise<void> =>
       new Promise((resolve) => {
         transaction.end.cleanups.push(resolve);
-        if (isStranger) unsubscribe = this.dependencies.guesses?.onDemand(transaction, hold, resolve);
+        if (isUnrelated) unsubscribe = this.dependencies.guesses?.onDemand(transaction, hold, resolve);
       });
-    const waitMs = Math.max(commandTimeoutMs(hold.ttlMs), strangerMs);
+    const waitMs = Math.max(commandTimeoutMs(hold.ttlMs), unrelatedWaitMs);
     await withinTime(hold.clock, waitMs, ended).catch(() => undefined); // the caller sees that the transaction is still open
     unsubscribe?.();
   }

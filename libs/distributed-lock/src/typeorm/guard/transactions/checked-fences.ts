@@ -1,11 +1,11 @@
+// Remembers which multi-key locks a transaction has checked, for `WriteAccess` and `RowStamps`. A guard share-locks the
+// fences that it reads, so none can be raised before its transaction ends, and later writes need to check only the
+// fence of their own row.
+
 import type { WriteToken } from '../hooks/guard-expression.js';
 import { manyKeysOf } from '../policy/multi-key-writes.js';
 import type { Transaction } from './transactions.js';
 
-/*
- * A guard share-locks the fences that it reads, so none can be raised before its transaction ends. Under many keys, later writes of that
- * transaction therefore check only the fence of their own row.
- */
 
 /** `tokens` without the other keys that `transaction` has checked. */
 export function unlessPassed(

@@ -1,3 +1,6 @@
+// Keeps all writes of a transactional idempotent call in its transaction, so that they commit once or not at all.
+// `RunnerGuard` calls it for each statement.
+
 import { OutsideTransactionError, WarnOnce } from '../../../core/index.js';
 import { endsTransaction } from '../../../sql/index.js';
 import { effectOf, tieRecords } from '../../../sql/transaction/index.js';
@@ -8,11 +11,7 @@ const INSTEAD =
   "Write through the parameter `@CurrentManager() manager`. If this write may happen more than once, use unfenced('why', () => …). " +
   'If a queue started this for another caller, wrap the queue: keepContext(queue).';
 
-/**
- * Keeps all writes of an idempotent call in the transaction of that call. So they are there once, or not at all.
- *
- * A write elsewhere would stay when the call is rolled back, and would be done again when the call is repeated.
- */
+/** A write elsewhere would survive the rollback of the call, and a retry would repeat it. */
 export class IdempotentWrites {
   readonly #warned = new WarnOnce();
 
@@ -20,17 +19,17 @@ export class IdempotentWrites {
 
   /**
    * @throws {LockInsideTransactionError} it writes into a transaction that began before a transactional call
-   * @throws {OutsideTransactionError} it writes past the transaction of the call, comes after its end, or would end it too early
+   * @throws {OutsideTransactionError} it bypasses the transaction of the call, comes after its end, or would end it too early
    */
   requireInside(statement: Statement): void {
     const { runner, dialect, sql } = statement;
     // Most statements have nothing to do with an idempotent call.
     if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
-    this.#followOuter(statement);
+    this.#trackOuter(statement);
     const place = this.transactions.placeOf(runner);
     if (place === 'apart') this.#warnOnce(statement);
     if (place === 'beside')
-      this.#refuseWrite(
+      this.#rejectWrite(
         statement,
         (table) =>
           new OutsideTransactionError(
@@ -40,7 +39,7 @@ export class IdempotentWrites {
           ),
       );
     if (!statement.isAuxiliary && this.transactions.comesLate(runner))
-      this.#refuseWrite(
+      this.#rejectWrite(
         statement,
         (table) =>
           new OutsideTransactionError(
@@ -59,7 +58,7 @@ export class IdempotentWrites {
   }
 
   /** Ties the record to the end of an older transaction that the call may write in. */
-  #followOuter({ transaction, dialect, sql, isUnfenced }: Statement): void {
+  #trackOuter({ transaction, dialect, sql, isUnfenced }: Statement): void {
     const calls = transaction ? this.transactions.callsInside(transaction) : [];
     if (!transaction || calls.length === 0) return;
     const enclosing = this.transactions.enclosing();
@@ -67,7 +66,7 @@ export class IdempotentWrites {
     tieRecords(transaction, { effect, calls, enclosing, mayRepeat: isUnfenced }, this.#warned);
   }
 
-  /** Such a write may be on purpose. If it is a mistake, that costs money, so somebody should look at it once. */
+  /** Such a write may be intended. But a mistake here can cost money, so it gets one warning. */
   #warnOnce(statement: Statement): void {
     const [write] = this.#warned.isDue('apart') ? statement.writes : [];
     if (!write || statement.isUnfenced || !this.#warned.isFirst('apart')) return;
@@ -79,8 +78,8 @@ export class IdempotentWrites {
     );
   }
 
-  #refuseWrite(statement: Statement, refusal: (table: string) => Error): void {
+  #rejectWrite(statement: Statement, rejection: (table: string) => Error): void {
     const [write] = statement.writes;
-    if (write && !statement.isUnfenced) throw refusal(write.table.join('.'));
+    if (write && !statement.isUnfenced) throw rejection(write.table.join('.'));
   }
 }

@@ -1,3 +1,6 @@
+// Makes the server end a transaction under a lock that is idle for too long. `RunnerGuard` calls it before each
+// statement, and `pinnedTransaction()` when it pins a fence.
+
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import {
@@ -24,16 +27,14 @@ import type { GuardPolicy } from '../policy/guard-policy.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
 import type { Transaction, Transactions } from './transactions.js';
 
-/** As {@link maxIdleMs}, for a lock without a ttl. Undefined: for ever. */
+/** As {@link maxIdleMs}, for a lock without a ttl. Undefined: no limit. */
 export function usualIdleLimitMs(limits: IdleLimits | undefined): number | undefined {
   return limits ? limits.usualMs : USUAL_IDLE_LIMIT_MS;
 }
 
 /**
- * Lets the server end a transaction whose owner is silent for too long.
- *
- * Such an owner was probably stopped or cut off. Its transaction would keep the next owners from their rows. A live owner sends
- * heartbeats, unless its transaction pins a fence or the application has set the limit.
+ * The owner of an idle transaction was probably paused or disconnected, and its row locks would block the next owners.
+ * A live owner sends heartbeats, unless its transaction pins a fence or the application has set the limit.
  *
  * | database              | which transactions have a limit                                           |
  * | --------------------- | ------------------------------------------------------------------------- |
@@ -48,8 +49,8 @@ export class IdleLimits {
   #isDirect = false;
 
   /**
-   * @param limitMs as `idleLimitMs` of `guardDataSource()`: false leaves the settings of the server, undefined follows the ttl of the lock
-   * @throws {LockConfigInvalidError} it is no number of milliseconds
+   * @param limitMs as `idleLimitMs` of `guardDataSource()`: false leaves the settings of the server, undefined derives it from the ttl of the lock
+   * @throws {LockConfigInvalidError} it is not a number of milliseconds
    */
   constructor(
     private readonly dialect: Dialect,
@@ -65,18 +66,18 @@ export class IdleLimits {
     return idleLimitFor(this.limitMs, USUAL_IDLE_LIMIT_MS);
   }
 
-  /** True when the process number that a connection shows is not that of its session on the server. */
+  /** True when the process id that a connection reports is not that of its session on the server. */
   get behindPooler(): boolean {
     return this.#pooled.length > 0;
   }
 
-  /** True when there is no pooler. False until {@link tryOut} has looked for one. */
+  /** True when there is no pooler. False until {@link detectSupport} has looked for one. */
   get isDirect(): boolean {
     return this.#isDirect;
   }
 
   /** Called before the first lock. Finds out how limits can be set here, and warns where they cannot. */
-  async tryOut(dataSource: DataSource): Promise<void> {
+  async detectSupport(dataSource: DataSource): Promise<void> {
     if (this.dialect === 'sqlite') return;
     const runner = dataSource.createQueryRunner('master');
     try {
@@ -155,12 +156,12 @@ export class IdleLimits {
   }
 
   /** Limits a transaction that pins its fence, and so keeps the next owner out. */
-  async pinned(runner: QueryRunner, silenceMs: number): Promise<void> {
+  async pinned(runner: QueryRunner, idleMs: number): Promise<void> {
     const transaction = this.transactions.of(runner);
     if (!transaction) return;
-    transaction.maxIdleMs = Math.min(transaction.maxIdleMs, silenceMs);
+    transaction.maxIdleMs = Math.min(transaction.maxIdleMs, idleMs);
     if (this.dialect !== 'postgres') return;
-    // In the same statement we ask for the isolation level, which may be a default of the server, the database or the user.
+    // The same statement reads the isolation level, which may be a default of the server, the database or the user.
     const level = ", current_setting('transaction_isolation') AS level";
     const limitMs = this.#limitOf(transaction);
     if (limitMs !== undefined) this.#noteActivity(transaction, limitMs);
@@ -169,7 +170,7 @@ export class IdleLimits {
     transaction.oneSnapshot = !found?.level.startsWith('read');
   }
 
-  /** Undefined: no limit, because there is no lock, or because nobody wants one. */
+  /** Undefined: no limit, because there is no lock, or because the application has turned limits off. */
   #limitOf(transaction: Transaction | undefined): number | undefined {
     const neededMs = Math.min(
       transaction?.maxIdleMs ?? Infinity,
@@ -180,9 +181,9 @@ export class IdleLimits {
   }
 
   async #limitOnMysql(runner: QueryRunner, transaction: Transaction, limitMs: number): Promise<void> {
-    const putBack = limitMysqlIdling((await runner.connect()) as MysqlConnection, limitMs);
-    if (transaction.over) putBack?.();
-    else if (putBack) transaction.end.cleanups.unshift(putBack);
+    const restore = limitMysqlIdling((await runner.connect()) as MysqlConnection, limitMs);
+    if (transaction.over) restore?.();
+    else if (restore) transaction.end.cleanups.unshift(restore);
   }
 
   async #lookForPooler(runner: QueryRunner): Promise<void> {
@@ -202,13 +203,15 @@ function leasesOf(transaction: Transaction | undefined): readonly Lease[] {
   ];
 }
 
-/** For a trial at boot. Most servers have a longer limit, and nobody is silent for so long meanwhile. */
+/**
+ * The limit that is tried at boot. Most servers have a longer one, and the session is not idle for this long meanwhile.
+ */
 const TRIAL_MS = 60_000;
 
 async function tryMysqlLimit(runner: QueryRunner): Promise<void> {
-  const putBack = limitMysqlIdling((await runner.connect()) as MysqlConnection, TRIAL_MS);
-  const asked = runner.query('SELECT @@SESSION.wait_timeout AS seconds') as Promise<{ seconds: unknown }[]>;
-  const [found] = await asked.finally(putBack);
+  const restore = limitMysqlIdling((await runner.connect()) as MysqlConnection, TRIAL_MS);
+  const response = runner.query('SELECT @@SESSION.wait_timeout AS seconds') as Promise<{ seconds: unknown }[]>;
+  const [found] = await response.finally(restore);
   if (Number(found?.seconds) <= TRIAL_MS / 1_000) return;
   process.emitWarning(
     'The application cannot set wait_timeout on this database, perhaps because of a proxy. So an owner that is stopped or cut off inside a ' +

@@ -1,3 +1,5 @@
+// Detects and ends a deadlock of the connection pool. `RunnerGuard` installs it on each query runner, except on SQLite.
+
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import { OutsideTransactionError } from '../../../core/index.js';
@@ -6,17 +8,17 @@ import type { Transaction, Transactions } from './transactions.js';
 
 /** The default of pg and mysql2. */
 const DRIVER_POOL_SIZE = 10;
-/** A statement is refused when nothing has moved for so long. */
+/** A statement is rejected when the pool has made no progress for this long. */
 const TIMEOUT_MS = 500;
 
 /** A statement that waits for a connection, while the code that sent it runs in open transactions with other connections. */
 interface Wait {
   readonly beside: readonly Transaction[];
-  refuse(): void;
+  reject(): void;
 }
 
 /**
- * Ends a deadlock of the connection pool.
+ * The deadlock comes from code like this:
  *
  * ```ts
  * await dataSource.transaction(async () => {
@@ -24,23 +26,23 @@ interface Wait {
  * });
  * ```
  *
- * When ten such calls run at once, their transactions have all ten connections of the pool, and each waits for one more. They would wait
- * for ever. So the newest statement is refused.
+ * When ten such calls run at once, their transactions have all ten connections of the pool, and each waits for one
+ * more. They would wait forever, so the newest statement is rejected.
  *
- * Before that, half a second has to pass in which nothing moves. A queue may have started the statement in a transaction that does not
- * wait for it. That looks the same, and is over when the transaction ends.
+ * Before that, half a second has to pass without progress. A queue may have started the statement in a transaction that
+ * does not wait for it. That looks the same, but resolves itself when the transaction ends.
  */
 export class PoolWaits {
   readonly #waits = new Set<Wait>();
   readonly #poolSize: number;
   readonly #hasReplicas: boolean;
-  readonly #followed = new MethodLayer<QueryRunner>({
+  readonly #interceptors = new MethodLayer<QueryRunner>({
     connect: (runner, original: () => Promise<unknown>) =>
       this.transactions.connectionOf(runner).poolWait ?? this.#connect(runner, original),
   });
   /** Runs while all connections seem to be in a deadlock. */
   #suspicion: NodeJS.Timeout | undefined;
-  #refusedAtMs = -Infinity;
+  #rejectedAtMs = -Infinity;
 
   constructor(
     dataSource: DataSource,
@@ -50,9 +52,9 @@ export class PoolWaits {
     this.#hasReplicas = 'replication' in dataSource.options && dataSource.options.replication !== undefined;
   }
 
-  follow(runner: QueryRunner): void {
+  intercept(runner: QueryRunner): void {
     if (this.#hasReplicas && runner.getReplicationMode() === 'slave') return; // another pool
-    this.#followed.putOn(runner);
+    this.#interceptors.putOn(runner);
   }
 
   #connect(runner: QueryRunner, connect: () => Promise<unknown>): Promise<unknown> {
@@ -62,7 +64,7 @@ export class PoolWaits {
     const waiting = new Promise((resolve, reject) => {
       const wait: Wait = {
         beside,
-        refuse: () => {
+        reject: () => {
           releaseWhenConnected(runner, connecting);
           reject(this.#exhausted(beside));
         },
@@ -87,13 +89,13 @@ export class PoolWaits {
       this.#suspicion = undefined;
       return;
     }
-    // The connection that a refusal has freed may go to the next transaction of the same kind. Then there is no need to wait again.
-    const isKnown = performance.now() - this.#refusedAtMs < TIMEOUT_MS;
+    // The connection that a rejection has freed may go to the next transaction of the same kind. Then there is no need to wait again.
+    const isKnown = performance.now() - this.#rejectedAtMs < TIMEOUT_MS;
     const { policy } = this.transactions;
     const isStuck = (): boolean => blocking.every(({ over }) => !over);
     const reject = (): void => {
       this.#suspicion = undefined;
-      if (isStuck()) this.#refuseNewest();
+      if (isStuck()) this.#rejectNewest();
       this.#watch();
     };
     const report = (): void => {
@@ -109,12 +111,12 @@ export class PoolWaits {
     this.#suspicion ??= setTimeout(policy.observing ? report : reject, isKnown ? 0 : TIMEOUT_MS);
   }
 
-  #refuseNewest(): void {
+  #rejectNewest(): void {
     const newest = [...this.#waits].at(-1);
     if (!newest) return;
-    this.#refusedAtMs = performance.now();
+    this.#rejectedAtMs = performance.now();
     this.#waits.delete(newest);
-    newest.refuse();
+    newest.reject();
   }
 
   /** Each of them has a connection, and waits for another one. */
@@ -135,11 +137,11 @@ export class PoolWaits {
   }
 }
 
-/** The pool still hands out the connection that was asked for. Nobody else would give it back. */
+/** The pool still delivers the requested connection, and no other code would release it. */
 function releaseWhenConnected(runner: QueryRunner, connecting: Promise<unknown>): void {
   const release = runner.release.bind(runner);
   override(runner, 'release', () => Promise.resolve());
-  connecting.then(release).catch(() => undefined); // no connection came, so there is none to give back
+  connecting.then(release).catch(() => undefined); // no connection came, so there is none to release
 }
 
 function poolSizeOf({ options }: DataSource): number {

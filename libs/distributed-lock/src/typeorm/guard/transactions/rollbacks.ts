@@ -1,3 +1,5 @@
+// Rejects writes that were meant for a transaction that has rolled back. `RunnerGuard` calls it for each statement.
+
 import { type Lease, OutsideTransactionError } from '../../../core/index.js';
 import type { Rollback } from '../connection/connection-state.js';
 import type { Statement } from '../connection/statement.js';
@@ -12,7 +14,7 @@ export class Rollbacks {
 
   /** If `statement` rolls a transaction back, returns the record of that. */
   begin({ connection, control, dialect, transaction, leases }: Statement): Rollback | undefined {
-    // On SQLite, the runner does not tell which transaction a write was meant for.
+    // On SQLite, the runner does not show which transaction a write was meant for.
     if (control !== 'rollback' || !transaction || dialect === 'sqlite') return undefined;
     return (connection.lastRollback = { transaction, under: leases, hasReturned: false });
   }

@@ -1,3 +1,6 @@
+// Tracks the locks that each transaction runs under, marks its PostgreSQL session with them so that the next owner can
+// find it, and rolls it back when one is taken away. `RunnerGuard` calls it before each statement.
+
 import { isLive, type Lease, type LossReason } from '../../../core/index.js';
 import { advisoryMarks, MOST_MARKED_KEYS, nameMark, type StaleSessions } from '../../../sql/fence/index.js';
 import type { Dialect } from '../../../sql/index.js';
@@ -11,7 +14,6 @@ const ENDS_WORK: readonly LossReason[] = ['max-hold', 'released-by-hand', 'taken
 /** Marks wait for a statement that can lock rows: a SELECT before `SET TRANSACTION` would make that fail. */
 const LOCKS_NOTHING = /^\s*(?:set|show|savepoint|release|rollback)\b/i;
 
-/** Follows the locks that each transaction runs under. It marks the session with them, and rolls back when one is taken away. */
 export class TransactionOwners {
   constructor(
     private readonly dialect: Dialect,
@@ -21,7 +23,7 @@ export class TransactionOwners {
 
   /** Adds the mark to BEGIN, where it costs no round trip. */
   beginning(transaction: Transaction, sql: string, leases: readonly Lease[]): string {
-    this.#follow(transaction, leases);
+    this.#track(transaction, leases);
     if (transaction.mark.isCurrent || !this.sessions.enabled) return sql;
     const owners = markedOwners(transaction);
     transaction.mark.isCurrent = advisoryMarks(owners) === undefined;
@@ -46,7 +48,7 @@ export class TransactionOwners {
     sql: string,
     leases: readonly Lease[],
   ): Promise<unknown> | undefined {
-    this.#follow(transaction, leases);
+    this.#track(transaction, leases);
     return transaction.mark.isCurrent || LOCKS_NOTHING.test(sql) ? undefined : this.#mark(transaction);
   }
 
@@ -61,13 +63,13 @@ export class TransactionOwners {
     );
   }
 
-  #follow(transaction: Transaction, leases: readonly Lease[]): void {
-    // A loop of save() calls has a transaction for each row. Following all keys in each would be quadratic.
-    const followed = transaction.implicit ? representativesOf(leases) : leases;
-    if (followed !== transaction.mark.lastFollowed) this.#add(transaction, followed);
-    transaction.mark.lastFollowed = followed;
-    if (followed === leases || transaction.leases.size === transaction.mark.followedWrites) return;
-    transaction.mark.followedWrites = transaction.leases.size;
+  #track(transaction: Transaction, leases: readonly Lease[]): void {
+    // A loop of save() calls has a transaction for each row. Tracking all keys in each would be quadratic.
+    const tracked = transaction.implicit ? representativesOf(leases) : leases;
+    if (tracked !== transaction.mark.lastTracked) this.#add(transaction, tracked);
+    transaction.mark.lastTracked = tracked;
+    if (tracked === leases || transaction.leases.size === transaction.mark.trackedWrites) return;
+    transaction.mark.trackedWrites = transaction.leases.size;
     this.#add(transaction, transaction.leases);
   }
 

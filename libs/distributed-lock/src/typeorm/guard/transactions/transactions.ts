@@ -1,3 +1,6 @@
+// Tracks the transactions of one DataSource, and decides whether a write or a COMMIT may run in them. `RunnerGuard`
+// reports each statement here, so it also sees transactions that begin or end in raw SQL.
+
 import type { QueryRunner } from 'typeorm';
 
 import {
@@ -28,23 +31,25 @@ export type { Isolation, Transaction };
 type WithState = QueryRunner & Record<symbol, ConnectionState | undefined>;
 
 /**
- * Knows the transactions of one DataSource. It looks at each statement, so it also sees those that begin or end in SQL.
- *
- * It judges a write by the query runner that the write goes through. The call chain may be another caller's, when a queue has started this
- * code. So the chain mostly chooses between several errors.
+ * A write is judged by the query runner that it goes through. The async context may be another caller's if a queue has
+ * started this code, so it mostly serves to choose between several errors.
  */
 export class Transactions {
-  /** Names the property of a runner that has its state. In a `WeakMap`, each runner would survive the young generation's collections. */
+  /**
+   * The property under which a runner stores its state. A `WeakMap` would make each runner survive young-generation
+   * garbage collections.
+   */
   readonly #stateKey = Symbol('ConnectionState');
   /** The transactions and idempotent calls that this code runs in. */
   readonly #around = new AsyncContext<Transaction | IdempotentCall>();
 
-  /** @param oneConnectionForAll true on SQLite: a statement may come between those of somebody else's transaction */
+  /** @param oneConnectionForAll true on SQLite: a statement may come between those of another call's transaction */
   constructor(
     private readonly oneConnectionForAll: boolean,
     readonly policy: GuardPolicy,
   ) {
-    // Node follows the chain only from its first use on. Without this, everybody would see the first transaction.
+    // Node propagates a storage only from its first use on. Without this, unrelated code would see the first
+    // transaction.
     this.runApart(() => undefined);
   }
 
@@ -210,7 +215,7 @@ export class Transactions {
   failed({ connection, control, dialect, sql, leases }: Statement, error: unknown): void {
     const { transaction } = connection;
     transaction?.noteFailure(error);
-    // An error that no lock or record depends on stays as TypeORM made it.
+    // An error that no lock or record depends on is left unchanged.
     const isOurs = leases.length > 0 || this.callBegunAt > 0 || transaction?.isWatched;
     if (control === 'commit') {
       if (isOurs || isServerRejection(error)) transaction?.commitFailed(error);
@@ -219,9 +224,9 @@ export class Transactions {
     }
   }
 
-  /** PostgreSQL answers COMMIT with `ROLLBACK` when it has rolled back. TypeORM shows this word only to subscribers. */
-  noteCommitTag(runner: QueryRunner, answer: unknown): void {
-    this.connectionOf(runner).commitTag = (answer as { command?: unknown } | undefined)?.command;
+  /** PostgreSQL responds to COMMIT with `ROLLBACK` when it has rolled back. TypeORM shows this word only to subscribers. */
+  noteCommitTag(runner: QueryRunner, response: unknown): void {
+    this.connectionOf(runner).commitTag = (response as { command?: unknown } | undefined)?.command;
   }
 
   /** `runner` begins a transaction, and the rest of this call chain runs in it. */
@@ -254,12 +259,14 @@ export class Transactions {
     return transaction ? transaction.unlessSessionEnds(Promise.resolve(result)) : result;
   }
 
-  /** Runs `begin`, which may begin a transaction. The code after this call does not run in that. */
+  /**
+   * Runs `begin`, which may begin a transaction, without leaving that transaction in the async context of the caller.
+   */
   runApart<T>(begin: () => T): T {
     return this.#around.run(NOWHERE, begin);
   }
 
-  /** The transaction of `runner` was begun for a single write, so nobody means to put others into it. */
+  /** Marks the transaction of `runner` as begun for a single write, so other writes are not expected to join it. */
   markImplicit(runner: QueryRunner): void {
     const transaction = this.of(runner);
     if (transaction) transaction.implicit = true;
@@ -287,20 +294,20 @@ export class Transactions {
     const leases = tokens.map(({ lease }) => lease).filter((lease) => lease !== null);
     const [lease, another] = leases;
     if (!lease) return;
-    // A transaction that began without these locks may be somebody else's: a queue may have started this code in it.
+    // A transaction that began without these locks may belong to another call: a queue may have started this code in it.
     const isBeside = (transaction: Transaction | undefined): boolean =>
       transaction !== undefined &&
       transaction.runner !== runner &&
       leases.every((one) => transaction.heldAtBegin.has(one));
     const { key, store } = lease;
-    if (isBeside(this.keeping()))
+    if (isBeside(this.ofIdempotentCall()))
       throw new OutsideTransactionError(
         `A write to ${name} under "${key}" was not sent, because it went past the transaction of its idempotent call. If the call fails, ` +
           'the write would stay, and the next attempt would do it again. Write through the parameter `@CurrentManager() manager`. ' +
           'Pass it on to transactions inside the call: fencedTransaction(work, { manager }).',
         { key, store },
       );
-    // An implicit one is for the write of save() alone, so nobody means to write into that.
+    // An implicit transaction is for one save() alone, so other writes are not expected to join it.
     const { createdBeside } = this.connectionOf(runner);
     if (isBeside(this.surrounding(runner).find((each) => !each.implicit && each !== createdBeside)))
       this.policy.enforce(
@@ -326,18 +333,18 @@ export class Transactions {
   }
 
   /** From now on the transaction of `runner` does not commit. */
-  doom(runner: QueryRunner, refusal: FencedOutError): void {
-    this.of(runner)?.reject(refusal);
+  doom(runner: QueryRunner, rejection: FencedOutError): void {
+    this.of(runner)?.reject(rejection);
   }
 
   // Idempotent calls: all that a call writes goes into its own transaction, which also completes its record
 
-  /** Runs an idempotent call, and follows its writes in transactions that are open already. */
+  /** Runs an idempotent call, and tracks its writes in transactions that are open already. */
   barOpen<T>(key: string, work: () => Promise<T>): Promise<T> {
     return new IdempotentCall(key).run((call) => this.#around.run(call, work));
   }
 
-  /** When the idempotent call began that this code runs in; 0 when there is none. */
+  /** The sequence number at which the enclosing idempotent call began; 0 if there is none. */
   get callBegunAt(): number {
     return this.#openAround().find(isCall)?.begunAt ?? 0;
   }
@@ -354,7 +361,7 @@ export class Transactions {
     return this.#openAround().find(isCall)?.outerTransactions ?? [];
   }
 
-  /** The transaction of `runner` is that of the idempotent call. From now on, writes of the call that go elsewhere are refused. */
+  /** The transaction of `runner` is that of the idempotent call. From now on, writes of the call that go elsewhere are rejected. */
   keepAllWrites(runner: QueryRunner): void {
     const transaction = this.of(runner);
     if (!transaction) return;
@@ -370,7 +377,7 @@ export class Transactions {
   }
 
   /** The open transaction of the idempotent call that this code runs in. */
-  keeping(): Transaction | undefined {
+  ofIdempotentCall(): Transaction | undefined {
     const nearest = this.#openAround().find((part) => isCall(part) || part.recordStage);
     return nearest && !isCall(nearest) ? nearest : undefined;
   }
@@ -383,10 +390,10 @@ export class Transactions {
    * - `apart`: past it too, but under a lock or in a transaction of its own. That may be other work, which a queue has started here.
    */
   placeOf(runner: QueryRunner): 'inside' | 'beside' | 'apart' {
-    const keeping = this.keeping();
-    if (!keeping || keeping.runner === runner) return 'inside';
+    const ofIdempotentCall = this.ofIdempotentCall();
+    if (!ofIdempotentCall || ofIdempotentCall.runner === runner) return 'inside';
     const own = this.of(runner);
-    return (own && !own.implicit) || hasLockSince(keeping.begunAt) ? 'apart' : 'beside';
+    return (own && !own.implicit) || hasLockSince(ofIdempotentCall.begunAt) ? 'apart' : 'beside';
   }
 
   /** True when this statement belongs to the transaction of an idempotent call that is not done yet. */
@@ -439,7 +446,9 @@ const OUTSIDE_OPEN_TRANSACTION = {
   fix: 'Use the manager of the transaction: transaction(async (manager) => …).',
 } as const;
 
-/** A part of the chain that is over, so nobody sees it. What is entered after it does not reach the caller. */
+/**
+ * A context entry that is already over, so all lookups skip it. What is entered inside it does not reach the caller.
+ */
 const NOWHERE = Object.assign(new IdempotentCall(''), { over: true });
 
 const setOf = oncePerList((leases: readonly Lease[]): ReadonlySet<Lease> => new Set(leases));
@@ -460,8 +469,8 @@ function wasSent(error: unknown): boolean {
   return valueOf(error, 'driverError') !== undefined;
 }
 
-function hasLockSince(moment: number): boolean {
-  return contextLeases().some(({ hold, state }) => hold.takenAt > moment && state.kind !== 'released');
+function hasLockSince(sequenceNumber: number): boolean {
+  return contextLeases().some(({ hold, state }) => hold.takenAt > sequenceNumber && state.kind !== 'released');
 }
 
 function isLate(transaction: Transaction | undefined): boolean {
@@ -470,10 +479,10 @@ function isLate(transaction: Transaction | undefined): boolean {
 
 const ISOLATION = /^\s*(?:begin|(?:start|set)\s+transaction)\b[^;]*?\bisolation\s+level\s+(\w+)/i;
 
-function doomed(refusal: FencedOutError): FencedOutError {
+function doomed(rejection: FencedOutError): FencedOutError {
   return new FencedOutError(
     'A write of this transaction was rejected because a newer owner has the lock, so the whole transaction is void. ' +
       'This statement was not sent. Roll back.',
-    { key: refusal.key, store: refusal.store, cause: refusal },
+    { key: rejection.key, store: rejection.store, cause: rejection },
   );
 }

@@ -1,3 +1,6 @@
+// Guards the statements of query builders: `update()`, `delete()`, `softDelete()`, `restore()`, `upsert()`, and what
+// `save()` writes without notifying subscribers. The interceptors of typeorm-hooks.ts pass it each builder that writes.
+
 import { randomBytes } from 'node:crypto';
 
 import type { DeleteResult, ObjectLiteral, QueryRunner } from 'typeorm';
@@ -22,10 +25,7 @@ import { copyUpdatedValues, type TokenValues } from './write-guard.js';
 type Build = () => string;
 type PartGuard = (build: Build, entity: FencedEntity, statement: WriteStatement) => string;
 
-/**
- * Guards the statements of query builders: `update()`, `delete()`, `softDelete()`, `restore()`, `upsert()`, and what `save()` writes
- * without telling subscribers. Only the database knows their rows, so the guard is added to the SQL while TypeORM builds it.
- */
+/** Only the database knows the rows of these statements, so the guard is added to the SQL while TypeORM builds it. */
 export class BuilderGuards {
   /** Marks guarded upserts. It also appears in the database error when the guard of a DELETE rejects a row. */
   readonly #nonce = `lock refused ${randomBytes(12).toString('hex')}`;
@@ -44,7 +44,7 @@ export class BuilderGuards {
     private readonly junctions: JunctionGuard,
   ) {}
 
-  follow(builder: StatementBuilder, method: WriteMethod): void {
+  intercept(builder: StatementBuilder, method: WriteMethod): void {
     this.#layers[method].putOn(builder);
     const entity = method === 'update' ? this.#entityOf(builder) : undefined;
     if (!entity) return;
@@ -73,7 +73,7 @@ export class BuilderGuards {
         this.shared.expressions.buildGuarded(build, builder.expressionMap.parameters),
       getQueryAndParameters: (builder, build: () => BuiltQuery) => {
         const statement = statementOf(builder);
-        if (statement) builder.obtainQueryRunner(); // a DELETE is built before TypeORM asks for its runner
+        if (statement) builder.obtainQueryRunner(); // a DELETE is built before TypeORM obtains its runner
         if (statement && method === 'insert') this.junctions.beforeInsertStatement(statement);
         const built = build();
         if (statement) [statement.sql] = built;
@@ -179,8 +179,8 @@ export class BuilderGuards {
   /**
    * `WHERE (<criteria>) AND CASE WHEN (<criteria>) THEN COALESCE(<guard>, <error>) >= 0 END`
    *
-   * A DELETE sets no column that could refuse a value. So it fails on purpose at the first row that the guard refuses. The criteria stand
-   * there twice because a database may evaluate either side of AND first.
+   * A DELETE sets no column that could reject NULL, so it raises an error on purpose at the first row whose guard is
+   * NULL. The criteria appear twice because a database may evaluate either side of AND first.
    */
   #guardDelete(build: Build, entity: FencedEntity, statement: WriteStatement): string {
     const where = build();
@@ -246,7 +246,7 @@ export class BuilderGuards {
   /**
    * `… DO UPDATE SET "lockToken" = CASE WHEN <same key> AND <token not older> THEN EXCLUDED."lockToken" END, …`
    *
-   * The new row has its own guard. This one is for the row that is there already. It must be under the same lock, and its token must not be
+   * The new row has its own guard. This one is for the existing row. It must be under the same lock, and its token must not be
    * newer.
    */
   #guardUpsert(sql: string, entity: FencedEntity, statement: WriteStatement): string {
@@ -317,9 +317,9 @@ type Named = Pick<FencedEntity['tokenColumn'], 'databaseName'>;
 const SET = ' SET ';
 
 /**
- * Puts `inserted` behind `words`, which stand at `at`.
+ * Puts `inserted` after `words`, which begin at the index `at`.
  *
- * @throws {Error} they are not there, because TypeORM builds this statement in a new way; nothing was sent
+ * @throws {Error} they are missing, because TypeORM builds this statement in a new way; nothing was sent
  */
 function insertAfter(sql: string, at: number, words: string, inserted: string): string {
   if (at < 0) throw new Error(`TypeORM built a statement without${words}; it was not sent: ${sql}`);
@@ -331,9 +331,10 @@ function namesOf(columns: unknown): readonly unknown[] {
 }
 
 /**
- * A number in SQL that cannot be computed. Its statement fails with `message` in the error.
+ * An SQL number whose evaluation fails, with `message` in the error.
  *
- * @param column of the row. Without one, a database may compute the number before it looks at any row, and always fail
+ * @param column any column of the row. A constant expression may be evaluated before any row is read, and would always
+ * fail
  */
 function failingExpression(dialect: Dialect, message: string, column: string): string {
   switch (dialect) {

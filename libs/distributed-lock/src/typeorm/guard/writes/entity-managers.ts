@@ -1,3 +1,6 @@
+// Intercepts the entity managers of a DataSource, which repositories use too, so that the guard knows what belongs to
+// one `save()` and which code runs in a transaction. `guardDataSource()` installs it.
+
 import type { EntityManager, EntityTarget } from 'typeorm';
 
 import { FencedOutError, LockConfigInvalidError } from '../../../core/index.js';
@@ -16,13 +19,8 @@ const PERSIST_METHODS: readonly PersistMethod[] = ['save', 'remove', 'softRemove
 type AnyMethod = (...args: unknown[]) => Promise<unknown>;
 type Work = (manager: EntityManager) => unknown;
 
-/**
- * Follows the entity managers of a DataSource. Repositories go through them, too.
- *
- * So the guards know what belongs to one call of `save()`, and which code runs in a transaction.
- */
 export class EntityManagers {
-  readonly #followed = new MethodLayer<EntityManager>({
+  readonly #interceptors = new MethodLayer<EntityManager>({
     ...Object.fromEntries(PERSIST_METHODS.map((method) => [method, this.#persistCall(method)])),
     transaction: (_manager, original: AnyMethod, ...args: unknown[]) => this.#transaction(original, args),
   });
@@ -34,11 +32,11 @@ export class EntityManagers {
     private readonly singleSaves: SingleSaves,
   ) {}
 
-  follow(): void {
+  intercept(): void {
     const { dataSource } = this.shared;
     const create = dataSource.createEntityManager.bind(dataSource);
-    override(dataSource, 'createEntityManager', (runner) => this.#followed.putOn(create(runner)));
-    this.#followed.putOn(dataSource.manager);
+    override(dataSource, 'createEntityManager', (runner) => this.#interceptors.putOn(create(runner)));
+    this.#interceptors.putOn(dataSource.manager);
   }
 
   #persistCall(method: PersistMethod) {
@@ -69,7 +67,10 @@ export class EntityManagers {
     };
   }
 
-  /** Marks the code that runs in a transaction. So a write that goes past the transaction by mistake can be refused. */
+  /**
+   * Marks the code that runs in a transaction, so that a write that bypasses the transaction by mistake can be
+   * rejected.
+   */
   #transaction(original: AnyMethod, args: unknown[]): Promise<unknown> {
     const { transactions } = this.shared;
     const marked =
@@ -88,8 +89,9 @@ export class EntityManagers {
   }
 
   /**
-   * A `save()` that finds nothing to change sends no UPDATE, and so no guard. Then we ask the fence in a statement of its own, so that an
-   * owner that has lost its lock always hears of it. Without a lock the call passes, because it has written nothing.
+   * A `save()` that finds nothing to change sends no UPDATE, and so no guard. The fence is then checked in a separate
+   * statement, so that a stale owner always gets an error. Without a lock the call passes, because it has written
+   * nothing.
    *
    * @throws {FencedOutError} the lock of a row has a newer owner
    */
@@ -123,7 +125,7 @@ export class EntityManagers {
   }
 }
 
-/** It is a persist call of its own, so that it leaves nothing behind for the usual way. */
+/** Runs as a separate persist call, so that it leaves no state behind if `save()` falls back to the usual way. */
 function saveWithoutTransaction(
   save: AnyMethod,
   { target, given, options }: Arguments,
@@ -140,7 +142,7 @@ export function newPersistCall(rows: readonly object[], expectedLockToken: numbe
   return {
     rows,
     expectedLockToken,
-    handedOver: [],
+    receivedWriteTokens: [],
     stamps: [],
     guardedRows: new Set(),
   };

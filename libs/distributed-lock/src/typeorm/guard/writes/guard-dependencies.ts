@@ -1,3 +1,6 @@
+// The collaborators that the parts of one DataSource's guard share. `guardDataSource()` creates them and passes them to
+// each part.
+
 import type { DataSource, EntityMetadata } from 'typeorm';
 import { type TenantKeys } from '../../../sql/fence/index.js';
 import type { Dialect } from '../../../sql/index.js';
@@ -10,7 +13,6 @@ import type { WriteTokens } from '../policy/write-tokens.js';
 import type { ReadTracker } from '../reads/read-tracker.js';
 import type { Transactions } from '../transactions/transactions.js';
 
-/** What the guards of one DataSource have in common. Most of it answers one question. */
 export interface GuardDependencies {
   readonly dataSource: DataSource;
   readonly dialect: Dialect;
@@ -19,20 +21,20 @@ export interface GuardDependencies {
   readonly entityOf: (metadata: EntityMetadata) => FencedEntity | undefined;
   /** The tables behind many-to-many relations of fenced entities. */
   readonly junctions: readonly FencedJunction[];
-  /** Which token does this write carry? */
+  /** Finds the token that a write carries. */
   readonly writeTokens: WriteTokens;
-  /** What SQL checks that token? */
+  /** Builds the SQL that checks the token. */
   readonly expressions: GuardExpressions;
-  /** Which locks protect rows of this database? */
+  /** Decides which locks protect rows of this database. */
   readonly tenantKeys: TenantKeys;
-  /** Which transaction does this write go into, and may it? */
+  /** Tracks which transaction a write goes into, and whether it may. */
   readonly transactions: Transactions;
-  /** Was the row read before its lock was taken? */
+  /** Detects rows that were read before their lock was acquired. */
   readonly readings: ReadTracker;
-  /** Does the database know the newest owner? */
+  /** Stores the newest owner of each lock in the database. */
   readonly fence: DataSourceFence;
-  /** Is a violation rejected or only reported? */
+  /** Decides whether a violation is rejected or only reported. */
   readonly policy: GuardPolicy;
-  /** What does the error say? */
-  readonly refusals: Violations;
+  /** Creates the errors and events. */
+  readonly violations: Violations;
 }

@@ -1,3 +1,6 @@
+// Guards the rows of many-to-many relations: they have no token column, so the fenced row that they belong to is
+// stamped first. TypeORM calls it as a subscriber, and the query builder hooks call it for inserts and `relation()`.
+
 import type {
   EntityMetadata,
   EntitySubscriberInterface,
@@ -15,7 +18,6 @@ import type { GuardDependencies } from './guard-dependencies.js';
 import type { RowStamps } from './row-stamps.js';
 import type { WriteAccess } from './write-access.js';
 
-/** Guards the rows of many-to-many relations. They have no token column, so the fenced row that they belong to is stamped first. */
 export class JunctionGuard implements EntitySubscriberInterface {
   readonly #junctions: ReadonlyMap<EntityMetadata | undefined, FencedJunction>;
 
@@ -31,7 +33,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
     return this.#junctions.has(metadata);
   }
 
-  /** TypeORM tells subscribers when it removes junction rows, but not when it inserts them. */
+  /** TypeORM notifies subscribers when it removes junction rows, but not when it inserts them. */
   beforeInsertStatement({ builder, runner }: WriteStatement): void {
     const { mainAlias, valuesSet } = builder.expressionMap;
     const junction = this.#junctions.get(mainAlias?.metadata);

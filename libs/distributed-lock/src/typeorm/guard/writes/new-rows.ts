@@ -1,3 +1,6 @@
+// Tracks the rows that each open transaction has inserted. No other session sees them, so `WriteAccess` lets them be
+// written without a lock.
+
 import type { QueryRunner } from 'typeorm';
 
 import { nextSequenceNumber } from '../../../core/index.js';
@@ -11,7 +14,6 @@ const MOST_LISTED = 500;
 
 export type { NewRow };
 
-/** The rows that each open transaction has inserted. No other session sees them, so they need no lock. */
 export class NewRows {
   constructor(private readonly shared: Pick<GuardDependencies, 'transactions'>) {}
 

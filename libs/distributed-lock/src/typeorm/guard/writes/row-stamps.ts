@@ -1,3 +1,6 @@
+// Stamps a row, which is a guarded UPDATE of only its token column. `WriteGuard` and `JunctionGuard` stamp before
+// statements that cannot carry a guard, and `readAndFence()` stamps as it reads.
+
 import type { EntityManager, EntityMetadata, ObjectLiteral, QueryRunner } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../../core/index.js';
@@ -16,9 +19,9 @@ import type { WriteProbes } from './write-probes.js';
 type Following = Pick<Stamp, 'table' | 'verb'>;
 
 /**
- * Stamps rows: `UPDATE "invoice" SET "lockToken" = <guard> WHERE "id" = 7`.
+ * A stamp is `UPDATE "invoice" SET "lockToken" = <guard> WHERE "id" = 7`.
  *
- * From then on the database itself has locked the row, until the transaction ends. Version columns and update dates do not change.
+ * It holds the row lock until the transaction ends. Version columns and update dates do not change.
  */
 export class RowStamps {
   constructor(
@@ -37,12 +40,12 @@ export class RowStamps {
     row: ObjectLiteral,
     following: Following,
   ): Stamp {
-    const { refusals, policy, transactions } = this.shared;
+    const { violations, policy, transactions } = this.shared;
     const { entity } = write;
     const run: Stamp['run'] = async (runner) => {
-      if (!tokens) return refusals.passes(write);
+      if (!tokens) return violations.passes(write);
       if (tokens.length === 0) return;
-      if (!transactions.of(runner)) refusals.noTransaction(write);
+      if (!transactions.of(runner)) violations.noTransaction(write);
       if (policy.observing) return this.probes.staleOwner(entity, tokens);
       if (await this.send(runner, entity, tokens, row)) return;
       await this.#allowWithoutRow(runner, entity, tokens, row, following);
@@ -63,19 +66,19 @@ export class RowStamps {
     row: ObjectLiteral,
     { table }: Following,
   ): Promise<void> {
-    const { fence, refusals } = this.shared;
+    const { fence, violations } = this.shared;
     const reject = async (error: Error): Promise<never> => {
-      await refusals.told;
+      await violations.staleWritesEmitted;
       throw error;
     };
     for (const writeToken of tokens) {
       const owner = { ...writeToken, ownerId: writeToken.ownerId ?? undefined };
-      if (await fence.tryPin(runner, owner)) return reject(refusals.stale(entity, writeToken));
+      if (await fence.tryPin(runner, owner)) return reject(violations.stale(entity, writeToken));
     }
     // Otherwise the owner of another key may create a row with this primary key at any time.
     if (tokens.length === 1 && entity.keyColumns.every(({ isPrimary }) => isPrimary)) return;
     const statement = currentStatement();
-    if (!statement || table === entity.metadata.tablePath) return reject(refusals.rowIsGone(entity, tokens));
+    if (!statement || table === entity.metadata.tablePath) return reject(violations.rowIsGone(entity, tokens));
     (statement.lateStamps ??= []).push(() => this.send(runner, entity, tokens, row));
   }
 
@@ -121,7 +124,7 @@ export class RowStamps {
   }
 }
 
-/** In the statement of PostgreSQL, the name of what the UPDATE returns. */
+/** The name of the common table expression that holds the stamped row on PostgreSQL. */
 const STAMPED = 'stamped_row';
 
 /** Reads a row and stamps it in one step, for `readAndFence(Invoice, id)`. */
@@ -146,13 +149,13 @@ export class FencedReads {
       const transaction = transactions.usedBy(runner);
       const row = await stampAndFind(entity, unlessPassed(transaction, tokens), where, inner);
       if (row) notePassed(transaction, tokens);
-      // Without a row no guard was evaluated, so the fence is asked.
+      // Without a row no guard was evaluated, so the fence is checked separately.
       if (!row) await fence.requireNewest(runner, entity, tokens);
       return row;
     };
     if (manager.queryRunner?.isTransactionActive) return work(manager);
     return this.#onOneConnection(async (own) => {
-      // Before a new transaction begins: the read must not go past one that is open here.
+      // Before a new transaction begins: the read must not bypass one that is open here.
       transactions.checkPlace(own.queryRunner as QueryRunner, entity, tokens);
       return isOneStatement ? work(own) : own.transaction(work);
     });
@@ -173,7 +176,7 @@ export class FencedReads {
     return builder.setFindOptions({ where }).getOne();
   }
 
-  /** The stamp locks the row, so nobody changes it before it is read. */
+  /** The stamp locks the row, so it cannot change before it is read. */
   async #inTwoStatements(
     entity: FencedEntity,
     tokens: readonly WriteToken[],
@@ -197,7 +200,7 @@ export class FencedReads {
     const key = entity.keyOf(where);
     const tokens = this.shared.writeTokens.forRow(entity, key);
     if (tokens.length > 0) return tokens;
-    throw this.shared.refusals.noToken({ entity, path: 'readAndFence()', key });
+    throw this.shared.violations.noToken({ entity, path: 'readAndFence()', key });
   }
 }
 

@@ -1,9 +1,9 @@
-/*
- * Sends `save()` of one fenced row as one UPDATE, without SELECT, BEGIN and COMMIT. `EntityManagers` calls it for each `save()`.
- *
- * It has the allow-list of calls. entity-plan.ts has that of databases and entities, and column-comparisons.ts that of column types. Every other call,
- * and each whose UPDATE matches no row, takes TypeORM's usual way.
- */
+// Sends `save()` of one fenced row as one UPDATE, without SELECT, BEGIN and COMMIT. `EntityManagers` calls it for each
+// `save()`.
+//
+// It has the allow-list of calls. entity-plan.ts has that of databases and entities, and column-comparisons.ts that of
+// column types. Every other call, and each whose UPDATE matches no row, takes TypeORM's usual way.
+
 import type { EntityManager, EntityMetadata, EntitySubscriberInterface, EntityTarget } from 'typeorm';
 
 import { contextLeases } from '../../../core/index.js';

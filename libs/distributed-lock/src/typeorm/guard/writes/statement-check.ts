@@ -1,3 +1,6 @@
+// Lets a write to a fenced table pass only with a guard or after a stamp. `RunnerGuard` calls it just before each
+// statement is sent.
+
 import type { EntityMetadata } from 'typeorm';
 
 import { escapePattern } from '../../../core/index.js';
@@ -27,10 +30,8 @@ interface FencedTable {
 type FencedWrite = SqlWrite & Pick<FencedTable, 'entity' | 'tablePath'>;
 
 /**
- * Looks at every statement just before it is sent. A write to a fenced table passes only with a guard or after a stamp.
- *
- * So it finds what no query builder has guarded, such as raw SQL and `clear()`. It does not see what
- * functions, triggers and views of the database write, nor connections that are not the DataSource's.
+ * Catches what no query builder has guarded, such as raw SQL and `clear()`. It does not see what functions, triggers
+ * and views of the database write, or connections outside the DataSource.
  */
 export class StatementCheck {
   readonly #tables: readonly FencedTable[];
@@ -83,12 +84,12 @@ export class StatementCheck {
       : this.#fencedWrites(statement)[0]?.entity;
   }
 
-  /** The fast way, which spares us reading the statement word by word: it has a guard, and cannot write a second table. */
+  /** A fast path that avoids parsing: the statement has a guard, and cannot write a second table. */
   #isPlainlyGuarded(sql: string): boolean {
     return ONE_WRITE.test(sql) && this.shared.expressions.markIn(sql) !== null;
   }
 
-  /** One guard is for one write. For the rows that an upsert finds there, a second one is needed. */
+  /** One guard covers one write. An upsert needs a second guard for the existing rows. */
   #isGuarded(sql: string, [write, another]: readonly FencedWrite[]): boolean {
     if (this.shared.expressions.markIn(sql) === null || !write || another) return false;
     return !write.onConflict || this.builders.guardsConflict(sql);
@@ -121,14 +122,14 @@ export class StatementCheck {
   }
 
   #withoutGuard({ entity, verb, onConflict }: FencedWrite, isExempt: boolean): readonly Step[] {
-    const { refusals, policy, writeTokens } = this.shared;
+    const { violations, policy, writeTokens } = this.shared;
     const write = { entity, path: pathOf(verb, onConflict) };
     if (!isExempt)
-      refusals.unguarded(
+      violations.unguarded(
         write,
         `${adviceFor(verb, onConflict, entity)}If no lock is needed, as in a migration, use unfenced('why', () => …).`,
       );
-    refusals.passes(write);
+    violations.passes(write);
     return policy.observing && !isExempt
       ? [{ run: () => this.probes.staleOwner(entity, writeTokens.carriedTo(entity)) }]
       : [];

@@ -1,3 +1,6 @@
+// Decides what entitles a write, the lock of its row or the transaction that inserted the row, and returns the guard
+// that enforces it. `WriteGuard`, `BuilderGuards` and `JunctionGuard` call it.
+
 import type { QueryRunner } from 'typeorm';
 
 import type { FencedEntity } from '../../fence/index.js';
@@ -11,7 +14,7 @@ import type { GuardDependencies } from './guard-dependencies.js';
 import { type NewRow, NewRows } from './new-rows.js';
 import { WriteProbes } from './write-probes.js';
 
-/** A bulk insert is sampled. */
+/** Limits the probes per statement, so a bulk insert is only sampled. */
 const MOST_PROBES = 20;
 
 /** The value of the token column. */
@@ -26,14 +29,11 @@ export interface TokenValue {
 interface Entitlement {
   readonly tokens: readonly WriteToken[];
   readonly newRows: readonly NewRow[];
-  /** The lock keys of its rows, if the criteria tell them. */
+  /** The lock keys of its rows, if the criteria determine them. */
   readonly keys: readonly string[] | undefined;
 }
 
-/**
- * Decides what entitles a write: the lock of its row, or the transaction that inserted the row. Returns the guard that enforces it. In
- * observing mode the guard checks nothing, and a probe reports what it would have rejected.
- */
+/** In observing mode the returned guard checks nothing, and a probe reports what it would have rejected. */
 export class WriteAccess {
   readonly newRows: NewRows;
   readonly probes: WriteProbes;
@@ -69,13 +69,13 @@ export class WriteAccess {
     given: object | undefined,
     runner: QueryRunner,
   ): readonly WriteToken[] | null {
-    const { writeTokens, refusals, readings, transactions } = this.shared;
+    const { writeTokens, violations, readings, transactions } = this.shared;
     const { entity, key = null } = write;
     if (isUnfenced()) return null;
     if (this.newRows.has(runner, entity, row)) return [];
     const tokens = writeTokens.forRow(entity, key);
     if (tokens.length === 0) {
-      refusals.withoutToken(write);
+      violations.withoutToken(write);
       return null;
     }
     if (given) readings.requireFresh(given, tokens, write);
@@ -102,7 +102,7 @@ export class WriteAccess {
 
   /** The guard for a statement that selects its rows by criteria. Null if it may pass without one. */
   forCriteria(write: AttemptedWrite, statement: WriteStatement, changes: object = {}): string | null {
-    const { writeTokens, refusals, readings, transactions, expressions } = this.shared;
+    const { writeTokens, violations, readings, transactions, expressions } = this.shared;
     const { entity } = write;
     if (isUnfenced()) return null;
     const runner = statement.runner as QueryRunner;
@@ -114,7 +114,7 @@ export class WriteAccess {
     const keys = keysOf(entity, rows);
     const held = (keys && writeTokens.forKeys(entity, keys)) ?? writeTokens.forEntity(entity);
     if (held.length + newRows.length === 0) {
-      refusals.withoutToken(write);
+      violations.withoutToken(write);
       statement.exempt = true;
       return null;
     }
@@ -162,7 +162,7 @@ export class WriteAccess {
     rows: readonly object[],
     qualifier: string,
   ): string | null {
-    const { writeTokens, expressions, policy, refusals } = this.shared;
+    const { writeTokens, expressions, policy, violations } = this.shared;
     const hasGeneratedKey = rows.some((row) => this.keyOf(entity, row) === null);
     const tokens = hasGeneratedKey ? writeTokens.forEntity(entity) : [];
     const newRows = this.newRows.among(
@@ -172,7 +172,7 @@ export class WriteAccess {
     );
     const otherRowsPass = policy.actionFor({ kind: 'no-lock', entity }) !== 'refuse';
     const isEntitled = tokens.length + newRows.length > 0;
-    if (hasGeneratedKey && !isEntitled && otherRowsPass) refusals.withoutToken({ entity, path: 'upsert()' });
+    if (hasGeneratedKey && !isEntitled && otherRowsPass) violations.withoutToken({ entity, path: 'upsert()' });
     if (policy.observing) probe(() => this.probes.staleOwner(entity, tokens));
     if (policy.observing || !isEntitled)
       return otherRowsPass ? expressions.unchanged(entity, qualifier) : null;
@@ -192,14 +192,14 @@ export class WriteAccess {
   }
 
   #insertWithoutLock(write: AttemptedWrite, values: object, isUpsert: boolean): string {
-    const { writeTokens, expressions, policy, refusals, tenantKeys } = this.shared;
+    const { writeTokens, expressions, policy, violations, tenantKeys } = this.shared;
     const { entity, key } = write;
     const statement = currentStatement();
     const action = policy.actionFor({ kind: 'no-lock', entity });
     if (isUpsert && statement?.runner && this.newRows.has(statement.runner, entity, values))
       return expressions.forGeneratedKey();
-    if (!key) refusals.incompleteKey(write);
-    else if (isUpsert || writeTokens.isOfAnotherTenant(key)) refusals.withoutToken(write);
+    if (!key) violations.incompleteKey(write);
+    else if (isUpsert || writeTokens.isOfAnotherTenant(key)) violations.withoutToken(write);
     else if (action === 'refuse') return expressions.forFreeInsert(tenantKeys.all(key));
     else if (action === 'warn') probe(() => this.probes.lockedBefore(entity, key));
     if (statement) statement.exempt = true;
@@ -244,7 +244,7 @@ export class WriteAccess {
 
   #requireSameKey(write: AttemptedWrite, owners: readonly Pick<NewRow, 'key'>[], changes: object): void {
     if (owners.some(({ key }) => write.entity.movesFrom(key ?? '', changes)))
-      this.shared.refusals.keyChange(write);
+      this.shared.violations.keyChange(write);
   }
 }
 

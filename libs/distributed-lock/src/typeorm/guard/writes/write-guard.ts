@@ -1,3 +1,6 @@
+// Guards `save()`, `remove()`, `softRemove()` and `recover()` of one entity. TypeORM calls it as a subscriber, with
+// each of their rows.
+
 import type {
   EntityMetadata,
   EntitySubscriberInterface,
@@ -14,15 +17,13 @@ import type {
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, isUnfenced, type Stamp } from '../calls/call-context.js';
 import { type StatementBuilder } from '../hooks/typeorm-hooks.js';
-import { followReload } from '../reads/read-tracker.js';
+import { interceptReload } from '../reads/read-tracker.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import type { RowStamps } from './row-stamps.js';
 import type { SingleSaves } from './single-saves.js';
 import type { TokenValue, WriteAccess } from './write-access.js';
 
 /**
- * Guards `save()`, `remove()`, `softRemove()` and `recover()` of one entity. As a subscriber, it is told their rows.
- *
  * INSERT and UPDATE get the guard as the value of their token column. DELETE has no values, so the row is stamped before it.
  */
 export class WriteGuard implements EntitySubscriberInterface {
@@ -35,7 +36,7 @@ export class WriteGuard implements EntitySubscriberInterface {
     private readonly singleSaves: SingleSaves,
   ) {
     tokenValues.attach(entity);
-    followReload(entity);
+    interceptReload(entity);
   }
 
   listenTo(): FencedEntity['target'] {
@@ -142,14 +143,15 @@ type SqlFunction = () => string;
 /**
  * Gives the token column its value in the statements that TypeORM builds.
  *
- * TypeORM asks a column for the value that an entity has: `column.getEntityValue(entity)`. We replace this method of the token column,
- * and put nothing on the entity. So it does not matter what user code has put there, and a call that fails leaves nothing behind.
+ * TypeORM reads each value with `column.getEntityValue(entity)`. This class replaces that method of the token column,
+ * and stores nothing on the entity. So it does not matter what user code has put there, and a call that fails leaves
+ * nothing behind.
  */
 export class TokenValues {
   /** By entity, or by the values of an insert. */
   readonly #waiting = new WeakMap<object, SqlFunction>();
   readonly #pending = new WeakMap<SqlFunction, Pending>();
-  /** The token that each entity has got. */
+  /** The token that was last written for each entity. */
   readonly #written = new WeakMap<object, number>();
   /** Children of a single-table inheritance have the same columns as their parent. */
   readonly #attached = new WeakSet<object>();
@@ -161,7 +163,7 @@ export class TokenValues {
     const ownValue = tokenColumn.getEntityValue.bind(tokenColumn);
     tokenColumn.getEntityValue = (values: object | null | undefined, transform?: boolean): unknown => {
       if (values == null) return values;
-      // save() puts the function that it got for the entity among the values of its statement, and then asks for it again.
+      // save() puts the function that it got for the entity among the values of its statement, and then reads it again.
       const added = this.#pending.get(ownValue(values, transform) as SqlFunction);
       return added ? () => this.#make(added, values) : this.#waiting.get(values);
     };
@@ -186,7 +188,7 @@ export class TokenValues {
     return this.#pending.has(values[tokenColumn.propertyName] as SqlFunction);
   }
 
-  /** Drops what user code says about the token. */
+  /** Discards any value that user code has given for the token column. */
   removeFrom(values: object, { tokenColumn }: FencedEntity): void {
     if (tokenColumn.propertyName in values) tokenColumn.setEntityValue(values, undefined);
   }
@@ -222,8 +224,9 @@ function leaveOutOfReturning(metadata: EntityMetadata, tokenColumn: FencedEntity
 /**
  * Gives an update query builder a copy of the values, in which the token column comes first.
  *
- * A copy, because the guard is put among them. The object of the user may be frozen, or serve several updates under several locks. First,
- * because a value in SQL may end in a comment. That takes away all that stands behind it, but not the guard.
+ * It is a copy because the guard is added to it, and the user's object may be frozen or serve several updates under
+ * several locks. The token comes first because a raw SQL value may end in a comment, which would disable everything
+ * after it.
  */
 export function copyUpdatedValues(builder: StatementBuilder, { tokenColumn }: FencedEntity): void {
   const { expressionMap } = builder;

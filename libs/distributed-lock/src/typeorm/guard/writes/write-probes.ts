@@ -1,3 +1,6 @@
+// Probes are reads that find out what the database would have rejected, where a rule is only reported. `WriteAccess`,
+// `RowStamps` and `StatementCheck` run them before a write.
+
 import type { ObjectLiteral, QueryRunner } from 'typeorm';
 
 import type { Fence } from '../../../core/index.js';
@@ -10,16 +13,13 @@ import { missingLock } from '../policy/violations.js';
 import { isReliable } from '../policy/write-tokens.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 
-/**
- * Reads that find out what the database would have rejected, where a rule is reported and not enforced. A takeover between the read and
- * the write is missed, so the true count may be higher.
- */
+/** A takeover between the probe and the write is missed, so the true count of violations may be higher. */
 export class WriteProbes {
   constructor(private readonly shared: GuardDependencies) {}
 
   /** Reports a write of an owner that has lost one of these locks. */
   async staleOwner(entity: FencedEntity, tokens: readonly WriteToken[]): Promise<void> {
-    const { fence, refusals, policy } = this.shared;
+    const { fence, violations, policy } = this.shared;
     const needed = new Map(
       tokens.flatMap((one) => [one, ...(one.beside ?? [])]).map((one) => [one.qualifiedKey, one]),
     );
@@ -35,7 +35,7 @@ export class WriteProbes {
           problem: 'came after its lock had ended',
           fix: 'Await the write inside the locked method. If the process was paused, enforcement prevents this lost update.',
         });
-      if (isTakenOver) return refusals.emitLateWrite('stale-write-passed', entity, writeToken, newest);
+      if (isTakenOver) return violations.emitStaleWriteEvent('stale-write-passed', entity, writeToken, newest);
     }
   }
 
