@@ -35,7 +35,7 @@ describe('databaseOf', () => {
     await users.destroy();
   });
 
-  it('answers busy at once instead of blocking the event loop, and tries again until the writer is done', async () => {
+  it('reports busy at once instead of blocking the event loop, and retries until the writer is done', async () => {
     const blockedForMs = 60_000;
     const users = await sqlite({ timeout: blockedForMs }).initialize();
     await users.query('CREATE TABLE busy (id INTEGER)');
@@ -76,7 +76,7 @@ describe('databaseOf', () => {
   });
 
   it.each(['', ':memory:', 'file::memory:', 'file:x?mode=memory'])(
-    'refuses the in-memory database %j',
+    'rejects the in-memory database %j',
     (database) => {
       expect(() => requireSharedDatabase(sqlite({ database }))).toThrow(
         /own, which would see another database. Use a file/,
@@ -84,7 +84,7 @@ describe('databaseOf', () => {
     },
   );
 
-  it('refuses other databases by name', async () => {
+  it('rejects other databases by name', async () => {
     const other = { options: { type: 'oracle' } } as unknown as DataSource;
     const rejection = Promise.resolve(other)
       .then(databaseOf)

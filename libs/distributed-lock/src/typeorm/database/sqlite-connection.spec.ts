@@ -43,17 +43,17 @@ describe('statements of libsql', () => {
       const [ours, other] = [connect(), connect()];
       if (settled) settleStatements(ours);
       other.exec('BEGIN IMMEDIATE');
-      const refused = ours.prepare('UPDATE t SET v = 2');
-      expect(() => refused.run()).toThrow(busy);
+      const blocked = ours.prepare('UPDATE t SET v = 2');
+      expect(() => blocked.run()).toThrow(busy);
       other.exec('COMMIT');
       write(ours);
       if (settled) expect(() => write(other)).not.toThrow();
       else expect(() => write(other)).toThrow(busy);
-      refused.run(); // run again, it is reset: the next round begins with nothing open
+      blocked.run(); // run again, it is reset: the next round begins with nothing open
     }
   });
 
-  it('take the right to write when a transaction begins, and lose nothing on the way', () => {
+  it('take the write lock when a transaction begins, and lose no write', () => {
     const [ours, other] = [connect(), connect()];
     settleStatements(ours);
     ours.exec('DELETE FROM t');
@@ -68,7 +68,7 @@ describe('statements of libsql', () => {
     expect(other.prepare('SELECT count(*) AS n FROM t').all()).toEqual([expect.objectContaining({ n: 1 })]);
   });
 
-  it('of the lock store are committed when it says so', async () => {
+  it('of the lock store are committed when it reports success', async () => {
     const dataSource = new DataSource({
       type: 'better-sqlite3',
       driver: Libsql,

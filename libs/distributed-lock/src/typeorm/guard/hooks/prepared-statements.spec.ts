@@ -4,7 +4,7 @@ import { PreparedStatements } from './prepared-statements.js';
 
 type Sent = string | { readonly name: string; readonly text: string };
 
-/** One runner with a client that answers its first statement with an error, and the others with 'done'. */
+/** One runner with a client that responds to its first statement with an error, and the others with 'done'. */
 async function failingOnce(code: string) {
   const state = { inTransaction: false };
   const sent: Sent[] = [];
@@ -37,7 +37,7 @@ describe('a statement with a name', () => {
     },
   );
 
-  it('is not sent again when its transaction is rolled back meanwhile: it would stay by itself', async () => {
+  it('is not sent again when its transaction is rolled back meanwhile, because it would autocommit', async () => {
     const { state, sent, send } = await failingOnce('0A000');
     state.inTransaction = true;
     const update = send('UPDATE');

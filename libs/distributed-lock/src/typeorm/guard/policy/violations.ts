@@ -223,7 +223,7 @@ export class Violations {
     return new UnfencedWriteError(message, { key: write.key ?? undefined, cause });
   }
 
-  #emitUnfenced({ entity, path, key }: AttemptedWrite, isRejected: boolean): void {
+  #emitUnfenced({ entity, path, key }: AttemptedWrite, refused: boolean): void {
     const template = entity.template.text;
     this.locks.events.emit({
       type: 'unfenced-write',
@@ -232,7 +232,7 @@ export class Violations {
       store: NO_STORE,
       entity: entity.name,
       path,
-      refused: isRejected,
+      refused,
     });
   }
 }

@@ -49,7 +49,7 @@ export class IdempotentWrites {
             {},
           ),
       );
-    if (this.transactions.isKeptOpen(runner) && endsTransaction(dialect, sql))
+    if (this.transactions.mustStayOpen(runner) && endsTransaction(dialect, sql))
       throw new OutsideTransactionError(
         `"${sql.trim().slice(0, 60)}" was not sent, because it would end the transaction of an idempotent call too early. ` +
           'Remove it: the library commits when the method returns, and rolls back when it throws.',

@@ -397,7 +397,7 @@ export class Transactions {
   }
 
   /** True when this statement belongs to the transaction of an idempotent call that is not done yet. */
-  isKeptOpen(runner: QueryRunner): boolean {
+  mustStayOpen(runner: QueryRunner): boolean {
     const transaction = this.of(runner);
     return (
       transaction?.recordStage === 'open' && (!this.oneConnectionForAll || this.current() === transaction)
