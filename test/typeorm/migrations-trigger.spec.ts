@@ -67,7 +67,7 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
     ...ofItsOwn(),
   ];
 
-  it('refuses each UPDATE and DELETE of a bare driver, in a sentence, whatever token it names', async () => {
+  it('rejects each UPDATE and DELETE of a bare driver with a clear message, whatever token it names', async () => {
     const before = await row();
     for (const sql of byHand())
       await expect(outsider.run(sql)).rejects.toThrow(
@@ -76,7 +76,7 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
     expect(await row()).toEqual(before);
   });
 
-  it('refuses them also when the row carries the token of the present owner', async () => {
+  it('rejects them also when the row carries the token of the present owner', async () => {
     const lease = await owners.hold(owner, `invoice:${id}`);
     await lease.run(() => owner.repository(Invoice).update({ id }, { paid: 7 }));
     for (const sql of byHand()) await expect(outsider.run(sql)).rejects.toThrow(SENTENCE);
@@ -84,7 +84,7 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
     await lease.release();
   });
 
-  it('refuses a DataSource that is not guarded', async () => {
+  it('rejects a DataSource that is not guarded', async () => {
     const invoices = plain.repository(Invoice);
     await expect(invoices.update({ id }, { paid: 1 })).rejects.toThrow(SENTENCE);
     await expect(invoices.save(Object.assign(await row(), { paid: 1 }))).rejects.toThrow(SENTENCE);
@@ -101,7 +101,7 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
     for (const sql of others) await outsider.run(sql);
   });
 
-  it(`${seesCascades(dialect) ? 'refuses' : 'does not see'} what a foreign key deletes with its parent`, async () => {
+  it(`${seesCascades(dialect) ? 'rejects' : 'does not see'} what a foreign key deletes with its parent`, async () => {
     await plain.dataSource.query('CREATE TABLE box (id int PRIMARY KEY)');
     await plain.dataSource.query(
       'CREATE TABLE boxed (id int PRIMARY KEY, box int, FOREIGN KEY (box) REFERENCES box (id) ON DELETE CASCADE)',
@@ -172,7 +172,7 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
   });
 
   if (dialect === 'postgres') {
-    it('refuses a function of the database that writes past the guard, unless it is called inside unfenced()', async () => {
+    it('rejects a function of the database that writes past the guard, unless it is called inside unfenced()', async () => {
       await outsider.run(
         `CREATE OR REPLACE FUNCTION pay(which text) RETURNS void LANGUAGE sql AS 'UPDATE invoice SET paid = 5 WHERE id = which'`,
       );
@@ -183,7 +183,7 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
     });
   }
 
-  it('leaves it to the guard to refuse a stale owner', async () => {
+  it('leaves it to the guard to reject a stale owner', async () => {
     const stale = await owners.hold(owner, `invoice:${id}`);
     const current = await owners.takeOver(stale, successor);
     const late = stale.run(() => owner.repository(Invoice).update({ id }, { paid: 1 }));

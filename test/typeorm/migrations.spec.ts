@@ -110,7 +110,7 @@ describeOnEachDatabase('Migrations', (start, dialect) => {
     await dataSource.destroy();
   });
 
-  it('create the tables of locks, fences and answers in the transaction of the migration, and drop them', async () => {
+  it('create the tables of locks, fences and records in the transaction of the migration, and drop them', async () => {
     const migrations = [LockTables1700000000001];
     const dataSource = await database.connect({ migrations });
     const runner = dataSource.createQueryRunner();
@@ -138,7 +138,7 @@ describeOnEachDatabase('Migrations', (start, dialect) => {
     await dataSource.destroy();
   });
 
-  it('write SQL that is to be read: each statement whole, and nothing done', () => {
+  it('return readable SQL with complete statements, and run nothing', () => {
     const sql = [
       ...createLockTablesSql(dialect),
       ...addLockTokenColumnSql(dialect, 'invoice'),
@@ -169,7 +169,7 @@ describeOnEachDatabase('Migrations', (start, dialect) => {
     await dataSource.destroy();
   });
 
-  it('refuse names that cannot be names', () => {
+  it('reject invalid names', () => {
     for (const name of [
       '',
       'a.b.c',

@@ -101,7 +101,7 @@ describe('a fenced entity without a guard', () => {
     expect(logged.filter((message) => message.startsWith('Fencing is off for order:'))).toHaveLength(1);
   });
 
-  it('fails the audit, which does not ask for another @FencedBy', async () => {
+  it('fails the audit, which does not suggest another @FencedBy', async () => {
     const { text, data, isFine } = await reportOn(await application());
     expect(isFine).toBe(false);
     const warnings = text.split('\n').flatMap((line) => (line.startsWith('- ') ? line.slice(2) : []));

@@ -71,7 +71,7 @@ class TwoTokens {
 }
 
 describe('FencedBy and LockTokenColumn', () => {
-  it('refuse two locks on one class, and templates that are not usable', () => {
+  it('reject two locks on one class, and templates that are not usable', () => {
     const row = entity(fenced('row:<id>'));
     expect(() => fenced('row:<id>:again')(row)).toThrow(/two @FencedBy/);
     expect(() => FencedBy('row:<id')).toThrow(/never closed/);
@@ -214,7 +214,7 @@ describeOnEachDatabase('DistributedLockTypeOrmModule', (start) => {
     'a cascade of the database': [CascadedChild, /written by the database itself \(CASCADE\)/],
   };
   for (const [what, [row, says]] of Object.entries(wrong)) {
-    it(`refuses an entity with ${what}, and says what to write`, async () => {
+    it(`rejects an entity with ${what}, and says what to write`, async () => {
       const dataSource = await connect([row, Label]);
       const service = new LockService({ stores: { default: memoryStore() } });
       expect(() => guardDataSource(dataSource, service)).toThrow(says);
@@ -222,7 +222,7 @@ describeOnEachDatabase('DistributedLockTypeOrmModule', (start) => {
     });
   }
 
-  it('refuses a DataSource that is not initialised', async () => {
+  it('rejects a DataSource that is not initialised', async () => {
     const service = new LockService({ stores: { default: memoryStore() } });
     const dataSource = await connect();
     guardDataSource(dataSource, service);

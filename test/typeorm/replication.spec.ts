@@ -52,7 +52,7 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
   const guard = (dataSource: DataSource, options?: GuardOptions): void =>
     guardDataSource(dataSource, locks, options);
 
-  it('is refused when it reads from the replica by itself, and told what to write', async () => {
+  it('is rejected when it reads from the replica by default, and the error names the fix', async () => {
     for (const mode of [undefined, 'slave'] as const) {
       const dataSource = await connect(mode);
       expect(() => guard(dataSource)).toThrow(/replication: \{ defaultMode: 'master' \}/);
@@ -60,7 +60,7 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
     }
   });
 
-  it('is guarded when it reads from the primary by itself', async () => {
+  it('is guarded when it reads from the primary by default', async () => {
     const dataSource = await connect('master');
     guard(dataSource);
     const before = statementsOf(replica).length;
@@ -68,7 +68,7 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
     expect(statementsOf(replica).length).toBe(before);
   });
 
-  it('asks the primary alone about fences, and writes to it alone, also when it may read from the replica', async () => {
+  it('reads fences from the primary only, and writes only there, also when it may read from the replica', async () => {
     const dataSource = await connect('slave');
     guard(dataSource, { replicaReads: 'allow' });
     const [onPrimary, onReplica] = [statementsOf(primary).length, statementsOf(replica).length];
@@ -84,7 +84,7 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
       await lines.remove(line);
       await fencedTransaction((manager) => manager.update(Invoice, { id: '1' }, { paid: 3 }));
       await dataSource.transaction((manager) => manager.insert(Label, { name: 'label' }));
-      expect(await invoices.find()).toEqual([]); // the replica never heard of it: the list below is not empty for nothing
+      expect(await invoices.find()).toEqual([]); // the replica does not have the row, so the check below is meaningful
     });
     const said = statementsOf(replica).slice(onReplica);
     expect(said.filter((sql) => /FROM "invoice"/.test(sql))).toHaveLength(1);
@@ -98,7 +98,7 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
   });
 });
 
-/** From now on the log of the server has every statement, whoever sends it. A new setting is heeded after a moment. */
+/** From now on the log of the server has every statement, whoever sends it. A new setting takes effect after a short delay. */
 async function logStatements(server: PostgresServer): Promise<void> {
   await say(server, `ALTER SYSTEM SET log_statement = 'all'`);
   await say(server, 'SELECT pg_reload_conf()');

@@ -100,7 +100,7 @@ describeOnEachDatabase('The self-test of the guards', (start) => {
       'that inserts a row with an outdated token',
       (sql: string) => sql.replace('END AS stale_3', 'ELSE 1 END AS stale_3'),
     ],
-  ])('finds a database that accepts a write %s, and lets nobody in', async (what, change) => {
+  ])('finds a database that accepts a write %s, and grants no lock', async (what, change) => {
     const dataSource = await owners.database.connect({ entities: [Invoice, InvoiceLine, Label] });
     corrupt(dataSource, (sql) => (sql.includes('lock_self_test') ? change(sql) : sql));
     guardDataSource(dataSource, owner.locks);
@@ -114,7 +114,7 @@ describeOnEachDatabase('The self-test of the guards', (start) => {
     expect(await body()).toBe('entered');
   });
 
-  it('finds a token column that somebody has made nullable, and lets nobody in', async () => {
+  it('finds a token column that was made nullable, and grants no lock', async () => {
     const dataSource = await owners.database.connect({ entities: [Invoice, InvoiceLine, Label] });
     const column = dataSource.driver.escape('lockToken');
     const make = async (type: string): Promise<void> => {

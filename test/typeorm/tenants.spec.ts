@@ -71,33 +71,33 @@ describeWithServers(['postgres'], 'Twenty tenants with a database each', () => {
     for (const other of TENANTS.slice(1)) expect(await fencesOf(other)).toEqual([]);
   });
 
-  it('refuse a write under the lock of another tenant', async () => {
+  it('reject a write under the lock of another tenant', async () => {
     const invoices = (databases.get('tenant-3') as DataSource).getRepository(Invoice);
-    const refused = { code: 'UNFENCED_WRITE' };
-    await expect(pay('tenant-2', 'tenant-3')).rejects.toMatchObject(refused);
+    const rejection = { code: 'UNFENCED_WRITE' };
+    await expect(pay('tenant-2', 'tenant-3')).rejects.toMatchObject(rejection);
     expect(await invoices.count()).toBe(0);
 
     await pay('tenant-3');
-    await expect(pay('tenant-2', 'tenant-3')).rejects.toMatchObject(refused);
+    await expect(pay('tenant-2', 'tenant-3')).rejects.toMatchObject(rejection);
     await caller.run('tenant-2', () =>
       locks.withLock(KEY, async () => {
-        await expect(invoices.update({ id: '1' }, { paid: 1 })).rejects.toMatchObject(refused);
-        await expect(fenced(invoices).delete({ id: '1' })).rejects.toMatchObject(refused);
+        await expect(invoices.update({ id: '1' }, { paid: 1 })).rejects.toMatchObject(rejection);
+        await expect(fenced(invoices).delete({ id: '1' })).rejects.toMatchObject(rejection);
       }),
     );
     expect(await invoices.find()).toMatchObject([{ id: '1', paid: 0, address: { city: 'tenant-3' } }]);
   });
 
-  it('notice nothing when the database of one is away', async () => {
+  it('are unaffected when the database of one is unavailable', async () => {
     for (const tenant of TENANTS) await pay(tenant);
     pathOfOne.cut();
     const ended = await Promise.allSettled(TENANTS.map((tenant) => pay(tenant)));
-    const refused = TENANTS.filter((_, i) => ended[i]?.status === 'rejected');
-    expect(refused).toEqual(['tenant-7']);
+    const failed = TENANTS.filter((_, i) => ended[i]?.status === 'rejected');
+    expect(failed).toEqual(['tenant-7']);
     expect(ended[6]).toMatchObject({ reason: { code: 'STORE_UNAVAILABLE', outcome: 'not-started' } });
   });
 
-  it('can be asked only by the locks that use them, where the databases are no tenants', async () => {
+  it('can be queried only for the locks that use them, if the databases have no tenant option', async () => {
     const shared = new LockService({ stores: { default: memoryStore() } });
     const open = (port: number): Promise<DataSource> =>
       new DataSource({

@@ -1,5 +1,5 @@
 /**
- * Runs specs once more with TypeORM 0.3 in the place of 1.x, for the library, for @nestjs/typeorm and for everybody else.
+ * Runs specs once more with TypeORM 0.3 in the place of 1.x, for the library, for @nestjs/typeorm and for every other package.
  * Called at the top of a spec whose first line mocks 'typeorm'.
  */
 export function describeWithTypeOrm03(...specs: readonly string[]): void {

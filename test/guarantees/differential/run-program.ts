@@ -1,4 +1,4 @@
-// Runs a generated program as an application would, and returns what its caller and each of its calls were told.
+// Runs a generated program as an application would, and returns the results and errors of the program and of each of its calls.
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { setImmediate } from 'node:timers/promises';
 

@@ -11,10 +11,10 @@ import { elsewhere, empty, Owners, seed, type Owner } from '../../support/owners
 
 const HALF_A_DAY_MICROS = 12 * 3_600_000_000;
 const HOUR_MS = 3_600_000;
-/** Each hundredth lock of a process looks whether a purge is due. */
+/** Each hundredth lock of a process checks whether a purge is due. */
 const LOCKS = 100;
 
-describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, dialect) => {
+describeOnEachDatabase('Fence rows of keys that are no longer locked', (start, dialect) => {
   let owners: Owners;
   let owner: Owner;
   let lastId = 0;
@@ -67,7 +67,7 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
   const isGone = (key: string): Promise<void> =>
     eventually(async () => expect(await keys()).not.toContain(key));
 
-  /** An owner that was stopped before its first write. Its successor has read the row, and is through. */
+  /** An owner that was stopped before its first write. Its successor has read the row, and has finished. */
   const stoppedOwner = async (): Promise<{ lease: Lease; write: () => Promise<unknown>; key: string }> => {
     const id = `${++lastId}`;
     await seed(owner, id);
@@ -92,7 +92,7 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
     expect((await keys()).filter((key) => key.startsWith('invoice:new'))).toHaveLength(20);
   });
 
-  it('leave no gap for a late owner, who would write without the floor', async () => {
+  it('leave no gap for a stale owner, who would write without the floor', async () => {
     const [late, control] = [await stoppedOwner(), await stoppedOwner()];
     await aDayPasses();
     await isGone(late.key);
@@ -102,7 +102,7 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
     await expect(control.write()).resolves.toMatchObject({ affected: 1 });
   });
 
-  it('leave no gap for a token that comes late from another service, which would be believed without the floor', async () => {
+  it('leave no gap for a stale token from another service, which would be accepted without the floor', async () => {
     const [late, control] = [await stoppedOwner(), await stoppedOwner()];
     await aDayPasses();
     await isGone(late.key);
@@ -114,28 +114,28 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
     await expect(accept(control)).resolves.toBeUndefined();
   });
 
-  it('do not keep out an owner of long ago who still has the lock and writes for the first time', async () => {
+  it('do not block a long-running owner that still has the lock and writes for the first time', async () => {
     const id = `${++lastId}`;
     await seed(owner, id);
-    const patient = await owners.add({ fenceOnAcquire: false });
-    const lease = await owners.hold(patient, `invoice:${id}`);
+    const lazyOwner = await owners.add({ fenceOnAcquire: false });
+    const lease = await owners.hold(lazyOwner, `invoice:${id}`);
     await aDayPasses();
-    const write = lease.run(() => patient.repository(Invoice).update({ id }, { paid: 1 }));
+    const write = lease.run(() => lazyOwner.repository(Invoice).update({ id }, { paid: 1 }));
     await expect(write).resolves.toMatchObject({ affected: 1 });
     await lease.release();
   });
 
-  it('stay for an owner of long ago who has begun to write, when the next purge comes', async () => {
+  it('stay at the next purge for a long-running owner that has begun to write', async () => {
     const [id, other] = [`${++lastId}`, `invoice:other-${++lastId}`];
     await seed(owner, id);
-    const patient = await owners.add({ fenceOnAcquire: false });
-    const lease = await owners.hold(patient, `invoice:${id}`);
+    const lazyOwner = await owners.add({ fenceOnAcquire: false });
+    const lease = await owners.hold(lazyOwner, `invoice:${id}`);
     await purge();
     await owner.locks.withLock(other, () => undefined);
     await purge();
     await purge();
     const write = (paid: number): Promise<unknown> =>
-      lease.run(() => patient.repository(Invoice).update({ id }, { paid }));
+      lease.run(() => lazyOwner.repository(Invoice).update({ id }, { paid }));
     await write(1);
     await purge();
     await isGone(other);
@@ -143,24 +143,24 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
     await lease.release();
   });
 
-  it('stay when the clock of the database was ahead at the last purge, so that nobody knows how old they are', async () => {
+  it('stay when the clock of the database was ahead at the last purge, so that their age is unknown', async () => {
     await owner.locks.withLock('invoice:of-this-minute', () => undefined);
     await purge();
     await purge();
     await purge(-HALF_A_DAY_MICROS - HOUR_MS * 1_000);
-    await pause(1_000); // a purge would be through
+    await pause(1_000); // a purge would have finished by now
     expect(await keys()).toContain('invoice:of-this-minute');
   });
 
-  it('know no floor for a store that counts on from the last token of a key, as Redlock does', async () => {
+  it('have no floor for a store that increments the last token of a key, as Redlock does', async () => {
     const { store } = owners;
     const { minTtlMs, keepsReleasedKeys } = store;
     let lastToken = (Date.now() - 90 * 24 * HOUR_MS) * 1_000;
     const counting: LockStore = {
       ...{ kind: 'redlock', minTtlMs, keepsReleasedKeys },
       tryAcquire: async (claim, timeoutMs) => {
-        const answer = await store.tryAcquire(claim, timeoutMs);
-        return answer.kind === 'granted' ? { ...answer, token: (lastToken += 1) } : answer;
+        const response = await store.tryAcquire(claim, timeoutMs);
+        return response.kind === 'granted' ? { ...response, token: (lastToken += 1) } : response;
       },
       renew: (claims, timeoutMs) => store.renew(claims, timeoutMs),
       release: (request, timeoutMs) => store.release(request, timeoutMs),
@@ -221,7 +221,7 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
     expect(outcomes).toEqual([outcome, outcome]);
   });
 
-  it('stay while a hold without a limit lasts, also in services that its token is handed to', async () => {
+  it('stay while a hold without a limit lasts, also in services that receive its token', async () => {
     const hourly: (() => void)[] = [];
     const schedule = setTimeout;
     const timers = jest
@@ -231,14 +231,14 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
         return schedule(delayMs === HOUR_MS ? () => undefined : work, delayMs);
       });
     try {
-      const [own, handed, short] = ['own', 'handed', 'short'].map((name) => `invoice:${name}-${++lastId}`);
-      await seed(owner, ...[own, handed, short].map((key) => String(key).slice('invoice:'.length)));
+      const [own, forwarded, short] = ['own', 'handed', 'short'].map((name) => `invoice:${name}-${++lastId}`);
+      await seed(owner, ...[own, forwarded, short].map((key) => String(key).slice('invoice:'.length)));
       const leader = await owners.add();
       const hold = (key: string, maxHoldMs?: number): Promise<Lease> =>
         elsewhere(() => leader.locks.acquire(key, { ttlMs: 120_000, maxHoldMs }));
       const leases = [
         await hold(String(own), Infinity),
-        await hold(String(handed)),
+        await hold(String(forwarded)),
         await hold(String(short)),
       ];
       await purge();
@@ -253,14 +253,14 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
       });
       await purge();
       await isGone(String(short));
-      expect(await keys()).toEqual(expect.arrayContaining([own, handed]));
+      expect(await keys()).toEqual(expect.arrayContaining([own, forwarded]));
       for (const lease of leases) await lease.release();
     } finally {
       timers.mockRestore();
     }
   });
 
-  it('are looked at also where locks are rare: by the first one that a process takes an hour after its start', async () => {
+  it('are also purged where locks are rare: by the first lock that a process takes an hour after its start', async () => {
     const dataSource = await owners.database.connect({ entities: [Invoice, InvoiceLine, Label] });
     const locks = new LockService({ stores: { default: owners.store } });
     const clock = jest.spyOn(performance, 'now').mockReturnValue(performance.now() - HOUR_MS);
@@ -272,14 +272,16 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
     await dataSource.destroy();
   });
 
-  it('harm no other key after the clock of the lock store was an hour ahead for a moment', async () => {
+  it('harm no other key after the clock of the lock store was briefly an hour ahead', async () => {
     const { store } = owners;
     const { kind, minTtlMs, keepsReleasedKeys } = store;
     const ahead: LockStore = {
       ...{ kind, minTtlMs, keepsReleasedKeys },
       tryAcquire: async (claim, timeoutMs) => {
-        const answer = await store.tryAcquire(claim, timeoutMs);
-        return answer.kind === 'granted' ? { ...answer, token: answer.token + HOUR_MS * 1_000 } : answer;
+        const response = await store.tryAcquire(claim, timeoutMs);
+        return response.kind === 'granted'
+          ? { ...response, token: response.token + HOUR_MS * 1_000 }
+          : response;
       },
       renew: (claims, timeoutMs) => store.renew(claims, timeoutMs),
       release: (request, timeoutMs) => store.release(request, timeoutMs),
@@ -296,7 +298,7 @@ describeOnEachDatabase('Fence rows of keys that nobody locks any more', (start, 
     const [holder, service] = [await owners.add(), await owners.add({ fenceOnAcquire: false })];
     for (let i = 0; i < 20; i += 1) {
       const lease = await owners.hold(service, `invoice:since-${i}`);
-      await holder.locks.acceptToken(lease); // the fence hears of it from another service first
+      await holder.locks.acceptToken(lease); // the fence gets the token from another service first
       await lease.release();
     }
     const then = holder.locks.withLock('invoice:then', () => undefined);

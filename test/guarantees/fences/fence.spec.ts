@@ -10,7 +10,7 @@ import { advanceUntilSettled } from '../../support/clocks.js';
 
 describeOnEachDatabase('The fence', (start, dialect) => {
   /** MySQL's usual collations do not. */
-  const tellsCaseApart = dialect !== 'mysql';
+  const isCaseSensitive = dialect !== 'mysql';
   let owners: Owners;
   let owner: Owner;
   let other: Owner;
@@ -40,7 +40,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
   const lift = (token: number, storeId = 'memory:default'): Promise<unknown> =>
     owner.dataSource.query(`UPDATE lock_fence SET token = ${token}, store_id = '${storeId}' WHERE ${here()}`);
 
-  it('carries the token and the owner before the body begins, and is told of', async () => {
+  it('stores the token and the owner before the body begins, and emits an event', async () => {
     owner.events.length = 0;
     await owner.locks.withLock(`invoice:${id}`, async ({ key, token, ownerId, storeId, template, store }) => {
       expect(await rowOf(key)).toEqual({ key, token, owner_id: ownerId, store_id: storeId });
@@ -56,14 +56,14 @@ describeOnEachDatabase('The fence', (start, dialect) => {
     expect([...tokens].sort((a, b) => a - b)).toEqual(tokens);
   });
 
-  it('keeps nothing for keys that protect no row here', async () => {
+  it('stores nothing for keys that protect no row here', async () => {
     await owner.locks.withLock('nightly-report', async () => undefined);
     await owner.locks.withLock('invoice:a:b', async () => undefined);
     expect(await rowOf('nightly-report')).toBeUndefined();
     expect(await rowOf('invoice:a:b')).toBeUndefined();
   });
 
-  it('lets nobody in whose token is behind it: the body is not entered, the lock is given back', async () => {
+  it('rejects an owner with a lower token: the body does not run, and the lock is released', async () => {
     await owner.locks.withLock(`invoice:${id}`, async () => undefined);
     await lift(2 ** 53 - 1);
     let entered = false;
@@ -76,7 +76,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
     expect(next.kind).toBe('granted');
   });
 
-  it('lets nobody in whose token is equal and whose owner is another', async () => {
+  it('rejects another owner with the same token', async () => {
     const lease = await owners.hold(owner, `invoice:${id}`);
     await owner.dataSource.query(`UPDATE lock_fence SET owner_id = 'another' WHERE ${here()}`);
     const write = lease.run(() => owner.repository(Invoice).update({ id }, { paid: 1 }));
@@ -95,7 +95,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
     await lease.release();
   });
 
-  it('is not handed over to another store by the way: the error names both, and says where the steps of a move are', async () => {
+  it('does not switch to another store implicitly: the error names both stores and the migration steps', async () => {
     await owner.locks.withLock(`invoice:${id}`, async () => undefined);
     await lift(1, 'redis:default');
     const call = owner.locks.withLock(`invoice:${id}`, async () => undefined);
@@ -115,7 +115,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
       "';--",
       '%41',
       'A',
-      ...(tellsCaseApart ? ['a'] : []),
+      ...(isCaseSensitive ? ['a'] : []),
     ];
     await unfenced('rows', () => owner.repository(Invoice).insert(ids.map((each) => ({ id: each }))));
     for (const each of ids) {
@@ -129,14 +129,14 @@ describeOnEachDatabase('The fence', (start, dialect) => {
     expect(await owner.repository(Invoice).countBy({ status: 'SETTLED', paid: 1 })).toBe(ids.length);
   });
 
-  it('does not take another case for the same key, whatever the collation of its column finds equal', async () => {
-    const ids = ['case-A', ...(tellsCaseApart ? ['case-a'] : [])];
+  it('keeps keys that differ in case apart, whatever the collation of its column', async () => {
+    const ids = ['case-A', ...(isCaseSensitive ? ['case-a'] : [])];
     await unfenced('rows', () => owner.repository(Invoice).insert(ids.map((each) => ({ id: each }))));
     await owner.locks.withLock('invoice:case-a', async () => {
       const wrong = owner.repository(Invoice).update({ id: 'case-A' }, { paid: 1 });
       await expect(wrong).rejects.toMatchObject({ code: 'FENCED_OUT' });
       const right = owner.repository(Invoice).update({ id: 'case-a' }, { paid: 1 });
-      if (tellsCaseApart) await right;
+      if (isCaseSensitive) await right;
       else await expect(right).rejects.toMatchObject({ code: 'FENCED_OUT' }); // it finds case-A
     });
   });
@@ -170,7 +170,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
     const payLate = (): Promise<unknown> =>
       stale.run(() => old.repository(Invoice).update({ id }, { paid: 2 }));
 
-    it('is not asked before', async () => {
+    it('is not queried before', async () => {
       expect(await rowOf(`invoice:${id}`)).toMatchObject({ token: stale.token });
       await payLate();
     });
@@ -186,7 +186,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
       },
     );
 
-    it('knows that a row was read before, in the call of somebody else', async () => {
+    it('detects that another call read a row before', async () => {
       const row = await elsewhere(() => late.repository(Invoice).findOneByOrFail({ id }));
       await payLate();
       const save = current.run(() => late.repository(Invoice).save(Object.assign(row, { status: 'SEEN' })));
@@ -194,7 +194,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
       expect(await owner.repository(Invoice).findOneByOrFail({ id })).toMatchObject({ paid: 2 });
     });
 
-    it('refuses the old owner already when it reads', async () => {
+    it('rejects the old owner already when it reads', async () => {
       await current.run(() => late.repository(Invoice).findBy({ id }));
       const next = await owners.add({ fenceOnAcquire: false });
       const reading = stale.run(() => next.repository(Invoice).findBy({ id }));
@@ -214,7 +214,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
     await locks.close();
   });
 
-  it('is away: the work does not start and the lock is given back, within its time', async () => {
+  it('is unavailable: the work does not start, and the lock is released within the timeout', async () => {
     const clock = new ManualClock();
     const timed = await owners.add({ clock });
     // The first lock also waits for the boot check, which has a longer timeout.

@@ -143,7 +143,7 @@ describeOnEachDatabase('A row whose id is text', (start) => {
   const statusOf = async (id: string): Promise<string | undefined> =>
     (await owner.repository(Invoice).findOneBy({ id }))?.status;
 
-  /** As the row has it, and as somebody else may write it. */
+  /** As the row has it, and as another caller may write it. */
   it.each([
     [uuid.toUpperCase(), uuid],
     ['Zoe\u0308', 'Zo\u00eb'],

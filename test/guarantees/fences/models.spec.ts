@@ -174,8 +174,8 @@ describeOnEachDatabase('Fenced entities of every shape', (start, dialect) => {
   /** `write` passes under `key`, not under `another`, and not any more once there is a successor. */
   async function expectProtected(key: string, another: string, write: () => Promise<unknown>): Promise<void> {
     await owner.locks.withLock(key, () => write());
-    const refused = { code: expect.stringMatching(/FENCED_OUT|UNFENCED_WRITE/) as string };
-    await expect(owner.locks.withLock(another, () => write())).rejects.toMatchObject(refused);
+    const rejection = { code: expect.stringMatching(/FENCED_OUT|UNFENCED_WRITE/) as string };
+    await expect(owner.locks.withLock(another, () => write())).rejects.toMatchObject(rejection);
     const stale = await owners.hold(owner, key);
     const current = await owners.takeOver(stale, successor);
     await expect(stale.run(() => write())).rejects.toMatchObject({ code: 'FENCED_OUT' });
@@ -295,11 +295,11 @@ describeOnEachDatabase('Fenced entities of every shape', (start, dialect) => {
     await expectProtected('settings', 'account:1', () => rows.save({ name: 'a', value: `${++change}` }));
   });
 
-  it('whose key the database fills in, but not for each row alone: the insert has to say which lock it needs', async () => {
-    const refused = { code: 'UNFENCED_WRITE', message: expect.stringMatching(/lacks a value/) as string };
+  it('whose key the database fills in, but not uniquely: the error of the insert names the lock that it needs', async () => {
+    const rejection = { code: 'UNFENCED_WRITE', message: expect.stringMatching(/lacks a value/) as string };
     const notes = owner.repository(Note);
-    await expect(notes.insert({})).rejects.toMatchObject(refused);
-    await owner.locks.withLock('tenant:other', () => expect(notes.save({})).rejects.toMatchObject(refused));
+    await expect(notes.insert({})).rejects.toMatchObject(rejection);
+    await owner.locks.withLock('tenant:other', () => expect(notes.save({})).rejects.toMatchObject(rejection));
     await owner.locks.withLock('tenant:main', () => notes.insert({ tenant: 'main' }));
     expect(await notes.count()).toBe(1);
   });

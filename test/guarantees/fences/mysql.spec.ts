@@ -69,7 +69,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
       await owner.dataSource.query(`SET GLOBAL ${back}`);
     }
   };
-  /** A process of its own: its connections are opened under the settings of the moment. */
+  /** A process of its own: its connections are opened under the current settings. */
   const add = (options: object = {}): Promise<Owner> => owners.add({}, options);
 
   const bodyUnder = ({ locks }: Owner, key: string): Promise<string> =>
@@ -85,7 +85,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
     let mine: Owner;
     beforeAll(async () => void (mine = await add(options)));
 
-    it('pass what changes nothing, give tokens as numbers, and refuse what is stale', async () => {
+    it('pass what changes nothing, give tokens as numbers, and reject what is stale', async () => {
       const { dataSource } = mine;
       const rows = dataSource.getRepository(Invoice);
       const lease = await owners.hold(mine, `invoice:${id}`);
@@ -109,7 +109,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
     });
   });
 
-  it('are refused at the first lock when sessions are not strict', async () => {
+  it('are rejected at the first lock when sessions are not strict', async () => {
     await inGlobal("sql_mode = ''", 'sql_mode = DEFAULT', async () => {
       const mine = await add();
       await expect(bodyUnder(mine, `invoice:${id}`)).rejects.toMatchObject({
@@ -119,7 +119,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
     });
   });
 
-  it('are refused at the first lock for a table without transactions', async () => {
+  it('are rejected at the first lock for a table without transactions', async () => {
     const mine = await add({ entities: [Archive], synchronize: true });
     await expect(bodyUnder(mine, 'archive:1')).rejects.toMatchObject({
       ...invalid,
@@ -139,7 +139,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
       }
     };
 
-    it('the column takes NULL for 0: a NOT NULL alone would let everybody through', async () => {
+    it('the column stores NULL as 0, so NOT NULL alone would accept every write', async () => {
       await weakened((runner) =>
         unfenced('to see it', () =>
           runner.query(`UPDATE invoice SET paid = 9, lockToken = NULL WHERE id = '${id}'`),
@@ -200,7 +200,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
     });
   });
 
-  it('raise fences that are there for all to see, also where nothing commits by itself', async () => {
+  it('raise fences that other sessions see, also without autocommit', async () => {
     await inGlobal('autocommit = 0', 'autocommit = 1', async () => {
       const mine = await add();
       await mine.locks.withLock(`invoice:${id}`, async ({ token }) => {
@@ -222,7 +222,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
 
     // MySQL has no such limit.
     if (server === 'mariadb')
-      it('limit idle time to two thirds of the ttl, and put the limit of the connection back', async () => {
+      it('limit idle time to two thirds of the ttl, and restore the limit of the connection', async () => {
         const { dataSource, locks } = await add({ poolSize: 1 });
         await dataSource.query('SET SESSION idle_transaction_timeout = 500');
         const inside = (ttlMs: number): Promise<number[]> =>
@@ -271,7 +271,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
         );
       });
 
-      it('later statements commit one by one, though they stand in a transaction', async () => {
+      it('later statements commit one by one, although they are inside a transaction', async () => {
         const plain = await owners.add({ plain: true });
         const half = plain.dataSource.transaction(async (manager) => {
           await deadlocked(manager);
@@ -282,7 +282,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
         expect(await read()).toMatchObject({ paid: 3 });
       });
 
-      it('later statements and the commit are refused with that error', async () => {
+      it('later statements and the commit are rejected with that error', async () => {
         const work = owner.locks.withLock(`invoice:${id}`, () =>
           fencedTransaction(async (manager) => {
             await deadlocked(manager);

@@ -118,7 +118,7 @@ describeWithServers(['postgres'], 'A guarded statement of PostgreSQL with prepar
       expect(Number(await paidBy(owner))).toBe(2.5);
     }));
 
-  it('keeps the moment of a date when its column gets a zone', () =>
+  it('keeps the instant of a date when its column gets a time zone', () =>
     withOwners(at(server.port), async (owners) => {
       const owner = await prepare(owners);
       await owner.dataSource.query("SET TimeZone = 'Asia/Tokyo'");
@@ -134,7 +134,7 @@ describeWithServers(['postgres'], 'A guarded statement of PostgreSQL with prepar
       expect(row?.at).toEqual(deletedAt);
     }));
 
-  it('has no name where a column rounds: numbers for its successor would be rounded, too', () =>
+  it('has no name if a column rounds, because values would still be rounded after a change of its type', () =>
     withOwners(
       at(server.port),
       async (owners) => {

@@ -5,7 +5,7 @@ import { describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, InvoiceLine } from '../../support/invoices.js';
 import { contents, elsewhere, empty, Owners, seed, type Owner } from '../../support/owners.js';
 
-/** What a service does that was asked by the holder of a lock, and holds none itself. */
+/** The writes of a service that is called by the holder of a lock, and holds none itself. */
 const WRITES: Readonly<Record<string, (owner: Owner, id: string) => Promise<unknown>>> = {
   'save() of a loaded row': async (owner, id) => {
     const invoice = await owner.repository(Invoice).findOneByOrFail({ id });
@@ -60,7 +60,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
   };
 
   describe.each(Object.entries(WRITES))('%s', (name, write) => {
-    it('carries the token that was handed over', async () => {
+    it('carries the received token', async () => {
       const before = await contents(holder);
       await withExpectedLockToken({ 'invoice:42': lease.token }, () => write(downstream, '42'));
       const after = await contents(holder);
@@ -68,7 +68,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
       expect(JSON.stringify(after).includes(String(lease.token))).toBe(name !== 'remove()'); // which leaves no row
     });
 
-    it('is refused once the holder has been succeeded, and changes nothing; without guards it writes', async () => {
+    it('is rejected once the lock has a newer owner, and changes nothing; without guards it writes', async () => {
       const successor = await owners.takeOver(lease, heir);
       const before = await contents(holder);
       const late = (owner: Owner): Promise<unknown> =>
@@ -80,7 +80,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
       await successor.release();
     });
 
-    it('is refused for a row of another key', async () => {
+    it('is rejected for a row of another key', async () => {
       const before = await contents(holder);
       const stray = withExpectedLockToken({ 'invoice:42': lease.token }, () => write(downstream, '43'));
       await expect(stray).rejects.toMatchObject({ code: expect.stringMatching(/FENCED_OUT|UNFENCED_WRITE/) });
@@ -88,7 +88,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     });
   });
 
-  it('refuses a token ahead of the fence, and one for a key that has no fence: neither is believed here', async () => {
+  it('rejects a token ahead of the fence, and one for a key that has no fence', async () => {
     const settle = (key: string, id: string, token: number): Promise<unknown> =>
       withExpectedLockToken({ [key]: token }, () => WRITES['update()']?.(downstream, id));
     await expect(settle('invoice:42', '42', lease.token + 1)).rejects.toMatchObject({ code: 'FENCED_OUT' });
@@ -109,7 +109,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     await other.release();
   });
 
-  it('has to agree with the hold on the key, else the write is refused before it is sent', async () => {
+  it('has to agree with the hold on the key, else the write is rejected before it is sent', async () => {
     const statements: string[] = [];
     const expecting = (token: number, write: string): Promise<unknown> =>
       lease.run(() =>
@@ -133,22 +133,22 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     expect(statements.filter((sql) => sql.startsWith('UPDATE'))).toHaveLength(1);
   });
 
-  it('does not speak for a hold that was lost: the write is refused for the loss, and not sent', async () => {
-    let refusal: unknown;
+  it('does not replace a lost lease: the write is rejected for the loss, and not sent', async () => {
+    let rejection: unknown;
     let successor: Lease | undefined;
     const outlived = lease.run(async () => {
       successor = await owners.takeOver(lease, heir);
       await lease.extend(120_000).catch(() => undefined); // the store says that it is gone
       await withExpectedLockToken({ 'invoice:42': lease.token }, () =>
         WRITES['update()']?.(holder, '42'),
-      ).catch((error: unknown) => (refusal = error));
+      ).catch((error: unknown) => (rejection = error));
     });
     await expect(outlived).rejects.toMatchObject({ code: 'LEASE_LOST' });
-    expect(refusal).toMatchObject({ code: 'LEASE_LOST' });
+    expect(rejection).toMatchObject({ code: 'LEASE_LOST' });
     await successor?.release();
   });
 
-  it('lets the holder itself make a fence its own that was raised for its token', async () => {
+  it('lets the holder take over a fence that was raised for its token', async () => {
     const late = await owners.add({ fenceOnAcquire: false });
     const held = await owners.hold(late, 'invoice:44');
     await downstream.locks.acceptToken(held);
@@ -164,7 +164,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     await held.release();
   });
 
-  it('is told from the start by acceptToken(): a stale token, as an event too, and one of another store', async () => {
+  it('is checked up front by acceptToken(): a stale token, which is also an event, and one of another store', async () => {
     downstream.events.length = 0;
     const stale = downstream.locks.acceptToken({ key: 'invoice:42', token: lease.token - 1 });
     await expect(stale).rejects.toMatchObject({
@@ -197,7 +197,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     expect(await tokenOf('42')).toBe(lease.token);
   });
 
-  it('does not mix up calls side by side', async () => {
+  it('does not mix up concurrent calls', async () => {
     const other = await owners.hold(holder, 'invoice:43');
     const settle = (token: number, id: string): Promise<unknown> =>
       withExpectedLockToken({ [`invoice:${id}`]: token }, () => WRITES['update()']?.(downstream, id));
@@ -213,7 +213,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     await other.release();
   });
 
-  it('ends with its work: what that left running is refused', async () => {
+  it('ends with its work: what that left running is rejected', async () => {
     let stray = Promise.resolve<unknown>(undefined);
     await withExpectedLockToken({ 'invoice:42': lease.token }, () => {
       stray = new Promise((resolve) => setImmediate(resolve)).then(() =>
@@ -232,7 +232,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     await expect(guarded).rejects.toMatchObject({ code: 'FENCED_OUT' });
   });
 
-  it('reports a refused write once, as stale', async () => {
+  it('reports a rejected write once, as stale', async () => {
     const successor = await owners.takeOver(lease, heir);
     downstream.events.length = 0;
     const late = withExpectedLockToken({ 'invoice:42': lease.token }, () =>
@@ -245,7 +245,7 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     await successor.release();
   });
 
-  it('takes two tokens for one key for what they are', async () => {
+  it('treats two different tokens for one key as a conflict', async () => {
     let entered = false;
     const nested = withExpectedLockToken({ 'invoice:42': 41 }, () =>
       withExpectedLockToken({ 'invoice:42': 42 }, () => void (entered = true)),
@@ -259,9 +259,9 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
   });
 });
 
-describe('withExpectedLockToken(), asked for nonsense', () => {
+describe('withExpectedLockToken() with invalid arguments', () => {
   it.each([undefined, null, '41', '', Number.NaN, -1, 1.5, 2 ** 53, Infinity, 41n, {}])(
-    'refuses %p as a token, and the work does not run',
+    'rejects %p as a token, and the work does not run',
     async (token) => {
       const work = jest.fn();
       await expect(withExpectedLockToken({ 'invoice:42': token as number }, work)).rejects.toMatchObject({
@@ -271,7 +271,7 @@ describe('withExpectedLockToken(), asked for nonsense', () => {
     },
   );
 
-  it('refuses an empty key and no key at all', async () => {
+  it('rejects an empty key and no key at all', async () => {
     const work = jest.fn();
     await expect(withExpectedLockToken({ '': 41 }, work)).rejects.toMatchObject({ code: 'LOCK_KEY_INVALID' });
     await expect(withExpectedLockToken({}, work)).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });

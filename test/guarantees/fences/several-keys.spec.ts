@@ -73,7 +73,7 @@ describeOnEachDatabase('Writes under the locks of two accounts', (start, dialect
     ]);
   });
 
-  it.each(['account:a', 'account:b'])('are all refused when %s has a new owner', async (key) => {
+  it.each(['account:a', 'account:b'])('are all rejected when %s has a new owner', async (key) => {
     const next = await lose(key);
     const write = async (work: () => Promise<unknown>): Promise<void> => {
       await expect(lease.run(work)).rejects.toMatchObject({ code: 'FENCED_OUT' });

@@ -11,7 +11,7 @@ export interface Blow {
   readonly signal: 'SIGSTOP' | 'SIGKILL';
 }
 
-/** What one process is told, as JSON in its first argument. */
+/** The configuration of one process, as JSON in its first argument. */
 export interface TransferOrder extends LockPlace {
   readonly database: string;
   /** Numbers of the transfers that are left to do. */
@@ -56,7 +56,10 @@ async function transferAll(order: TransferOrder): Promise<void> {
     });
   };
 
-  /** As a queue would: again if nothing was done. After a pause somebody else has the accounts, and the transfer is given up. */
+  /**
+   * Retries, as a queue would, if the work did not start. After a pause another owner has the accounts, and the
+   * transfer is abandoned.
+   */
   const deliver = async (number: number): Promise<void> => {
     try {
       await transfer(number);

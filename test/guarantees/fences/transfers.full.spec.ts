@@ -25,7 +25,7 @@ const ACCOUNTS = 10;
 const BALANCE = 100;
 const TTL_MS = 1_500;
 
-/** Three processes are hit: before, between and after the two writes, and behind the commit. The fourth only wants its money. */
+/** Three processes are hit before, between and after the two writes, and after the commit. The fourth is never hit. */
 const BLOWS: readonly (readonly Blow[])[] = [
   [
     { transfer: 4, at: 'before', signal: 'SIGKILL' },

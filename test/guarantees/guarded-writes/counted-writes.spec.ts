@@ -25,7 +25,7 @@ describeOnEachDatabase("With staleWrites: 'count'", (start) => {
   const passed = () => owner.events.filter(({ type }) => type === 'stale-write-passed');
   const pay = ({ repository }: Owner, paid: number) => repository(Invoice).update('1', { paid });
 
-  it('a late write passes, and is counted once, with both owners', async () => {
+  it('a stale write passes, and is counted once, with both owners', async () => {
     const lease = await owners.hold(owner, 'invoice:1');
     await lease.run(() => pay(owner, 1));
     expect(passed()).toEqual([]);
@@ -47,7 +47,7 @@ describeOnEachDatabase("With staleWrites: 'count'", (start) => {
     await lease.release();
   });
 
-  it('a late write in a transaction, and one of an owner who knows that its lock is over, pass as well', async () => {
+  it('a stale write in a transaction, and one after a known loss of the lock, pass as well', async () => {
     const lease = await owners.hold(owner, 'invoice:1');
     const work = lease.run(async () => {
       const next = await owners.takeOver(lease, successor);

@@ -114,7 +114,7 @@ describeOnEachDatabase('A guarded write, exactly', (start) => {
   });
 
   for (const [name, write] of Object.entries(guardedWrites)) {
-    it(`dooms its transaction when it is refused, also when user code catches it: ${name}`, async () => {
+    it(`dooms its transaction when it is rejected, also when user code catches it: ${name}`, async () => {
       const current = await owners.takeOver(lease, successor);
       const before = await contents(successor);
       const codes: unknown[] = [];
@@ -134,7 +134,7 @@ describeOnEachDatabase('A guarded write, exactly', (start) => {
     });
   }
 
-  it("hands on the user's own error, from a subscriber, a constraint or the work itself", async () => {
+  it("passes on the user's own error, from a subscriber, a constraint or the work itself", async () => {
     const mine = new Error('mine');
     const subscriber = {
       listenTo: () => Invoice,

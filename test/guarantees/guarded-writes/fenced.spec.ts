@@ -63,7 +63,7 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
       .where({ id: row })
       .getOne();
 
-  async function expectRefused(code: string, write: () => Promise<unknown>, of = owner): Promise<void> {
+  async function expectRejected(code: string, write: () => Promise<unknown>, of = owner): Promise<void> {
     const before = await contents(of);
     await expect(write()).rejects.toMatchObject({ code });
     expect(await contents(of)).toEqual(before);
@@ -103,16 +103,16 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
     });
   });
 
-  it('is refused as a whole when its criteria reach a row of another lock', async () => {
+  it('is rejected as a whole when its criteria reach a row of another lock', async () => {
     const all = { status: 'READY' };
-    // With lines, MySQL and MariaDB would refuse to delete the first invoice, and never come to the second.
+    // With lines, MySQL and MariaDB would reject the deletion of the first invoice, and never reach the second.
     await unfenced('no lines', () => owner.repository(InvoiceLine).clear());
-    await expectRefused('FENCED_OUT', () => lease.run(() => invoices().delete(all)));
-    await expectRefused('FENCED_OUT', () => lease.run(() => invoices().delete([id, `${id}-b`])));
-    await expectRefused('FENCED_OUT', () => lease.run(() => invoices().softDelete(all)));
+    await expectRejected('FENCED_OUT', () => lease.run(() => invoices().delete(all)));
+    await expectRejected('FENCED_OUT', () => lease.run(() => invoices().delete([id, `${id}-b`])));
+    await expectRejected('FENCED_OUT', () => lease.run(() => invoices().softDelete(all)));
     await unfenced('soft-removed', () => owner.repository(Invoice).softDelete(all));
-    await expectRefused('FENCED_OUT', () => lease.run(() => invoices().restore(all)));
-    await expectRefused('UNFENCED_WRITE', () =>
+    await expectRejected('FENCED_OUT', () => lease.run(() => invoices().restore(all)));
+    await expectRejected('UNFENCED_WRITE', () =>
       lease.run(() => invoices().upsert([{ id }, { id: `${id}-b` }], ['id'])),
     );
   });
@@ -133,7 +133,7 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
     await other.release();
   });
 
-  it('does not mind rows of other locks that its criteria do not reach', async () => {
+  it('ignores rows of other locks that its criteria do not match', async () => {
     await lease.run(() => owner.repository(Invoice).update({ id }, { status: 'DRAFT' }));
     const drafts = { status: 'DRAFT' };
     expect((await lease.run(() => invoices().softDelete(drafts))).affected).toBe(1);
@@ -142,7 +142,7 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
     expect((await lease.run(() => invoices().delete(drafts))).affected).toBe(1);
   });
 
-  it('does not mind them either where the database looks at the guard before it looks at the criteria', async () => {
+  it('also ignores them if the database evaluates the guard before the criteria', async () => {
     await owner.repository(Label).save({ name: 'DRAFT' });
     await lease.run(async () => {
       await lines().delete({ invoice: { id } });
@@ -153,7 +153,7 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
     expect(await owner.repository(Invoice).count()).toBe(2);
   });
 
-  it('is refused once there is a successor, whether that has written or not', async () => {
+  it('is rejected once there is a successor, whether that has written or not', async () => {
     const current = await owners.takeOver(lease, successor);
     const all: (() => Promise<unknown>)[] = [
       () => lines().delete({ invoice: { id } }),
@@ -162,11 +162,11 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
       () =>
         invoices().upsert({ id, status: 'UP' }, { conflictPaths: ['id'], skipUpdateIfNoValuesChanged: true }),
     ];
-    for (const write of all) await expectRefused('FENCED_OUT', () => lease.run(write));
+    for (const write of all) await expectRejected('FENCED_OUT', () => lease.run(write));
     await current.run(() => successor.repository(Invoice).update({ id }, { paid: 99 }));
-    for (const write of all) await expectRefused('FENCED_OUT', () => lease.run(write));
+    for (const write of all) await expectRejected('FENCED_OUT', () => lease.run(write));
     await current.run(() => fenced(successor.repository(Invoice)).softDelete(id));
-    await expectRefused('FENCED_OUT', () => lease.run(() => invoices().restore(id)));
+    await expectRejected('FENCED_OUT', () => lease.run(() => invoices().restore(id)));
     await current.release();
   });
 
@@ -176,7 +176,7 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
       await fenced(successor.repository(InvoiceLine)).delete({ invoice: { id } });
       await fenced(successor.repository(Invoice)).delete(id);
     });
-    await expectRefused('FENCED_OUT', () => lease.run(() => invoices().upsert({ id }, ['id'])));
+    await expectRejected('FENCED_OUT', () => lease.run(() => invoices().upsert({ id }, ['id'])));
     await current.release();
   });
 
@@ -191,13 +191,13 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
     await owner.locks.withLock('product:1', async () => {
       // MySQL and MariaDB take any unique key, so here they find row 1, which may not get the sku of row 2.
       const code = dialect === 'mysql' ? 'ER_DUP_ENTRY' : 'FENCED_OUT';
-      await expectRefused(code, () => upsert({ id: 1, sku: 'b', stock: 5 }));
-      await expectRefused('UNFENCED_WRITE', () => upsert({ id: 2, sku: 'a', stock: 5 }));
-      await expectRefused('UNFENCED_WRITE', () => upsert({ sku: 'a', stock: 5 }));
+      await expectRejected(code, () => upsert({ id: 1, sku: 'b', stock: 5 }));
+      await expectRejected('UNFENCED_WRITE', () => upsert({ id: 2, sku: 'a', stock: 5 }));
+      await expectRejected('UNFENCED_WRITE', () => upsert({ sku: 'a', stock: 5 }));
       await upsert({ id: 1, sku: 'a', stock: 5 });
     });
     await owner.locks.withLock('product:3', () =>
-      expectRefused('FENCED_OUT', () => upsert({ id: 3, sku: 'b', stock: 5 })),
+      expectRejected('FENCED_OUT', () => upsert({ id: 3, sku: 'b', stock: 5 })),
     );
     expect(await owner.repository(Product).findOneByOrFail({ id: 1 })).toMatchObject({
       stock: 5,
@@ -228,12 +228,12 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
     await current.release();
   });
 
-  it('is heard by subscribers, as that of the repository', async () => {
-    const heard: string[] = [];
+  it('notifies subscribers, as a statement of the repository does', async () => {
+    const notified: string[] = [];
     const subscriber = {
-      beforeRemove: () => void heard.push('beforeRemove'),
-      afterSoftRemove: () => void heard.push('afterSoftRemove'),
-      beforeInsert: () => void heard.push('beforeInsert'),
+      beforeRemove: () => void notified.push('beforeRemove'),
+      afterSoftRemove: () => void notified.push('afterSoftRemove'),
+      beforeInsert: () => void notified.push('beforeInsert'),
     };
     owner.dataSource.subscribers.push(subscriber);
     await lease.run(async () => {
@@ -242,7 +242,7 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
       await invoices().upsert({ id }, ['id']);
     });
     owner.dataSource.subscribers.splice(owner.dataSource.subscribers.indexOf(subscriber), 1);
-    expect(heard).toEqual(['beforeRemove', 'afterSoftRemove', 'beforeInsert']);
+    expect(notified).toEqual(['beforeRemove', 'afterSoftRemove', 'beforeInsert']);
   });
 
   it('without a lock is not sent, and says what to do', async () => {

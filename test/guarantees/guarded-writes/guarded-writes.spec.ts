@@ -50,7 +50,7 @@ describeOnEachDatabase('A guarded write', (start) => {
     expect(JSON.parse(JSON.stringify(invoice))).toMatchObject({ id, status: 'SETTLED', version: 2 });
   });
 
-  it('leaves the entity as it was when the database refuses it, and when somebody else does', async () => {
+  it('leaves the entity as it was when it is rejected, by the database or by other code', async () => {
     const invoice = Object.assign(await read(), { status: 'SETTLED' });
     const before = { ...invoice };
     await owners.takeOver(lease, successor);
@@ -149,7 +149,7 @@ describeOnEachDatabase('A guarded write', (start) => {
     expect(await owner.repository(InvoiceLine).countBy({ invoice: { id } })).toBe(0);
   });
 
-  it('refuses to move a row to another lock, by save() and by update()', async () => {
+  it('rejects to move a row to another lock, by save() and by update()', async () => {
     await seed(owner, `${id}-b`);
     const line = await owner.repository(InvoiceLine).findOneByOrFail({ invoice: { id } });
     const moved = { invoice: { id: `${id}-b` } };
@@ -166,7 +166,7 @@ describeOnEachDatabase('A guarded write', (start) => {
     expect(await contents(owner)).toEqual(before);
   });
 
-  it('takes an update that says the key of its row once more, as a whole dto does', async () => {
+  it('accepts an update that repeats the key of its row, as a whole DTO does', async () => {
     await lease.run(() => invoices().update({ id }, { id, status: 'PAID' }));
     expect((await invoices().findOneByOrFail({ id })).status).toBe('PAID');
   });
@@ -211,7 +211,7 @@ describeOnEachDatabase('A guarded write', (start) => {
     expect(await contents(owner)).toEqual(before);
   });
 
-  it('refuses to bring a removed row back without its lock, and says so', async () => {
+  it('rejects to bring a removed row back without its lock, and says so', async () => {
     await lease.run(async () => {
       await owner
         .repository(InvoiceLine)
@@ -264,7 +264,7 @@ describeOnEachDatabase('A guarded write', (start) => {
     expect(statements.length).toBeLessThanOrEqual(counted.length);
   });
 
-  it('tells listeners of refused and of unfenced writes, with the lock and the entity', async () => {
+  it('emits events for rejected and for unfenced writes, with the lock and the entity', async () => {
     await owners.takeOver(lease, successor);
     owner.events.length = 0;
     await lease.run(() => invoices().update({ id }, { paid: 1 })).catch(() => undefined);
@@ -295,7 +295,7 @@ describeOnEachDatabase('A guarded write', (start) => {
     ]);
   });
 
-  it('demands that a token handed over agrees with the one held', async () => {
+  it('requires a received token to equal that of the held lock', async () => {
     const save = (expectedLockToken: unknown) =>
       lease.run(() => invoices().save({ id, status: 'SETTLED' }, { data: { expectedLockToken } }));
     await expect(save(lease.token - 1)).rejects.toMatchObject({ code: 'FENCED_OUT' });
@@ -306,7 +306,7 @@ describeOnEachDatabase('A guarded write', (start) => {
     expect((await read()).status).toBe('SETTLED');
   });
 
-  it('does not mix up tokens that are handed over side by side', async () => {
+  it('does not mix up the received tokens of concurrent calls', async () => {
     await seed(owner, `${id}-b`);
     const other = await owners.hold(owner, `invoice:${id}-b`);
     const save = (row: string, expectedLockToken: number) =>

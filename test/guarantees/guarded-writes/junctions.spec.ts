@@ -88,42 +88,44 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
     owner.repository(Invoice).save(Object.assign(await load(), { labels: names.map((name) => ({ name })) }));
   const labels = async (): Promise<string[]> => (await load()).labels.map(({ name }) => name).sort();
 
-  async function expectRefused(code: string, write: () => Promise<unknown>): Promise<void> {
+  async function expectRejected(code: string, write: () => Promise<unknown>): Promise<void> {
     const before = await contents(owner);
     await expect(write()).rejects.toMatchObject({ code });
     expect(await contents(owner)).toEqual(before);
   }
 
-  it('come and go under its lock, and not without it', async () => {
-    await expectRefused('UNFENCED_WRITE', () => label('a', 'b'));
-    await expectRefused('UNFENCED_WRITE', () => label());
+  it('are added and removed under its lock, and not without it', async () => {
+    await expectRejected('UNFENCED_WRITE', () => label('a', 'b'));
+    await expectRejected('UNFENCED_WRITE', () => label());
     await lease.run(() => label('b', 'c'));
     expect(await labels()).toEqual(['b', 'c']);
     await unfenced('a repair', () => label('a'));
     expect(await labels()).toEqual(['a']);
   });
 
-  it('do not come or go by a stale owner, nor under another lock', async () => {
+  it('are not added or removed by a stale owner, or under another lock', async () => {
     const other = await owners.hold(owner, `invoice:${id}-other`);
-    await expectRefused('UNFENCED_WRITE', () => other.run(() => label('a', 'b')));
+    await expectRejected('UNFENCED_WRITE', () => other.run(() => label('a', 'b')));
     await other.release();
     const current = await owners.takeOver(lease, successor);
-    await expectRefused('FENCED_OUT', () => lease.run(() => label('a', 'b')));
-    await expectRefused('FENCED_OUT', () => lease.run(() => label()));
+    await expectRejected('FENCED_OUT', () => lease.run(() => label('a', 'b')));
+    await expectRejected('FENCED_OUT', () => lease.run(() => label()));
     await current.release();
   });
 
   it('are rejected in raw SQL, and without a transaction', async () => {
     await lease.run(async () => {
-      await expectRefused('UNFENCED_WRITE', () => owner.dataSource.query('DELETE FROM invoice_labels_label'));
+      await expectRejected('UNFENCED_WRITE', () =>
+        owner.dataSource.query('DELETE FROM invoice_labels_label'),
+      );
       const invoice = Object.assign(await load(), { labels: [] });
-      await expectRefused('UNFENCED_WRITE', () =>
+      await expectRejected('UNFENCED_WRITE', () =>
         owner.repository(Invoice).save(invoice, { transaction: false }),
       );
     });
   });
 
-  it('come with a new row, with and without a lock, and go with it', async () => {
+  it('are added with a new row, with and without a lock, and removed with it', async () => {
     const create = (row: string) =>
       owner.repository(Invoice).save({ id: row, labels: [{ name: 'a' }, { name: 'b' }] });
     await create(`${id}-free`);
@@ -136,7 +138,7 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
       await owner.repository(Invoice).remove(row as Invoice);
     });
     await own.release();
-    await expectRefused('UNFENCED_WRITE', () => create(`${id}-own`));
+    await expectRejected('UNFENCED_WRITE', () => create(`${id}-own`));
     expect(await owner.repository(Invoice).countBy({ id: `${id}-own` })).toBe(0);
   });
 
@@ -148,13 +150,13 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
     const drop = () => owner.repository(Tag).save({ id: tag.id, tickets: [] });
     const take = () =>
       owner.repository(Tag).save({ id: tag.id, tickets: [{ id: ticket.id }, { id: other.id }] });
-    await expectRefused('UNFENCED_WRITE', drop);
-    await expectRefused('UNFENCED_WRITE', () => owner.locks.withLock(`ticket:${ticket.id}`, take));
+    await expectRejected('UNFENCED_WRITE', drop);
+    await expectRejected('UNFENCED_WRITE', () => owner.locks.withLock(`ticket:${ticket.id}`, take));
     await owner.locks.withLock(`ticket:${other.id}`, take);
     await owner.locks.withLock(`ticket:${ticket.id}`, () => owner.locks.withLock(`ticket:${other.id}`, drop));
     const ofTag = () => owner.dataSource.createQueryBuilder().relation(Tag, 'tickets').of(tag);
     await owner.locks.withLock(`ticket:${other.id}`, async () => {
-      await expectRefused('UNFENCED_WRITE', () => ofTag().add([other, ticket]));
+      await expectRejected('UNFENCED_WRITE', () => ofTag().add([other, ticket]));
       await ofTag().add(other);
       expect(await ofTag().loadMany()).toHaveLength(1);
       await ofTag().remove(other.id);
@@ -184,7 +186,7 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
         const own = await owners.hold(owner, key);
         expect(await outcomeOf(own.run(() => write(owner)))).toBe(unguarded);
         const current = await owners.takeOver(own, successor);
-        await expectRefused('FENCED_OUT', () => own.run(() => write(owner)));
+        await expectRejected('FENCED_OUT', () => own.run(() => write(owner)));
         await Promise.all([own.release(), current.release()]);
       },
     );

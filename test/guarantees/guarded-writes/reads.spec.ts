@@ -36,7 +36,7 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     return (await query.where({ id: row }).getOneOrFail()).lockToken;
   };
 
-  it('gives the entity as findOne() does, and the row the token of its lock', async () => {
+  it('returns the entity as findOne() does, and writes the token of its lock onto the row', async () => {
     const found = await rows().findOneByOrFail({ id });
     const fenced = await lease.run(() => readAndFence(Invoice, id));
     expect(fenced).toBeInstanceOf(Invoice);
@@ -55,7 +55,7 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     expect(verbs).toEqual([begin, 'UPDATE', 'SELECT', 'COMMIT']);
   });
 
-  it('gives what can be saved under the same lock, and not later', async () => {
+  it('returns an entity that can be saved under the same lock, and not later', async () => {
     const invoice = (await lease.run(() => readAndFence(Invoice, id))) as Invoice;
     await lease.run(() => rows().save(Object.assign(invoice, { status: 'SETTLED' })));
     expect(await rows().findOneByOrFail({ id })).toMatchObject({ status: 'SETTLED', version: 2 });
@@ -65,7 +65,7 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     await current.release();
   });
 
-  it('finds the lock of a row whose key its id does not tell', async () => {
+  it('finds the lock of a row whose id does not determine its key', async () => {
     const { id: lineId } = await owner.repository(InvoiceLine).findOneByOrFail({ invoice: { id } });
     const other = await owner.repository(InvoiceLine).findOneByOrFail({ invoice: { id: `${id}-b` } });
     await lease.run(async () => {
@@ -74,29 +74,29 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     });
   });
 
-  it('refuses a stale owner, whether the successor has written, or removed the row, or neither', async () => {
+  it('rejects a stale owner, whether the successor has written, or removed the row, or neither', async () => {
     const current = await owners.takeOver(lease, successor);
-    const refused = async (): Promise<void> => {
+    const expectRejected = async (): Promise<void> => {
       const before = await contents(owner);
       await expect(lease.run(() => readAndFence(Invoice, id))).rejects.toMatchObject({ code: 'FENCED_OUT' });
       expect(await contents(owner)).toEqual(before);
     };
-    await refused();
+    await expectRejected();
     await current.run(() => successor.repository(Invoice).update({ id }, { paid: 1 }));
-    await refused();
+    await expectRejected();
     await current.run(async () => {
       await successor
         .repository(InvoiceLine)
         .remove(await successor.repository(InvoiceLine).findBy({ invoice: { id } }));
       await successor.repository(Invoice).remove(await successor.repository(Invoice).findBy({ id }));
     });
-    await refused();
+    await expectRejected();
     await current.release();
   });
 
-  it('refuses a row of another lock', async () => {
-    const refused = { code: expect.stringMatching(/FENCED_OUT|UNFENCED_WRITE/) as string };
-    await expect(lease.run(() => readAndFence(Invoice, `${id}-b`))).rejects.toMatchObject(refused);
+  it('rejects a row of another lock', async () => {
+    const rejection = { code: expect.stringMatching(/FENCED_OUT|UNFENCED_WRITE/) as string };
+    await expect(lease.run(() => readAndFence(Invoice, `${id}-b`))).rejects.toMatchObject(rejection);
     expect(await token(`${id}-b`)).toBe(0);
   });
 
@@ -110,7 +110,7 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     await none.release();
   });
 
-  it('is part of the transaction whose manager it is given, and dooms it when it is refused', async () => {
+  it('is part of the transaction whose manager it is given, and dooms it when it is rejected', async () => {
     const before = await contents(owner);
     const thrown = new Error('undone');
     const undone = lease.run(() =>
@@ -135,7 +135,7 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     }
   });
 
-  it('is refused beside a transaction of the same lock, where the database has a beside', async () => {
+  it('is rejected outside an open transaction of the same lock, on databases with several connections', async () => {
     if (dialect === 'sqlite') return;
     const beside = lease.run(() => owner.dataSource.transaction(() => readAndFence(Invoice, id)));
     await expect(beside).rejects.toMatchObject({ code: 'OUTSIDE_TRANSACTION' });

@@ -32,7 +32,7 @@ describeOnEachDialect('A save() that changes nothing', (start) => {
   const rows = () => owner.repository(Invoice);
   const read = (row = id) => rows().findOneByOrFail({ id: row });
 
-  it('passes under the lock, with one question to the fence and no write', async () => {
+  it('passes under the lock, with one query of the fence and no write', async () => {
     const invoice = await read();
     await lease.run(() => rows().save(invoice));
     expect(statements.filter((sql) => sql.includes('lock_fence'))).toHaveLength(1);
@@ -40,7 +40,7 @@ describeOnEachDialect('A save() that changes nothing', (start) => {
     expect((await read()).version).toBe(1);
   });
 
-  it('is refused to a stale owner, like one that changes something', async () => {
+  it('is rejected for a stale owner, like one that changes something', async () => {
     const invoice = await read();
     const current = await owners.takeOver(lease, successor);
     const saves: (() => Promise<unknown>)[] = [
@@ -55,7 +55,7 @@ describeOnEachDialect('A save() that changes nothing', (start) => {
     await current.release();
   });
 
-  it('asks once for each lock, and not about rows whose guard has spoken', async () => {
+  it('queries the fence once for each lock, and not for rows whose guard has been evaluated', async () => {
     const other = await lease.run(() => owners.hold(owner, `invoice:${id}-b`));
     const all = [Object.assign(await read(), { status: 'SETTLED' }), await read(`${id}-b`)];
     statements.length = 0;

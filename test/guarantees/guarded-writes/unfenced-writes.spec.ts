@@ -48,19 +48,19 @@ describeOnEachDialect('A write without a token', (start) => {
   afterAll(() => owners.stop());
 
   const update = (by: Owner): Promise<unknown> => by.repository(Invoice).update({ id }, { paid: 1 });
-  const refused = { code: 'UNFENCED_WRITE' };
+  const rejection = { code: 'UNFENCED_WRITE' };
   const passed = { type: 'unfenced-write', entity: 'Invoice', refused: false };
 
   it('passes inside unfenced(), and is an event', async () => {
     expect(await unfenced('an import', () => update(owner))).toMatchObject({ affected: 1 });
     expect(owner.events).toEqual([expect.objectContaining(passed)]);
-    await expect(update(owner)).rejects.toMatchObject(refused);
+    await expect(update(owner)).rejects.toMatchObject(rejection);
   });
 
-  it('is refused under a permit, which others may have at the same time', async () => {
+  it('is rejected under a permit, which others may have at the same time', async () => {
     await owner.locks.withLock(`invoice:${id}`, { permits: 5 }, async () => {
       await expect(update(owner)).rejects.toMatchObject({
-        ...refused,
+        ...rejection,
         message: expect.stringContaining('There is a permit, but others may have one at the same time.'),
       });
     });
@@ -81,21 +81,21 @@ describeOnEachDialect('A write without a token', (start) => {
     expect((await owner.repository(Invoice).findOneByOrFail({ id })).paid).toBe(5);
   });
 
-  it('is refused again under a hold that was begun inside unfenced()', async () => {
+  it('is rejected again under a hold that was begun inside unfenced()', async () => {
     await seed(owner, `${id}-b`);
     await unfenced('an import', async () => {
       await owner.locks.withLock(`invoice:${id}-b`, async () => {
         await expect(update(owner)).rejects.toMatchObject({ code: 'FENCED_OUT' });
         const save = owner.repository(Invoice).save({ id, paid: 1 });
-        await expect(save).rejects.toMatchObject(refused);
-        await expect(owner.dataSource.query('DELETE FROM invoice')).rejects.toMatchObject(refused);
+        await expect(save).rejects.toMatchObject(rejection);
+        await expect(owner.dataSource.query('DELETE FROM invoice')).rejects.toMatchObject(rejection);
         await owner.repository(Invoice).update({ id: `${id}-b` }, { paid: 1 });
       });
       await update(owner);
     });
   });
 
-  it('passes inside unfenced() although the hold around it is over, since nothing is asked of it', async () => {
+  it('passes inside unfenced() although the enclosing lock has ended, because it needs none', async () => {
     const stale = await owners.hold(owner, `invoice:${id}`);
     stale.lose('expired');
     const audit = stale.run(() => update(owner));
@@ -137,7 +137,7 @@ describeOnEachDialect('A write without a token', (start) => {
     await drafts.delete({ id });
     const open = await owners.add({ unfencedWrites: 'allow' });
     await update(open);
-    await expect(update(owner)).rejects.toMatchObject(refused);
+    await expect(update(owner)).rejects.toMatchObject(rejection);
   });
 
   it('leaves entities alone that are not fenced, and statements that only read', async () => {
@@ -152,7 +152,7 @@ describeOnEachDialect('A write without a token', (start) => {
 
   it('is stopped before it is streamed', async () => {
     const runner = owner.dataSource.createQueryRunner();
-    await expect(runner.stream('DELETE FROM invoice')).rejects.toMatchObject(refused);
+    await expect(runner.stream('DELETE FROM invoice')).rejects.toMatchObject(rejection);
     await runner.release();
   });
 });

@@ -38,7 +38,7 @@ describeOnEachDatabase('withAdvisoryLock()', (start, dialect) => {
   const orders = (of = source) => of.getRepository(Order);
   const locked = <T>(of: DataSource, work: () => Promise<T> | T, timeoutMs = 20_000): Promise<T> =>
     withAdvisoryLock('numbers', work, { dataSource: of, timeoutMs });
-  /** What a number without gaps needs: nobody else between the look and the insert. */
+  /** What a number without gaps needs: no other call between the read and the insert. */
   const insertNext = async (of: DataSource): Promise<void> => {
     await withAdvisoryLock(
       'numbers',
@@ -57,14 +57,14 @@ describeOnEachDatabase('withAdvisoryLock()', (start, dialect) => {
     return Number((await source.query<{ n: unknown }[]>(sql))[0]?.n);
   };
 
-  it('gives numbers without gap or double, and leaves nothing behind', async () => {
+  it('generates numbers without gaps or duplicates, and leaves nothing behind', async () => {
     for (let round = 0; round < ROUNDS; round += 1) await everywhere(sources, 2, insertNext);
     const amounts = (await orders().find({ order: { amount: 'ASC' } })).map(({ amount }) => amount);
     expect(amounts).toEqual(Array.from({ length: ROUNDS * sources.length * 2 }, (_, i) => i + 1));
     expect(await leftovers()).toBe(0);
   });
 
-  it('is needed: two who look before either inserts give one number twice (positive control)', async () => {
+  it('is needed: two calls that read before either inserts get the same number (positive control)', async () => {
     const look = async (of: DataSource) => (await orders(of).maximum('amount')) ?? 0;
     const [mine, theirs] = [await look(source), await look(other)];
     await orders().insert({ reference: 'mine', amount: mine + 1 });
@@ -89,7 +89,7 @@ describeOnEachDatabase('withAdvisoryLock()', (start, dialect) => {
     expect(entered).toBe(true);
   });
 
-  it('shows what the one before has committed, also where snapshots are the default', async () => {
+  it('sees what the previous owner has committed, also where snapshots are the default', async () => {
     const begun: (() => void)[] = [];
     const inside = new Promise<void>((resolve) => begun.push(resolve));
     const first = withAdvisoryLock(
@@ -146,7 +146,7 @@ describeOnEachDatabase('withAdvisoryLock()', (start, dialect) => {
     await guarded.destroy();
   });
 
-  it('names the pool when no connection is free, and gives back the one that comes too late', async () => {
+  it('names the pool when no connection is free, and releases the one that arrives too late', async () => {
     const small = await database.connect({ entities: [Order], poolSize: 1 });
     await small.transaction(async () => {
       await expect(locked(small, () => 1, 50)).rejects.toMatchObject({
@@ -179,15 +179,15 @@ describeOnEachDatabase('withAdvisoryLock()', (start, dialect) => {
     await small.destroy();
   });
 
-  it('is refused on Galera, whose nodes do not know the names of each other', async () => {
+  it('is rejected on Galera, whose nodes do not know the names of each other', async () => {
     const galera = await database.connect({ entities: [Order] });
     const create = galera.createQueryRunner.bind(galera);
     galera.createQueryRunner = (mode) => {
       const runner = create(mode);
       const query = runner.query.bind(runner) as (...args: unknown[]) => Promise<unknown>;
-      const answered = async (sql: string, ...rest: unknown[]): Promise<unknown> =>
+      const galeraQuery = async (sql: string, ...rest: unknown[]): Promise<unknown> =>
         sql.includes('wsrep_on') ? [{ Variable_name: 'wsrep_on', Value: 'ON' }] : query(sql, ...rest);
-      return Object.assign(runner, { query: answered });
+      return Object.assign(runner, { query: galeraQuery });
     };
     await expect(locked(galera, () => 1)).rejects.toMatchObject({
       code: 'LOCK_CONFIG_INVALID',
@@ -197,7 +197,7 @@ describeOnEachDatabase('withAdvisoryLock()', (start, dialect) => {
   });
 });
 
-/** How many connections stand in front of the lock. */
+/** How many connections wait for the lock. */
 async function waitersOf(dialect: TestDatabase['dialect'], source: DataSource): Promise<number> {
   const sql =
     dialect === 'postgres'

@@ -57,7 +57,7 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
       expect((await countOf()).every((times) => times === 1)).toBe(true);
     });
 
-    it('takes rows in their order, at most as many as asked for, and tells the token', async () => {
+    it('takes rows in their order, at most `limit`, and returns their tokens', async () => {
       await add(5);
       const first = await lease(source, LONG_MS, 2);
       const second = await lease(other, LONG_MS, 9);
@@ -74,7 +74,7 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
       expect(Math.abs(claim.untilMs - LONG_MS - Date.now())).toBeLessThan(30_000);
     });
 
-    /** The time of the database passes by itself: asks until the row is free. */
+    /** The clock of the database cannot be advanced, so this polls until the row is free. */
     const takeOver = async (of: DataSource): Promise<LeasedRow<Job>> => {
       for (;;) {
         const [job] = await lease(of);
@@ -82,7 +82,7 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
       }
     };
 
-    it('gives the row of a claimer whose time is over to the next; the late one can neither extend nor complete', async () => {
+    it('gives a row with an expired claim to the next worker; the stale one can neither extend nor complete', async () => {
       await add(1);
       const [late] = (await lease(source, 20)) as [LeasedRow<Job>];
       const next = await takeOver(other);
@@ -101,7 +101,7 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
       expect(await countOf()).toEqual([1]);
     });
 
-    it('completes once, however the late one and the next race, in every round', async () => {
+    it('completes once in every round, however the stale worker and the next one race', async () => {
       const byTheLate = { 'late first': 0, 'next first': 0, 'at once': 0 };
       for (let round = 0; round < ROUNDS; round += 1) {
         const order = (['late first', 'next first', 'at once'] as const)[round % 3] ?? 'at once';
@@ -162,20 +162,20 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
       expect(await countOf()).toEqual([1]);
     });
 
-    it('refuses what cannot work, by name', async () => {
-      const refused = (why: string) => ({
+    it('rejects invalid options, and names them', async () => {
+      const rejection = (why: string) => ({
         code: 'LOCK_CONFIG_INVALID',
         message: expect.stringContaining(why),
       });
       await expect(leaseBatch(jobs(), { ...ready(0), ttlMs: 1 })).rejects.toMatchObject(
-        refused('limit is 0'),
+        rejection('limit is 0'),
       );
       await expect(leaseBatch(jobs(), { ...ready(1), ttlMs: 0 })).rejects.toMatchObject(
-        refused('ttlMs is 0'),
+        rejection('ttlMs is 0'),
       );
       const orders = source.getRepository(Order);
       const none = leaseBatch(orders, { where: {}, limit: 1, ttlMs: 1 });
-      await expect(none).rejects.toMatchObject(refused('@Column(() => RowClaim)'));
+      await expect(none).rejects.toMatchObject(rejection('@Column(() => RowClaim)'));
     });
   });
 
@@ -199,14 +199,14 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
           return rows.map(({ id }) => id);
         });
       await everywhere(sources, 2, async (each) => {
-        // None free may only mean that others have locked the last ones, which they then do.
+        // An empty batch may only mean that other workers have locked the last rows, which they then process.
         for (let ids = await claim(each); ids; ids = await claim(each)) claimed.push(...ids);
       });
       expect(claimed.sort((a, b) => a - b)).toEqual(Array.from({ length: JOBS }, (_, i) => i + 1));
       expect((await countOf()).every((times) => times === 1)).toBe(true);
     });
 
-    it('passes over rows that others have, without waiting; a plain read would show them (positive control)', async () => {
+    it('skips rows that others have locked, without waiting; a plain read would show them (positive control)', async () => {
       await add(3);
       await claimBatch(jobs(), ready(2), async (mine) => {
         expect(mine.map(({ id }) => id)).toEqual([1, 2]);
@@ -216,7 +216,7 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
       });
     });
 
-    it('gives rows back when the work fails, and does not run it for nothing', async () => {
+    it('releases rows when the work fails, and does not run it for an empty batch', async () => {
       const fail = () => {
         throw new Error('broken');
       };

@@ -42,7 +42,7 @@ describeOnEachDatabase('Primitives on a fenced entity', (start, dialect) => {
   const invoices = () => owner.repository(Invoice);
   const row = () => invoices().findOneByOrFail({ id });
 
-  it('transition() passes under the lock, and not without it or late', async () => {
+  it('transition() passes under the lock, and not without it or for a stale owner', async () => {
     const step = (from: string, to: string) => transition(invoices(), id, from, to);
     await expect(step('READY', 'OPEN')).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
     const lease = await owners.hold(owner, `invoice:${id}`);
@@ -54,7 +54,7 @@ describeOnEachDatabase('Primitives on a fenced entity', (start, dialect) => {
     await lease.release();
   });
 
-  it('insertOnce() inserts under the lock, finds what is there, and lets no late owner bring a row back', async () => {
+  it('insertOnce() inserts under the lock, finds an existing row, and lets no stale owner recreate a row', async () => {
     const insert = (paid: number) => insertOnce(invoices(), { id: `${id}-new`, paid });
     const lease = await owners.hold(owner, `invoice:${id}-new`);
     await lease.run(async () => {
@@ -102,7 +102,7 @@ describeOnEachDatabase('Primitives on a fenced entity', (start, dialect) => {
 
   if (dialect === 'sqlite') return;
 
-  it('insertOnce() is refused beside the transaction of an idempotent call, where a rollback would leave its row', async () => {
+  it('insertOnce() is rejected beside the transaction of an idempotent call, where a rollback would leave its row', async () => {
     await createIdempotencyTable(owner.dataSource);
     const store = typeormIdempotencyStore({ dataSource: owner.dataSource });
     const calls = new IdempotencyService({ store });

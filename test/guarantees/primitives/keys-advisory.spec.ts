@@ -15,7 +15,7 @@ import { connectAll, Order } from './model.js';
 
 /*
  * What the servers call the lock "numbers" of withAdvisoryLock(), and the lock "invoice:1" of the stores. During a deploy, the old and the new
- * version of this library run side by side, and keep each other out only while both ask for the same. So these names are never changed.
+ * version of this library run side by side, and keep each other out only while both use the same name. So these names are never changed.
  */
 const NAMES = {
   postgres: { primitive: '-139572917652846439', store: '499463739173011726' },
@@ -61,7 +61,7 @@ describeOnEachDatabase('An advisory lock of the database', (_start, dialect, kin
     return Number(row?.id ?? 0);
   };
   const holder = (name = NAMES[dialect].primitive): Promise<number> => idIn(HOLDER[dialect](name));
-  /** Nobody is in front of the lock before it has asked. */
+  /** Polls until a session waits for the lock, and returns its id. */
   const waiter = async (): Promise<number> => {
     for (;;) {
       const id = await idIn(WAITER[dialect]);
@@ -71,7 +71,7 @@ describeOnEachDatabase('An advisory lock of the database', (_start, dialect, kin
   const kill = (id: number): Promise<unknown> =>
     other.query(dialect === 'postgres' ? `SELECT pg_terminate_backend(${id})` : `KILL ${id}`);
 
-  it('has the name that every version asks for, and so has a lock of the stores', async () => {
+  it('has the name that every version uses, and so has a lock of the stores', async () => {
     const work = async (): Promise<void> => expect(await holder()).toBeGreaterThan(0);
     await withAdvisoryLock('numbers', work, { dataSource: source });
     expect(await holder()).toBe(0);
@@ -86,15 +86,15 @@ describeOnEachDatabase('An advisory lock of the database', (_start, dialect, kin
 
   it.each(['during a statement', 'before its next statement', 'after its last statement'])(
     'says that all was rolled back, when it was killed %s',
-    async (moment) => {
+    async (phase) => {
       const killed = withAdvisoryLock(
         'numbers',
         async (manager) => {
           await manager.insert(Order, { reference: 'half' });
           const closed = closing(manager.queryRunner);
           const killing = kill(await holder());
-          if (moment !== 'during a statement') await closed;
-          if (moment !== 'after its last statement') await manager.query(SLEEP[dialect]);
+          if (phase !== 'during a statement') await closed;
+          if (phase !== 'after its last statement') await manager.query(SLEEP[dialect]);
           await killing;
         },
         { dataSource: source },
@@ -110,7 +110,7 @@ describeOnEachDatabase('An advisory lock of the database', (_start, dialect, kin
   );
 
   it.each([true, false])(
-    'says that nobody knows, when it was killed at the COMMIT (which was carried out: %s)',
+    'reports an unknown outcome when it was killed at the COMMIT (which was carried out: %s)',
     async (carriedOut) => {
       const killed = withAdvisoryLock(
         'numbers',

@@ -59,7 +59,7 @@ export class Seat {
 
 export const ENTITIES = [Order, Job, Seat];
 
-/** As many processes would be: each DataSource has its own pool. */
+/** Stands for several processes: each DataSource has its own pool. */
 export async function connectAll(database: TestDatabase, count: number): Promise<DataSource[]> {
   const sources: DataSource[] = [];
   for (let i = 0; i < count; i += 1)

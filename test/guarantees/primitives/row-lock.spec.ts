@@ -89,7 +89,7 @@ describeOnEachDatabase('withRowLock()', (start, dialect) => {
     expect(await waiting).toBe('in');
   });
 
-  it('is a savepoint inside a transaction: busy is no end of that, and its own limits come back', async () => {
+  it('uses a savepoint inside a transaction, which survives a busy row and gets its own limits back', async () => {
     const id = await newOrder();
     const mine = await newOrder();
     const free = await keep(id);

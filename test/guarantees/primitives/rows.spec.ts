@@ -59,11 +59,11 @@ describeOnEachDatabase('Primitives for one row', (start, dialect) => {
       expect(await amountOf(id)).toBe(1);
     });
 
-    it('refuses an id that does not name one row: TypeORM would write all that a part of it fits', async () => {
+    it('rejects an id that does not name one row: TypeORM would write all rows that match a partial id', async () => {
       const seats = source.getRepository(Seat);
       const flight = 'LX3';
       await seats.save([1, 2].map((number) => ({ flight, number, status: 'FREE' })));
-      const refused = { code: 'LOCK_CONFIG_INVALID' };
+      const rejection = { code: 'LOCK_CONFIG_INVALID' };
       const worked: unknown[] = [];
       for (const id of [
         {},
@@ -74,15 +74,15 @@ describeOnEachDatabase('Primitives for one row', (start, dialect) => {
         { status: 'FREE' },
         { flight, number: In([1, 2]) },
       ]) {
-        await expect(transition(seats, id, 'FREE', 'TAKEN')).rejects.toMatchObject(refused);
+        await expect(transition(seats, id, 'FREE', 'TAKEN')).rejects.toMatchObject(rejection);
         const locked = withRowLock(seats, id, (row) => worked.push(row));
-        await expect(locked).rejects.toMatchObject(refused);
+        await expect(locked).rejects.toMatchObject(rejection);
       }
       expect(worked).toEqual([]);
       expect(await seats.countBy({ flight, status: 'FREE' })).toBe(2);
     });
 
-    it('refuses a status that is undefined', async () => {
+    it('rejects a status that is undefined', async () => {
       const id = await newOrder();
       const step = (from: string, to: string) => transition(orders(), id, from, to, { amount: 7 });
       await expect(step('READY', undefined as never)).rejects.toThrow(/undefined/);
@@ -90,7 +90,7 @@ describeOnEachDatabase('Primitives for one row', (start, dialect) => {
       expect(await amountOf(id)).toBe(0);
     });
 
-    it('refuses a step that any number of callers would win', async () => {
+    it('rejects a step that any number of callers would win', async () => {
       for (const step of [
         () => transition(orders(), 1, 'READY', 'READY'),
         () => transition(orders(), 1, [], 'READY'),
@@ -114,7 +114,7 @@ describeOnEachDatabase('Primitives for one row', (start, dialect) => {
       }
     });
 
-    it('throws what other keys and constraints say', async () => {
+    it('throws the errors of other keys and constraints', async () => {
       const [reference, taken] = [newReference(), newReference()];
       await orders().save({ reference: taken, invoiceNumber: taken });
       const same = insertOnce(orders(), { reference, invoiceNumber: taken }, { key: ['reference'] });
@@ -135,7 +135,7 @@ describeOnEachDatabase('Primitives for one row', (start, dialect) => {
       expect(await amountOf(id)).toBe(3);
     });
 
-    it('is decided by the primary key where no other is named, and finds what was removed softly', async () => {
+    it('uses the primary key if no other is named, and finds soft-deleted rows', async () => {
       const seat = { flight: 'LX2', number: 1 };
       const seats = source.getRepository(Seat);
       expect(await insertOnce(seats, { ...seat, status: 'MINE' })).toMatchObject({ inserted: true });
@@ -150,7 +150,7 @@ describeOnEachDatabase('Primitives for one row', (start, dialect) => {
       expect(found).toMatchObject({ inserted: false, row: { deletedAt: expect.any(Date) } });
     });
 
-    it('refuses values without the key', async () => {
+    it('rejects values without the key', async () => {
       await expect(insertOnce(orders(), { reference: newReference() })).rejects.toMatchObject({
         code: 'LOCK_CONFIG_INVALID',
         message: expect.stringContaining('the values have no "id"'),

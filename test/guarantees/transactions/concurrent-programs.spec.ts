@@ -113,7 +113,7 @@ describeOnDatabases(
           await tables.reset();
           const ledger = new Ledger(guarded, 'guess');
           await ledger.run(programs);
-          // The leases are short. A call that has lost one may have stored its amount without being told so.
+          // The leases are short. A call that has lost one may have stored its amount although it has thrown.
           const lost = ledger.confirmed.fenced & ~((await read(manager, 'fenced')) - 100);
           if (lost !== 0) losses.push(JSON.stringify({ group, lost, programs }));
           if (ledger.confirmed.fenced > 0) groupsWithUpdates += 1;

@@ -92,7 +92,7 @@ export function generateLedgerPrograms(index: number, resume: Resume): LedgerPro
 
 /** One run of concurrent programs. Each addition is another power of two, so no two mistakes cancel out. */
 export class Ledger {
-  /** The sum of the additions whose callers were told that they succeeded. */
+  /** The sum of the additions whose calls reported success. */
   readonly confirmed: Totals = { fenced: 0, unfenced: 0 };
   /** The code of each error that a call or a transaction ended with. */
   readonly failures: string[] = [];

@@ -293,7 +293,7 @@ describeOnEachDialect('An application whose transactions are begun', (start, dia
         expect(await status()).toBe('SETTLED');
       });
 
-      it('does not commit for a stale owner whose write was refused, also when user code swallows that', async () => {
+      it('does not commit for a stale owner whose write was rejected, also when user code swallows that', async () => {
         const name = `stale ${library} ${id}`;
         const stale = await module.get(LockService).acquire(`invoice:${id}`, { ttlMs: 120_000 });
         const current = await owners.takeOver(stale, successor);
@@ -345,7 +345,7 @@ describeOnEachDialect('An application whose transactions are begun', (start, dia
           return [await outcome, await status(), ofOther];
         }
 
-        it('refuses its write, which the library leads there, and says how to wrap the queue', async () => {
+        it('rejects its write, which the library leads there, and says how to wrap the queue', async () => {
           const [outcome, ...both] = await behind(new PQueue({ concurrency: 1 }), true);
           expect(outcome).toMatchObject(tooLate);
           expect(both).toEqual(['READY', 'SETTLED']);

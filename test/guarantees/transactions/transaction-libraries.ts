@@ -27,7 +27,7 @@ export interface Billing {
 
 interface Wiring {
   readonly service: Type<Billing>;
-  /** What the library asks of the DataSource. */
+  /** What the library needs from the DataSource. */
   readonly prepare: (dataSource: DataSource) => DataSource;
   /** Default: `forRoot()` without options. */
   readonly guard?: DynamicModule;

@@ -87,7 +87,7 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
     expect(order).toEqual(['committing', 'successor']);
   });
 
-  it('makes a successor give up in time, and give the lock back, when it takes too long', async () => {
+  it('makes a successor time out and release the lock when it takes too long', async () => {
     const lease = await owners.hold(first, `invoice:${id}`);
     await owners.store.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 1_000);
     await lease.run(() =>
@@ -172,7 +172,7 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
     expect((await read()).status).toBe('READY');
   });
 
-  it('dooms the transaction that a stale owner has it join, also when the refusal is swallowed', async () => {
+  it('dooms the transaction that a stale owner has it join, also when the rejection is swallowed', async () => {
     const stale = await owners.hold(first, `invoice:${id}`);
     const current = await owners.takeOver(stale, second);
     const outer = stale.run(() =>
@@ -186,7 +186,7 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
     await current.release();
   });
 
-  it('is asked for a level that the open transaction does not have: refused, the work does not run', async () => {
+  it('rejects an isolation level that the open transaction does not have, and the work does not run', async () => {
     let entered = 0;
     const work = async (): Promise<unknown> => (entered += 1);
     await first.locks.withLock(`invoice:${id}`, () =>
@@ -246,10 +246,10 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
   });
 });
 
-describeOnEachDatabase('fencedTransaction() while renewals go unanswered', (start) => {
+describeOnEachDatabase('fencedTransaction() while renewals get no response', (start) => {
   it('does not commit in the last third of the lease, and says that the outcome of the lease is not known', async () => {
     const honest = memoryStore();
-    const silent: LockStore = {
+    const unresponsive: LockStore = {
       kind: honest.kind,
       minTtlMs: honest.minTtlMs,
       keepsReleasedKeys: true,
@@ -274,6 +274,6 @@ describeOnEachDatabase('fencedTransaction() while renewals go unanswered', (star
       await lease.release();
       expect(await owner.repository(Invoice).findOneByOrFail({ id: '1' })).toMatchObject({ status: 'READY' });
     };
-    await withOwners(start, work, undefined, silent);
+    await withOwners(start, work, undefined, unresponsive);
   });
 });

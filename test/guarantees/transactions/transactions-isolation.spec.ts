@@ -31,7 +31,7 @@ describeOnEachDatabase('A transaction at each isolation level', (start, dialect)
 
   const read = () => second.repository(Invoice).findOneByOrFail({ id: '1' });
 
-  it('takes a COMMIT that was a ROLLBACK for the failure that it is', async () => {
+  it('treats a COMMIT that rolled back as a failure', async () => {
     const work = first.locks.withLock('invoice:1', () =>
       fencedTransaction(async (manager) => {
         await manager.update(Invoice, { id: '1' }, { paid: 1 });
@@ -95,7 +95,7 @@ describeOnEachDatabase('A transaction at each isolation level', (start, dialect)
         expect({ attempts, entered }).toEqual({ attempts: 2, entered: 0 });
       });
 
-      it(`throws when it is a part of a transaction, whose snapshot nobody can renew (${isolation})`, async () => {
+      it(`throws when it is a part of a transaction, whose snapshot cannot be renewed (${isolation})`, async () => {
         beforePin = touchFence;
         const work = first.locks.withLock('invoice:1', () =>
           first.dataSource.transaction(isolation, (manager) => fencedTransaction(enter, { manager })),

@@ -32,7 +32,7 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
     manager.update(Invoice, { id }, { status: 'SETTLED' });
   const fencedOut = { code: 'FENCED_OUT' };
 
-  describe('in which a write was refused', () => {
+  describe('in which a write was rejected', () => {
     /** Runs `work` as an owner whose successor has the lock already. */
     async function asStale(work: () => Promise<unknown>): Promise<unknown> {
       const stale = await owners.hold(first, `invoice:${id}`);
@@ -45,7 +45,7 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
       }
     }
 
-    it('is void: later statements and the commit are refused, also when user code swallows the error', async () => {
+    it('is void: later statements and the commit are rejected, also when user code swallows the error', async () => {
       const before = await contents(second).then((all) => all['label']);
       const outcome = asStale(() =>
         first.dataSource.transaction(async (manager) => {
@@ -60,7 +60,7 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
       expect(await read()).toMatchObject({ status: 'READY', paid: 7 });
     });
 
-    it('is void as a whole when it was a nested part that was refused', async () => {
+    it('is void as a whole when it was a nested part that was rejected', async () => {
       const outcome = asStale(() =>
         first.dataSource.transaction(async (outer) => {
           await outer.insert(Label, { name: `outer ${id}` });
@@ -132,13 +132,13 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
         });
         committed = true;
       });
-      await work.catch(() => undefined); // run() itself tells of a loss
+      await work.catch(() => undefined); // run() itself reports a loss
       expect(committed).toBe(true);
       expect(await second.repository(Label).countBy({ name })).toBe(1);
     });
   }
 
-  it('commits rows that no lock protects also for a stale owner: fencedTransaction() is what refuses them', async () => {
+  it('commits rows that no lock protects also for a stale owner: fencedTransaction() is what rejects them', async () => {
     const stale = await owners.hold(first, `invoice:${id}`);
     const current = await owners.takeOver(stale, second);
     const label = (manager: EntityManager): Promise<unknown> =>
@@ -150,19 +150,19 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
     await current.release();
   });
 
-  it('does not commit when its call has given the lock back meanwhile', async () => {
-    const [settled, givenBack] = [promised(), promised()];
+  it('does not commit when its call has released the lock meanwhile', async () => {
+    const [settled, released] = [promised(), promised()];
     let late: Promise<unknown> = Promise.resolve();
     await first.locks.withLock(`invoice:${id}`, async () => {
       late = first.dataSource.transaction(async (manager) => {
         await settle(manager);
         settled.keep();
-        await givenBack.kept;
+        await released.kept;
       });
       late.catch(() => settled.keep());
       await settled.kept;
     });
-    givenBack.keep();
+    released.keep();
     await expect(late).rejects.toMatchObject({ code: 'LOCK_NOT_HELD' });
     expect((await read()).status).toBe('READY');
   });
@@ -208,7 +208,7 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
       });
     }
 
-    it('has no say in transactions beside it, nor in those that begin inside the lock', async () => {
+    it('does not affect concurrent transactions, or those that begin inside the lock', async () => {
       const [begun, mayEnd] = [promised(), promised()];
       const transaction = first.dataSource.transaction(async () => {
         begun.keep();
@@ -238,8 +238,8 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
     });
   });
 
-  it('is not written past by the hold that began it', async () => {
-    if (dialect === 'sqlite') return; // one connection: there is no beside
+  it('cannot be bypassed by a write of the hold that began it', async () => {
+    if (dialect === 'sqlite') return; // one connection: a write cannot bypass the transaction
     const lease = await owners.hold(first, `invoice:${id}`);
     const [line] = await first.repository(InvoiceLine).findBy({ invoice: { id } });
     const writes: (() => Promise<unknown>)[] = [

@@ -1,4 +1,4 @@
-import { answersOf, WHILE_NEVER_LOCKED, writePaths, type WritePath } from './write-paths.js';
+import { outcomesOf, WHILE_NEVER_LOCKED, writePaths, type WritePath } from './write-paths.js';
 import { shapes } from './shapes.js';
 import { ways } from './methods.js';
 
@@ -20,7 +20,7 @@ const GUARDED = `## Guarded
 An insert (\\*) needs no lock while \`lock_fence\` has no row for its key: the key was never locked, or its row was [purged](adr/0018-old-rows-are-removed.md).
 `;
 
-const REFUSED = `## Rejected
+const REJECTED = `## Rejected
 
 These writes cannot be guarded. They fail with \`UNFENCED_WRITE\` even under the lock.
 `;
@@ -72,12 +72,12 @@ one too. [ADR 38](adr/0038-single-statement-saves.md) has the reasons.
 
 export function writePathsDocument(): string {
   const guarded = writePaths.filter(({ is }) => is !== 'refused');
-  const refused = writePaths.filter(({ is }) => is === 'refused');
+  const rejected = writePaths.filter(({ is }) => is === 'refused');
   return [
     INTRODUCTION,
-    REFUSED,
-    ...groupsOf(refused).map(
-      ([group, paths]) => `### ${group}\n\n${table([['instead of', 'write'], ...paths.map(refusedWay)])}`,
+    REJECTED,
+    ...groupsOf(rejected).map(
+      ([group, paths]) => `### ${group}\n\n${table([['instead of', 'write'], ...paths.map(rejectedWay)])}`,
     ),
     GUARDED,
     ...groupsOf(guarded).map(([group, paths]) => `### ${group}\n\n${paths.map(guardedWay).join('\n')}\n`),
@@ -93,10 +93,10 @@ function groupsOf(paths: readonly WritePath[]): [group: string, paths: WritePath
 }
 
 function guardedWay(path: WritePath): string {
-  return `- ${nameOf(path)}${answersOf(path).withoutToken === WHILE_NEVER_LOCKED ? ' \\*' : ''}`;
+  return `- ${nameOf(path)}${outcomesOf(path).withoutToken === WHILE_NEVER_LOCKED ? ' \\*' : ''}`;
 }
 
-function refusedWay(path: WritePath): string[] {
+function rejectedWay(path: WritePath): string[] {
   return [nameOf(path), path.instead ?? ''];
 }
 

@@ -60,20 +60,20 @@ describeOnEachDatabase('Entities of every shape are written under their lock alo
           );
         const attempt = () => write(rows, { ...row }, shape);
         await (await owners.hold(successor, shape.key(row))).release();
-        const refused = /^(?:FENCED_OUT|UNFENCED_WRITE|LOCK_NOT_HELD|LOCK_CONFIG_INVALID)$/;
+        const rejectionCodes = /^(?:FENCED_OUT|UNFENCED_WRITE|LOCK_NOT_HELD|LOCK_CONFIG_INVALID)$/;
 
         const before = await table();
-        const expectRefused = async (code: RegExp, by: () => Promise<unknown>): Promise<void> => {
+        const expectRejected = async (code: RegExp, by: () => Promise<unknown>): Promise<void> => {
           await expect(by()).rejects.toMatchObject({ code: expect.stringMatching(code) as string });
           expect(await table()).toEqual(before);
         };
-        if (!inserts || !shape.isGenerated) await expectRefused(refused, attempt);
+        if (!inserts || !shape.isGenerated) await expectRejected(rejectionCodes, attempt);
         const other = await owners.hold(owner, another);
-        await expectRefused(refused, () => other.run(attempt));
+        await expectRejected(rejectionCodes, () => other.run(attempt));
         await other.release();
         const stale = await owners.hold(owner, shape.key(row));
         const current = await owners.takeOver(stale, successor);
-        await expectRefused(/^FENCED_OUT$/, () => stale.run(attempt));
+        await expectRejected(/^FENCED_OUT$/, () => stale.run(attempt));
         await current.release();
         await stale.release();
 

@@ -3,7 +3,7 @@ import { unfenced } from 'nestjs-distributed-lock/typeorm';
 import { describeOnDatabases, type DatabaseKind } from '../../support/databases.js';
 import { Invoice } from '../../support/invoices.js';
 import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
-import { answersOf, writePaths, type WritePath } from './write-paths.js';
+import { outcomesOf, writePaths, type WritePath } from './write-paths.js';
 
 type Contents = Awaited<ReturnType<typeof contents>>;
 
@@ -30,7 +30,7 @@ export function describeWritePaths(kinds: readonly DatabaseKind[]): void {
       return id;
     }
 
-    async function expectRefused(
+    async function expectRejected(
       before: Contents,
       code: string,
       write: () => Promise<unknown>,
@@ -46,10 +46,10 @@ export function describeWritePaths(kinds: readonly DatabaseKind[]): void {
 
     for (const path of writePaths) {
       const { name, is, write, writeWith, inserts } = path;
-      const { staleToken, tokenOfAnotherKey } = answersOf(path);
+      const { staleToken, tokenOfAnotherKey } = outcomesOf(path);
       const sentence = {
         guarded: 'passes with the current token, and with no other',
-        refused: 'is refused whatever token there is',
+        refused: 'is rejected whatever token there is',
       }[is];
 
       it(`${name}: ${sentence}`, async () => {
@@ -58,18 +58,18 @@ export function describeWritePaths(kinds: readonly DatabaseKind[]): void {
         const stale = await owners.hold(first, `invoice:${id}`);
         const current = await owners.takeOver(stale, second);
         let rows = await contents(second);
-        await expectRefused(rows, 'UNFENCED_WRITE', () => write(first, id));
-        await expectRefused(rows, tokenOfAnotherKey, () => other.run(() => write(first, id)));
-        await expectRefused(rows, staleToken, () => stale.run(() => write(first, id)));
+        await expectRejected(rows, 'UNFENCED_WRITE', () => write(first, id));
+        await expectRejected(rows, tokenOfAnotherKey, () => other.run(() => write(first, id)));
+        await expectRejected(rows, staleToken, () => stale.run(() => write(first, id)));
         if (inserts !== 'invoice') {
           await current.run(() => second.repository(Invoice).update({ id }, { paid: 99 }));
           rows = await contents(second);
-          await expectRefused(rows, staleToken, () => stale.run(() => write(first, id)));
+          await expectRejected(rows, staleToken, () => stale.run(() => write(first, id)));
         }
         const last = () => current.run(() => write(second, id));
-        if (is === 'refused') await expectRefused(rows, 'UNFENCED_WRITE', last);
+        if (is === 'refused') await expectRejected(rows, 'UNFENCED_WRITE', last);
         else await expectPasses(rows, last);
-        if (inserts === 'invoice') await expectRefusedAsTaken(() => stale.run(() => write(first, id)));
+        if (inserts === 'invoice') await expectRejectedAsTaken(() => stale.run(() => write(first, id)));
         for (const lease of [other, stale, current]) await lease.release();
       });
 
@@ -83,23 +83,23 @@ export function describeWritePaths(kinds: readonly DatabaseKind[]): void {
 
       if (!writeWith) continue;
 
-      it(`${name}: passes with the current token handed over, and not with an older or a later one`, async () => {
+      it(`${name}: passes with the current token as a received one, and not with an older or a later one`, async () => {
         const id = await prepared(path);
         const stale = await owners.hold(first, `invoice:${id}`);
         const current = await owners.takeOver(stale, second);
         const rows = await contents(second);
-        await expectRefused(rows, 'FENCED_OUT', () => writeWith(first, id, stale.token));
-        await expectRefused(rows, 'FENCED_OUT', () => writeWith(first, id, current.token + 1));
+        await expectRejected(rows, 'FENCED_OUT', () => writeWith(first, id, stale.token));
+        await expectRejected(rows, 'FENCED_OUT', () => writeWith(first, id, current.token + 1));
         await expectPasses(rows, () => writeWith(first, id, current.token));
         await current.release();
       });
     }
 
     /**
-     * Which of two constraints a database looks at first is its own affair; and to save() it may be an update by now, or no
-     * change at all.
+     * The database decides which of two constraints it checks first. For save(), the write may also be an update by
+     * now, or no change at all.
      */
-    async function expectRefusedAsTaken(write: () => Promise<unknown>): Promise<void> {
+    async function expectRejectedAsTaken(write: () => Promise<unknown>): Promise<void> {
       const before = await contents(second);
       await expect(write()).rejects.toThrow(
         /rejected a write|UNIQUE|unique|[Dd]uplicate|cannot be guarded|has a newer owner/,

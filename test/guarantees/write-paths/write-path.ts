@@ -10,14 +10,14 @@ export interface WritePath {
   readonly name: string;
   /** `guarded`: passes with the current token only. `refused`: never passes, whatever token there is. */
   readonly is: 'guarded' | 'refused';
-  /** What to use instead of one that is refused. */
+  /** What to use instead of one that is rejected. */
   readonly instead?: string;
   /** Under the lock of another row. Default: only the database finds out, `FENCED_OUT`. */
   readonly otherKey?: 'UNFENCED_WRITE' | 'FENCED_OUT';
   /** Prepares the row, before any lock is taken. */
   readonly given?: (owner: Owner, id: string) => Promise<unknown>;
   readonly write: (owner: Owner, id: string) => Promise<unknown>;
-  /** As `write`, with a token that was handed over. */
+  /** As `write`, with a received token. */
   readonly writeWith?: (owner: Owner, id: string, expectedLockToken: number) => Promise<unknown>;
   /** Writes a row that is not there yet, so that without a lock only its fence decides: the invoice, or a line of it. */
   readonly inserts?: 'invoice' | 'line';

@@ -285,7 +285,11 @@ async function requireOneNode(dataSource: DataSource, runner: QueryRunner): Prom
   local.add(dataSource);
 }
 
-async function selectNumber(runner: QueryRunner, expression: string, parameters: unknown[]): Promise<number | null> {
+async function selectNumber(
+  runner: QueryRunner,
+  expression: string,
+  parameters: unknown[],
+): Promise<number | null> {
   const rows = (await runner.query(`SELECT ${expression} AS answer`, parameters)) as {
     readonly answer: unknown;
   }[];

@@ -6,7 +6,6 @@ import type { WriteToken } from '../hooks/guard-expression.js';
 import { manyKeysOf } from '../policy/multi-key-writes.js';
 import type { Transaction } from './transactions.js';
 
-
 /** `tokens` without the other keys that `transaction` has checked. */
 export function unlessPassed(
   transaction: Transaction | undefined,

@@ -210,7 +210,9 @@ const TRIAL_MS = 60_000;
 
 async function tryMysqlLimit(runner: QueryRunner): Promise<void> {
   const restore = limitMysqlIdling((await runner.connect()) as MysqlConnection, TRIAL_MS);
-  const response = runner.query('SELECT @@SESSION.wait_timeout AS seconds') as Promise<{ seconds: unknown }[]>;
+  const response = runner.query('SELECT @@SESSION.wait_timeout AS seconds') as Promise<
+    { seconds: unknown }[]
+  >;
   const [found] = await response.finally(restore);
   if (Number(found?.seconds) <= TRIAL_MS / 1_000) return;
   process.emitWarning(

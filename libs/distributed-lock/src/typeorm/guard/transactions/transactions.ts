@@ -470,7 +470,9 @@ function wasSent(error: unknown): boolean {
 }
 
 function hasLockSince(sequenceNumber: number): boolean {
-  return contextLeases().some(({ hold, state }) => hold.takenAt > sequenceNumber && state.kind !== 'released');
+  return contextLeases().some(
+    ({ hold, state }) => hold.takenAt > sequenceNumber && state.kind !== 'released',
+  );
 }
 
 function isLate(transaction: Transaction | undefined): boolean {

@@ -78,7 +78,8 @@ export class RowStamps {
     // Otherwise the owner of another key may create a row with this primary key at any time.
     if (tokens.length === 1 && entity.keyColumns.every(({ isPrimary }) => isPrimary)) return;
     const statement = currentStatement();
-    if (!statement || table === entity.metadata.tablePath) return reject(violations.rowIsGone(entity, tokens));
+    if (!statement || table === entity.metadata.tablePath)
+      return reject(violations.rowIsGone(entity, tokens));
     (statement.lateStamps ??= []).push(() => this.send(runner, entity, tokens, row));
   }
 

@@ -172,7 +172,8 @@ export class WriteAccess {
     );
     const otherRowsPass = policy.actionFor({ kind: 'no-lock', entity }) !== 'refuse';
     const isEntitled = tokens.length + newRows.length > 0;
-    if (hasGeneratedKey && !isEntitled && otherRowsPass) violations.withoutToken({ entity, path: 'upsert()' });
+    if (hasGeneratedKey && !isEntitled && otherRowsPass)
+      violations.withoutToken({ entity, path: 'upsert()' });
     if (policy.observing) probe(() => this.probes.staleOwner(entity, tokens));
     if (policy.observing || !isEntitled)
       return otherRowsPass ? expressions.unchanged(entity, qualifier) : null;

@@ -35,7 +35,8 @@ export class WriteProbes {
           problem: 'came after its lock had ended',
           fix: 'Await the write inside the locked method. If the process was paused, enforcement prevents this lost update.',
         });
-      if (isTakenOver) return violations.emitStaleWriteEvent('stale-write-passed', entity, writeToken, newest);
+      if (isTakenOver)
+        return violations.emitStaleWriteEvent('stale-write-passed', entity, writeToken, newest);
     }
   }
 
