@@ -43,7 +43,7 @@ const DIAGRAMS = {
     lanes: ['Replica A', 'Store', 'Replica B', 'Gateway'],
     steps: [
       [0, 1, 'claim'],
-      [0, 3, 'charge with key payment:42'],
+      [0, 3, 'charge with the idempotency key'],
       [0, 0, 'crashes', 'failure'],
       [1, 1, 'the claim expires'],
       [2, 2, 'the retry arrives'],
@@ -79,7 +79,15 @@ const STYLE = `
   .response .shaft { stroke-dasharray: 5 4 }
   .note rect { fill: #fff; stroke: #8c959f }
   .failure path, .failure rect { stroke: #cf222e }
-  .failure text { fill: #cf222e }`;
+  .failure text { fill: #cf222e }
+  @media (prefers-color-scheme: dark) {
+    .page, .note rect { fill: #161b22 }
+    text { fill: #f0f6fc; stroke: #161b22 }
+    line { stroke: #3d444d }
+    path { stroke: #f0f6fc }
+    .failure path, .failure rect { stroke: #ff7b72 }
+    .failure text { fill: #ff7b72 }
+  }`;
 
 for (const [name, diagram] of Object.entries(DIAGRAMS))
   writeFileSync(join(REPOSITORY, 'docs/public', `${name}.svg`), svgOf(diagram));
@@ -90,7 +98,7 @@ function svgOf({ lanes, steps }) {
   return [
     `<svg xmlns="http://www.w3.org/2000/svg" width="${width}" height="${height}" viewBox="0 0 ${width} ${height}">`,
     `<style>${STYLE}</style>`,
-    `<rect width="${width}" height="${height}" rx="8" fill="#fff"/>`,
+    `<rect class="page" width="${width}" height="${height}" rx="8" fill="#fff"/>`,
     ...lanes.map(
       (name, i) =>
         `<text class="lane" x="${xOf(i)}" y="26">${name}</text><line x1="${xOf(i)}" y1="36" x2="${xOf(i)}" y2="${height - 8}"/>`,

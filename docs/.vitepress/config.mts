@@ -75,8 +75,10 @@ const SHORT = 20;
 function breakCode(md: MarkdownRenderer): void {
   md.renderer.rules.code_inline = (tokens, i) => {
     const text = tokens[i]?.content ?? '';
-    const code = md.utils.escapeHtml(text).replace(/(?<=\w)[._](?=\w)/g, '$&<wbr>');
-    return `<code v-pre${text.length > SHORT ? '' : ' class="short"'}>${code}</code>`;
+    const code = md.utils.escapeHtml(text);
+    // Chromium breaks at a <wbr> even under `white-space: nowrap`.
+    if (text.length <= SHORT) return `<code v-pre class="short">${code}</code>`;
+    return `<code v-pre>${code.replace(/(?<=\w)[._](?=\w)/g, '$&<wbr>')}</code>`;
   };
   md.core.ruler.push('numbers', ({ tokens }) => {
     for (const token of tokens.flatMap(({ children }) => children ?? []))
