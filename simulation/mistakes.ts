@@ -103,8 +103,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'an owner whose renewal is refused has lost its lock',
     file: 'core/leases/lease-monitor.ts',
-    instead: "if (answer === 'lost') return this.lose('taken-over');",
-    write: "if (answer === 'lost') return;",
+    instead: "if (response === 'lost') return this.lose('taken-over');",
+    write: "if (response === 'lost') return;",
     among: { payments: 0, keys: 1, workShare: 2, faults: { 'clock-jumps': 0.02 } },
   },
   {
@@ -171,7 +171,7 @@ export const MISTAKES: readonly Mistake[] = [
     rule: 'a lock is given back at the end of its work',
     file: 'core/leases/releases.ts',
     instead: 'return withinTime(this.clock, timeoutMs, send, { read, recover });',
-    write: "return Promise.resolve(read('released' as Answer));",
+    write: "return Promise.resolve(read('released' as never));",
   },
   {
     rule: 'who has lost the lock before the end of its work is told',
@@ -203,8 +203,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a release without an answer is sent again',
     file: 'core/leases/releases.ts',
-    instead: 'this.giveBack(store, request, ttlMs);\n      return unanswered(cause);',
-    write: 'return unanswered(cause);',
+    instead: 'this.giveBack(store, request, ttlMs);\n      return onFailure(cause);',
+    write: 'return onFailure(cause);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-lost': 0.1 } },
   },
   // Late writes
@@ -233,8 +233,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a renewal looks at the owner',
     file: 'stores/memory/memory-store.ts',
-    instead: 'const own = this.#present(key, nowMs).find((held) => held.ownerId === ownerId);',
-    write: 'const own = this.#present(key, nowMs)[0];',
+    instead: 'const own = this.#currentHolders(key, nowMs).find((held) => held.ownerId === ownerId);',
+    write: 'const own = this.#currentHolders(key, nowMs)[0];',
   },
   {
     rule: 'a claim that arrives again makes no lease shorter',
@@ -256,9 +256,9 @@ export const MISTAKES: readonly Mistake[] = [
     file: 'stores/memory/memory-store.ts',
     instead: "if (!own) return 'lost';",
     write: `if (!own) {
-      if (this.#present(key, nowMs).length > 0) return 'lost';
+      if (this.#currentHolders(key, nowMs).length > 0) return 'lost';
       const token = this.#nextToken();
-      this.#keep(key, [{ ownerId, token, takenAtMs: nowMs, permits: undefined, endsAtMs: nowMs + ttlMs }]);
+      this.#setHolders(key, [{ ownerId, token, takenAtMs: nowMs, permits: undefined, endsAtMs: nowMs + ttlMs }]);
       return 'renewed';
     }`,
   },
@@ -291,7 +291,7 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a claim of a payment that got no answer is given back',
     file: 'idempotency/attempts/claiming.ts',
-    instead: 'void call.leases.giveBack(call, this.#ownerId, ending, underWay);',
+    instead: 'void call.leases.undoClaim(call, this.#ownerId, ending, underWay);',
     write: 'void [ending, underWay];',
     among: { payments: 1, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'answer-lost': 0.1 } },
   },
@@ -322,7 +322,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'who has lost a payment gives the answer of its successor',
     file: 'idempotency/attempts/claimed-work.ts',
-    instead: "if (answer === 'refused') return this.#recordedAnswer(() => this.record.lossError({ value }));",
+    instead:
+      "if (settlement === 'refused') return this.#replayRecorded(() => this.record.lossError({ value }));",
     write: '',
   },
   {

@@ -45,7 +45,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   BaseHold: 'extend abandon requestStop',
   ChainWarnings: 'beforeJoining',
   Execution: 'unlessTerminated onTerminate',
-  Fences: 'guardedBy barOpenTransactions accept raiseAtUse ask evict evictWithin',
+  Fences: 'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin',
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns',
   Lease: 'extend join resume tokenOf isInside',
@@ -56,7 +56,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join',
   QueuePlace: 'polling checkTurn keepAlive moveToEnd leave isStalled isOverdue enqueue update observe',
   Releases: 'close',
-  StoreLocks: 'overview takeBack acquireFree acquireAhead',
+  StoreLocks: 'overview releaseAll acquireFree acquireAhead',
   WaitQueues: 'leaveAll senderFor',
 };
 

@@ -154,7 +154,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
     instead: "const isToken = `${this.#name('token')} = ",
     write: "const isToken = `${this.#name('token')} >= ",
     spec: 'test/guarantees/write-paths/write-paths.spec.ts',
-    test: 'current token handed over',
+    test: 'current token as a received one',
     on: 'sqlite',
   },
   {
@@ -244,7 +244,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
     instead: 'fence."token" < excluded',
     write: 'fence."token" <> excluded',
     spec: 'test/guarantees/fences/fence.spec.ts',
-    test: 'whose token is behind',
+    test: 'rejects an owner with a lower token',
     on: 'postgres',
   },
   {
@@ -262,7 +262,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
     instead: 'fence."store_id" = excluded."store_id" AND ',
     write: '',
     spec: 'test/guarantees/fences/fence.spec.ts',
-    test: 'handed over to another store',
+    test: 'switch to another store implicitly',
     on: 'sqlite',
   },
   {
@@ -271,7 +271,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
     instead: 'GREATEST(\\`token\\`, ${token})',
     write: '${token}',
     spec: 'test/guarantees/fences/fence.spec.ts',
-    test: 'whose token is behind',
+    test: 'rejects an owner with a lower token',
     on: 'mariadb',
   },
   {
@@ -424,7 +424,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
     instead: "pool.listeners('connect')",
     write: '[]',
     spec: 'test/stores/sql/drivers.spec.ts',
-    test: 'follows a search_path',
+    test: 'uses a search_path',
     on: 'postgres',
   },
   {

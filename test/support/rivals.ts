@@ -81,7 +81,7 @@ export class Rivals {
     return this.newer.write(lease, 'done');
   }
 
-  async expectOlderRefused(lost: Lease): Promise<void> {
+  async expectOlderRejected(lost: Lease): Promise<void> {
     lost.assertHeld(); // it believes to have the lock: only the fence decides
     const before = await this.status();
     await expect(this.older.write(lost, 'late')).rejects.toMatchObject(FENCED_OUT);
@@ -93,7 +93,7 @@ export class Rivals {
     const next = await this.succeed();
     expect(this.history.faults()).toEqual([`two owners: ${next.token} came to ${lost.token}`]);
     await this.finish(next);
-    await this.expectOlderRefused(lost);
+    await this.expectOlderRejected(lost);
     await until('the older one has heard of it', async () => {
       const result: unknown = await lost.extend(TIMES.ttlMs).catch((error: unknown) => error);
       return hasCode(result, 'LEASE_LOST');
@@ -110,7 +110,7 @@ export class Rivals {
     const next = await this.succeed();
     expect(next.token).toBe(lost.token + 1);
     await this.finish(next);
-    await this.expectOlderRefused(lost);
+    await this.expectOlderRejected(lost);
   }
 
   async #enter(owner: Owner): Promise<Lease> {

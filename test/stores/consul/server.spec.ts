@@ -144,7 +144,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     const proxy = await place.proxied();
     const cut = place.storeAt({ url: proxy.url });
     await cut.tryAcquire(claim, TIMEOUT_MS);
-    proxy.loseAnswer(proxy.commands.length + 3); // after a renewal, a read and a new session
+    proxy.dropResponse(proxy.commands.length + 3); // after a renewal, a read and a new session
     await expect(cut.renew([{ ...claim, ttlMs: 50_000 }], TIMEOUT_MS)).rejects.toThrow();
     expect(proxy.commands.map(verbOf).slice(-4)).toEqual(['session/renew', 'txn', 'session/create', 'txn']);
     expect(await place.sessions()).toHaveLength(2);
@@ -217,7 +217,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
   /** Acquires, renews and releases while one response is lost. Other owners are excluded until the release. */
   async function useWithout(lost: number | undefined): Promise<readonly string[]> {
     const proxy = await place.proxied();
-    if (lost !== undefined) proxy.loseAnswer(lost);
+    if (lost !== undefined) proxy.dropResponse(lost);
     const key = `lost:${lost}`;
     const tokens: number[] = [];
     await place.withService({ url: proxy.url, open: false }, async (service) => {

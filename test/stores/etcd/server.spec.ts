@@ -157,7 +157,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
   /** Acquires, renews and releases while one response is lost. Other owners are excluded until the release. */
   async function useWithout(lost: number | undefined): Promise<readonly string[]> {
     const proxy = await proxied();
-    if (lost !== undefined) proxy.loseAnswer(lost);
+    if (lost !== undefined) proxy.dropResponse(lost);
     const key = `lost:${lost}`;
     const tokens: number[] = [];
     await withService({ hosts: proxy.url, open: false }, async (service) => {

@@ -64,7 +64,7 @@ describeWithServers(['postgres'], 'a failover of PostgreSQL to its standby', () 
       await failOver();
 
       expect(await same.status()).toBe('new'); // rows and fence have gone back together
-      await same.expectOlderRefused(lost);
+      await same.expectOlderRejected(lost);
       await same.expectSuccession(lost);
       expect(await other.status()).toBe('begun');
       await other.expectSuccession(lostElsewhere);
@@ -79,11 +79,11 @@ describeWithServers(['postgres'], 'a failover of PostgreSQL to its standby', () 
       const fallen = await same.succeed();
       expect(fallen.token).toBe(lost.token - 1);
       await same.finish(fallen);
-      await same.expectOlderRefused(lost); // its higher token is not enough
+      await same.expectOlderRejected(lost); // its higher token is not enough
       await fallen.release();
       const again = await same.succeed();
       expect(again.token).toBe(lost.token);
-      await same.expectOlderRefused(lost); // the same token is another owner's
+      await same.expectOlderRejected(lost); // the same token is another owner's
       expect(same.history.faults()).toContain(`the token did not rise: ${again.token} after ${lost.token}`);
       await other.expectStandstill(lostElsewhere, raiseTokensToThoseElsewhere);
     });

@@ -9,7 +9,7 @@ export interface CommandProxy {
   /** Paths of the commands that came by, oldest first. */
   readonly commands: readonly string[];
   /** The command at this place in {@link commands} is carried out, and its response never arrives: the connection breaks. */
-  loseAnswer(place: number): void;
+  dropResponse(place: number): void;
   /** The command at this place arrives when the returned function is called, also when no client waits for it any more. */
   hold(place: number): () => void;
   /** Resolves when all commands that came by have arrived, and got a response or were aborted. */
@@ -53,7 +53,7 @@ export async function startCommandProxy(targetUrl: string): Promise<CommandProxy
   return {
     url: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
     commands,
-    loseAnswer: (place) => (lost = place),
+    dropResponse: (place) => (lost = place),
     hold(place) {
       let letGo!: () => void;
       held.set(place, new Promise((resolve) => (letGo = resolve)));

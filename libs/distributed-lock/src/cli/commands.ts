@@ -8,7 +8,7 @@ import {
   readableKey,
   describeDuration,
   isLockError,
-  isSilent,
+  isUnresponsive,
   longHoldMs,
   rootCauseMessage,
   shellCommand,
@@ -84,7 +84,7 @@ async function list(args: CliArgs, store: OpenStore): Promise<CommandResult> {
   const held = reports.held
     .filter(matchesPrefix)
     .slice(0, MAX_ROWS)
-    .map((lock) => ({ ...named(lock), isAlive: !isSilent(lock.remainingMs, lock.ttlMs) }));
+    .map((lock) => ({ ...named(lock), isAlive: !isUnresponsive(lock.remainingMs, lock.ttlMs) }));
   const waiting = reports.waiting.filter(matchesPrefix).slice(0, MAX_ROWS).map(named);
   const waitersFor = (key: string): string => {
     const calls = waiting.filter((each) => each.key === key);
@@ -142,7 +142,8 @@ async function describe(args: CliArgs, status: LockStatus, store: OpenStore): Pr
     return { text, data: status, isFine: true };
   }
   const lock = await findReport(status, store);
-  const isAlive = lock && status.remainingMs !== null ? !isSilent(status.remainingMs, lock.ttlMs) : null;
+  const isAlive =
+    lock && status.remainingMs !== null ? !isUnresponsive(status.remainingMs, lock.ttlMs) : null;
   const release = releaseCommand(args, key, holder.token);
   const text = [
     [describeHolder(key, holder), describeLease(status, isAlive)].join(' '),

@@ -146,7 +146,7 @@ export { ConcurrencyLimit, TurnQueue } from './runtime/concurrency-limit.js';
 export { markUnsent, wasUnsent } from './store/unsent.js';
 export {
   commandTimeoutMs,
-  isSilent,
+  isUnresponsive,
   NoAnswer,
   pause,
   retryBusyAfterMs,

@@ -4,7 +4,7 @@
 import {
   grantName,
   heldSeconds,
-  isSilent,
+  isUnresponsive,
   longestHeldFirst,
   longHoldMs,
   readableKey,
@@ -223,7 +223,7 @@ function rowOf(lock: HeldLock, demand: Demand, name: string): LockRow {
  * have timed out count too. Otherwise a client that keeps retrying would be missed between two attempts.
  */
 function conditionOf({ holder, ttlMs, remainingMs, usualMs }: HeldLock, demand: Demand): LockCondition {
-  if (isSilent(remainingMs, ttlMs)) return 'silent';
+  if (isUnresponsive(remainingMs, ttlMs)) return 'silent';
   const isJudged = usualMs !== undefined || callsOf(demand) > 0;
   return isJudged && (holder.heldMs ?? 0) >= longHoldMs(usualMs) ? 'long' : 'fine';
 }

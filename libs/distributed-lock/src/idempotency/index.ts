@@ -52,7 +52,7 @@ export {
 } from './records/idempotency-store.js';
 export type { PurgeOptions } from './purging.js';
 export { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from './records/record-identity.js';
-export { FinalResults, UnkeptResult } from './attempts/results.js';
+export { FinalResults, UnstoredResult } from './attempts/results.js';
 export type { EntitySource, NamedSource } from './result-classes/entities.js';
 export { knownClassesOf, type KnownClasses } from './result-classes/known-classes.js';
 export {

@@ -8,7 +8,7 @@ import type { HoldOptions } from '../holds/hold-options.js';
 import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import type { Clock } from '../runtime/clock.js';
 import { LockTimeoutError, StoreUnavailableError, type LockHolder } from '../runtime/errors.js';
-import { isSilent, NoAnswer, retryBusyAfterMs, Wait, type WaitLimit } from '../runtime/wait.js';
+import { isUnresponsive, NoAnswer, retryBusyAfterMs, Wait, type WaitLimit } from '../runtime/wait.js';
 import type { Busy, KeyWatch, LockStore } from '../store/store.js';
 
 /** A lock request with validated, complete options. */
@@ -108,7 +108,7 @@ export class AcquirePolicy {
     const { key, tenant, timing } = this.request;
     let state = 'Its holder may hang.';
     if (remainingMs !== null)
-      state = isSilent(remainingMs, timing.ttlMs)
+      state = isUnresponsive(remainingMs, timing.ttlMs)
         ? `Its holder may be dead. Then the lock is free in ${describeDuration(remainingMs)}.`
         : 'Its holder is alive, but its work may hang.';
     const command = shellCommand('show', key, { namespace, tenant });

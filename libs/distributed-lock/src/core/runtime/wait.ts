@@ -230,7 +230,7 @@ function endNext(waits: Iterator<Wait, undefined>): void {
 const OVERDUE_SHARE = 1 / 2;
 
 /** True if the holder should have renewed its lock by now. It may be dead. */
-export function isSilent(remainingMs: number, ttlMs: number): boolean {
+export function isUnresponsive(remainingMs: number, ttlMs: number): boolean {
   return remainingMs < ttlMs * OVERDUE_SHARE;
 }
 
@@ -247,5 +247,5 @@ const SOON_MS = 1_000;
  */
 export function retryBusyAfterMs(remainingMs: number | null, ttlMs: number): number {
   if (remainingMs === null) return SOON_MS;
-  return isSilent(remainingMs, ttlMs) ? remainingMs : Math.min(remainingMs, SOON_MS);
+  return isUnresponsive(remainingMs, ttlMs) ? remainingMs : Math.min(remainingMs, SOON_MS);
 }

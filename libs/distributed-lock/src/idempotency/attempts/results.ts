@@ -15,7 +15,7 @@ import { knownClassesOf } from '../result-classes/known-classes.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
 
 /** Stands in for a result that must not be stored. A retry learns that the work was done, but not what it returned. */
-export class UnkeptResult {
+export class UnstoredResult {
   constructor(readonly why: string) {}
 }
 
@@ -44,7 +44,7 @@ export async function encodeResult(
   { options: { classes = {}, maxResultBytes }, encryption, emit, lifecycle, fences }: ResultRules,
 ): Promise<{ readonly result: StoredResult; readonly omittedBecause?: unknown }> {
   try {
-    if (value instanceof UnkeptResult) throw new TypeError(value.why);
+    if (value instanceof UnstoredResult) throw new TypeError(value.why);
     const onPlain = (className: string): void => emit?.({ type: 'class-not-registered', className });
     const toReturn = outcome === 'value';
     const known = toReturn && lifecycle ? knownClassesOf({ lifecycle, fences }) : undefined;

@@ -10,7 +10,7 @@ import {
   IdempotencyResultOmittedError,
   isReturnable,
   toTypedJson,
-  UnkeptResult,
+  UnstoredResult,
   type Attempt,
   type FinalResults,
   type FinalErrors,
@@ -87,8 +87,8 @@ const OWN_CLASSES: ResultClasses = {
 };
 
 const logger = new EscapingLogger('DistributedLock');
-const SENT_BY_HANDLER = new UnkeptResult('the handler sent it through the response. Return it instead.');
-const HEAD_UNKNOWN = new UnkeptResult(
+const SENT_BY_HANDLER = new UnstoredResult('the handler sent it through the response. Return it instead.');
+const HEAD_UNKNOWN = new UnstoredResult(
   'an error response, such as a timeout, was sent in its place, so the status and headers that it sets through @Res() are unknown. ' +
     'Use @HttpCode() and @Header() instead.',
 );
@@ -137,7 +137,7 @@ export class ResponseRecorder {
     this.#attempt = attempt;
     const { value: returned, content, failure } = await readAhead(await handler, this.#maxBytes);
     const stored = failure
-      ? new UnkeptResult(`reading it failed: ${failure.message}.`)
+      ? new UnstoredResult(`reading it failed: ${failure.message}.`)
       : this.#storedFormOf(returned, content);
     this.#own = { returned, stored };
     return stored;
@@ -172,7 +172,7 @@ export class ResponseRecorder {
     const putLate = async (): Promise<void> => {
       if (!this.#attempt || !(result.value instanceof PendingBody)) return;
       const late = this.#lateResponse(result, this.#own?.returned);
-      if (late instanceof UnkeptResult) this.#warnOfOmitted(late.why);
+      if (late instanceof UnstoredResult) this.#warnOfOmitted(late.why);
       await this.results.put(this.#attempt, 'value', late, OWN_CLASSES);
     };
     if (this.#hasFailedOutside) putLate().catch((error: unknown) => this.#warnOfFailedPut(error));
@@ -180,15 +180,15 @@ export class ResponseRecorder {
   }
 
   /** Prepares an instance that no serializer has seen for storage. Only a retry of the same user can read it. */
-  #lateResponse(head: Omit<StoredResponse, 'value'>, returned: unknown): StoredResponse | UnkeptResult {
-    if (this.reader === undefined) return new UnkeptResult(UNKNOWN_READER);
+  #lateResponse(head: Omit<StoredResponse, 'value'>, returned: unknown): StoredResponse | UnstoredResult {
+    if (this.reader === undefined) return new UnstoredResult(UNKNOWN_READER);
     try {
       const value = this.traits.late.encode(returned, this.reader, this.#attempt as Attempt);
       const result = { ...head, value };
       const bytes = Buffer.byteLength(toTypedJson(result, { classes: OWN_CLASSES }));
-      return bytes <= this.#maxBytes ? result : new UnkeptResult(this.#tooLarge);
+      return bytes <= this.#maxBytes ? result : new UnstoredResult(this.#tooLarge);
     } catch (error) {
-      return new UnkeptResult(
+      return new UnstoredResult(
         `an error response, such as a timeout, was sent in its place, and ${(error as Error).message}`,
       );
     }
@@ -244,7 +244,7 @@ export class ResponseRecorder {
     return `it has more than maxResultBytes (${this.#maxBytes}).`;
   }
 
-  #storedFormOf(returned: unknown, content: FileContent | undefined): StoredResponse | UnkeptResult {
+  #storedFormOf(returned: unknown, content: FileContent | undefined): StoredResponse | UnstoredResult {
     // An instance is not stored: only its serializer knows what to hide.
     const value = content ?? (isReturnable(returned, this.classes) ? returned : new PendingBody());
     if (!isSent(this.response))
@@ -295,7 +295,7 @@ export class ResponseRecorder {
     if (!(result.value instanceof PendingBody)) return;
     const why = sent ? UNKNOWN_READER : this.#tooLarge;
     this.#warnOfOmitted(why);
-    await this.results.put(this.#attempt, 'value', new UnkeptResult(why));
+    await this.results.put(this.#attempt, 'value', new UnstoredResult(why));
   }
 
   async #putFailure(failure: HttpFailure, sent?: CapturedResponse): Promise<void> {

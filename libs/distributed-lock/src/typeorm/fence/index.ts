@@ -15,5 +15,5 @@ export {
   type FencedJunction,
   fencedJunctionsOf,
 } from './fenced-entities.js';
-export { withExpectedLockToken } from './handed-over-tokens.js';
+export { withExpectedLockToken } from './received-tokens.js';
 export { readTokenStorages, type TokenStorage, tokenStorageOf } from './token-storage.js';
