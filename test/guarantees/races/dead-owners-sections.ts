@@ -47,7 +47,8 @@ export class Party {
   ) {
     this.locks = new LockService({ stores: { default: store } });
     this.calls = new IdempotencyService({ store: typeormIdempotencyStore({ dataSource }) });
-    guardDataSource(dataSource, this.locks, { idleLimitMs });
+    // The crash points of `save()` are those of its transaction. As one statement, it has those of `update()`.
+    guardDataSource(dataSource, this.locks, { idleLimitMs, singleStatementSave: false });
   }
 
   /** Writes only `status` into the invoice, under its lock, and reports that lock to `begin`. */

@@ -116,7 +116,9 @@ export class AcquirePolicy {
   }
 
   get #waited(): string {
-    return `${Math.round(this.waitedMs)} ms (${this.tries} tries)`;
+    const waited = `${Math.round(this.waitedMs)} ms`;
+    // A caller that queued behind another of its process has sent nothing itself.
+    return this.tries > 1 ? `${waited} (${this.tries} tries)` : waited;
   }
 }
 
