@@ -51,20 +51,9 @@ import {
 } from './acquire-policy.js';
 import { DiscardedAttempts } from './discarded-attempts.js';
 import type { Fences } from './fence.js';
-import { LocalKey, type PendingClaim } from './local-key.js';
+import { LocalKey, type AcquireCommand, type PendingClaim } from './local-key.js';
 import { RESUMABLE } from './retained-locks.js';
 import { WaitQueues } from './wait-queue.js';
-
-/**
- * Lets another store command carry the first attempt of a call that is about to start. See
- * {@link StoreLocks.acquireAhead}. At most one of the methods is called, synchronously.
- */
-export interface AcquireCommand {
-  /** Replaces `tryAcquire` of the store. */
-  send(claim: Claim): Promise<Grant | Busy>;
-  /** An earlier call has sent its attempt ahead, and has not yet queued for the key. `response` never rejects. */
-  follow(response: Promise<unknown>): void;
-}
 
 /**
  * The {@link EventLoopPacer} queue for callers whose wait for a turn has ended. Other queues are named by key, and no

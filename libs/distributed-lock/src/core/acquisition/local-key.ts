@@ -83,3 +83,14 @@ export class LocalKey implements LocalTurn {
     return this.lastResponse ?? { kind: 'busy', retryAfterMs: null };
   }
 }
+
+/**
+ * Lets another store command carry the first attempt of a call that is about to start. See
+ * `StoreLocks.acquireAhead()`. At most one of the methods is called, synchronously.
+ */
+export interface AcquireCommand {
+  /** Replaces `tryAcquire` of the store. */
+  send(claim: Claim): Promise<Grant | Busy>;
+  /** An earlier call has sent its attempt ahead, and has not yet queued for the key. `response` never rejects. */
+  follow(response: Promise<unknown>): void;
+}

@@ -2,7 +2,8 @@
 // the acquisition to one `StoreLocks` (../acquisition/acquiring.ts) for each store.
 
 import type { LockRequest } from '../acquisition/acquire-policy.js';
-import { StoreLocks, type AcquireCommand } from '../acquisition/acquiring.js';
+import { StoreLocks } from '../acquisition/acquiring.js';
+import type { AcquireCommand } from '../acquisition/local-key.js';
 import { Fences, foreignStore, type TokenOrigin } from '../acquisition/fence.js';
 import { acquireOrResume, type RunInContext } from '../acquisition/retained-locks.js';
 import { sorted } from '../activity/holders.js';
