@@ -5,7 +5,8 @@ import { fenced, readAndFence } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine } from '../../support/invoices.js';
-import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
+import { contents, type Owners, type Owner } from '../../support/owners.js';
+import { useHeldInvoice } from './held-invoice.js';
 
 /** Every kind of guarded write, through the manager of a transaction. */
 const guardedWrites: Readonly<Record<string, (manager: EntityManager, id: string) => Promise<unknown>>> = {
@@ -23,29 +24,12 @@ const guardedWrites: Readonly<Record<string, (manager: EntityManager, id: string
 };
 
 describeOnEachDatabase('A guarded write, exactly', (start) => {
-  let owners: Owners;
-  let owner: Owner;
-  let successor: Owner;
-  let id: string;
-  let lease: Lease;
-  let lastId = 0;
-  const statements: string[] = [];
-
-  beforeAll(async () => {
-    owners = await Owners.on(await start());
-    owner = await owners.add();
-    successor = await owners.add();
-    owner.dataSource.subscribers.push({ beforeQuery: ({ query }) => void statements.push(query) });
-  });
-  beforeEach(async () => {
-    id = `${++lastId}`;
-    await empty(owner);
-    await seed(owner, id, `${id}-b`);
-    lease = await owners.hold(owner, `invoice:${id}`);
-    statements.length = 0;
-  });
-  afterEach(() => lease.release());
-  afterAll(() => owners.stop());
+  let owners: Owners, owner: Owner, successor: Owner, id: string, lease: Lease;
+  const statements = useHeldInvoice(
+    start,
+    { siblings: ['b'] },
+    (held) => ({ owners, owner, successor, id, lease } = held),
+  );
 
   const rows = () => owner.repository(Invoice);
 

@@ -5,7 +5,8 @@ import { FencedBy, fenced, LockTokenColumn, unfenced } from 'nestjs-distributed-
 
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
+import { contents, type Owners, type Owner } from '../../support/owners.js';
+import { useHeldInvoice } from './held-invoice.js';
 
 @Entity()
 @FencedBy('product:<id>')
@@ -27,29 +28,12 @@ class Product {
 }
 
 describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => {
-  let owners: Owners;
-  let owner: Owner;
-  let successor: Owner;
-  let id: string;
-  let lease: Lease;
-  let lastId = 0;
-  const statements: string[] = [];
-
-  beforeAll(async () => {
-    owners = await Owners.on(await start(), [Invoice, InvoiceLine, Label, Product]);
-    owner = await owners.add();
-    successor = await owners.add();
-    owner.dataSource.subscribers.push({ beforeQuery: ({ query }) => void statements.push(query) });
-  });
-  beforeEach(async () => {
-    id = `${++lastId}`;
-    await empty(owner);
-    await seed(owner, id, `${id}-b`, `${id}-c`);
-    lease = await owners.hold(owner, `invoice:${id}`);
-    statements.length = 0;
-  });
-  afterEach(() => lease.release());
-  afterAll(() => owners.stop());
+  let owners: Owners, owner: Owner, successor: Owner, id: string, lease: Lease;
+  const statements = useHeldInvoice(
+    start,
+    { entities: [Invoice, InvoiceLine, Label, Product], siblings: ['b', 'c'] },
+    (held) => ({ owners, owner, successor, id, lease } = held),
+  );
 
   const invoices = () => fenced(owner.repository(Invoice));
   const lines = () => fenced(owner.repository(InvoiceLine));

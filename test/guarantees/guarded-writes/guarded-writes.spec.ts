@@ -5,32 +5,12 @@ import { unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine } from '../../support/invoices.js';
-import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
+import { contents, type Owners, seed, type Owner } from '../../support/owners.js';
+import { useHeldInvoice } from './held-invoice.js';
 
 describeOnEachDatabase('A guarded write', (start) => {
-  let owners: Owners;
-  let owner: Owner;
-  let successor: Owner;
-  let lease: Lease;
-  let lastId = 0;
-  let id: string;
-  const statements: string[] = [];
-
-  beforeAll(async () => {
-    owners = await Owners.on(await start());
-    owner = await owners.add();
-    successor = await owners.add();
-    owner.dataSource.subscribers.push({ beforeQuery: ({ query }) => void statements.push(query) });
-  });
-  beforeEach(async () => {
-    id = `${++lastId}`;
-    await empty(owner);
-    await seed(owner, id);
-    lease = await owners.hold(owner, `invoice:${id}`);
-    statements.length = 0;
-  });
-  afterEach(() => lease.release());
-  afterAll(() => owners.stop());
+  let owners: Owners, owner: Owner, successor: Owner, id: string, lease: Lease;
+  const statements = useHeldInvoice(start, {}, (held) => ({ owners, owner, successor, id, lease } = held));
 
   const invoices = () => owner.repository(Invoice);
   const read = () => invoices().findOneOrFail({ where: { id } });
