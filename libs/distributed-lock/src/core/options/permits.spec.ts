@@ -117,7 +117,7 @@ describe('permits', () => {
     await expect(one.acquire(KEY, { ...TWO, waitMs: 0 })).rejects.toMatchObject({
       code: 'LOCK_TIMEOUT',
       message: expect.stringMatching(
-        /^No permit of "tenant:7" was free after \d+ ms .*: billing-1 has held one for/,
+        /^No permit of "tenant:7" was free after \d+ ms: billing-1 has held one for/,
       ),
     });
     expect(await one.forceRelease(KEY, { token, reason: 'it hangs' })).toMatchObject({

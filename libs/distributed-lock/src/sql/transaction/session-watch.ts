@@ -37,7 +37,10 @@ export class SessionWatch {
     const onError = (cause: unknown): void => {
       if (isReported) return;
       isReported = true;
-      const isIdle = protocol ? driverCode(cause) === POSTGRES_IDLE_TIMEOUT : wasIdle(transaction);
+      // The application or the server may have set a shorter timeout than our limit.
+      const isIdle = protocol
+        ? driverCode(cause) === POSTGRES_IDLE_TIMEOUT && wasIdle(transaction, 0)
+        : wasIdle(transaction);
       this.#report(transaction, isIdle, cause, pid);
     };
     const onMessage = (cause: unknown): void => {
@@ -69,8 +72,8 @@ export class SessionWatch {
 }
 
 /** MariaDB gives no reason. A session counts as idle if it is lost after a pause of that length. */
-function wasIdle({ activity }: Transaction): boolean {
+function wasIdle({ activity }: Transaction, minPauseMs = ROUNDING_MS): boolean {
   if (!activity) return false;
   const { limitMs, sentAtMs, pauseMs } = activity;
-  return Math.max(pauseMs, performance.now() - sentAtMs) >= Math.max(limitMs - ROUNDING_MS, ROUNDING_MS);
+  return Math.max(pauseMs, performance.now() - sentAtMs) >= Math.max(limitMs - ROUNDING_MS, minPauseMs);
 }
