@@ -67,7 +67,7 @@ export class Nesting<Tx> implements ResumeRules {
     return this.#openCalls().filter((call) => call.begunAt > begunAt);
   }
 
-  /** The older transactions in which the innermost idempotent call has written. */
+  /** The transactions that began before the innermost idempotent call, and in which that call may have written. */
   outerOfCall(): readonly OuterTransaction[] {
     return this.#openCalls()[0]?.outerTransactions ?? [];
   }

@@ -21,8 +21,10 @@
 // - `released-by-hand`: `forceRelease()` is called in this process. Other processes see that as `taken-over`.
 // - `session-ended`: the shutdown grace period ends, or the database ends the session of a transaction that the work uses.
 //
-// Other code reports the last two through `lose()`. It also does so for the other leases of a call that is terminated
-// (../holds/termination.ts). A failed renewal alone is never a loss. A loss is final, even if a confirmation arrives later.
+// The monitor detects the first four itself. Other code reports the last two through `lose()`. When a call is terminated
+// (../holds/termination.ts), its other leases are lost too, with the same reason.
+//
+// A failed renewal alone is never a loss. A loss is final, even if a confirmation arrives later.
 //
 // The release can also reveal a loss, which `Hold.run()` then throws: `taken-over` if the store no longer had this owner, and
 // `clock-jump` if the release failed while the clocks disagreed.

@@ -15,7 +15,7 @@ interface DriverError {
   readonly lastNodeError?: unknown;
 }
 
-/** Causes can form a cycle. */
+/** Limits how many nested causes of an error are read, because they can form a cycle. */
 const MAX_CAUSES = 8;
 
 /** Patterns match the code and message of the root cause. The first match wins. */

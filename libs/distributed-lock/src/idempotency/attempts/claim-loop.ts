@@ -3,7 +3,8 @@
 //
 // The claim algorithm:
 //
-// 1. Send a claim with a new owner id. The store decides atomically (`nextRecordState()` is the model).
+// 1. Send a claim with a new owner id. The store decides atomically, by the rules of `nextRecordState()` in
+//    ../records/idempotency-store.ts.
 // 2. Correct the response if the request has several fingerprints (record-matching.ts).
 // 3. Act on the response:
 //    - `claimed`: this call owns the record, and runs the work (claimed-work.ts).
@@ -19,13 +20,14 @@
 //
 // - If the record was completed before the crash, the retry gets the stored result.
 // - Otherwise the record stays `running` until its lease expires, at most `leaseMs` later. The retry waits as in step 3.
+//   A request with a client's key, such as `Idempotency-Key`, waits only if its `@Idempotent` sets `waitMs`.
 // - After that the record is `lapsed`, and the option `onCrash` decides:
 //   - `'rerun'` (default): the retry takes the record over and runs the work again, with the same `idempotencyKey`, a
 //     higher `fence`, and `takenOver: true`.
 //   - `'reject'`: the record becomes `abandoned`. Every retry gets `IDEMPOTENCY_OUTCOME_UNKNOWN`, until an operator
 //     calls `resolve()` or `forget()`, or the record expires.
-//   - A function: the retry takes the record over and calls it. It returns `'rerun'`, `'reject'`, or the result of the
-//     crashed attempt, which is then stored and returned.
+//   - A function: the retry takes the record over and calls it. It returns `'rerun'`, `'reject'`, or `{ completed: result }`
+//     with the result of the crashed attempt, which is then stored and returned.
 // - A lapsed record that has had `maxAttempts` attempts becomes `abandoned`, whatever `onCrash` is.
 //
 // With `transactional: { claim: 'inside' }`, one transaction contains step 1, the work and the completion. A rollback

@@ -61,7 +61,10 @@ export class LateClaims {
     return due?.length ? Promise.all(due.map((claim) => this.#undo(claim, timeoutMs))) : undefined;
   }
 
-  /** A claim changes nothing while its record is done. */
+  /**
+   * Stops undoing the late claims of a completed record, because they cannot change it. They stay tracked if the record
+   * may expire before they arrive.
+   */
   noteDone(id: string, retentionMs: number): void {
     if (retentionMs < LATEST_ARRIVAL_MS) return;
     for (const { resolved } of this.#byRecord.get(id) ?? []) resolved.abort();

@@ -39,7 +39,7 @@ const FROM_SERVER = /^(?:(?:\d[\dA-Z]|P0)[\dA-Z]{3}|ER_\w+|SQLITE_\w+)$/;
 /** The server sends these when it ends a session or fails itself, which may be after the commit. Class 45 is of MariaDB's client. */
 const PROVES_NOTHING =
   /^(?:(?:08|45|57P|58|XX)\w+|40003|ER_(?:CONNECTION_KILLED|SERVER_SHUTDOWN|ERROR_DURING_COMMIT|NET_\w+|UNKNOWN_ERROR))$/;
-/** Causes can form a cycle. */
+/** Limits how many nested causes of an error are read, because they can form a cycle. */
 const MOST_CAUSES = 4;
 
 /**

@@ -149,7 +149,10 @@ const sqlite: WriteTriggerBuilder = (table, primaryKey) => {
   };
 };
 
-/** The mark is a variable of the connection. A trigger of MySQL and MariaDB watches one kind of statement. */
+/**
+ * Rejects UPDATE and DELETE on a connection that has not set the user variable `CONNECTION_MARK`. MySQL and MariaDB need
+ * one trigger for each kind of statement.
+ */
 const mysql: WriteTriggerBuilder = (table) => {
   const trigger = (verb: string): string =>
     table.beside(derivedName(`lock_guard_${verb.toLowerCase()}`, table.name));

@@ -117,7 +117,7 @@ function isSerialized({ type }: ColumnMetadata): boolean {
   return type === 'simple-array' || type === 'simple-json';
 }
 
-/** With this option, a date may be loaded as the day before or after. */
+/** With the column option `utc`, TypeORM may load a date as the day before or after. Such a column cannot be compared. */
 function isUtc(column: ColumnMetadata): boolean {
   return (column as { readonly utc?: boolean }).utc === true;
 }

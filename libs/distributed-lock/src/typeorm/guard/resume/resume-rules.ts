@@ -5,15 +5,15 @@
 // method has returned, until COMMIT or ROLLBACK (outer-transactions.ts). A later call of the same transaction would
 // wait for it forever, so it resumes the lock instead.
 //
-// A retained lock is resumed when no other call is using it, and the new call shows the retaining transaction in one of
-// these ways:
+// A retained lock is resumed only if its lease is not lost and no other call is using it
+// (core/acquisition/retained-locks.ts). The new call must also be linked to the retaining transaction in one of these ways:
 //
 // 1. It passes the transaction's manager, as an argument of the locked method or as the option `transaction`. This is
 //    proof.
-// 2. The option `currentManager` returns that manager. The call is provisional until its first statement in the
-//    transaction. With `resume: 'explicit'`, this does not apply to `acquire()`.
+// 2. The option `currentManager` returns that manager. The call is provisional: it runs, but its link is unproven until
+//    its first statement in the transaction. With `resume: 'explicit'`, `acquire()` cannot resume a lock in this way.
 // 3. Only with `resume: 'guess'`, the default: the async context, the HTTP request or the call's timing suggests the
-//    transaction (../../resume-guesses). Such a call is provisional too.
+//    transaction (../../resume-guesses/admission.ts). Such a call is provisional too.
 //
 // Every other call waits until the transaction has ended. resumed-calls.ts delays or rejects the statements of a
 // resumed call that bypass the transaction. ADR 28 gives the reasons.

@@ -356,7 +356,7 @@ export class Transactions {
       .filter(({ begunAt }) => begunAt > transaction.begunAt);
   }
 
-  /** The older transactions in which the innermost idempotent call has written. */
+  /** The transactions that began before the innermost idempotent call, and in which that call may have written. */
   outerOfCall(): readonly OuterTransaction[] {
     return this.#openAround().find(isCall)?.outerTransactions ?? [];
   }
