@@ -72,6 +72,12 @@ class Accounts {
     return 'credited';
   }
 
+  @Idempotent('charge:<id>', { transactional: true, fingerprint: false })
+  async unlocked(id: number, then?: Work): Promise<void> {
+    await this.add(id, 1);
+    await then?.();
+  }
+
   @Idempotent('fee:<id>', { transactional: true, fingerprint: false })
   @Locked('account:<id>')
   async fee(id: number, then?: Work): Promise<void> {
@@ -229,7 +235,7 @@ for (const [name, library] of Object.entries({
       expect(await balance()).toBe(100);
     });
 
-    it.each(['lockFirst', 'transactionFirst'] as const)(
+    it.each(['lockFirst', 'transactionFirst', 'unlocked'] as const)(
       'rejects the write of a branch that outlives a rollback: %s',
       async (order) => {
         const { id, balance } = await bank.account();

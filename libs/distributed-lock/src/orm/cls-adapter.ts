@@ -2,6 +2,7 @@
 // package.
 
 import {
+  Body,
   contextChain,
   contextLeases,
   LockConfigInvalidError,
@@ -32,6 +33,13 @@ export interface FencedTransactionalOptions {
 type PrismaIsolationLevel = 'ReadUncommitted' | 'ReadCommitted' | 'RepeatableRead' | 'Serializable';
 type Work = () => Promise<unknown>;
 type SetTx<Tx> = (tx?: Tx) => void;
+
+/** The part of the async context in which the work of one transaction runs. */
+interface WorkPart {
+  over: boolean;
+  /** True if the work began under a lock or in an idempotent call. The context forgets those when they end. */
+  readonly isProtected: boolean;
+}
 
 /** What nestjs-cls calls for one connection. */
 interface ConnectionMethods<Tx> {
@@ -134,7 +142,7 @@ class ClsConnection<Tx> {
   };
 
   async #runWork(tx: Tx, work: Work): Promise<unknown> {
-    const part = { over: false };
+    const part: WorkPart = { over: false, isProtected: isProtected() };
     this.#works.set(part, undefined);
     try {
       const result = await contextChain.run(part, work);
@@ -148,11 +156,11 @@ class ClsConnection<Tx> {
 
   /**
    * When one branch of a `Promise.all()` fails, nestjs-cls gives the others the main client. Under a lock, their writes would then commit
-   * without the fence. So they keep the transaction, which rejects them.
+   * without the fence, and in an idempotent call without the record. So they keep the transaction, which rejects them.
    */
   #failedTx(): Tx | undefined {
-    const part = contextChain.parts.find((one) => this.#works.has(one));
-    return part && contextLeases().length > 0 ? this.#works.get(part) : undefined;
+    const part = contextChain.parts.find((one): one is WorkPart => this.#works.has(one));
+    return part && (part.isProtected || isProtected()) ? this.#works.get(part) : undefined;
   }
 
   #share<T>(tx: Tx, work: () => Promise<T>): Promise<T> {
@@ -165,6 +173,10 @@ class ClsConnection<Tx> {
     this.#wasClientRead = false;
     return this.#transactions.has(Object(host.tx) as object) || this.#wasClientRead;
   }
+}
+
+function isProtected(): boolean {
+  return contextLeases().length > 0 || contextChain.parts.some((part) => part instanceof Body);
 }
 
 function isolationOf(options: FencedTransactionalOptions): IsolationLevel | undefined {
