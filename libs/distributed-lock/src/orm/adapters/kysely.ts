@@ -2,7 +2,6 @@
 
 import { randomUUID } from 'node:crypto';
 
-import type { Effect } from '../../sql/transaction/index.js';
 import {
   type AdapterOptions,
   type AdapterQuery,
@@ -12,6 +11,7 @@ import {
   wrongClient,
 } from '../adapter.js';
 import { isMysqlPool, isPgPool, tolerateEndedSessions } from './driver-connections.js';
+import { isWrite, type KyselyNode, outlineOf } from './kysely-statements.js';
 
 interface KyselyBuilder<Tx> {
   setIsolationLevel(level: string): KyselyBuilder<Tx>;
@@ -22,13 +22,6 @@ interface KyselyTransaction {
   withPlugin(plugin: object): KyselyTransaction;
   withoutPlugins(): KyselyTransaction;
   executeQuery(...args: unknown[]): Promise<{ readonly rows: unknown[]; readonly numAffectedRows?: bigint }>;
-}
-
-interface KyselyNode {
-  readonly kind: string;
-  /** Only for raw SQL: the text between its parameters. */
-  readonly sqlFragments?: readonly string[];
-  readonly with?: { readonly expressions: readonly { readonly expression: KyselyNode }[] };
 }
 
 /**
@@ -67,21 +60,12 @@ export function kyselyAdapter<Tx>(
 function withGuard(tx: KyselyTransaction, guard: AdapterOptions['guard']): KyselyTransaction {
   const view = tx.withPlugin({
     transformQuery: ({ node }: { readonly node: KyselyNode }) =>
-      guard(() => node, node.sqlFragments?.join('?'), effectOf(node)),
+      isWrite(node) ? guard(() => node, undefined, 'write') : guard(() => node, outlineOf(node)),
     transformResult: ({ result }: { readonly result: unknown }) => Promise.resolve(result),
   });
   // Plugins do not see a query that was compiled earlier.
   view.executeQuery = async (...args) => await guard(() => tx.executeQuery(...args), sqlOf(args[0]));
   return view;
-}
-
-/** Undefined for raw SQL, whose text decides. */
-function effectOf(node: KyselyNode): Effect | undefined {
-  if (node.kind === 'RawNode') return undefined;
-  if (node.kind !== 'SelectQueryNode') return 'write';
-  const effects = node.with?.expressions.map(({ expression }) => effectOf(expression)) ?? [];
-  if (effects.includes('write')) return 'write';
-  return effects.every((effect) => effect === 'read') ? 'read' : 'unknown';
 }
 
 function rawQuery(tx: KyselyTransaction): AdapterQuery {
