@@ -106,6 +106,36 @@ export function innerCalls(bank: Bank): void {
     expect(await balance()).toBe(100);
   });
 
+  it('ties a record to a write that follows a SET in the same text', async () => {
+    const { db, idempotency, client, id, key, balance } = await setUp(bank);
+    const update = `UPDATE account SET balance = balance + 100 WHERE id = ${id}`;
+    // Prisma prepares each statement, and PostgreSQL prepares only one at a time.
+    const prefix = bank.kind === 'postgres' ? ('$connect' in (client.main as object) ? '' : "SET LOCAL lock_timeout = '9s';") : 'SET STATEMENT max_statement_time = 9 FOR';
+    const credit = (tx: unknown) =>
+      idempotency.runOnce(key, {}, async () => void (await client.execute(tx, `${prefix} ${update}`)));
+    await expect(db.transaction((tx) => credit(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
+    await db.transaction(credit, OUTER);
+    expect(await balance()).toBe(100);
+  });
+
+  it('does not free the record of a call that writes again after a rollback to an older savepoint', async () => {
+    const { db, idempotency, client, id, key, balance } = await setUp(bank);
+    const credit = (tx: unknown) =>
+      idempotency.runOnce(key, { onCrash: 'reject' }, async () => {
+        await deposit(client, tx, id, 1);
+        await client.execute(tx, 'ROLLBACK TO SAVEPOINT mine'); // as a failed sibling of the call would
+        await deposit(client, tx, id, 100);
+      });
+    const order = () =>
+      db.transaction(async (tx) => {
+        await client.execute(tx, 'SAVEPOINT mine');
+        await credit(tx);
+      }, OUTER);
+    await order();
+    await expect(order()).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+    expect(await balance()).toBe(100);
+  });
+
   it('keeps the record of a call that only reads, and rejects the write of a transactional one', async () => {
     const { db, idempotency, client, id, key, balance } = await setUp(bank);
     let mails = 0;

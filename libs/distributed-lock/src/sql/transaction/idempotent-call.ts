@@ -41,7 +41,7 @@ export class IdempotentCall {
     const outer = (this.#outer ??= new Map<Transaction, Participant>());
     const participant = outer.get(transaction) ?? transaction.end.join(this.begunAt, 'unknown');
     outer.set(transaction, participant);
-    if (isCertain) participant.confirmWrite();
+    participant.noteWrite(isCertain);
   }
 }
 

@@ -22,9 +22,11 @@ export class Participant implements OuterTransaction {
     private afterRollback: TransactionOutcome,
   ) {}
 
-  /** The work has certainly written in the transaction, so a rollback undoes it. */
-  confirmWrite(): void {
-    this.afterRollback = 'rolled-back';
+  /** If the work has certainly written in the transaction, a rollback undoes it. */
+  noteWrite(isCertain: boolean): void {
+    // A rollback to a savepoint has undone its earlier writes, but this one may still commit.
+    if (this.#outcome) this.#outcome = this.afterRollback = 'unknown';
+    else if (isCertain) this.afterRollback = 'rolled-back';
   }
 
   defer(hook: CommitHook): void {
@@ -75,7 +77,7 @@ export class TransactionEnd {
     const [, verb, name] = SAVEPOINT.exec(sql)?.map((part) => part.toLowerCase()) ?? [];
     if (!name) return false;
     if (verb === 'savepoint') this.#savepoints.set(name, nextSequenceNumber());
-    else this.#rolledBackTo(this.#savepoints.get(name) ?? 0);
+    else this.#rolledBackTo(this.#savepoints.get(name));
     return verb !== 'savepoint';
   }
 
@@ -88,9 +90,10 @@ export class TransactionEnd {
       this.settling = this.#settleSince(0, outcome).then(() => this.locks.release());
   }
 
-  #rolledBackTo(sequenceNumber: number): void {
-    for (const listener of this.savepointListeners) listener(sequenceNumber);
-    this.settling = this.#settleSince(sequenceNumber, 'rolled-back');
+  /** @param since undefined if the savepoint was not seen. Then nothing proves which work the rollback has undone */
+  #rolledBackTo(since: number | undefined): void {
+    for (const listener of this.savepointListeners) listener(since ?? 0);
+    this.settling = this.#settleSince(since ?? 0, since === undefined ? 'unknown' : 'rolled-back');
   }
 
   #settleSince(sequenceNumber: number, outcome: TransactionOutcome): Promise<unknown> {

@@ -29,7 +29,8 @@ export interface Activity {
 /** After its session has ended, work whose statement has failed gets this long to return by itself. */
 const UNWIND_MS = 250;
 
-const TAKES_NO_SNAPSHOT = /^\s*(?:set|show|savepoint|release|rollback)\b(?![^]*\b(?:select|snapshot)\b)/i;
+/** For one statement. MariaDB's `SET STATEMENT … FOR` is a prefix of another one. */
+const TAKES_NO_SNAPSHOT = /^\s*(?:set(?!\s+statement\b)|show|savepoint|release|rollback)\b(?![^]*\b(?:select|snapshot)\b)/i;
 
 export class Transaction {
   /** Compared with `takenAt` of a lock, to tell which came first. All such points in time come from `nextSequenceNumber()`. */
@@ -223,5 +224,7 @@ export interface Server {
 }
 
 export function takesNoSnapshot(sql: string): boolean {
-  return TAKES_NO_SNAPSHOT.test(sql);
+  if (!TAKES_NO_SNAPSHOT.test(sql)) return false;
+  // A semicolon in a string only makes the text count as a statement that reads.
+  return sql.split(';').every((statement) => statement.trim() === '' || TAKES_NO_SNAPSHOT.test(statement));
 }
