@@ -110,7 +110,12 @@ export function innerCalls(bank: Bank): void {
     const { db, idempotency, client, id, key, balance } = await setUp(bank);
     const update = `UPDATE account SET balance = balance + 100 WHERE id = ${id}`;
     // Prisma prepares each statement, and PostgreSQL prepares only one at a time.
-    const prefix = bank.kind === 'postgres' ? ('$connect' in (client.main as object) ? '' : "SET LOCAL lock_timeout = '9s';") : 'SET STATEMENT max_statement_time = 9 FOR';
+    const prefix =
+      bank.kind === 'postgres'
+        ? '$connect' in (client.main as object)
+          ? ''
+          : "SET LOCAL lock_timeout = '9s';"
+        : 'SET STATEMENT max_statement_time = 9 FOR';
     const credit = (tx: unknown) =>
       idempotency.runOnce(key, {}, async () => void (await client.execute(tx, `${prefix} ${update}`)));
     await expect(db.transaction((tx) => credit(tx).then(fail), OUTER)).rejects.toBe(DECLINED);

@@ -30,7 +30,8 @@ export interface Activity {
 const UNWIND_MS = 250;
 
 /** For one statement. MariaDB's `SET STATEMENT … FOR` is a prefix of another one. */
-const TAKES_NO_SNAPSHOT = /^\s*(?:set(?!\s+statement\b)|show|savepoint|release|rollback)\b(?![^]*\b(?:select|snapshot)\b)/i;
+const TAKES_NO_SNAPSHOT =
+  /^\s*(?:set(?!\s+statement\b)|show|savepoint|release|rollback)\b(?![^]*\b(?:select|snapshot)\b)/i;
 
 export class Transaction {
   /** Compared with `takenAt` of a lock, to tell which came first. All such points in time come from `nextSequenceNumber()`. */
