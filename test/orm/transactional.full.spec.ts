@@ -72,16 +72,16 @@ class Accounts {
     return 'credited';
   }
 
-  @Idempotent('charge:<id>', { transactional: true, fingerprint: false })
-  async unlocked(id: number, then?: Work): Promise<void> {
-    await this.add(id, 1);
-    await then?.();
-  }
-
   @Idempotent('fee:<id>', { transactional: true, fingerprint: false })
   @Locked('account:<id>')
   async fee(id: number, then?: Work): Promise<void> {
     await this.add(id, -5);
+    await then?.();
+  }
+
+  @Idempotent('charge:<id>', { transactional: true, fingerprint: false })
+  async unlocked(id: number, then?: Work): Promise<void> {
+    await this.add(id, 1);
     await then?.();
   }
 }
