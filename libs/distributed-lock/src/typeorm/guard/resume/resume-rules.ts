@@ -82,7 +82,7 @@ export class DataSourceResumeRules implements ResumeRules {
     if (!passed || passed.implicit || transactions.enclosing().includes(passed)) return undefined;
     // Such a transaction has never retained a lock without a fence. Released programs take it again without the manager.
     if (this.guesses && !keys().some((key) => this.#isFenced(key))) return undefined;
-    return <T>(call: () => Promise<T>) => transactions.runInside(passed.runner, call) as Promise<T>;
+    return <T>(call: () => Promise<T>) => transactions.runInside(passed.runner, call);
   }
 
   /** @throws {LockConfigInvalidError} `currentManager` has thrown, or returned a promise */
