@@ -1,3 +1,5 @@
+import { setImmediate } from 'node:timers/promises';
+
 import { LockService, type LockStore } from 'nestjs-distributed-lock';
 import { createLeaseTable, createLockTables, typeormStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
@@ -205,6 +207,7 @@ describeWithServers(['postgres'], 'the lease table in PostgreSQL', () => {
       `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'ended'`,
     );
     await until('its sessions end', async () => (await connectionsOf('ended')) === 0);
+    await setImmediate(); // their last messages have arrived by now, but Node may read those sockets after this one
     expect(await store.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
   });
 
