@@ -14,7 +14,7 @@ export interface Explored {
   events: number;
   faults: number;
   /** Writes that the database accepted, and stale ones that it rejected. */
-  readonly writes: { taken: number; refused: number };
+  readonly writes: { taken: number; rejected: number };
   /** How many distinct pairs of consecutive events have occurred. */
   readonly situations: number;
 }
@@ -46,7 +46,7 @@ export function explore(
     stories: 0,
     events: 0,
     faults: 0,
-    writes: { taken: 0, refused: 0 },
+    writes: { taken: 0, rejected: 0 },
     get situations() {
       return seen.size;
     },
@@ -59,7 +59,7 @@ export function explore(
     explored.events += recording.events;
     explored.faults += recording.faults.length;
     explored.writes.taken += recording.writes.taken;
-    explored.writes.refused += recording.writes.refused;
+    explored.writes.rejected += recording.writes.rejected;
     if (recording.broken) return { explored, finding: { story, promise: recording.broken.promise } };
     for (const [situation, atMs] of recording.situations) {
       const times = (seen.get(situation) ?? 0) + 1;

@@ -81,6 +81,6 @@ async function printStory(story: Story): Promise<void> {
 function lineOf({ stories, events: seen, faults, writes, situations }: Explored): string {
   return (
     `${stories} stories, ${seen} events, ${faults} faults, ${situations} situations. ` +
-    `The database accepted ${writes.taken} writes, and rejected ${writes.refused} stale ones.`
+    `The database accepted ${writes.taken} writes, and rejected ${writes.rejected} stale ones.`
   );
 }

@@ -1,7 +1,7 @@
 import type { SourceChange } from './load-world.js';
 import type { Story } from './world/story.js';
 
-/** A mistake that somebody could make in the library, and the rule that it breaks. */
+/** A mistake that a developer could make in the library, and the rule that it breaks. */
 export interface Mistake extends SourceChange {
   readonly rule: string;
   /** In stories like these it shows soon. Absent: in any. */
@@ -21,7 +21,7 @@ const DEPLOYMENT: Partial<Story> = {
 export const MISTAKES: readonly Mistake[] = [
   // When a lease ends
   {
-    rule: 'the deadline of a lock counts from the question, not from the answer',
+    rule: 'the deadline of a lock counts from the request, not from the response',
     file: 'core/leases/lease-monitor.ts',
     instead: "this.#state = { kind: 'acquired', deadline: deadlineOf(sentAt, ttlMs) };",
     write: "this.#state = { kind: 'acquired', deadline: deadlineOf(readInstant(renewals.clock), ttlMs) };",
@@ -34,7 +34,7 @@ export const MISTAKES: readonly Mistake[] = [
     },
   },
   {
-    rule: 'the deadline of a renewal counts from the question, not from the answer',
+    rule: 'the deadline of a renewal counts from the request, not from the response',
     file: 'core/leases/lease-monitor.ts',
     instead: "this.#apply({ type: 'renewed', deadline: deadlineOf(sentAt, ttlMs) });",
     write: "this.#apply({ type: 'renewed', deadline: deadlineOf(readInstant(this.renewals.clock), ttlMs) });",
@@ -47,7 +47,7 @@ export const MISTAKES: readonly Mistake[] = [
     },
   },
   {
-    rule: 'a renewal without an answer moves no deadline',
+    rule: 'a renewal without a response moves no deadline',
     file: 'core/leases/lease-monitor.ts',
     instead: "this.#apply({ type: 'renewal-unanswered' });",
     write:
@@ -101,7 +101,7 @@ export const MISTAKES: readonly Mistake[] = [
     write: 'return state.deadline.monotonicMs;',
   },
   {
-    rule: 'an owner whose renewal is refused has lost its lock',
+    rule: 'an owner whose renewal is rejected has lost its lock',
     file: 'core/leases/lease-monitor.ts',
     instead: "if (response === 'lost') return this.lose('taken-over');",
     write: "if (response === 'lost') return;",
@@ -114,7 +114,7 @@ export const MISTAKES: readonly Mistake[] = [
     write: 'this.renewalDueAtMs = sentAt.monotonicMs + ttlMs * 3;\n    this.maxHoldMs',
   },
   {
-    rule: 'a lock that was given back is not renewed any more',
+    rule: 'a lock that was released is not renewed any more',
     file: 'core/leases/lease-monitor.ts',
     instead: "this.#apply({ type: 'release-started' });",
     write: '',
@@ -127,7 +127,7 @@ export const MISTAKES: readonly Mistake[] = [
     write: 'constructor(private readonly turns = 2) {}',
   },
   {
-    rule: 'who waits longest is next',
+    rule: 'the longest waiter is next',
     file: 'core/runtime/concurrency-limit.ts',
     instead: 'for (const next of this.#waiting ?? []) {',
     write: 'for (const next of [...(this.#waiting ?? [])].reverse()) {',
@@ -140,21 +140,20 @@ export const MISTAKES: readonly Mistake[] = [
     write: '',
   },
   {
-    rule: 'a claim without an answer is given back',
+    rule: 'a claim without a response is released',
     file: 'core/acquisition/acquiring.ts',
-    instead:
-      'if (pending.sentAt) this.#releaseUnused(claim, cause instanceof NoAnswer ? command : undefined);',
-    write: '',
+    instead: 'this.#releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);',
+    write: ';',
   },
   {
-    rule: 'a claim that arrives after its release is given back once more',
+    rule: 'a claim that arrives after its release is released once more',
     file: 'core/acquisition/acquiring.ts',
-    instead: 'this.#releaseUnused(claim, cause instanceof NoAnswer ? command : undefined);',
+    instead: 'this.#releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);',
     write: 'this.#releaseUnused(claim);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-late': 0.1 } },
   },
   {
-    rule: 'a grant that nobody waits for any more is given back',
+    rule: 'a grant whose caller no longer waits is released',
     file: 'core/acquisition/acquiring.ts',
     instead: "if (kind === 'granted') this.#releaseUnused(pending.claim);",
     write: '',
@@ -168,20 +167,20 @@ export const MISTAKES: readonly Mistake[] = [
   },
   // How a lock ends
   {
-    rule: 'a lock is given back at the end of its work',
+    rule: 'a lock is released at the end of its work',
     file: 'core/leases/releases.ts',
     instead: 'return withinTime(this.clock, timeoutMs, send, { read, recover });',
     write: "return Promise.resolve(read('released' as never));",
   },
   {
-    rule: 'who has lost the lock before the end of its work is told',
+    rule: 'an owner that loses the lock before its work ends gets an error',
     file: 'core/holds/hold.ts',
     instead: 'const loss = this.lossError(result) ?? (late && leaseLost(this, late, result));',
     write: 'const loss = undefined as LeaseLostError | undefined;',
     among: { payments: 0, keys: 1, faults: { 'machine-stops': 0.1, 'answer-lost': 0.1 } },
   },
   {
-    rule: 'who may have slept for too long, and hears nothing, is told so',
+    rule: 'an owner that may have slept too long, and gets no response, gets an error',
     file: 'core/holds/hold.ts',
     instead:
       "if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';",
@@ -201,9 +200,9 @@ export const MISTAKES: readonly Mistake[] = [
     write: 'const keepForMs = 0;',
   },
   {
-    rule: 'a release without an answer is sent again',
+    rule: 'a release without a response is sent again',
     file: 'core/leases/releases.ts',
-    instead: 'this.giveBack(store, request, ttlMs);\n      return onFailure(cause);',
+    instead: 'this.sendInBackground(store, request, ttlMs);\n      return onFailure(cause);',
     write: 'return onFailure(cause);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-lost': 0.1 } },
   },
@@ -216,7 +215,7 @@ export const MISTAKES: readonly Mistake[] = [
       'void this.shared.fences.raise(lease, signal ? [signal, closing] : [closing]).catch(() => undefined);',
   },
   {
-    rule: 'without an answer from the database, the work does not begin',
+    rule: 'without a response from the database, the work does not begin',
     file: 'core/acquisition/fence.ts',
     instead: "throw notRaised(lease, cause, 'The work did not start and the lock was released');",
     write: 'void cause;',
@@ -289,7 +288,7 @@ export const MISTAKES: readonly Mistake[] = [
     write: "return [await Promise.resolve('renewed' as const)];",
   },
   {
-    rule: 'a claim of a payment that got no answer is given back',
+    rule: 'a claim of a payment that got no response is released',
     file: 'idempotency/attempts/claiming.ts',
     instead: 'void call.leases.undoClaim(call, this.#ownerId, ending, underWay);',
     write: 'void [ending, underWay];',
@@ -302,13 +301,13 @@ export const MISTAKES: readonly Mistake[] = [
     write: "return (state.kind === 'running' || state.kind === 'lapsed') && ownerId !== '';",
   },
   {
-    rule: 'who repeats a payment after a crash is told so',
+    rule: 'a retry of a payment learns of the earlier crash',
     file: 'idempotency/records/idempotency-store.ts',
     instead: 'takenOver: origin !== FRESH }',
     write: 'takenOver: false }',
   },
   {
-    rule: 'a claim that is given back does not hide an earlier crash',
+    rule: 'a claim that is released does not hide an earlier crash',
     file: 'idempotency/records/idempotency-store.ts',
     instead: "if (step.type === 'free' && !state.takenOver)",
     write: "if (step.type === 'free')",
@@ -320,14 +319,14 @@ export const MISTAKES: readonly Mistake[] = [
     },
   },
   {
-    rule: 'who has lost a payment gives the answer of its successor',
+    rule: 'an owner that has lost a payment returns the result of its successor',
     file: 'idempotency/attempts/claimed-work.ts',
     instead:
       "if (settlement === 'refused') return this.#replayRecorded(() => this.record.lossError({ value }));",
     write: '',
   },
   {
-    rule: 'who loses a payment does not say that it has failed',
+    rule: 'an owner that loses a payment does not report it as failed',
     file: 'idempotency/attempts/claimed-work.ts',
     instead: "const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };",
     write: "const CRASHED = { kind: 'freed', countsAttempt: true, keepMs: 86_400_000 };",
@@ -354,7 +353,7 @@ export const MISTAKES: readonly Mistake[] = [
     write: 'true then',
   },
   {
-    rule: 'the script of Redis keeps a key that was given back for minHoldMs',
+    rule: 'the script of Redis keeps a key that was released for minHoldMs',
     file: 'stores/redis/redis-store.ts',
     instead: "if ARGV[2 * i + 1] == '0' then",
     write: 'if true then',

@@ -17,7 +17,7 @@ interface Job {
   run(settled: SimPromise): void;
 }
 
-type State = 'pending' | 'kept' | 'broken';
+type State = 'pending' | 'fulfilled' | 'rejected';
 type Handler = ((value: unknown) => unknown) | null | undefined;
 type Executor = (resolve: (value: unknown) => void, reject: (cause: unknown) => void) => void;
 
@@ -137,7 +137,7 @@ export class SimPromise {
 
   static reject(cause: unknown): SimPromise {
     const promise = new SimPromise();
-    settle(promise, 'broken', cause);
+    settle(promise, 'rejected', cause);
     return promise;
   }
 
@@ -181,13 +181,13 @@ class Reaction implements Job {
   ) {}
 
   run({ state, value }: SimPromise): void {
-    const handler = state === 'kept' ? this.onFulfilled : this.onRejected;
+    const handler = state === 'fulfilled' ? this.onFulfilled : this.onRejected;
     if (typeof handler !== 'function') return settle(this.next, state, value);
     context = this.context;
     try {
       resolve(this.next, handler(value));
     } catch (cause) {
-      settle(this.next, 'broken', cause);
+      settle(this.next, 'rejected', cause);
     }
   }
 }
@@ -202,7 +202,7 @@ export function runAsync(
   try {
     new Routine(work.apply(self, args ?? []), promise, context).next(undefined);
   } catch (cause) {
-    settle(promise, 'broken', cause);
+    settle(promise, 'rejected', cause);
   }
   return promise;
 }
@@ -223,10 +223,10 @@ class Routine implements Job {
   run({ state, value }: SimPromise): void {
     context = this.context;
     try {
-      if (state === 'kept') this.next(value);
+      if (state === 'fulfilled') this.next(value);
       else this.#after(shared.throw.call(this.steps, value));
     } catch (cause) {
-      settle(this.promise, 'broken', cause);
+      settle(this.promise, 'rejected', cause);
     }
   }
 
@@ -276,7 +276,7 @@ function settle(promise: SimPromise, state: State, value: unknown): void {
   promise.state = state;
   promise.value = value;
   const { waiting } = promise;
-  if (state === 'broken' && !promise.isHandled) unhandled.push(promise);
+  if (state === 'rejected' && !promise.isHandled) unhandled.push(promise);
   if (!waiting) return;
   promise.waiting = undefined;
   for (const job of waiting) enqueue(job, promise);
@@ -284,14 +284,14 @@ function settle(promise: SimPromise, state: State, value: unknown): void {
 
 function resolve(promise: SimPromise, value: unknown): void {
   if ((typeof value !== 'object' && typeof value !== 'function') || value === null)
-    return settle(promise, 'kept', value);
+    return settle(promise, 'fulfilled', value);
   let then: unknown;
   try {
     then = (value as { then?: unknown }).then;
   } catch (cause) {
-    return settle(promise, 'broken', cause);
+    return settle(promise, 'rejected', cause);
   }
-  if (typeof then !== 'function') return settle(promise, 'kept', value);
+  if (typeof then !== 'function') return settle(promise, 'fulfilled', value);
   enqueue(new ResolveThenableJob(value, then as Then, context), promise);
 }
 
@@ -307,7 +307,7 @@ function endsOf(promise: SimPromise) {
     reject: (cause: unknown): void => {
       if (!isOpen) return;
       isOpen = false;
-      settle(promise, 'broken', cause);
+      settle(promise, 'rejected', cause);
     },
   };
 }

@@ -34,7 +34,7 @@ describe('the simulated world', () => {
   );
 
   it('shrinks what it finds to a story that a person can read', async () => {
-    const mistake = MISTAKES.find(({ rule }) => rule === 'a renewal without an answer moves no deadline');
+    const mistake = MISTAKES.find(({ rule }) => rule === 'a renewal without a response moves no deadline');
     if (!mistake) throw new Error('This mistake is not in the list any more.');
     const broken = loadWorld(await bundleWorld([mistake]));
     const { finding } = explore(broken, 1, ({ stories }) => stories > 500);

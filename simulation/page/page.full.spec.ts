@@ -115,7 +115,7 @@ describeWithServers(['chromium'], 'The page "Break it yourself"', () => {
   });
 
   it('draws a story that the simulation has found, with the code that breaks it', async () => {
-    const mistake = MISTAKES.find(({ rule }) => rule === 'a renewal without an answer moves no deadline');
+    const mistake = MISTAKES.find(({ rule }) => rule === 'a renewal without a response moves no deadline');
     if (!mistake) throw new Error('This mistake is not in the list any more.');
     const world = loadWorld(await bundleWorld([mistake]));
     const { finding } = explore(world, 1, ({ stories }) => stories > 500);

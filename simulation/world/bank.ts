@@ -31,7 +31,7 @@ export class Bank implements Server {
   readonly receivesDuplicates = false;
   awayUntilMs = 0;
   isSpared = false;
-  refused = 0;
+  rejected = 0;
   written = 0;
   readonly #accounts = new Map<string, Account>();
 
@@ -86,13 +86,13 @@ export class Bank implements Server {
       const account = this.#account(key);
       const who = nameIn(ownerId);
       if (account.fence !== token || account.fenceOwner !== ownerId || account.token > token) {
-        this.refused += 1;
+        this.rejected += 1;
         this.witness.expect(
           account.fence >= token,
           'work begins when the database knows its owner',
           () => `${who}, ${key}`,
         );
-        this.witness.saw(key, 'late write refused');
+        this.witness.saw(key, 'stale write rejected');
         this.witness.note(this.name, () => `rejects the stale write of ${who} to ${key}`);
         throw new FencedOutError('A newer owner is there.', { key, store: 'default' });
       }
@@ -120,7 +120,7 @@ export class Bank implements Server {
 
   #query<T>(machine: Machine, what: string, work: () => T): Promise<T> {
     return new Promise((resolve, reject) => {
-      const limit = machine.clock.schedule(DRIVER_TIMEOUT_MS, () => reject(new BankSilent('no response')));
+      const limit = machine.clock.schedule(DRIVER_TIMEOUT_MS, () => reject(new BankTimeout('no response')));
       this.network
         .send(machine, this, what, () => new Promise<T>((done) => done(work())))
         .then(
@@ -137,4 +137,4 @@ export class Bank implements Server {
   }
 }
 
-export class BankSilent extends Error {}
+export class BankTimeout extends Error {}

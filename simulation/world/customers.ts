@@ -4,7 +4,7 @@ import {
   type LockOptions,
   type LockService,
 } from '../../libs/distributed-lock/src/core/index.js';
-import { BankSilent } from './bank.js';
+import { BankTimeout } from './bank.js';
 import type { Machine } from './machine.js';
 import { ConnectionLost } from './network.js';
 import type { Caller, Surroundings } from './surroundings.js';
@@ -172,7 +172,7 @@ export class Customers {
       if (dice.chance(0.2)) return; // what it does, it does elsewhere
       await bank.write(this.machine, lease, version);
     } catch (error) {
-      if (error instanceof BankSilent || error instanceof ConnectionLost) throw new Declined();
+      if (error instanceof BankTimeout || error instanceof ConnectionLost) throw new Declined();
       throw error;
     }
   }

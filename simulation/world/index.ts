@@ -26,7 +26,7 @@ export interface Recording {
   readonly situations: ReadonlyMap<string, number>;
   /** Empty unless they were requested. */
   readonly notes: readonly Note[];
-  readonly writes: { readonly taken: number; readonly refused: number };
+  readonly writes: { readonly taken: number; readonly rejected: number };
   /** What there is to see, if the story has an account. */
   readonly tape: Tape | undefined;
 }
@@ -140,7 +140,7 @@ function record(story: Story, takesNotes: boolean, newLockStore?: NewLockStore):
     trace: world.trace,
     situations: witness.situations,
     notes: witness.notes,
-    writes: { taken: surroundings.bank.written, refused: surroundings.bank.refused },
+    writes: { taken: surroundings.bank.written, rejected: surroundings.bank.rejected },
     tape: account?.tape,
   };
 }

@@ -225,7 +225,7 @@ export class LockServer implements Server {
     this.#tokenOf.set(ownerId, token);
     witness.note(this.name, () => `gives ${key} to ${nameIn(ownerId)}, with token …${token % 1e8}`);
     witness.saw(key, 'granted');
-    const isStray = delivery === 'again' || (delivery === 'unheard' && this.#released.has(ownerId));
+    const isStray = delivery === 'again' || (delivery === 'undelivered' && this.#released.has(ownerId));
     const own = present?.ownerId === ownerId ? present : undefined;
     const endsAtMs = Math.max(own?.endsAtMs ?? 0, this.#nowMs + ttlMs);
     this.#grants.set(key, { ownerId, token, sinceMs: own?.sinceMs ?? this.#nowMs, endsAtMs, isStray });
@@ -240,7 +240,7 @@ export class LockServer implements Server {
     claims.forEach(({ key, ownerId, ttlMs }, i) => {
       this.witness.note(this.name, () => `says ${responses[i]} to ${nameIn(ownerId)}, for ${key}`);
       if (responses[i] !== 'renewed') {
-        if (delivery === 'heard' && !this.lossReportedAtMs.has(ownerId))
+        if (delivery === 'delivered' && !this.lossReportedAtMs.has(ownerId))
           this.lossReportedAtMs.set(ownerId, this.witness.world.nowMs);
         return this.witness.saw(key, 'not renewed');
       }

@@ -26,7 +26,7 @@ export const ROUND_TRIPS = 10;
  * not expect it, because it is the second response to one message, or because the message was in transit for longer
  * than the sender keeps releasing what it may have acquired.
  */
-export type Delivery = 'heard' | 'late' | 'unheard' | 'again';
+export type Delivery = 'delivered' | 'late' | 'undelivered' | 'again';
 
 /** The error that a client gets when a server is unavailable or fails. */
 export class ConnectionLost extends Error {}
@@ -80,8 +80,8 @@ export class Network {
         if (hasFailed && lateMs > story.ttlMs / 4) return; // it failed before it did anything
         const isDelivered = !hasFailed && !is('answer-lost') && !is('answer-late') && !machine.isCutOff;
         const isLate = is('request-late');
-        const undelivered = isLate && lateMs > story.ttlMs ? 'again' : 'unheard';
-        void work(isDelivered ? (isLate ? 'late' : 'heard') : undelivered).then(
+        const undelivered = isLate && lateMs > story.ttlMs ? 'again' : 'undelivered';
+        void work(isDelivered ? (isLate ? 'late' : 'delivered') : undelivered).then(
           (value) => hasFailed || respond(() => resolve(value)),
           (cause: Error) => hasFailed || respond(() => reject(cause)),
         );

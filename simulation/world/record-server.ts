@@ -101,7 +101,7 @@ export class RecordServer implements Server {
     const isNew = !last || fence > last.fence || last.ownerId === ownerId;
     witness.expect(isNew, 'the fence of a payment only rises', () => `${id}: ${fence}`);
     witness.expect(!last?.done, 'what is done is not done again', () => id);
-    const isStray = delivery === 'again' || (delivery === 'unheard' && this.#givenUp.has(ownerId));
+    const isStray = delivery === 'again' || (delivery === 'undelivered' && this.#givenUp.has(ownerId));
     const sinceMs = this.#machine.clock.monotonicMs();
     const endsAtMs = sinceMs + claim.leaseMs;
     this.#truth.set(id, { who, ownerId, fence, sinceMs, endsAtMs, isStray, done: undefined });

@@ -96,7 +96,7 @@ export class PayDesk {
     while (this.#ledger.report().charges.length === charged) await new Promise((wake) => setTimeout(wake, 5));
     await this.#replica(0).kill();
     this.#path.delayReplies(0);
-    if ((await cutOff) !== 'cut off') throw new Error('The process answered before it was killed.');
+    if ((await cutOff) !== 'cut off') throw new Error('The process responded before it was killed.');
   }
 
   /** Starts the first or the second process, anew if there was one. */

@@ -103,16 +103,16 @@ describe('a registration that is wrong fails at boot and names the fix', () => {
 
   it('an option of @Locked that makes no sense, by its name', async () => {
     @Injectable()
-    class Impatient {
+    class ZeroTtl {
       @Locked('x', { ttlMs: 0 })
       async run(): Promise<void> {}
     }
     const booting = Test.createTestingModule({
       imports: [DistributedLockModule.forRoot(options())],
-      providers: [Impatient],
+      providers: [ZeroTtl],
     }).compile();
     await expect(booting).rejects.toThrow(
-      /@Locked on Impatient\.run: ttlMs is 0\. Write a number of milliseconds/,
+      /@Locked on ZeroTtl\.run: ttlMs is 0\. Write a number of milliseconds/,
     );
   });
 

@@ -33,8 +33,8 @@ export async function audit(
 function wrongWith({ payment, receipts, givenUp }: Requested, { payments }: Account): string | undefined {
   const times = payments.filter((id) => id === payment.id).length;
   if (times > 1) return `is in the account ${times} times`;
-  if (givenUp) return times === 0 ? undefined : 'is in the account, and nothing was done, said the answer';
-  if (receipts.length === 0) return 'was not answered for a minute after the last fault';
+  if (givenUp) return times === 0 ? undefined : 'is in the account, and nothing was done, said the response';
+  if (receipts.length === 0) return 'got no response for a minute after the last fault';
   return times === 1 ? undefined : 'was acknowledged, and is not in the account';
 }
 

@@ -69,9 +69,9 @@ export class Customers {
     const { payment } = requested;
     const worker = oneOf(this.workers);
     requested.requests += 1;
-    this.story.record(`${worker.name} is asked`, payment.id);
+    this.story.record(`${worker.name} gets the request`, payment.id);
     const response = await worker.pay(payment);
-    this.story.record(`${worker.name} answers ${JSON.stringify(response)}`, payment.id);
+    this.story.record(`${worker.name} responds ${JSON.stringify(response)}`, payment.id);
     if (response.kind === 'paid') {
       if (requested.receipts.length === 0) this.tally.payments += 1;
       return void requested.receipts.push(response.receipt);
@@ -84,7 +84,7 @@ export class Customers {
     requested: Requested,
     { didNotRun, permanent, code }: Extract<PayResponse, { kind: 'failed' }>,
   ): void {
-    if (permanent) this.story.recordPaymentViolation(requested.payment, `was refused for good: ${code}`);
+    if (permanent) this.story.recordPaymentViolation(requested.payment, `was rejected for good: ${code}`);
     if (!didNotRun) this.tally.unknownOutcomes += 1;
     // A customer who sent only one request, and learns that nothing was done, may rely on that.
     else if (!requested.insists && requested.requests === 1 && Math.random() < 0.3) requested.givenUp = true;

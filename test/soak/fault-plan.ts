@@ -8,7 +8,7 @@ const SERVER_FAULTS = [
   'network frozen',
   'network cut',
   'network slow',
-  'answers lost',
+  'responses lost',
   'server paused',
   'server restarted',
 ] as const;

@@ -29,9 +29,9 @@ export type PayResponse =
 
 export type FromWorker =
   | { readonly kind: 'ready' }
-  | { readonly kind: 'answer'; readonly request: number; readonly response: PayResponse }
+  | { readonly kind: 'response'; readonly request: number; readonly response: PayResponse }
   /** The database, or a look at the lease before it, rejected what a former owner wrote. */
-  | { readonly kind: 'late-write-refused' }
+  | { readonly kind: 'stale-write-rejected' }
   /** An attempt at a payment has begun: 1 for the first one. */
   | { readonly kind: 'begun'; readonly paymentId: string; readonly attempt: number }
   /** A payment has come to the step of its fault. */

@@ -42,7 +42,7 @@ async function strike({ kind, target, step, lastsMs }: Fault, place: Place, work
     case 'network slow':
       proxy?.delayReplies(lastsMs / 10);
       break;
-    case 'answers lost':
+    case 'responses lost':
       proxy?.dropReplies(3);
       break;
     case 'server paused':

@@ -32,8 +32,8 @@ export function table(tallies: readonly Tally[]): string {
   const rows: (readonly [string, (tally: Tally) => number | string])[] = [
     ['payments', ({ payments }) => payments],
     ...FAULT_KINDS.map((kind) => [kind, ({ faults }: Tally) => faults.get(kind) ?? 0] as const),
-    ['late writes refused', ({ staleWritesRejected }) => staleWritesRejected],
-    ['unknown answers, settled later', ({ unknownOutcomes }) => unknownOutcomes],
+    ['stale writes rejected', ({ staleWritesRejected }) => staleWritesRejected],
+    ['unknown outcomes, settled later', ({ unknownOutcomes }) => unknownOutcomes],
     ['most attempts at a payment', ({ mostAttempts }) => mostAttempts],
     ['slowest wait after faults', ({ slowestWaitMs }) => `${(slowestWaitMs / 1_000).toFixed(1)} s`],
   ];

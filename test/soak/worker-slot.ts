@@ -101,10 +101,10 @@ export class WorkerSlot {
       case 'ready':
         this.#isReady = true;
         return this.#onReady.splice(0).forEach((notify) => notify());
-      case 'answer':
+      case 'response':
         this.#pending.get(message.request)?.(message.response);
         return void this.#pending.delete(message.request);
-      case 'late-write-refused':
+      case 'stale-write-rejected':
         return this.news.staleWriteRejected();
       case 'struck':
         return this.#onStruck ? this.#onStruck() : this.kill(); // nothing would wake it any more

@@ -35,7 +35,7 @@ const app = await NestFactory.createApplicationContext(WorkerModule.for(order), 
 if (!order.unsafe) {
   app.get(LockEvents).subscribe((event) => {
     if (event.type === 'idempotency-failed' && rejecterOf(event.cause))
-      void send({ kind: 'late-write-refused' });
+      void send({ kind: 'stale-write-rejected' });
     if (event.type !== 'idempotency-claimed') return;
     void send({ kind: 'begun', paymentId: event.key.replace('payment:', ''), attempt: event.attempt });
   });
@@ -44,7 +44,7 @@ if (!order.unsafe) {
 process.on('message', (message: ToWorker) => {
   if (message.kind === 'strike') return faultPoints.expect(message.fault);
   const { request, payment } = message;
-  void pay(payment).then((response) => send({ kind: 'answer', request, response }));
+  void pay(payment).then((response) => send({ kind: 'response', request, response }));
 });
 await send({ kind: 'ready' });
 

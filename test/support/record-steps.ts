@@ -42,13 +42,13 @@ export function lapsed(countsAttempt: boolean): RecordEnding {
   return { kind: 'lapsed', countsAttempt };
 }
 
-export function ask(store: IdempotencyStore, claim: RecordClaim): Promise<ClaimAnswer> {
+export function sendClaim(store: IdempotencyStore, claim: RecordClaim): Promise<ClaimAnswer> {
   return store.claim(claim, TIMEOUT_MS);
 }
 
 /** Claims the record, which has to be possible. */
 export async function take(store: IdempotencyStore, claim: RecordClaim): Promise<Claimed> {
-  const response = await ask(store, claim);
+  const response = await sendClaim(store, claim);
   if (response.kind === 'claimed') return response;
   throw new Error(`the record should be free, and is ${response.kind}`);
 }
@@ -67,5 +67,5 @@ export async function stateOf(store: IdempotencyStore, id: string): Promise<stri
 
 /** Asserts that the record is done, and that a new claim receives `body`. */
 export async function assertDone(store: IdempotencyStore, id: string, body: string): Promise<void> {
-  expect(await ask(store, claimOn(id))).toEqual({ kind: 'done', result: resultOf(body) });
+  expect(await sendClaim(store, claimOn(id))).toEqual({ kind: 'done', result: resultOf(body) });
 }

@@ -94,7 +94,7 @@ export class Rivals {
     expect(this.history.faults()).toEqual([`two owners: ${next.token} came to ${lost.token}`]);
     await this.finish(next);
     await this.expectOlderRejected(lost);
-    await until('the older one has heard of it', async () => {
+    await until('the older one has noticed it', async () => {
       const result: unknown = await lost.extend(TIMES.ttlMs).catch((error: unknown) => error);
       return hasCode(result, 'LEASE_LOST');
     });

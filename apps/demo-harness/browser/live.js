@@ -28,16 +28,16 @@ const order = (what) =>
     body: JSON.stringify(what),
   }).catch(() => lost());
 
-/* The answer on top */
+/* The conclusion on top */
 
 function drawVerdict({ unsafe, invoices, charges, customersChargedTwice: twice, store, incidents }) {
   const sums = `${plural(invoices, 'invoice')}, ${plural(charges, 'charge')}, `;
-  const show = (kind, counts, answer, because) => {
+  const show = (kind, counts, conclusion, because) => {
     $('verdict').className = `verdict ${kind}`;
     set($('counts'), counts);
-    set($('answer'), answer);
+    set($('conclusion'), conclusion);
     set($('because'), because);
-    set($('said'), kind ? counts + answer : '');
+    set($('said'), kind ? counts + conclusion : '');
   };
   $('safe').setAttribute('aria-pressed', String(!unsafe));
   $('unsafe').setAttribute('aria-pressed', String(unsafe));
@@ -132,21 +132,21 @@ function detail({ state, token, invoice, successor, wakesInMs, willPause }) {
 
 /* What was stopped, and what was not */
 
-let toldWas;
-function drawStories({ unsafe, chargedTwice, late, refused, repeated, lastRepeated }) {
-  const state = JSON.stringify([unsafe, chargedTwice.length, refused, repeated]);
-  if (state === toldWas) return;
-  toldWas = state;
+let drawnState;
+function drawStories({ unsafe, chargedTwice, late, rejected, repeated, lastRepeated }) {
+  const state = JSON.stringify([unsafe, chargedTwice.length, rejected, repeated]);
+  if (state === drawnState) return;
+  drawnState = state;
   const count = (id, n) => set($(id), n ? n.toLocaleString('en') : '');
   $('twice').hidden = chargedTwice.length === 0;
   count('twice-count', chargedTwice.length);
   $('twice-list').replaceChildren(...chargedTwice.slice(0, 5).map(twiceItem));
-  count('late-count', refused);
+  count('late-count', rejected);
   set(
     $('late-text'),
     unsafe
       ? 'An ordinary lock rejects nothing.'
-      : refused
+      : rejected
         ? 'These workers woke up when their time was over.'
         : 'No stale writes yet. Pause a worker.',
   );
@@ -272,7 +272,7 @@ function draw(view) {
 function lost() {
   $('verdict').className = 'verdict away';
   set($('counts'), '');
-  set($('answer'), 'The demo has ended.');
+  set($('conclusion'), 'The demo has ended.');
   set($('because'), 'Start it again with npm run demo -- --serve. This page reconnects automatically.');
 }
 

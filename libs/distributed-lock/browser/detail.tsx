@@ -37,10 +37,10 @@ function UnlistedLock({ id }: { id: string }): JSX.Element {
   const [status, setStatus] = useState<LockStatus | Error>();
   const refresh = (): void => void lookUp(id).then(setStatus);
   useEffect(refresh, [id]);
-  if (!status) return <p class="answer">Loading…</p>;
+  if (!status) return <p class="status-line">Loading…</p>;
   return (
     <>
-      <p class="answer">{status instanceof Error ? status.message : describeStatus(status)}</p>
+      <p class="status-line">{status instanceof Error ? status.message : describeStatus(status)}</p>
       <div class="acts">
         <button class="button" onClick={refresh}>
           Look again

@@ -25,7 +25,7 @@ export function HeldLock({ view, lock }: { view: DashboardView; lock: LockDetail
   const [diagnosis, advice] = diagnose(lock);
   return (
     <>
-      <p class="answer">
+      <p class="status-line">
         Held by <b>{processName(holder.name)}</b> for <b class="tick">{heldFor(lock)}</b>.
       </p>
       <div class={classes({ advice: true, look: isCurrent && condition !== 'fine' })}>

@@ -88,7 +88,7 @@ export function noResponse(): Promise<never> {
   return new Promise(() => undefined);
 }
 
-export function refusal(): Promise<never> {
+export function connectionRefused(): Promise<never> {
   return Promise.reject(new Error('connection refused'));
 }
 

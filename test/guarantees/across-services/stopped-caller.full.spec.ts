@@ -70,7 +70,7 @@ describeOnEachDialect(
           const successor = await ledger.app
             .get(LockService)
             .acquire('invoice:42', { ttlMs: LIMIT_MS, waitMs: LIMIT_MS });
-          const responses = await caller.answer();
+          const responses = await caller.finish();
           expect(responses.map(({ status }) => status)).toEqual([409, 409, 503]); // the last route has not opted in
           expect(responses.map(({ body }) => body['code'])).toEqual(Array(3).fill('FENCED_OUT'));
           expect(responses.map(({ body }) => body['outcome'])).toEqual([
@@ -79,7 +79,7 @@ describeOnEachDialect(
             'unknown',
           ]);
           expect(await rowOf(rows, '42')).toEqual({ status: 'READY', token: 0 });
-          expect(await control.answer()).toMatchObject([{ status: 201 }]);
+          expect(await control.finish()).toMatchObject([{ status: 201 }]);
           expect((await rowOf(rows, '42')).status).toBe('settled by the stopped caller');
           await successor.release();
         } finally {

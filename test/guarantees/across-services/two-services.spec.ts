@@ -24,7 +24,7 @@ const NEVER_RUN = { code: 'FENCED_OUT', outcome: 'not-started', status: 409 };
 
 /** What a pause of the holder beyond its lease comes to: the store gives the key to the next, and the holder does not know. */
 async function takeOver(store: LockStore, from: Lease | undefined, successor: Service): Promise<Lease> {
-  if (!from) throw new Error('nobody holds the lock');
+  if (!from) throw new Error('no service holds the lock');
   await store.release({ key: from.qualifiedKey, ownerId: from.ownerId, keepForMs: 0 }, 1_000);
   return elsewhere(() => successor.app.get(LockService).acquire(from.key, LONG));
 }

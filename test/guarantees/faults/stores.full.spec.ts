@@ -96,7 +96,7 @@ const tests: readonly Test[] = [
     async ({ proxy, service, other, events, key }) => {
       const lease = await service.acquire(key, { ttlMs: 3 * TTL_MS });
       proxy.dropReplies(1);
-      await until('the answer is lost', () => !proxy.dropsReplies);
+      await until('the response is lost', () => !proxy.dropsReplies);
       // A retry by the store or the service confirms it.
       const lostAfter = events.length;
       await until('it is renewed', () => typesOf(events.slice(lostAfter)).includes('renewed'));

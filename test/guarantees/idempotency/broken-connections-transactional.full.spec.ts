@@ -27,8 +27,8 @@ class Replicas {
       // What is left behind: a claim, a completed record, a COMMIT.
       const last = places.slice(-2);
       for (const place of [1, ...last])
-        begun.push((await this.#replica()).suffer(mode, [place], 'before the answer arrives', 12_000));
-      begun.push((await this.#replica()).suffer(mode, places, 'before the answer arrives', 200));
+        begun.push((await this.#replica()).suffer(mode, [place], 'before the response arrives', 12_000));
+      begun.push((await this.#replica()).suffer(mode, places, 'before the response arrives', 200));
       begun.push((await this.#replica()).suffer(mode, last, 'before the request arrives', 200));
     }
     return (await Promise.all(begun)).flat();
@@ -37,7 +37,7 @@ class Replicas {
   async #requestsOf(mode: Mode): Promise<number> {
     const { line, send } = await this.#replica();
     await untilPaid(() => send(mode, `warm ${mode}`));
-    line.breakAt(Infinity, 'and stays silent', 0);
+    line.breakAt(Infinity, 'and stays unresponsive', 0);
     await send(mode, `counted ${mode}`);
     return line.requests;
   }

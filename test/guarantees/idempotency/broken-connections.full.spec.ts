@@ -39,8 +39,8 @@ const TROUBLES = OUTAGES_MS.flatMap((outageMs): Trouble[] => {
   const other = { call: SHORT, outageMs, nextTryAt: 'another replica' } as const;
   return [
     ...BREAKS.flatMap((how) => RENEWED.requests.map((request) => ({ ...same, request, how }))),
-    { ...other, request: 'claim', how: 'before the answer arrives' },
-    { ...other, request: 'claim', how: 'and stays silent' },
+    { ...other, request: 'claim', how: 'before the response arrives' },
+    { ...other, request: 'claim', how: 'and stays unresponsive' },
     { ...other, request: 'completion', how: 'before the request arrives' },
   ];
 });

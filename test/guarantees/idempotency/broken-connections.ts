@@ -4,8 +4,8 @@ import { startProxy, type TcpProxy } from '../../support/servers/index.js';
 
 export const BREAKS = [
   'before the request arrives',
-  'before the answer arrives',
-  'and stays silent',
+  'before the response arrives',
+  'and stays unresponsive',
 ] as const;
 export type Break = (typeof BREAKS)[number];
 
@@ -50,7 +50,7 @@ export class BreakingLine {
   async #break(): Promise<void> {
     const proxy = this.#proxy;
     const brokenAtMs = performance.now();
-    if (this.#how === 'and stays silent') proxy.freeze();
+    if (this.#how === 'and stays unresponsive') proxy.freeze();
     else if (this.#how === 'before the request arrives') proxy.cut();
     else {
       proxy.dropReplies(1);

@@ -12,11 +12,11 @@ import { idempotencyStoreAt } from '../../support/store-places.js';
 /** Where a call stops, and waits to be killed or resumed. */
 export const STEPS = [
   'before the claim',
-  'before the answer to the claim',
+  'before the response to the claim',
   'before the effect',
   'after the effect',
   'before the completion',
-  'before the answer to the completion',
+  'before the response to the completion',
 ] as const;
 export type Step = (typeof STEPS)[number];
 
@@ -83,13 +83,13 @@ function stopping(store: IdempotencyStore, reach: (step: Step) => Promise<void>)
     claim: async (claim) => {
       await reach('before the claim');
       const response = await store.claim(claim, 5_000);
-      await reach('before the answer to the claim');
+      await reach('before the response to the claim');
       return response;
     },
     settle: async (id, ownerId, ending) => {
       await reach('before the completion');
       const response = await store.settle(id, ownerId, ending, 5_000);
-      await reach('before the answer to the completion');
+      await reach('before the response to the completion');
       return response;
     },
     renew: (renewal, timeoutMs) => store.renew(renewal, timeoutMs),

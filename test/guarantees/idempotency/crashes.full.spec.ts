@@ -22,12 +22,16 @@ const UNKNOWN = 'IDEMPOTENCY_OUTCOME_UNKNOWN';
 
 const TABLE: readonly Row[] = [
   { step: 'before the claim', effects: 0, next: { rerun: RUNS, reject: RUNS, hook: RUNS } },
-  { step: 'before the answer to the claim', effects: 0, next: { rerun: RUNS, reject: UNKNOWN, hook: RUNS } },
+  {
+    step: 'before the response to the claim',
+    effects: 0,
+    next: { rerun: RUNS, reject: UNKNOWN, hook: RUNS },
+  },
   { step: 'before the effect', effects: 0, next: { rerun: RUNS, reject: UNKNOWN, hook: RUNS } },
   { step: 'after the effect', effects: 1, next: { rerun: RUNS, reject: UNKNOWN, hook: 'found' } },
   { step: 'before the completion', effects: 1, next: { rerun: RUNS, reject: UNKNOWN, hook: 'found' } },
   {
-    step: 'before the answer to the completion',
+    step: 'before the response to the completion',
     effects: 1,
     next: { rerun: 'first', reject: 'first', hook: 'first' },
   },

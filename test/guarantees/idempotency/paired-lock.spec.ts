@@ -19,7 +19,7 @@ import { EntitySchema } from 'typeorm';
 import { testDatabase } from '../../support/databases.js';
 import { eventually, until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 import {
   describeWithServers,
   startPostgres,
@@ -255,15 +255,15 @@ describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked'
     });
 
     it('completes the record while unawaited work still holds the lock', async () => {
-      const gate = promised();
+      const gate = deferred();
       let nested: Promise<void> | undefined;
-      billing.work = () => void (nested = currentLease()!.run(() => gate.kept));
+      billing.work = () => void (nested = currentLease()!.run(() => gate.promise));
 
       await billing.pay('1');
 
       expect(await records.inspect('payment:1')).toMatchObject({ state: 'done' });
       expect((await locks.show('invoice:1')).holder).not.toBeNull();
-      gate.keep();
+      gate.resolve();
       await nested;
     });
 

@@ -84,7 +84,7 @@ export function raceForRecords(start: () => Promise<RecordPlace>): void {
       const rejected = gate();
       let rejections = 0;
       const nonWaiting = Array.from({ length: 50 }, (_, i) =>
-        call(i, 'impatient', 0, rejected.passed).then((response) => {
+        call(i, 'no wait', 0, rejected.passed).then((response) => {
           if (response !== 'IDEMPOTENCY_IN_PROGRESS, not-started') return;
           rejections += 1;
           if (rejections === 49) rejected.open();

@@ -1,7 +1,16 @@
 import { IdempotencyService, type IdempotencyStore } from 'nestjs-distributed-lock';
 
 import { describeOnEachSharedStore, type RecordPlace } from '../../support/stores.js';
-import { ask, claimOn, done, LONG_MS, newId, settle, stateOf, take } from '../../support/record-steps.js';
+import {
+  sendClaim,
+  claimOn,
+  done,
+  LONG_MS,
+  newId,
+  settle,
+  stateOf,
+  take,
+} from '../../support/record-steps.js';
 
 const CALLS = 100;
 
@@ -52,10 +61,10 @@ describeOnEachSharedStore('processes that share a store', (start) => {
       const now = Date.now;
       const clock = jest.spyOn(Date, 'now').mockImplementation(() => now() + skewMs);
       try {
-        const response = await ask(skewed, claimOn(running.id));
+        const response = await sendClaim(skewed, claimOn(running.id));
         expect(response).toMatchObject({ kind: 'running' });
         expect(response.kind === 'running' && response.retryAfterMs).toBeLessThanOrEqual(LONG_MS);
-        expect(await ask(skewed, claimOn(completed.id))).toMatchObject({ kind: 'done' });
+        expect(await sendClaim(skewed, claimOn(completed.id))).toMatchObject({ kind: 'done' });
         await skewed.purge(1_000, LONG_MS);
         const mine = claimOn(newId());
         const { fence } = await take(skewed, mine);

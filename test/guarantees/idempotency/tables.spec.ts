@@ -4,7 +4,7 @@ import { DataSource } from 'typeorm';
 
 import { describeOnMySqlKin, describeWithServers } from '../../support/servers/index.js';
 import {
-  ask,
+  sendClaim,
   assertDone,
   claimOn,
   done,
@@ -76,7 +76,7 @@ function describeTable(title: string, start: () => Promise<TestDatabase>): void 
           throw new Error('roll back');
         })
         .catch(() => undefined);
-      expect((await ask(store, claimOn(claim.id))).kind).toBe('running');
+      expect((await sendClaim(store, claimOn(claim.id))).kind).toBe('running');
     });
   });
 }
@@ -120,7 +120,7 @@ describeWithServers(['postgres'], 'PostgreSQL', () => {
       await session.startTransaction();
       const finish = `UPDATE idempotency_record SET state = 'done', leased_until = NULL, outcome = 'value', codec = 'c', body = '1'`;
       await session.query(`${finish} WHERE id = $1`, [claim.id]);
-      const waiting = ask(store, claimOn(claim.id));
+      const waiting = sendClaim(store, claimOn(claim.id));
       await untilBlocked();
       await session.commitTransaction();
       await session.release();
@@ -138,7 +138,7 @@ describeWithServers(['postgres'], 'PostgreSQL', () => {
         `INSERT INTO idempotency_record (${columns}) VALUES ($1, 'running', 'x', 1, 1, 0, '', ${soon}, ${soon}, '')`,
         [claim.id],
       );
-      const waiting = ask(store, claim);
+      const waiting = sendClaim(store, claim);
       await untilBlocked();
       await session.commitTransaction();
       await session.release();
@@ -190,7 +190,7 @@ describeWithServers(['postgres'], 'PostgreSQL', () => {
       const [west, east] = zones as [IdempotencyStore, IdempotencyStore];
       const claim = claimOn(newId());
       await take(west, claim);
-      const response = await ask(east, claimOn(claim.id));
+      const response = await sendClaim(east, claimOn(claim.id));
       expect(response.kind === 'running' && (response.retryAfterMs ?? 0) > 50_000).toBe(true);
       await settle(east, claim, done('1'));
       await assertDone(west, claim.id, '1');

@@ -103,9 +103,9 @@ describeOnEachDialect('the result of a transactional call', (start, dialect) => 
         const onCrash = jest
           .fn<{ completed: string }, []>(() => ({ completed: 'found' }))
           .mockImplementationOnce(() => {
-            throw new Error('no answer');
+            throw new Error('no response');
           });
-        expect(await call(replica, 'one', { onCrash })).toBe('no answer');
+        expect(await call(replica, 'one', { onCrash })).toBe('no response');
         expect(await call(other, 'two', { onCrash })).toBe('resolved: "found"');
         expect(await call(replica, 'three', { onCrash })).toBe('resolved: "found"');
         expect(onCrash).toHaveBeenCalledTimes(2);

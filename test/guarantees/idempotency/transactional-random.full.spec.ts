@@ -143,7 +143,7 @@ async function anomalies(place: TransactionalPlace, { keys }: Rules, results: Re
     const effects = await place.effectsOf(key);
     const returned = [...(results.get(key) ?? [])];
     if (effects.length !== 1 || returned.join() !== effects[0])
-      found.push(`${key}: told ${returned.join()}, there are ${effects.join()}`);
+      found.push(`${key}: returned ${returned.join()}, there are ${effects.join()}`);
   }
   return found;
 }

@@ -89,10 +89,10 @@ describeOn(
       'is credited once when it is delivered again %s',
       async (what, pending) => {
         const first = new Receiver(place.place as string, 'hangs');
-        const lost = first.deliver(eventOf(what, 2)).catch(() => 'no answer');
+        const lost = first.deliver(eventOf(what, 2)).catch(() => 'no response');
         await first.until('begun');
         await first.end('SIGKILL');
-        expect(await lost).toBe('no answer');
+        expect(await lost).toBe('no response');
 
         const statuses: number[] = [];
         while (statuses.at(-1) !== 200 && statuses.length < 100) {

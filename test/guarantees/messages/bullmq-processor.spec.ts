@@ -29,7 +29,7 @@ class PayoutsProcessor extends WorkerHost {
 
 @Injectable()
 class Payouts {
-  @Idempotent('patient:<id>', { waitMs: 0 })
+  @Idempotent('delayed:<id>', { waitMs: 0 })
   @Locked('invoice:<id>', { waitMs: 0 })
   async pay(id: string): Promise<string> {
     paid.push(id);
@@ -38,7 +38,7 @@ class Payouts {
 }
 
 /** The second one: a job that could not begin comes back later. */
-@Processor('patient-payouts')
+@Processor('delayed-payouts')
 class RetryingProcessor extends WorkerHost {
   rejections = 0;
 
@@ -71,12 +71,12 @@ describeWithServers(['redis'], 'a processor of @nestjs/bullmq', () => {
       imports: [
         DistributedLockModule.forRoot({ store: server.url }),
         BullModule.forRoot({ connection }),
-        BullModule.registerQueue({ name: 'payouts' }, { name: 'patient-payouts' }),
+        BullModule.registerQueue({ name: 'payouts' }, { name: 'delayed-payouts' }),
       ],
       providers: [PayoutsProcessor, RetryingProcessor, Payouts],
     });
     app = await (await built.compile()).init();
-    events = ['payouts', 'patient-payouts'].map((name) => new QueueEvents(name, { connection }));
+    events = ['payouts', 'delayed-payouts'].map((name) => new QueueEvents(name, { connection }));
     await Promise.all(events.map((one) => one.waitUntilReady()));
   });
   afterAll(async () => {
@@ -100,14 +100,14 @@ describeWithServers(['redis'], 'a processor of @nestjs/bullmq', () => {
 
   it('puts a job off while its lock is busy, without using up an attempt', async () => {
     const lease = await app.get(LockService).acquire('invoice:2');
-    const job = await queueOf('patient-payouts').add('payout', { id: '2' }); // one attempt
+    const job = await queueOf('delayed-payouts').add('payout', { id: '2' }); // one attempt
     const processor = app.get(RetryingProcessor);
     while (processor.rejections < 3) await new Promise((resolve) => setTimeout(resolve, 10));
     expect(paid).toEqual([]);
     await lease.release();
 
     expect(await job.waitUntilFinished(events[1] as QueueEvents)).toBe('paid 2');
-    expect((await queueOf('patient-payouts').getJob(job.id ?? ''))?.attemptsMade).toBe(1);
+    expect((await queueOf('delayed-payouts').getJob(job.id ?? ''))?.attemptsMade).toBe(1);
     expect(paid).toEqual(['2']);
   });
 });

@@ -163,8 +163,8 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
         [],
       );
       stopped.resume();
-      await stopped.until('answered', 1); // with what its successor did
-      expect(stopped.news).toContainEqual({ type: 'answered', invoice: '7', result });
+      await stopped.until('returned', 1); // with what its successor did
+      expect(stopped.news).toContainEqual({ type: 'returned', invoice: '7', result });
       expect(stopped.news.filter(({ type }) => type === 'charged')).toEqual([]);
       expect(charges('7')).toHaveLength(1);
       expect(await (await queue.getJob(job.id ?? ''))?.getState()).toBe('completed');

@@ -18,7 +18,7 @@ payouts.gate = once(process, 'message').then(() => undefined);
 
 const processJob = async (job: PayoutJob): Promise<object> => {
   const result = await consume(payouts, job);
-  report({ type: 'answered', invoice: job.data.invoice, result });
+  report({ type: 'returned', invoice: job.data.invoice, result });
   return result;
 };
 const worker = new Worker(queue, processJob, {

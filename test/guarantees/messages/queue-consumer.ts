@@ -23,7 +23,7 @@ export type ConsumerNews =
   | { readonly type: 'ready' }
   | { readonly type: 'begun'; readonly invoice: string; readonly attempt: number }
   | { readonly type: 'charged'; readonly invoice: string; readonly token: number; readonly key: string }
-  | { readonly type: 'answered'; readonly invoice: string; readonly result: unknown };
+  | { readonly type: 'returned'; readonly invoice: string; readonly result: unknown };
 
 /** Long enough for the queue to give a stalled job to another worker meanwhile. */
 const LEASE_MS = 10_000;

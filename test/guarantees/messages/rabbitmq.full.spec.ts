@@ -112,7 +112,7 @@ class Bare extends Handlers {}
 
 @Controller()
 @UseInterceptors(CountDeliveries, RmqAckInterceptor, CountSuccesses)
-class Answering extends Handlers {}
+class Acknowledging extends Handlers {}
 
 /** A second handler of the same event. */
 @Controller()
@@ -192,13 +192,13 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   /** Nest does not wait until the broker has confirmed its acknowledgements. One that is pending at close() becomes an uncatchable error. */
   const acknowledgementsConfirmed = (): Promise<void> => {
     const { _channels: channels } = app.unwrap<{ _channels: { _unconfirmedMessages: unknown[] }[] }>();
-    return until('all answers are confirmed', () =>
+    return until('all acknowledgements are confirmed', () =>
       channels.every(({ _unconfirmedMessages: open }) => open.length === 0),
     );
   };
   /** Also those that were delivered and not acknowledged, since no consumer is left. */
   const leftIn = async (name: string): Promise<number> => {
-    await until('all deliveries are answered', () => acknowledged === deliveries);
+    await until('all deliveries are acknowledged', () => acknowledged === deliveries);
     await acknowledgementsConfirmed();
     await app.close();
     return (await broker.checkQueue(name)).messageCount;
@@ -215,7 +215,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   });
 
   it('comes again until the lock is free, is done once, and is then gone', async () => {
-    await consume([Answering], { noAck: false });
+    await consume([Acknowledging], { noAck: false });
     const release = await LockTesting.holdElsewhere('invoice:1');
     await emit('paid', { id: '1' });
     await emit('paid', { id: '1' }); // as a broker may do
@@ -230,7 +230,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   });
 
   it('is requeued when a started idempotent handler meets a busy lock, and onCrash decides', async () => {
-    await consume([Answering], { noAck: false });
+    await consume([Acknowledging], { noAck: false });
     const release = await LockTesting.holdElsewhere('invoice:1');
     const dead = async () => (await broker.checkQueue(`${queue}-dead`)).messageCount;
     await emit('reject', { id: '1' });
@@ -244,18 +244,18 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   });
 
   it('that was done before is gone, also where its result was not stored', async () => {
-    await consume([Answering], { noAck: false });
+    await consume([Acknowledging], { noAck: false });
     await emit('reported', { id: '1' });
     await emit('reported', { id: '1' });
     await until('both have come', () => deliveries === 2);
-    await until('the second one is answered', () => logged.some((text) => text.includes('done earlier')));
+    await until('the second one is acknowledged', () => logged.some((text) => text.includes('done earlier')));
     expect(await leftIn(queue)).toBe(0);
     expect((await broker.checkQueue(`${queue}-dead`)).messageCount).toBe(0);
     expect(effects).toEqual(['reported 1']);
   });
 
   it('comes again when the store did not respond', async () => {
-    await consume([Answering], { noAck: false, clock: systemClock }); // a timer undoes the claim that got no response
+    await consume([Acknowledging], { noAck: false, clock: systemClock }); // a timer undoes the claim that got no response
     await LockTesting.unavailable(async () => {
       await emit('paid', { id: '1' });
       await until('it has come', () => deliveries === 1);
@@ -265,7 +265,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   });
 
   it('goes to the dead letters at once when its handler fails, or when it can never be done', async () => {
-    await consume([Answering], { noAck: false });
+    await consume([Acknowledging], { noAck: false });
     await emit('declined', { id: '1' });
     await emit('paid', { id: '2', amount: 5 });
     await emit('paid', { id: '2', amount: 6 }); // the same key for something else
@@ -277,7 +277,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
 
   it('ends with the dead letters when the lock stays busy for all deliveries that a quorum queue allows', async () => {
     const limited = { 'x-queue-type': 'quorum', 'x-delivery-limit': 2 };
-    await consume([Answering], { noAck: false, arguments: limited });
+    await consume([Acknowledging], { noAck: false, arguments: limited });
     await LockTesting.holdElsewhere('invoice:1');
     await emit('paid', { id: '1' });
     await until('it is dead', async () => (await broker.checkQueue(`${queue}-dead`)).messageCount === 1);
@@ -285,7 +285,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   });
 
   it('that two handlers get is acknowledged once, and comes again when one of them has to', async () => {
-    await consume([Answering, Mails], { noAck: false });
+    await consume([Acknowledging, Mails], { noAck: false });
     const release = await LockTesting.holdElsewhere('invoice:1');
     await emit('paid', { id: '1' });
     await until('it has come again', () => deliveries >= 2);
@@ -297,7 +297,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   });
 
   it('whose sender waits for a response does not come again: the sender learns that nothing was done, and when to retry', async () => {
-    await consume([Answering], { noAck: false });
+    await consume([Acknowledging], { noAck: false });
     const release = await LockTesting.holdElsewhere('invoice:1');
     const settle = (): Promise<unknown> =>
       lastValueFrom(client.send<unknown, Invoice>('settle', { id: '1' }));
@@ -317,7 +317,7 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
   });
 
   it('is acknowledged twice where noAck: false is missing, and the log says so', async () => {
-    await consume([Answering], {});
+    await consume([Acknowledging], {});
     await emit('paid', { id: '1' });
     await until('it is explained', () => logged.some((text) => text.includes('Set noAck: false')));
     expect(effects).toEqual(['booked 1']);

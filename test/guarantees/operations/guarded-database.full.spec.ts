@@ -24,7 +24,7 @@ import {
 import { eventually } from '../../support/eventually.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { runCommand } from '../../support/processes/command-line.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 import { describeWithServers } from '../../support/servers/index.js';
 import { startPgBouncer } from '../../support/servers/pgbouncer-server.js';
 import {
@@ -201,12 +201,12 @@ for (const kind of ['postgres', 'mariadb', 'mysql'] as const)
         it('only reports a statement after a deadlock in observing mode', async () => {
           const { dataSource, events } = await application({ mode: 'observe' });
           await dataSource.manager.insert(Label, [{ name: '0' }, { name: '1' }]);
-          const gates = [promised(), promised()];
+          const gates = [deferred(), deferred()];
           const transactions = gates.map((gate, own) =>
             dataSource.transaction(async (manager) => {
               await manager.delete(Label, `${own}`);
-              gate.keep();
-              await Promise.all(gates.map(({ kept }) => kept));
+              gate.resolve();
+              await Promise.all(gates.map(({ promise }) => promise));
               await manager
                 .delete(Label, `${1 - own}`)
                 .catch(() => manager.insert(Label, { name: 'deadlock' }));

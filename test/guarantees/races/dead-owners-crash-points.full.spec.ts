@@ -42,7 +42,7 @@ const ORDINARY_USER: Readonly<Record<Kind, readonly string[]>> = {
 /**
  * Run concurrently on MariaDB and MySQL, the transactions of idempotent calls would wait for each other's gap locks.
  */
-const LAST_ONLY: readonly SectionName[] = ['a large answer', 'a transactional idempotent call'];
+const LAST_ONLY: readonly SectionName[] = ['a large result', 'a transactional idempotent call'];
 /** MariaDB and MySQL support no shorter limit. */
 const SHORTEST_MS = 1_000;
 /** The limit of successors: this process may be slow. */
@@ -275,7 +275,7 @@ describeWithServers(KINDS, 'An owner that freezes at any statement', () => {
         );
         await old.stopped();
         await Promise.all(successors.map((party) => again(() => party.run('save()', 'stopped', 'NEXT'))));
-        expect(await old.answer()).toEqual(scenes.map(() => 'refused'));
+        expect(await old.finish()).toEqual(scenes.map(() => 'rejected'));
         for (const scene of scenes) expect(await scene.statusOf('stopped')).toBe('NEXT');
       } finally {
         old.kill();

@@ -27,7 +27,7 @@ async function run(sources: readonly DataSourceOptions[]): Promise<void> {
     };
     return watching(watcher, () => party.run('save()', 'stopped', LATE, begin)).then(
       () => 'committed',
-      () => 'refused',
+      () => 'rejected',
     );
   });
   process.stdout.write(JSON.stringify(await Promise.all(outcomes)), () => process.exit(0));

@@ -97,7 +97,7 @@ const SECTIONS = {
       await manager.findOneOrFail(Invoice, { where: { id }, lock: { mode: 'pessimistic_write' } });
       await update(manager, id, status);
     }),
-  'a large answer': ({ dataSource }, id, status) =>
+  'a large result': ({ dataSource }, id, status) =>
     dataSource.transaction(async (manager) => {
       await update(manager, id, status);
       if (status === LATE) await manager.query(LARGE);

@@ -110,7 +110,7 @@ describeWithServers(
         }),
       ).then(
         () => 'committed',
-        () => 'refused',
+        () => 'rejected',
       );
       await standsStill;
       // Expire the lease in the store, as the TTL would.
@@ -122,7 +122,7 @@ describeWithServers(
         });
       });
       proxy.thaw();
-      expect(await late).toBe('refused');
+      expect(await late).toBe('rejected');
       expect(await plain.query("SELECT status FROM invoice WHERE id = '1'")).toEqual([{ status: 'NEXT' }]);
       for (const { dataSource, locks } of owners) {
         await locks.close(0);

@@ -9,9 +9,9 @@ const POINTS = {
   'done before he comes': 'passes',
   'just before the key is free': 'may pass',
   'when the store has given him the key': 'may pass',
-  'when his fence is raised': 'refused',
-  'when he has the lock': 'refused',
-  'after he has read': 'refused',
+  'when his fence is raised': 'rejected',
+  'when he has the lock': 'rejected',
+  'after he has read': 'rejected',
 } as const;
 type Point = keyof typeof POINTS;
 const points = Object.keys(POINTS) as Point[];
@@ -126,7 +126,7 @@ describeOnEachDatabase('A stale statement that races with the successor', (start
 });
 
 function isAllowedResult(point: Point, result: string): boolean {
-  if (result === 'written') return POINTS[point] !== 'refused';
+  if (result === 'written') return POINTS[point] !== 'rejected';
   return result === 'FENCED_OUT' && POINTS[point] !== 'passes';
 }
 

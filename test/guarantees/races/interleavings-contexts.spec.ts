@@ -5,7 +5,7 @@ import { unfenced } from 'nestjs-distributed-lock/typeorm';
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, InvoiceLine } from '../../support/invoices.js';
 import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 
 describeOnEachDialect('Work that outlives its call, or runs beside many others', (start) => {
   let owners: Owners;
@@ -34,16 +34,16 @@ describeOnEachDialect('Work that outlives its call, or runs beside many others',
   };
 
   it('is rejected once its call has ended, in the name of the lock it outlived', async () => {
-    const over = promised();
+    const over = deferred();
     let slow: Promise<unknown> = Promise.resolve();
     const call = first.locks.withLock(`invoice:${id}`, async () => {
-      slow = over.kept.then(() => first.repository(Invoice).update({ id }, { paid: 5 }));
+      slow = over.promise.then(() => first.repository(Invoice).update({ id }, { paid: 5 }));
       slow.catch(() => undefined);
       await Promise.all([Promise.reject(new Error('failed fast')), slow]);
     });
     await expect(call).rejects.toThrow('failed fast');
     const current = await owners.hold(second, `invoice:${id}`);
-    over.keep();
+    over.resolve();
     await expect(slow).rejects.toMatchObject({
       code: 'LOCK_NOT_HELD',
       message: expect.stringContaining(`Lock "invoice:${id}" has been released`) as string,
@@ -54,10 +54,10 @@ describeOnEachDialect('Work that outlives its call, or runs beside many others',
 
   it('acquires the lock again as a handler that outlives its emitter, and writes under its own token', async () => {
     const emitter = new EventEmitter();
-    const over = promised();
+    const over = deferred();
     let handled: Promise<unknown> = Promise.resolve();
     emitter.on('settled', () => {
-      handled = over.kept.then(() =>
+      handled = over.promise.then(() =>
         first.locks.withLock(`invoice:${id}`, (lease) => pay(first, 2).then(() => lease.token)),
       );
     });
@@ -66,7 +66,7 @@ describeOnEachDialect('Work that outlives its call, or runs beside many others',
       emitter.emit('settled');
       return lease.token;
     });
-    over.keep();
+    over.resolve();
     expect(await handled).toBeGreaterThan(outer);
     expect((await read()).paid).toBe(3);
   });
@@ -75,22 +75,22 @@ describeOnEachDialect('Work that outlives its call, or runs beside many others',
     const ids = Array.from({ length: 40 }, (_, i) => `p${id}-${i}`);
     await unfenced('rows', () => first.repository(Invoice).insert(ids.map((each) => ({ id: each }))));
     const tokens = new Map<string, number>();
-    const allAreIn = promised();
+    const allAreIn = deferred();
     const bodies: Promise<unknown>[] = [];
     // They enter one at a time: concurrent acquisitions would share the timeout for raising their fences.
     for (const each of ids) {
-      const isIn = promised();
+      const isIn = deferred();
       const body = first.locks.withLock(`invoice:${each}`, { ttlMs: 120_000 }, async (lease) => {
         tokens.set(each, lease.token);
-        isIn.keep();
-        await allAreIn.kept;
+        isIn.resolve();
+        await allAreIn.promise;
         await new Promise((resolve) => setTimeout(resolve, Math.random() * 5));
         await first.repository(Invoice).update({ id: each }, { status: each });
       });
       bodies.push(body);
-      await Promise.race([isIn.kept, body]);
+      await Promise.race([isIn.promise, body]);
     }
-    allAreIn.keep();
+    allAreIn.resolve();
     await Promise.all(bodies);
     const rows = await first.repository(Invoice).createQueryBuilder('i').addSelect('i.lockToken').getMany();
     for (const row of rows.filter((each) => tokens.has(each.id))) {

@@ -90,7 +90,7 @@ describeWithServers(['redis'], 'Five permits, and twelve processes that are kill
     'have a sixth holder when one of them was paused for longer than its ttl, until it resumes',
     async () => {
       const paused = await pauseInside();
-      await until('somebody has taken its place', async () => (await visitsTo(KEY)).most === 6, SOON_MS);
+      await until('another owner has taken its place', async () => (await visitsTo(KEY)).most === 6, SOON_MS);
       expect((await visitsTo(KEY)).inside).toContain(paused);
       children.get(paused)?.kill('SIGCONT');
       const isOut = async (): Promise<boolean> =>

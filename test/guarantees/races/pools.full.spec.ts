@@ -7,7 +7,7 @@ import { fencedTransaction, unfenced, type GuardOptions } from 'nestjs-distribut
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, InvoiceLine } from '../../support/invoices.js';
 import { empty, Owners, seed, withOwners, type Owner } from '../../support/owners.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 
 const rawBegin = (runner: QueryRunner): Promise<unknown> => runner.query('BEGIN');
 const TICKS = 10;
@@ -77,14 +77,14 @@ describeOnEachDialect('Twenty locked calls with transactions at once', (start, d
 
     it(`fail instead of deadlocking, and name the pool of ${poolSize}, when each requests another connection outside its transaction`, async () => {
       const owner = await ownerWith(poolSize);
-      const allCheckedOut = promised();
+      const allCheckedOut = deferred();
       let checkedOut = 0;
       const calls = ids.map((id) =>
         locked(owner, id, () =>
           owner.dataSource.transaction(async (manager) => {
             await manager.update(Invoice, { id }, { paid: 1 });
-            if ((checkedOut += 1) === poolSize) allCheckedOut.keep();
-            await allCheckedOut.kept;
+            if ((checkedOut += 1) === poolSize) allCheckedOut.resolve();
+            await allCheckedOut.promise;
             return owner.repository(Invoice).findOneByOrFail({ id }); // not the manager's: another connection
           }),
         ),
@@ -103,15 +103,15 @@ describeOnEachDialect('Twenty locked calls with transactions at once', (start, d
 
     it(`reject no call that a queue has started in a transaction that does not await it, with a pool of ${poolSize}`, async () => {
       const owner = await ownerWith(poolSize);
-      const allCheckedOut = promised();
+      const allCheckedOut = deferred();
       let checkedOut = 0;
       const guests: Promise<Invoice>[] = [];
       const hosts = ids.slice(0, poolSize).map((id) =>
         locked(owner, id, () =>
           owner.dataSource.transaction(async (manager) => {
             await manager.update(Invoice, { id }, { paid: 1 });
-            if ((checkedOut += 1) === poolSize) allCheckedOut.keep();
-            await allCheckedOut.kept;
+            if ((checkedOut += 1) === poolSize) allCheckedOut.resolve();
+            await allCheckedOut.promise;
             guests.push(owner.repository(Invoice).findOneByOrFail({ id }));
             await pause(100); // all connections are checked out, each by a chain in which a call waits for another one
           }),
@@ -158,15 +158,15 @@ describeOnEachDialect('The one connection that SQLite has', (start, dialect) => 
     await withOwners(start, async (owners) => {
       const [writer, waiter] = [await owners.add(), await owners.add()];
       await seed(writer, '1', '2');
-      const [written, ticked] = [promised(), promised()];
+      const [written, ticked] = [deferred(), deferred()];
       const held = writer.locks.withLock('invoice:1', () =>
         writer.dataSource.transaction(async (manager) => {
           await manager.update(Invoice, { id: '1' }, { paid: 1 });
-          written.keep();
-          await ticked.kept;
+          written.resolve();
+          await ticked.promise;
         }),
       );
-      await written.kept;
+      await written.promise;
       let waits = true;
       const waiting = unfenced('a write that has to wait', () =>
         waiter.repository(Invoice).update({ id: '2' }, { paid: 2 }),
@@ -174,7 +174,7 @@ describeOnEachDialect('The one connection that SQLite has', (start, dialect) => 
       // Timers fire while it waits; if they did not, the writer could not end, and the wait would be in vain.
       for (let tick = 0; tick < TICKS; tick += 1) await pause(10);
       expect(waits).toBe(true);
-      ticked.keep();
+      ticked.resolve();
       await Promise.all([held, waiting]);
       expect(
         await writer.repository(Invoice).find({ select: { paid: true }, order: { id: 'ASC' } }),

@@ -119,7 +119,7 @@ describeOnEachDatabase('Two owners at random', (start, dialect) => {
 
   /** The previous owner writes once more, so that each sequence has a stale write. */
   async function writeLate([first, second]: Leases, write: Write): Promise<void> {
-    if (!first || !second) throw new Error('somebody never had the lock');
+    if (!first || !second) throw new Error('an owner never had the lock');
     const [index, lease] = first.token < second.token ? ([0, first] as const) : ([1, second] as const);
     await attempt(lease, () => write(pair[index], 'update', lease));
   }

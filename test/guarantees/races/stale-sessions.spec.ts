@@ -8,7 +8,7 @@ import { describeOnDatabases } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
 import { Invoice } from '../../support/invoices.js';
 import { Owners, seed, type Owner } from '../../support/owners.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 
 const LONG = { ttlMs: 120_000 };
 /** Several polls of a blocked owner. */
@@ -47,11 +47,11 @@ describeOnDatabases(['postgres'], 'A session that blocks a lock owner', (start) 
 
   /** Resolves once the transaction is idle. The result lets it commit, and reports whether it could. */
   async function freeze(begin: (work: Work) => Promise<unknown>, step = pay) {
-    const [idle, resume] = [promised(), promised()];
-    const outcome = begin((manager) => step(manager).then(() => (idle.keep(), resume.kept)));
-    await Promise.race([idle.kept, outcome]);
+    const [idle, resume] = [deferred(), deferred()];
+    const outcome = begin((manager) => step(manager).then(() => (idle.resolve(), resume.promise)));
+    await Promise.race([idle.promise, outcome]);
     return () => (
-      resume.keep(),
+      resume.resolve(),
       outcome.then(
         () => 'committed',
         () => 'terminated',

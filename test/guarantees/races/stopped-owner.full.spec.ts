@@ -111,7 +111,7 @@ async function afterAStop(successor: Owner, stop: Stop): Promise<Outcome[]> {
     // One at a time: concurrent acquisitions would share the timeout for raising their fences.
     for (const index of guardedPaths.keys())
       await successor.locks.acquire(keyOf(index), { ttlMs: LIMIT_MS, waitMs: LIMIT_MS });
-    return await process.answer();
+    return await process.finish();
   } finally {
     process.kill();
   }

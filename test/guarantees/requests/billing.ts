@@ -79,9 +79,9 @@ export class Invoices {
   @Post(':id/charge')
   @Idempotent()
   async charge(@Param('id') id: string, @IdempotencyKey() key?: string): Promise<object> {
-    const answer = await this.commands.execute<ChargeInvoice, string>(new ChargeInvoice(id));
+    const result = await this.commands.execute<ChargeInvoice, string>(new ChargeInvoice(id));
     await this.bookings.add('book', { id, tenant: this.cls.get<string>('tenant') }, { jobId: key });
-    return { id, answer };
+    return { id, result };
   }
 }
 

@@ -128,7 +128,7 @@ describeWithServers(
       const id = await open();
       expect(await charge(0, id, 'a key')).toEqual({
         status: 201,
-        body: { id, answer: 'charged' },
+        body: { id, result: 'charged' },
         replayed: false,
       });
       const effects = await effectsOf(id);
@@ -156,7 +156,7 @@ describeWithServers(
     it('charges once for two requests at once with one key; the one that came too early gets the response later', async () => {
       const id = await open();
       const responses = await Promise.all([charge(0, id, 'at once'), charge(1, id, 'at once')]);
-      const charged = { status: 201, body: { id, answer: 'charged' } };
+      const charged = { status: 201, body: { id, result: 'charged' } };
       expect(responses.filter(({ replayed }) => !replayed)).toContainEqual({ ...charged, replayed: false });
       for (const { status } of responses) expect([201, 409]).toContain(status);
       expect(await charge(1, id, 'at once')).toEqual({ ...charged, replayed: true });

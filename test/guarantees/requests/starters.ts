@@ -28,7 +28,7 @@ export interface Starter {
 type Run = () => Promise<void>;
 
 /** For those that do not say what a job came to. */
-function promised(submit: (run: Run) => unknown): Limited {
+function promisified(submit: (run: Run) => unknown): Limited {
   return (job) => new Promise((resolve, reject) => void submit(() => job().then(resolve, reject)));
 }
 
@@ -45,22 +45,22 @@ const limiters: Record<string, (limit: number, keep: Keep) => Limited> = {
   },
   fastq: (concurrency, keep) => {
     const queue = keep(fastq.promise((run: Run) => run(), concurrency));
-    return promised((run) => queue.push(run));
+    return promisified((run) => queue.push(run));
   },
   'async.queue': (concurrency, keep) => {
     const queue = keep(asyncQueue((run: Run, done) => void run().then(() => done(), done), concurrency));
-    return promised((run) => queue.push(run));
+    return promisified((run) => queue.push(run));
   },
   'RxJS mergeMap': (concurrent, keep) => {
     const jobs = keep(new Subject<Run>());
     jobs.pipe(mergeMap((run) => run(), concurrent)).subscribe();
-    return promised((run) => jobs.next(run));
+    return promisified((run) => jobs.next(run));
   },
   'an event emitter': (limit, keep) => {
     const places = keep(new EventEmitter());
     let free = limit;
     let tickets = 0;
-    return promised((run) => {
+    return promisified((run) => {
       const ticket = ++tickets;
       const runAndMakeRoom = (): Promise<unknown> => run().then(() => places.emit(`${++free}`));
       if (ticket <= free) void runAndMakeRoom();
@@ -74,7 +74,7 @@ function openSocket(): Limited {
   const waiting: Run[] = [];
   let connection: Promise<Socket> | undefined;
   const begin = (bytes: Buffer): void => bytes.forEach(() => void waiting.shift()?.());
-  return promised(async (run) => {
+  return promisified(async (run) => {
     waiting.push(run);
     connection ??= connectToEcho().then((socket) => socket.on('data', begin));
     (await connection).write('.');

@@ -17,7 +17,7 @@ import { fencedTransaction, guardDataSource } from 'nestjs-distributed-lock/type
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, Label } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
 
@@ -188,9 +188,9 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
     let queued!: Promise<unknown>;
     await transaction(async (manager) => {
       await locked(manager, () => add(manager));
-      const entered = promised();
-      queued = locked(manager, () => (entered.keep(), add(owner.dataSource.manager)));
-      await entered.kept;
+      const entered = deferred();
+      queued = locked(manager, () => (entered.resolve(), add(owner.dataSource.manager)));
+      await entered.promise;
       for (let turn = 0; turn < 5; turn += 1) await paid(manager);
     });
     await queued;
@@ -230,13 +230,13 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
     it.each(['forceRelease here', 'forceRelease elsewhere', 'maxHoldMs'])(
       'is rolled back by %s',
       async (how) => {
-        const [written, resume] = [promised(), promised()];
+        const [written, resume] = [deferred(), deferred()];
         let lease!: Lease;
         const hang = async (manager: EntityManager) => {
           await add(manager);
           await label(manager);
-          written.keep();
-          await resume.kept;
+          written.resolve();
+          await resume.promise;
         };
         const lock = (work: () => Promise<unknown>) =>
           owner.locks.withLock(key, LONG, (own) => ((lease = own), work()));
@@ -248,7 +248,7 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
           () => 'committed',
           () => 'rejected',
         );
-        await written.kept;
+        await written.promise;
         if (how === 'maxHoldMs') lease.lose('max-hold');
         else {
           const { locks } = how === 'forceRelease here' ? owner : other;
@@ -262,7 +262,7 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
         }
         await owners.store.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 1_000);
         await other.locks.withLock(key, LONG, () => add(other.dataSource.manager));
-        resume.keep();
+        resume.resolve();
         expect([await hanging, await paid(), await labels()]).toEqual(['rejected', 1, 0]);
       },
     );

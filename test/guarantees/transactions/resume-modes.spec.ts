@@ -8,7 +8,7 @@ import type { GuardOptions } from 'nestjs-distributed-lock/typeorm';
 import { describeOnDatabases } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
 
@@ -71,9 +71,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
 
   /** Resolves when a call has begun to wait for a lock. */
   function nextWaiter(): Promise<void> {
-    const waiting = promised();
-    const stop = owner.locks.events.subscribe(({ type }) => void (type === 'waiting' && waiting.keep()));
-    return waiting.kept.then(stop);
+    const waiting = deferred();
+    const stop = owner.locks.events.subscribe(({ type }) => void (type === 'waiting' && waiting.resolve()));
+    return waiting.promise.then(stop);
   }
 
   describe('with explicit resume', () => {
@@ -148,16 +148,16 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
     });
 
     it('rejects the write of a waiting branch whose transaction has rolled back', async () => {
-      const [entered, finish] = [promised(), promised()];
-      const holder = elsewhere(() => locked(() => (entered.keep(), finish.kept)));
-      await entered.kept;
+      const [entered, finish] = [deferred(), deferred()];
+      const holder = elsewhere(() => locked(() => (entered.resolve(), finish.promise)));
+      await entered.promise;
       let branch!: Promise<unknown>;
       const failing = transaction((manager) => {
         branch = outcomeOf(locked(() => label(manager)));
         return Promise.reject(new Error('undo'));
       });
       await expect(failing).rejects.toThrow('undo');
-      finish.keep();
+      finish.resolve();
       await holder;
       expect([await branch, await labels()]).toEqual([expect.not.stringMatching(/^ok$/), 0]);
     });
@@ -223,20 +223,20 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
     );
 
     it('makes work that started beside the transaction wait for COMMIT', async () => {
-      const loaded = promised();
+      const loaded = deferred();
       const job = async () => {
         const runner = owner.dataSource.createQueryRunner();
         await runner.connect();
         await runner.startTransaction('READ COMMITTED');
         const before = await locked(() => paid(runner.manager));
         const waiting = nextWaiter();
-        loaded.keep();
+        loaded.resolve();
         await waiting;
         await locked(() => setPaid(runner.manager, before + 1));
         await runner.commitTransaction();
         await runner.release();
       };
-      await Promise.all([job(), loaded.kept.then(() => locked(() => add()))]);
+      await Promise.all([job(), loaded.promise.then(() => locked(() => add()))]);
       expect([await paid(), warnings]).toEqual([2, []]);
     });
 
@@ -244,9 +244,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       let listener!: Promise<unknown>;
       await transaction(async (manager) => {
         await locked(() => label(manager));
-        const entered = promised();
-        listener = outcomeOf(locked(() => (entered.keep(), labels())));
-        await entered.kept;
+        const entered = deferred();
+        listener = outcomeOf(locked(() => (entered.resolve(), labels())));
+        await entered.promise;
         await locked(() => add(manager), { transaction: manager });
       });
       expect([await listener, await paid()]).toEqual(['OUTSIDE_TRANSACTION', 1]);
@@ -367,9 +367,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       let listener!: Promise<unknown>;
       await transaction(async (manager) => {
         await locked(() => add(manager));
-        const hasRead = promised();
-        listener = outcomeOf(locked(() => labels().then(() => (hasRead.keep(), add()))));
-        await hasRead.kept;
+        const hasRead = deferred();
+        listener = outcomeOf(locked(() => labels().then(() => (hasRead.resolve(), add()))));
+        await hasRead.promise;
       });
       expect([await listener, await paid()]).toEqual(['ok', 2]);
     });
@@ -378,14 +378,14 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       let listener!: Promise<unknown>;
       await transaction(async (manager) => {
         await locked(() => add(manager));
-        const hasRead = promised();
+        const hasRead = deferred();
         const addFromView = async () => {
           const [row] = await db.query(`SELECT paid FROM balance WHERE id = '${id}'`);
-          hasRead.keep();
+          hasRead.resolve();
           await setPaid(db, row.paid + 10);
         };
         listener = outcomeOf(locked(addFromView));
-        await hasRead.kept;
+        await hasRead.promise;
       });
       expect([await listener, await paid()]).toEqual(['LOCK_INSIDE_TRANSACTION', 1]);
     });

@@ -3,7 +3,7 @@ import type { EntityManager, QueryRunner } from 'typeorm';
 import { describeOnDatabases } from '../../support/databases.js';
 import { Invoice, Label } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
 
@@ -89,9 +89,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key',
     let stranger!: Promise<unknown>;
     await unidentified(async (manager) => {
       await locked(() => add(manager));
-      const entered = promised();
-      stranger = elsewhere(() => locked(() => (entered.keep(), add())));
-      await Promise.race([entered.kept, stranger]);
+      const entered = deferred();
+      stranger = elsewhere(() => locked(() => (entered.resolve(), add())));
+      await Promise.race([entered.promise, stranger]);
       for (let turn = 0; turn < 5; turn += 1) await paid(manager);
     });
     await stranger;
@@ -109,15 +109,17 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key',
   });
 
   it('retains the lock for an inner transaction that outlives the outer one', async () => {
-    const [written, finish] = [promised(), promised()];
+    const [written, finish] = [deferred(), deferred()];
     let queued!: Promise<unknown>;
     await db.transaction(async (outer) => {
       await locked(() => label(outer));
-      queued = db.transaction((inner) => locked(() => add(inner)).then(() => (written.keep(), finish.kept)));
-      await Promise.race([written.kept, queued]);
+      queued = db.transaction((inner) =>
+        locked(() => add(inner)).then(() => (written.resolve(), finish.promise)),
+      );
+      await Promise.race([written.promise, queued]);
     });
     const wasHeld = await isHeld();
-    finish.keep();
+    finish.resolve();
     await queued;
     expect([wasHeld, await paid(), await isHeld()]).toEqual([true, 1, false]);
   });

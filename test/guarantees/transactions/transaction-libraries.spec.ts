@@ -29,7 +29,7 @@ import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import { describeOnDatabases, describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, Label } from '../../support/invoices.js';
 import { Owners, seed, type Owner } from '../../support/owners.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 import { startBilling, type Billing } from './transaction-libraries.js';
 
 @Injectable()
@@ -323,23 +323,23 @@ describeOnEachDialect('An application whose transactions are begun', (start, dia
         async function behind(queue: PQueue, otherWaits: boolean): Promise<readonly unknown[]> {
           const otherId = `${id}-other`;
           await seed(successor, otherId);
-          const [working, queued, ended] = [promised(), promised(), promised()];
+          const [working, queued, ended] = [deferred(), deferred(), deferred()];
           const other = billing.lockedFirst(otherId, async () => {
             await billing.settle(otherId);
             await queue.add(async () => {
-              working.keep();
-              await queued.kept;
+              working.resolve();
+              await queued.promise;
             });
-            if (otherWaits) await ended.kept;
+            if (otherWaits) await ended.promise;
           });
-          await working.kept;
+          await working.promise;
           const request = queue.add(() => billing.lockedFirst(id, () => billing.settle(id)));
           const outcome = request.then(
             () => 'done',
             (error: unknown) => error,
           );
-          queued.keep();
-          void outcome.then(ended.keep);
+          queued.resolve();
+          void outcome.then(ended.resolve);
           await other;
           const { status: ofOther } = await successor.repository(Invoice).findOneByOrFail({ id: otherId });
           return [await outcome, await status(), ofOther];

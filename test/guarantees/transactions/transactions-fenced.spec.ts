@@ -254,7 +254,7 @@ describeOnEachDatabase('fencedTransaction() while renewals get no response', (st
       minTtlMs: honest.minTtlMs,
       keepsReleasedKeys: true,
       tryAcquire: (claim, timeoutMs) => honest.tryAcquire(claim, timeoutMs),
-      renew: () => Promise.reject(new Error('no answer')),
+      renew: () => Promise.reject(new Error('no response')),
       release: (request, timeoutMs) => honest.release(request, timeoutMs),
       close: () => honest.close(),
     };

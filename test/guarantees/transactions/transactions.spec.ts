@@ -6,7 +6,7 @@ import { fencedTransaction, unfenced } from 'nestjs-distributed-lock/typeorm';
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
-import { promised } from '../../support/promised.js';
+import { deferred } from '../../support/deferred.js';
 
 describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect) => {
   let owners: Owners;
@@ -151,18 +151,18 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
   });
 
   it('does not commit when its call has released the lock meanwhile', async () => {
-    const [settled, released] = [promised(), promised()];
+    const [settled, released] = [deferred(), deferred()];
     let late: Promise<unknown> = Promise.resolve();
     await first.locks.withLock(`invoice:${id}`, async () => {
       late = first.dataSource.transaction(async (manager) => {
         await settle(manager);
-        settled.keep();
-        await released.kept;
+        settled.resolve();
+        await released.promise;
       });
-      late.catch(() => settled.keep());
-      await settled.kept;
+      late.catch(() => settled.resolve());
+      await settled.promise;
     });
-    released.keep();
+    released.resolve();
     await expect(late).rejects.toMatchObject({ code: 'LOCK_NOT_HELD' });
     expect((await read()).status).toBe('READY');
   });
@@ -209,16 +209,16 @@ describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect)
     }
 
     it('does not affect concurrent transactions, or those that begin inside the lock', async () => {
-      const [begun, mayEnd] = [promised(), promised()];
+      const [begun, mayEnd] = [deferred(), deferred()];
       const transaction = first.dataSource.transaction(async () => {
-        begun.keep();
-        await mayEnd.kept;
+        begun.resolve();
+        await mayEnd.promise;
       });
-      await begun.kept;
+      await begun.promise;
       const beside = lockInside(() => first.dataSource.transaction(settle));
-      if (dialect === 'sqlite') mayEnd.keep(); // one writer at a time: to raise the fence waits for its end
+      if (dialect === 'sqlite') mayEnd.resolve(); // one writer at a time: to raise the fence waits for its end
       await beside;
-      mayEnd.keep();
+      mayEnd.resolve();
       await transaction;
       expect((await read()).status).toBe('SETTLED');
     });

@@ -71,8 +71,8 @@ one too. [ADR 38](adr/0038-single-statement-saves.md) has the reasons.
 `;
 
 export function writePathsDocument(): string {
-  const guarded = writePaths.filter(({ is }) => is !== 'refused');
-  const rejected = writePaths.filter(({ is }) => is === 'refused');
+  const guarded = writePaths.filter(({ is }) => is !== 'rejected');
+  const rejected = writePaths.filter(({ is }) => is === 'rejected');
   return [
     INTRODUCTION,
     REJECTED,

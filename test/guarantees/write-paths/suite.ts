@@ -49,7 +49,7 @@ export function describeWritePaths(kinds: readonly DatabaseKind[]): void {
       const { staleToken, tokenOfAnotherKey } = outcomesOf(path);
       const sentence = {
         guarded: 'passes with the current token, and with no other',
-        refused: 'is rejected whatever token there is',
+        rejected: 'is rejected whatever token there is',
       }[is];
 
       it(`${name}: ${sentence}`, async () => {
@@ -67,7 +67,7 @@ export function describeWritePaths(kinds: readonly DatabaseKind[]): void {
           await expectRejected(rows, staleToken, () => stale.run(() => write(first, id)));
         }
         const last = () => current.run(() => write(second, id));
-        if (is === 'refused') await expectRejected(rows, 'UNFENCED_WRITE', last);
+        if (is === 'rejected') await expectRejected(rows, 'UNFENCED_WRITE', last);
         else await expectPasses(rows, last);
         if (inserts === 'invoice') await expectRejectedAsTaken(() => stale.run(() => write(first, id)));
         for (const lease of [other, stale, current]) await lease.release();

@@ -14,7 +14,7 @@ import {
   type WritePath,
 } from './write-path.js';
 
-const is = 'refused';
+const is = 'rejected';
 const otherKey = 'UNFENCED_WRITE';
 /** TypeORM 0.3 does not have it. */
 const FROM_SELECT = 'insert from a select';

@@ -8,8 +8,8 @@ export interface WritePath {
   /** Where it stands in the documentation. */
   readonly group: string;
   readonly name: string;
-  /** `guarded`: passes with the current token only. `refused`: never passes, whatever token there is. */
-  readonly is: 'guarded' | 'refused';
+  /** `guarded`: passes with the current token only. `rejected`: never passes, whatever token there is. */
+  readonly is: 'guarded' | 'rejected';
   /** What to use instead of one that is rejected. */
   readonly instead?: string;
   /** Under the lock of another row. Default: only the database finds out, `FENCED_OUT`. */

@@ -22,7 +22,7 @@ export interface Outcomes {
 
 export function outcomesOf({ is, inserts, otherKey = 'FENCED_OUT' }: WritePath): Outcomes {
   const rejected = 'UNFENCED_WRITE';
-  if (is === 'refused') {
+  if (is === 'rejected') {
     return {
       withoutToken: rejected,
       currentToken: rejected,

@@ -15,14 +15,14 @@ export type AppNews =
   | { readonly type: 'listening'; readonly port: number }
   | { readonly type: 'ran'; readonly id: string }
   /** All earlier reports have been sent. */
-  | { readonly type: 'heard' };
+  | { readonly type: 'pong' };
 
 /** Long enough for concurrent requests to arrive meanwhile. */
 const TURNS_OF_WORK = 20;
 
 @Controller('payments')
 class Payments {
-  @Post('refuse/:id')
+  @Post('reject/:id')
   @Idempotent()
   async failFast(@Param('id') id: string): Promise<object> {
     return this.#pay(id);
@@ -59,7 +59,7 @@ if (place) {
   const server = app.getHttpServer() as Server;
   server.keepAliveTimeout = 0; // however slow the machine is, no idle connection is closed while a request comes in
   const { port } = server.address() as AddressInfo;
-  process.on('message', () => process.send?.({ type: 'heard' } satisfies AppNews));
+  process.on('message', () => process.send?.({ type: 'pong' } satisfies AppNews));
   process.once('disconnect', () => void app.close().finally(() => process.exit(0)));
   process.send?.({ type: 'listening', port } satisfies AppNews);
 }

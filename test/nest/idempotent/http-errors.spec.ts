@@ -78,7 +78,7 @@ class Payments {
   @Idempotent({
     finalErrors: {
       describe: (error) => (error as Error).message,
-      revive: (kept) => new HttpException({ kept }, 418),
+      revive: (stored) => new HttpException({ stored }, 418),
     },
   })
   async every(): Promise<object> {
@@ -233,7 +233,7 @@ describeOnEachAdapter('a handler that throws', { controllers: [Payments] }, (app
   it('lets "finalErrors" choose which errors are final', async () => {
     const [first, second] = await fail(new Error('timed out'), '/payments/every');
     expect(first).toMatchObject({ status: 500 });
-    expect(second).toMatchObject({ status: 418, text: '{"kept":"timed out"}' });
+    expect(second).toMatchObject({ status: 418, text: '{"stored":"timed out"}' });
     expect(app().calls.count).toBe(1);
   });
 });

@@ -41,7 +41,7 @@ class StopsBehind implements NestInterceptor {
   intercept(context: ExecutionContext, next: CallHandler): Observable<unknown> {
     const { url } = context.switchToHttp().getRequest<Requested>();
     const stop = async (value: unknown): Promise<unknown> => {
-      if (!stops || url.endsWith('kept')) return value;
+      if (!stops || url.endsWith('stored')) return value;
       report({ type: 'stopped', path: url });
       return never;
     };
@@ -81,10 +81,10 @@ class Responses {
   }
 
   /** Stops when its response is stored, and before a byte of it has been sent. */
-  @Post('kept')
+  @Post('stored')
   @Idempotent()
-  async kept(): Promise<Customer> {
-    report({ type: 'ran', path: '/kept' });
+  async stored(): Promise<Customer> {
+    report({ type: 'ran', path: '/stored' });
     return Promise.resolve(new Customer(process.pid));
   }
 }
@@ -97,7 +97,7 @@ class App {}
 Module({ imports: [locks], controllers: [Responses] })(App);
 const app = await NestFactory.create(App, { logger: ['error'] });
 app.use((request: Requested, response: { end: unknown }, next: () => void) => {
-  if (stops && request.url.endsWith('kept'))
+  if (stops && request.url.endsWith('stored'))
     response.end = () => report({ type: 'stopped', path: request.url });
   next();
 });

@@ -47,7 +47,7 @@ class AppProcess {
   }
 }
 
-const PATHS = ['entity', 'file', 'kept', 'plain'];
+const PATHS = ['entity', 'file', 'stored', 'plain'];
 
 describe('a process that was killed between the work and its response', () => {
   let records: TestDatabase;
@@ -74,7 +74,7 @@ describe('a process that was killed between the work and its response', () => {
   it.each([
     ['plain', 'is made of what the handler returned', (pid: number) => `{"by":${pid}}`],
     ['file', 'is the file that was read', (pid: number) => `file of ${pid}`],
-    ['kept', 'is the one that was about to go out', (pid: number) => `{"id":${pid}}`],
+    ['stored', 'is the one that was about to go out', (pid: number) => `{"id":${pid}}`],
   ])('has completed the work: the response to a retry (%s) %s', async (path, _what, text) => {
     expect(await next.post(path)).toEqual({ status: 201, replayed: 'true', text: text(killed.pid ?? 0) });
   });

@@ -3,7 +3,7 @@ import { Idempotent } from 'nestjs-distributed-lock';
 
 import { Calls, describeOnEachAdapter, expectReplay, type AnyResponse } from './http-adapters.js';
 
-@Controller('answers')
+@Controller('responses')
 class Responses {
   constructor(private readonly calls: Calls) {}
 
@@ -138,7 +138,7 @@ describeOnEachAdapter('the response that is replayed', { controllers: [Responses
     ['ok', 200, '{"run":1}'],
     ['csv', 201, 'run\n1\n'],
   ])('is %s with status %i', async (path, status, text) => {
-    const [first, second] = await app().twice(`/answers/${path}`, { key });
+    const [first, second] = await app().twice(`/responses/${path}`, { key });
     expect(first).toMatchObject({ status, text, headers: { 'idempotency-status': 'created' } });
     expect(first.headers).not.toHaveProperty('idempotent-replayed');
     expect(second).toMatchObject({ status, text });
@@ -148,7 +148,7 @@ describeOnEachAdapter('the response that is replayed', { controllers: [Responses
   });
 
   it.each(['null', 'bytes'])('is %s, as this adapter writes it', async (path) => {
-    const [first, second] = await app().twice(`/answers/${path}`, { key });
+    const [first, second] = await app().twice(`/responses/${path}`, { key });
     expect(second.bytes).toEqual(first.bytes);
     expect(second.headers['content-type']).toBe(first.headers['content-type']);
     expectReplay(second);
@@ -162,7 +162,7 @@ describeOnEachAdapter('the response that is replayed', { controllers: [Responses
     ['a form', 'application/x-www-form-urlencoded', 'a=1&c=x'],
   ])('is a part of the request that was sent as %s', async (_what, type, body) => {
     const headers = { 'Content-Type': type, 'Content-Length': String(body.length) };
-    const raw = ['POST /answers/echo HTTP/1.1', 'Host: x', 'Idempotency-Key: k1', 'Connection: close'];
+    const raw = ['POST /responses/echo HTTP/1.1', 'Host: x', 'Idempotency-Key: k1', 'Connection: close'];
     const lines = [...raw, ...Object.entries(headers).map(([name, value]) => `${name}: ${value}`), '', body];
     const [first, second] = [await app().sendRaw(lines), await app().sendRaw(lines)];
     expect(first).toMatch(/^HTTP\/1\.1 201 [^]*"c":"x"\}/);
@@ -174,7 +174,7 @@ describeOnEachAdapter('the response that is replayed', { controllers: [Responses
     ['away', 303, '/receipts/1'],
     ['elsewhere', 307, '/elsewhere'],
   ])('is a redirect: %s', async (path, status, location) => {
-    const [first, second] = await app().twice(`/answers/${path}`, { key });
+    const [first, second] = await app().twice(`/responses/${path}`, { key });
     expect(first).toMatchObject({ status, headers: { location } });
     expect(second).toMatchObject({ status, headers: { location } });
     expectReplay(second);
@@ -182,7 +182,7 @@ describeOnEachAdapter('the response that is replayed', { controllers: [Responses
   });
 
   it('has the headers that describe it, and the status that the handler has set', async () => {
-    const [, { status, headers, text }] = await app().twice('/answers/headers', { key });
+    const [, { status, headers, text }] = await app().twice('/responses/headers', { key });
     expect({ status, text }).toEqual({ status: 202, text: '{"run":1}' });
     expect(headers).toMatchObject({
       location: '/jobs/1',
@@ -197,30 +197,30 @@ describeOnEachAdapter('the response that is replayed', { controllers: [Responses
   });
 
   it('has no cookie, and nothing else that belongs to one exchange', async () => {
-    const [first, { headers }] = await app().twice('/answers/headers', { key });
+    const [first, { headers }] = await app().twice('/responses/headers', { key });
     expect(first.headers).toMatchObject({ 'set-cookie': ['session=1', 'other=1'], 'x-request-id': '1' });
     for (const name of ['set-cookie', 'x-request-id', 'x-ratelimit-remaining'])
       expect(headers).not.toHaveProperty(name);
   });
 
   it('is not cacheable, unless the handler has set Cache-Control', async () => {
-    const [, plain] = await app().twice('/answers/ok', { key });
+    const [, plain] = await app().twice('/responses/ok', { key });
     expect(plain.headers['cache-control']).toBe('no-store');
-    const [, csv] = await app().twice('/answers/csv', { key });
+    const [, csv] = await app().twice('/responses/csv', { key });
     expect(csv.headers['cache-control']).toBe('private, max-age=60');
   });
 
   it('is marked by the server alone: replay headers from a client change nothing', async () => {
     const forged = { 'Idempotent-Replayed': 'true', 'Idempotency-Status': 'replayed', 'X-Hit': '1' };
-    const first = await app().send('/answers/ok', { key, headers: forged });
+    const first = await app().send('/responses/ok', { key, headers: forged });
     expect(first).toMatchObject({ status: 200, headers: { 'idempotency-status': 'created' } });
     expect(first.headers).not.toHaveProperty('idempotent-replayed');
     expect(app().calls.count).toBe(1);
   });
 
   it('is the first one, whatever else of the request has changed', async () => {
-    await app().send('/answers/by-request', { key, headers: { 'User-Agent': 'a' } });
-    const second = await app().send('/answers/by-request', { key, headers: { 'User-Agent': 'b' } });
+    await app().send('/responses/by-request', { key, headers: { 'User-Agent': 'a' } });
+    const second = await app().send('/responses/by-request', { key, headers: { 'User-Agent': 'b' } });
     expect(second.text).toBe('{"agent":"a"}');
   });
 });

@@ -76,7 +76,7 @@ function customer(id: number): Customer {
 const CUSTOMER =
   '{"id":1,"first":"Zoë","last":"Lee","createdAt":"2023-11-14T22:13:20.123Z","name":"Zoë Lee"}';
 
-@Controller('answers')
+@Controller('responses')
 class Responses {
   constructor(private readonly calls: Calls) {}
 
@@ -232,7 +232,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     ['observable', 201, CUSTOMER],
     ['empty', 204, ''],
   ])('is replayed, byte for byte: %s', async (path, status, text) => {
-    const [first, second] = await app().twice(`/answers/${path}`, { key });
+    const [first, second] = await app().twice(`/responses/${path}`, { key });
     expect(first).toMatchObject({ status, ...(text !== undefined && { text }) });
     if (path === 'file') expect(first.bytes).toEqual(Buffer.from([0, 255, 128, 101, 110, 100]));
     expectSame(first, second);
@@ -243,7 +243,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     ['HEAD', 'head'],
     ['GET', 'get'],
   ])('is replayed to %s', async (method, path) => {
-    const [first, second] = await app().twice(`/answers/${path}`, { method, key });
+    const [first, second] = await app().twice(`/responses/${path}`, { method, key });
     expect(first).toMatchObject({ status: 200, text: method === 'HEAD' ? '' : CUSTOMER });
     expectSame(first, second);
     expect(app().calls.count).toBe(1);
@@ -251,7 +251,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
 
   it('keeps what a serializer hides out of the record', async () => {
     const settle = jest.spyOn(store, 'settle');
-    await app().send('/answers/entity', { key });
+    await app().send('/responses/entity', { key });
     const written = JSON.stringify(settle.mock.calls);
     settle.mockRestore();
     expect(written).toContain('Zoë');
@@ -261,16 +261,16 @@ describeOnEachAdapter('what the client got', parts, (app) => {
   it.each(['entity', 'file'])('is stored for a client that has disconnected: %s', async (path) => {
     const open = app().calls.close();
     const gone = new AbortController();
-    const first = app().send(`/answers/${path}`, { key, signal: gone.signal });
+    const first = app().send(`/responses/${path}`, { key, signal: gone.signal });
     await app().calls.arrival();
     gone.abort();
     await expect(first).rejects.toThrow();
     open();
-    const call = { key, operation: `POST /answers/${path}` };
+    const call = { key, operation: `POST /responses/${path}` };
     await eventually(async () =>
       expect(await app().nest.get(IdempotencyService).inspect(call)).toMatchObject({ state: 'done' }),
     );
-    const [second, third] = await app().twice(`/answers/${path}`, { key });
+    const [second, third] = await app().twice(`/responses/${path}`, { key });
     expect(second.status).toBe(201);
     expectReplay(second);
     expectSame(second, third);
@@ -282,18 +282,18 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     [undefined, ''],
   ])('is the result that an operator has set for a lost call: %j', async (found, text) => {
     app().calls.failWith = new LeaseLostError('frozen', { key: 'invoice:1', reason: 'expired' });
-    expect(await app().send('/answers/entity', { key })).toMatchObject({ status: 503 });
-    const call = { key, operation: 'POST /answers/entity' };
+    expect(await app().send('/responses/entity', { key })).toMatchObject({ status: 503 });
+    const call = { key, operation: 'POST /responses/entity' };
     const settled = app().nest.get(IdempotencyService).resolve(call, found);
     await expect(settled).resolves.toBe('resolved');
-    const response = await app().send('/answers/entity', { key });
+    const response = await app().send('/responses/entity', { key });
     expect(response).toMatchObject({ status: 201, text });
     expectReplay(response);
   });
 
   it('is also sent to a request that arrived meanwhile', async () => {
     const open = app().calls.close();
-    const both = [1, 2].map(() => app().send('/answers/accepted', { key }));
+    const both = [1, 2].map(() => app().send('/responses/accepted', { key }));
     await app().calls.arrival();
     open();
     const [one, other] = await Promise.all(both);
@@ -341,16 +341,16 @@ const withTimeouts: AppParts = {
 describeOnEachAdapter('a response that came after a timeout', withTimeouts, (app) => {
   it('is stored for the retry', async () => {
     const open = app().calls.close();
-    const first = app().send('/answers/plain', { key });
+    const first = app().send('/responses/plain', { key });
     await app().calls.arrival();
     manualTimeout.giveUp();
     expect(await first).toMatchObject({ status: 408 });
     open();
-    const call = { key, operation: 'POST /answers/plain' };
+    const call = { key, operation: 'POST /responses/plain' };
     await eventually(async () =>
       expect(await app().nest.get(IdempotencyService).inspect(call)).toMatchObject({ state: 'done' }),
     );
-    const second = await app().send('/answers/plain', { key });
+    const second = await app().send('/responses/plain', { key });
     expect(second).toMatchObject({ status: 202, text: '{"run":1}' });
     expectReplay(second);
     expect(app().calls.count).toBe(1);
@@ -362,7 +362,7 @@ describeOnEachAdapter('a response that came after a timeout', withTimeouts, (app
       if (given[2].kind === 'answered') manualTimeout.respondUnlessSent();
       return settle(...given);
     });
-    const [first, second] = await app().twice('/answers/entity', { key });
+    const [first, second] = await app().twice('/responses/entity', { key });
     slow.mockRestore();
     expect(first).toMatchObject({ status: 201, text: CUSTOMER });
     expectSame(first, second);
@@ -380,13 +380,13 @@ const stamped: AppParts = {
 
 describeOnEachAdapter('what interceptors and filters made of a response', stamped, (app) => {
   it('is replayed without being changed by them again', async () => {
-    const [first, second] = await app().twice('/answers/entity', { key });
+    const [first, second] = await app().twice('/responses/entity', { key });
     expect(first).toMatchObject({ text: expect.stringContaining('Lee 1'), headers: { etag: '"1"' } });
     expectSame(first, second);
   });
 
   it.each([
-    ['an error', '/answers/missing', 404, '{"message":"no such customer","turn":1}'],
+    ['an error', '/responses/missing', 404, '{"message":"no such customer","turn":1}'],
     ['made of an error', '/gone', 200, '{"message":"no longer","turn":1}'],
   ])('is replayed where it is %s', async (_what, path, status, text) => {
     const [first, second] = await app().twice(path, { key });
@@ -433,10 +433,10 @@ interface Outgoing {
 describeOnEachAdapter('a compressed response', { ...parts, configure: compress }, (app) => {
   it('is compressed for each client that accepts it', async () => {
     const zipped = { key, headers: { 'Accept-Encoding': 'gzip' } };
-    const [first, second] = await app().twice('/answers/entity', zipped);
+    const [first, second] = await app().twice('/responses/entity', zipped);
     expect(first.headers['content-encoding']).toBe('gzip');
     expectSame(first, second);
-    const plain = await app().send('/answers/entity', { key });
+    const plain = await app().send('/responses/entity', { key });
     expect(plain.headers).not.toHaveProperty('content-encoding');
     expect(plain.text).toBe(CUSTOMER);
   });

@@ -41,7 +41,7 @@ class Breaking implements NestInterceptor {
   }
 }
 
-@Controller('answers')
+@Controller('responses')
 class Responses {
   constructor(private readonly calls: Calls) {}
 
@@ -125,7 +125,7 @@ describeOnEachAdapter('a response that cannot be stored', { controllers: [Respon
   ])(
     'is sent once, and a retry gets an error that says the work was done: %s',
     async (path, status, text) => {
-      const [first, second] = await app().twice(`/answers/${path}`, { key });
+      const [first, second] = await app().twice(`/responses/${path}`, { key });
       expect(first.text).toContain(text);
       if (status) expect(first.status).toBe(status);
       else expect(first.status).toBeGreaterThanOrEqual(400); // each adapter has a status of its own
@@ -149,7 +149,7 @@ describeOnEachAdapter('a response that cannot be stored', { controllers: [Respon
     'breaks off with its source, and no other response is sent behind its beginning: %s',
     async (path) => {
       const first = await app()
-        .send(`/answers/${path}`, { key })
+        .send(`/responses/${path}`, { key })
         .catch(() => undefined);
       expect(first?.text ?? '').not.toContain('content');
     },
@@ -157,15 +157,15 @@ describeOnEachAdapter('a response that cannot be stored', { controllers: [Respon
 
   it('is not mistaken for a complete one when its source failed', async () => {
     await app()
-      .send('/answers/breaking-file', { key })
+      .send('/responses/breaking-file', { key })
       .catch(() => undefined);
-    const second = await app().send('/answers/breaking-file', { key });
+    const second = await app().send('/responses/breaking-file', { key });
     expect(problemOf(second)).toMatchObject({ sent: 500, code: 'IDEMPOTENCY_RESULT_OMITTED' });
     expect(app().calls.count).toBe(1);
   });
 
   it('is rejected when it is a lazy stream, and the handler does not run again', async () => {
-    for (const response of await app().twice('/answers/generator', { key })) {
+    for (const response of await app().twice('/responses/generator', { key })) {
       expect(problemOf(response)).toMatchObject({
         sent: 500,
         code: 'LOCK_CONFIG_INVALID',

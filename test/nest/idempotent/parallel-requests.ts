@@ -23,7 +23,7 @@ class AppProcess {
       this.#child.once('exit', (code) => reject(new Error(`the application ended with ${String(code)}`)));
       this.#child.on('message', (news: AppNews) => {
         if (news.type === 'ran') return this.ran.push(news.id);
-        if (news.type === 'heard') return;
+        if (news.type === 'pong') return;
         this.#port = news.port;
         return resolve();
       });
@@ -43,13 +43,13 @@ class AppProcess {
   async allReported(): Promise<void> {
     const received = new Promise<void>((resolve) => {
       const listen = (news: AppNews): void => {
-        if (news.type !== 'heard') return;
+        if (news.type !== 'pong') return;
         this.#child.off('message', listen);
         resolve();
       };
       this.#child.on('message', listen);
     });
-    this.#child.send('tell');
+    this.#child.send('ping');
     await received;
   }
 
@@ -113,7 +113,7 @@ export function parallelRequestsGetOneResponse(start: () => Promise<RecordPlace>
   it.each(Array.from({ length: KEYS }, (_, nr) => `r${nr}`))(
     'run once, and give equal replays or 409 with Retry-After, and nothing else (%s)',
     async (id) => {
-      const responses = await storm(`refuse/${id}`);
+      const responses = await storm(`reject/${id}`);
       expect(runsOf(id)).toBe(1);
       const done = responses.filter(({ status }) => status === 201);
       const rejected = responses.filter(

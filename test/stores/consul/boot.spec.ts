@@ -58,8 +58,8 @@ describeWithServers(['consul'], 'the Consul store at boot', () => {
     }
     for (const ttlMs of [10_000, 86_400_000]) await (await service.acquire('k', { ttlMs })).release();
     await service.close(0);
-    expect(await server.ask('GET', 'session/list')).toEqual([]);
-    expect(await server.ask('GET', 'kv/?keys')).toEqual([]);
+    expect(await server.send('GET', 'session/list')).toEqual([]);
+    expect(await server.send('GET', 'kv/?keys')).toEqual([]);
   });
 
   it('detects a shorter minimum TTL that the servers are configured for', async () => {
@@ -113,13 +113,13 @@ describeWithServers(['consul'], 'the Consul store at boot', () => {
 });
 
 async function tokenFor(server: ConsulServer, rules: string): Promise<string> {
-  const policy = (await server.ask('PUT', 'acl/policy', {
+  const policy = (await server.send('PUT', 'acl/policy', {
     Name: `p${Math.random()}`.replace('.', ''),
     Rules: rules,
   })) as {
     ID: string;
   };
-  const { SecretID } = (await server.ask('PUT', 'acl/token', { Policies: [{ ID: policy.ID }] })) as {
+  const { SecretID } = (await server.send('PUT', 'acl/token', { Policies: [{ ID: policy.ID }] })) as {
     SecretID: string;
   };
   return SecretID;

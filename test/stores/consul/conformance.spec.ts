@@ -19,7 +19,7 @@ describeWithServers(['consul'], 'the Consul store', () => {
         await store.open?.();
         return store;
       },
-      evict: async (key) => void (await server.ask('DELETE', pathOf(key))),
+      evict: async (key) => void (await server.send('DELETE', pathOf(key))),
       restart: async () => {
         await server.kill();
         await server.start();
@@ -27,7 +27,7 @@ describeWithServers(['consul'], 'the Consul store', () => {
       tokenFloor: () => OFFSET,
       tellsRemainingTime: false,
       endsLateByMs: 500, // sessions last twice their TTL, which is 400 ms in the cases that wait for an expiry
-      peek: async (key) => ((await server.ask('GET', pathOf(key))) === undefined ? 'free' : 'taken'),
+      peek: async (key) => ((await server.send('GET', pathOf(key))) === undefined ? 'free' : 'taken'),
     };
   });
   afterAll(() => server.stop());

@@ -45,7 +45,7 @@ describeWithServers(['consul'], 'a process that holds a lock on Consul', () => {
     let heldAtMs = 0;
     for (let held = true; held; await pause(10)) {
       const sentAtMs = performance.now();
-      held = (await server.ask('GET', 'kv/lock/delayed')) !== undefined;
+      held = (await server.send('GET', 'kv/lock/delayed')) !== undefined;
       if (held) heldAtMs = sentAtMs;
     }
     await (await waiting).release();

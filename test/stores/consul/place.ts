@@ -37,8 +37,8 @@ export class ConsulPlace {
   }
 
   async empty(): Promise<void> {
-    for (const { ID } of await this.sessions()) await this.server.ask('PUT', `session/destroy/${ID}`);
-    await this.server.ask('DELETE', 'kv/?recurse');
+    for (const { ID } of await this.sessions()) await this.server.send('PUT', `session/destroy/${ID}`);
+    await this.server.send('DELETE', 'kv/?recurse');
   }
 
   /** Also when the test failed. */
@@ -86,7 +86,7 @@ export class ConsulPlace {
     const stop = (): void => void (writing = false);
     const written = (async () => {
       while (writing)
-        await this.server.ask('PUT', `kv/${key}`, String(performance.now())).then(() => pause(100));
+        await this.server.send('PUT', `kv/${key}`, String(performance.now())).then(() => pause(100));
     })();
     this.#ends.push(() => Promise.resolve(stop()));
     return () => (stop(), written);
@@ -98,11 +98,11 @@ export class ConsulPlace {
   }
 
   async sessions(): Promise<ConsulSession[]> {
-    return (await this.server.ask('GET', 'session/list')) as ConsulSession[];
+    return (await this.server.send('GET', 'session/list')) as ConsulSession[];
   }
 
   async keys(): Promise<string[]> {
-    return ((await this.server.ask('GET', 'kv/?keys')) ?? []) as string[];
+    return ((await this.server.send('GET', 'kv/?keys')) ?? []) as string[];
   }
 }
 

@@ -89,7 +89,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
       await extended.release();
       const evicted = { ...claim, key: 'e' };
       await place.store.tryAcquire(evicted, TIMEOUT_MS);
-      await place.server.ask('DELETE', 'kv/lock/e');
+      await place.server.send('DELETE', 'kv/lock/e');
       expect(await place.store.renew([evicted], TIMEOUT_MS)).toEqual(['lost']);
     });
     await eventually(async () => expect(await place.sessions()).toHaveLength(2)); // of the two locks that are held
@@ -118,7 +118,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     await place.withService({}, async (service) => {
       const lease = await service.acquire('k', { ttlMs: 6_000 });
       const [session] = await place.sessions();
-      await place.server.ask('PUT', `session/destroy/${session?.ID}`);
+      await place.server.send('PUT', `session/destroy/${session?.ID}`);
       await eventually(() => expect(lease.signal.aborted).toBe(true));
       expect(() => lease.assertHeld()).toThrow(
         expect.objectContaining({ code: 'LEASE_LOST', reason: 'taken-over' }),
@@ -163,7 +163,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     async (value) => {
       const first = await place.store.tryAcquire(claim, TIMEOUT_MS);
       const [session] = await place.sessions();
-      await place.server.ask('PUT', `kv/${NAME}?release=${session?.ID}`, value);
+      await place.server.send('PUT', `kv/${NAME}?release=${session?.ID}`, value);
       const next = await place.store.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS);
       expect(next.kind === 'granted' && next.token).toBeGreaterThan(
         first.kind === 'granted' ? first.token : Infinity,
@@ -181,17 +181,17 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     'names its key when it finds a value %s, and neither calls that busy nor overwrites it',
     async (_, path) => {
       if (path.endsWith('=')) {
-        const { ID } = (await place.server.ask('PUT', 'session/create', { Behavior: 'release' })) as {
+        const { ID } = (await place.server.send('PUT', 'session/create', { Behavior: 'release' })) as {
           ID: string;
         };
-        await place.server.ask('PUT', `kv/${NAME}?acquire=${ID}`, 'x');
-        await place.server.ask('PUT', path + ID, 'x');
-        await place.server.ask('PUT', `session/destroy/${ID}`);
-      } else await place.server.ask('PUT', path, 'x');
+        await place.server.send('PUT', `kv/${NAME}?acquire=${ID}`, 'x');
+        await place.server.send('PUT', path + ID, 'x');
+        await place.server.send('PUT', `session/destroy/${ID}`);
+      } else await place.server.send('PUT', path, 'x');
       await expect(place.store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(
         /"lock\/invoice\.3A1" is not usable/,
       );
-      expect(await place.server.ask('GET', `kv/${NAME}`)).toMatchObject([{ Value: base64('x') }]);
+      expect(await place.server.send('GET', `kv/${NAME}`)).toMatchObject([{ Value: base64('x') }]);
       expect(await place.sessions()).toEqual([]);
     },
   );
@@ -202,10 +202,12 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     const letGo = proxy.hold(2); // the transaction that makes the key
     const rejection = expect(slow.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/is not usable/);
     while (proxy.commands.length < 3) await pause(5);
-    await place.server.ask('PUT', `kv/${NAME}`, 'x');
+    await place.server.send('PUT', `kv/${NAME}`, 'x');
     letGo();
     await rejection;
-    expect(await place.server.ask('GET', `kv/${NAME}`)).toMatchObject([{ Value: base64('x'), LockIndex: 0 }]);
+    expect(await place.server.send('GET', `kv/${NAME}`)).toMatchObject([
+      { Value: base64('x'), LockIndex: 0 },
+    ]);
     expect(await place.sessions()).toEqual([]);
   });
 

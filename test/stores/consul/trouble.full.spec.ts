@@ -102,7 +102,7 @@ describeWithServers(['consul'], 'Consul in trouble', () => {
 
 async function leaderOf(members: readonly ConsulServer[]): Promise<ConsulServer> {
   for (const member of members) {
-    const self = (await member.ask('GET', 'agent/self')) as { Stats: { consul: { leader: string } } };
+    const self = (await member.send('GET', 'agent/self')) as { Stats: { consul: { leader: string } } };
     if (self.Stats.consul.leader === 'true') return member;
   }
   throw new Error('there is no leader');

@@ -80,7 +80,7 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
       expect((await delayed.tryAcquire(each, TIMEOUT_MS)).kind).toBe('granted');
     }
     const endingAtMs = performance.now();
-    for (const { ID } of await place.sessions()) await place.server.ask('PUT', `session/destroy/${ID}`);
+    for (const { ID } of await place.sessions()) await place.server.send('PUT', `session/destroy/${ID}`);
     const stopWriting = place.keepWriting('other'); // which wakes all waiters of a missing key
     await place.withService({ url: proxy.url }, async (service) => {
       const acquiring = claims.map(({ key }) => service.acquire(key, { waitMs: 60_000 }));

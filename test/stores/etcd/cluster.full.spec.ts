@@ -119,7 +119,7 @@ async function tokenOf(service: LockService, key: string): Promise<number> {
 
 async function leaderOf(members: readonly EtcdServer[]): Promise<EtcdServer> {
   for (const member of members) {
-    const { header, leader } = await member.ask('maintenance/status', {});
+    const { header, leader } = await member.send('maintenance/status', {});
     if ((header as { member_id: string }).member_id === leader) return member;
   }
   throw new Error('there is no leader');
@@ -128,14 +128,14 @@ async function leaderOf(members: readonly EtcdServer[]): Promise<EtcdServer> {
 /** Creates a user for keys that begin with `lock/`, and the root user that etcd needs to enable authentication. */
 async function withUser(server: EtcdServer, name: string, password: string): Promise<void> {
   const perm = { permType: 'READWRITE', key: base64('lock/'), range_end: base64('lock0') };
-  await server.ask('auth/user/add', { name: 'root', password: 'root secret' });
-  await server.ask('auth/role/add', { name: 'root' });
-  await server.ask('auth/user/grant', { user: 'root', role: 'root' });
-  await server.ask('auth/user/add', { name, password });
-  await server.ask('auth/role/add', { name: 'locker' });
-  await server.ask('auth/role/grant', { name: 'locker', perm });
-  await server.ask('auth/user/grant', { user: name, role: 'locker' });
-  await server.ask('auth/enable', {});
+  await server.send('auth/user/add', { name: 'root', password: 'root secret' });
+  await server.send('auth/role/add', { name: 'root' });
+  await server.send('auth/user/grant', { user: 'root', role: 'root' });
+  await server.send('auth/user/add', { name, password });
+  await server.send('auth/role/add', { name: 'locker' });
+  await server.send('auth/role/grant', { name: 'locker', perm });
+  await server.send('auth/user/grant', { user: name, role: 'locker' });
+  await server.send('auth/enable', {});
 }
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64');

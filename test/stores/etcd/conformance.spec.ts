@@ -19,7 +19,7 @@ describeWithServers(['etcd'], 'the etcd store', () => {
         await store.open?.();
         return store;
       },
-      evict: async (key) => void (await server.ask('kv/deleterange', at(key))),
+      evict: async (key) => void (await server.send('kv/deleterange', at(key))),
       restart: async () => {
         await server.kill();
         await server.start();
@@ -27,7 +27,7 @@ describeWithServers(['etcd'], 'the etcd store', () => {
       tokenFloor: () => OFFSET,
       tellsRemainingTime: true,
       endsLateByMs: 500,
-      peek: async (key) => ((await server.ask('kv/range', at(key)))['count'] === '1' ? 'taken' : 'free'),
+      peek: async (key) => ((await server.send('kv/range', at(key)))['count'] === '1' ? 'taken' : 'free'),
     };
   });
   afterAll(() => server.stop());

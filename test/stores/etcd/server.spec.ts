@@ -31,8 +31,8 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
     store = etcdStore({ hosts: server.url });
   });
   beforeEach(async () => {
-    await server.ask('kv/deleterange', { key: 'AA==', range_end: 'AA==' });
-    for (const ID of await leases()) await server.ask('lease/revoke', { ID });
+    await server.send('kv/deleterange', { key: 'AA==', range_end: 'AA==' });
+    for (const ID of await leases()) await server.send('lease/revoke', { ID });
   });
   afterAll(async () => {
     await store.close();
@@ -145,7 +145,7 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
   });
 
   it('names its key when it finds a value that never expires, and never calls that busy', async () => {
-    await server.ask('kv/put', { key: base64('lock/invoice:1'), value: base64('x') });
+    await server.send('kv/put', { key: base64('lock/invoice:1'), value: base64('x') });
     await expect(store.tryAcquire(claim, TIMEOUT_MS)).rejects.toThrow(/"lock\/invoice:1" is not usable/);
   });
 
@@ -197,12 +197,12 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
   }
 
   async function leases(): Promise<string[]> {
-    const { leases: found = [] } = (await server.ask('lease/leases', {})) as { leases?: { ID: string }[] };
+    const { leases: found = [] } = (await server.send('lease/leases', {})) as { leases?: { ID: string }[] };
     return found.map(({ ID }) => ID);
   }
 
   async function keys(): Promise<number> {
-    const { count = '0' } = await server.ask('kv/range', { key: 'AA==', range_end: 'AA==' });
+    const { count = '0' } = await server.send('kv/range', { key: 'AA==', range_end: 'AA==' });
     return Number(count);
   }
 });

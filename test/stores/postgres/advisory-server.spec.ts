@@ -110,7 +110,7 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     await (await waiter.acquire('warm')).release(); // it listens on its session
     const lease = await holder.acquire('k', { ttlMs: 200_000 });
     const watch = listening.watch?.('k', () => undefined); // which its service shares
-    await until('it hears', () => watch?.hears === true);
+    await until('it is subscribed', () => watch?.hears === true);
     const waiting = waiter.acquire('k', { waitMs: 60_000 });
     await pause(500);
     await lease.release();

@@ -11,7 +11,7 @@ interface CountedWatch {
 export function watchOf(store: LockStore, key: string): CountedWatch {
   let wakes = 0;
   const watch = store.watch?.(key, () => (wakes += 1));
-  if (!watch) throw new Error('this store cannot tell');
+  if (!watch) throw new Error('this store has no release notifications');
   return {
     get hears() {
       return watch.hears;

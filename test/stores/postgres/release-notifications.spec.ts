@@ -47,7 +47,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     await until('both listen', () => same.hears && other.hears);
     const [before, ofOther] = [same.wakes, other.wakes];
     await release(holder);
-    await until('the release is heard', () => same.wakes > before);
+    await until('the release is notified', () => same.wakes > before);
     expect(other.wakes).toBe(ofOther);
   });
 
@@ -68,9 +68,9 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     expect(received).toEqual([]);
     await holder.tryAcquire(claim, TIMEOUT_MS);
     const watch = watchOf(storeAt(server.port), claim.key);
-    await until('somebody waits', () => watch.hears);
+    await until('a caller waits', () => watch.hears);
     await release(holder);
-    await until('it is told', async () => (await outside.query('SELECT 1')) && received.length > 0);
+    await until('it is notified', async () => (await outside.query('SELECT 1')) && received.length > 0);
     await outside.query('UNLISTEN *');
     await outside.release();
   });
@@ -103,7 +103,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     await until('another listens', async () => watch.hears && (await listeners())[0] !== pid);
     const before = watch.wakes;
     await release(holder);
-    await until('the release is heard', () => watch.wakes > before);
+    await until('the release is notified', () => watch.wakes > before);
   });
 
   it.each(NEEDED)(
@@ -138,7 +138,7 @@ describeWithServers(['postgres'], 'releases of the lease table in PostgreSQL', (
     await until('it listens again', () => watch.hears);
     const before = watch.wakes;
     await release(holder);
-    await until('the release is heard', () => watch.wakes > before);
+    await until('the release is notified', () => watch.wakes > before);
   });
 
   it('are received on one connection, whatever idle timeout the role has', async () => {

@@ -41,7 +41,7 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
     const watching = storeOf({});
     let wakes = 0;
     const watch = watching.watch?.('w', () => (wakes += 1));
-    await until('it hears', () => watch?.hears === true);
+    await until('it is subscribed', () => watch?.hears === true);
 
     const old = await redis.master();
     old.pause();
@@ -55,7 +55,7 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
     expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b));
     expect(await held.release()).toBe('released');
 
-    await until('it hears of releases on the new master', async () => {
+    await until('it is notified of releases on the new master', async () => {
       const before = wakes;
       await (await one.acquire('w', { waitMs: TIMEOUT_MS })).release();
       await pause(100); // the notification may arrive before or after the response
@@ -76,7 +76,7 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
       code: 'STORE_UNAVAILABLE',
       cause: { message: expect.stringMatching(/only 0 of 1 replicas/) },
     });
-    await until('it was given back', async () => {
+    await until('it was released', async () => {
       return (await redisCommand(master.port, 'EXISTS', 'lock:{s}:owner')) === 0;
     });
     const first = await loose.acquire('k', { ttlMs: LONG_TTL_MS });
@@ -86,7 +86,7 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
     const second = await next.acquire('k', { waitMs: 60_000 });
     first.assertHeld(); // both believe that they hold the lock, so only the fence decides
     expect(second.token).toBeGreaterThan(first.token);
-    await until('the first owner has heard of it', async () => {
+    await until('the first owner has noticed it', async () => {
       const result: unknown = await first.extend(LONG_TTL_MS).catch((error: unknown) => error);
       return (result as { readonly code?: string }).code === 'LEASE_LOST';
     });
@@ -115,7 +115,7 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
   }
 
   async function onlyReplicaOf(master: { readonly port: number }): Promise<RedisSentinel['servers'][number]> {
-    await redis.followed(1);
+    await redis.waitForReplicas(1);
     const found = redis.servers.find(({ port, pid }) => pid !== undefined && port !== master.port);
     if (!found) throw new Error('no replica is left');
     return found;

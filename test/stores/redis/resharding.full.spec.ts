@@ -99,7 +99,7 @@ describeWithServers(['redis'], 'a cluster of Redis that changes', () => {
         await releasing.tryAcquire(claim, TIMEOUT_MS);
         let wakes = 0;
         const watch = waiting.watch?.(key, () => (wakes += 1));
-        await until('it hears', () => watch?.hears === true);
+        await until('it is subscribed', () => watch?.hears === true);
         const before = wakes;
         await releasing.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
         await until('it was woken', () => wakes > before);

@@ -125,7 +125,7 @@ describeWithServers(['redis'], 'tokens of Redis over a failover by sentinels', (
     const behind = replicas.slice(0, count);
     for (const replica of behind) replica.pause();
     await redisCommand(master.port, 'CLIENT', 'KILL', 'TYPE', 'replica');
-    await redis.followed(replicas.length - count);
+    await redis.waitForReplicas(replicas.length - count);
     return { master, behind };
   }
 

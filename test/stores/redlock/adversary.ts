@@ -83,7 +83,7 @@ export class Adversary {
     if (sender && dice.lucky(odds.requestLost)) return sender.fail(new Error('lost on its way'));
     if (sender && dice.lucky(odds.sentAgain)) this.pending.push({ ...command, sender: undefined });
     const reply = await command.execute();
-    if (dice.lucky(odds.replyLost)) sender?.fail(new Error('its answer was lost'));
+    if (dice.lucky(odds.replyLost)) sender?.fail(new Error('its response was lost'));
     else sender?.respond(reply);
   }
 

@@ -30,7 +30,7 @@ export class DirectedNetwork {
   async loseResponse(which: Which): Promise<void> {
     const command = await this.#take(which);
     await command.execute();
-    command.sender?.fail(new Error('its answer was lost'));
+    command.sender?.fail(new Error('its response was lost'));
     await settle();
   }
 
@@ -54,7 +54,7 @@ export class DirectedNetwork {
     const givesUpAtMs = nowMs() + LONGEST_WAIT_MS;
     while (find() < 0 && nowMs() < givesUpAtMs) await turn();
     const [command] = find() < 0 ? [] : pending.splice(find(), 1);
-    if (!command) throw new Error(`nobody sent ${JSON.stringify(which)}`);
+    if (!command) throw new Error(`no client sent ${JSON.stringify(which)}`);
     return command;
   }
 }

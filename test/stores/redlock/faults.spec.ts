@@ -199,7 +199,7 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
       const lease = await other.acquire(key, { ttlMs: TTL_MS });
       const waiting = nonPolling.acquire(key, { waitMs: LONG_WAIT_MS });
       await until(
-        'only a release makes it ask again',
+        'only a release makes it retry',
         () => subscription.hasRetriedSinceSubscribing,
         TEST_LIMIT_MS,
       );

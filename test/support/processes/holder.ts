@@ -14,7 +14,7 @@ export function startHolder(order: HolderOrder): Holder {
 
 /** A holder that was stopped beyond its ttl goes on: its first read reports the loss, and `next` stays the owner. */
 export async function expectLossLearned(holder: Holder, next: Lease): Promise<void> {
-  const result = await holder.answer();
+  const result = await holder.finish();
   expect(result).toMatchObject({ firstRead: 'LEASE_LOST', section: 'LEASE_LOST' });
   expect(next.token).toBeGreaterThan(result.token);
   next.assertHeld();

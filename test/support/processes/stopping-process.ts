@@ -9,7 +9,7 @@ export interface StoppingProcess<Result> {
   /** Resolves once it has stopped itself. */
   stopped(): Promise<void>;
   /** Lets it go on, to its end. */
-  answer(): Promise<Result>;
+  finish(): Promise<Result>;
   kill(): void;
 }
 
@@ -30,7 +30,7 @@ export function startStopping<Result>(script: string, order: object): StoppingPr
         await sleep(20);
       }
     },
-    async answer() {
+    async finish() {
       child.kill('SIGCONT');
       await ended;
       if (child.exitCode !== 0) throw new Error(`it ended with ${child.exitCode}: ${failed}`);

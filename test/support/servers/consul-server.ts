@@ -6,7 +6,7 @@ import { startServer, type Place, type TestServer } from './private-server.js';
 
 export interface ConsulServer extends TestServer {
   /** Sends one command to it, through nothing of ours; undefined for a key that is not there. @throws if it rejects the command */
-  ask(method: 'GET' | 'PUT' | 'DELETE', path: string, body?: unknown, token?: string): Promise<unknown>;
+  send(method: 'GET' | 'PUT' | 'DELETE', path: string, body?: unknown, token?: string): Promise<unknown>;
 }
 
 export interface ConsulServerOptions {
@@ -58,11 +58,11 @@ async function startMember(
       program: 'consul',
       args: ['agent', `-config-file=${configure(place, peer, peers, options)}`],
     }),
-    ask: (host, port) => isLed(`http://${host}:${port}`, options.masterToken),
+    checkReady: (host, port) => isLed(`http://${host}:${port}`, options.masterToken),
   });
   return Object.assign(server, {
-    ask: (method: string, path: string, body?: unknown, token = options.masterToken) =>
-      ask(server.url, { method, path, body, token }),
+    send: (method: string, path: string, body?: unknown, token = options.masterToken) =>
+      send(server.url, { method, path, body, token }),
   });
 }
 
@@ -102,7 +102,7 @@ interface Command {
   readonly token?: string | undefined;
 }
 
-async function ask(url: string, { method, path, body, token }: Command): Promise<unknown> {
+async function send(url: string, { method, path, body, token }: Command): Promise<unknown> {
   const response = await fetch(`${url}/v1/${path}`, {
     method,
     ...(token !== undefined && { headers: { 'x-consul-token': token } }),
@@ -117,6 +117,6 @@ async function ask(url: string, { method, path, body, token }: Command): Promise
 
 /** A leader that has just been elected rejects writes for a moment. */
 async function isLed(url: string, token: string | undefined): Promise<void> {
-  await ask(url, { method: 'PUT', path: 'kv/started', body: 'yes', token });
-  await ask(url, { method: 'DELETE', path: 'kv/started', token });
+  await send(url, { method: 'PUT', path: 'kv/started', body: 'yes', token });
+  await send(url, { method: 'DELETE', path: 'kv/started', token });
 }

@@ -5,7 +5,7 @@ import { startServer, type TestServer } from './private-server.js';
 
 export interface EtcdServer extends TestServer {
   /** Sends one command to this member, through nothing of ours. @throws if it rejects the command */
-  ask(path: string, command: object): Promise<Record<string, unknown>>;
+  send(path: string, command: object): Promise<Record<string, unknown>>;
 }
 
 export interface EtcdServerOptions {
@@ -59,14 +59,14 @@ async function startMember(
         ...SETTINGS,
       ],
     }),
-    ask: health,
+    checkReady: health,
   });
   return Object.assign(server, {
-    ask: (path: string, command: object) => ask(server.url, path, command),
+    send: (path: string, command: object) => send(server.url, path, command),
   });
 }
 
-async function ask(url: string, path: string, command: object): Promise<Record<string, unknown>> {
+async function send(url: string, path: string, command: object): Promise<Record<string, unknown>> {
   const response = await fetch(`${url}/v3/${path}`, {
     method: 'POST',
     body: JSON.stringify(command),

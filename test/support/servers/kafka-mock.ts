@@ -16,7 +16,7 @@ export function startKafkaMock(): Promise<Pick<TestServer, 'url' | 'stop'>> {
       const args = ['-C', '-t', 'idle', '-b', `127.0.0.1:${port}`, '-X', 'test.mock.num.brokers=1'];
       return { program: 'kcat', args };
     },
-    ask: async () => {
+    checkReady: async () => {
       address = /replaced with (127\.0\.0\.1:\d+)\n/.exec(await readFile(logFile, 'utf8'))?.[1] ?? '';
       if (!address) throw new Error('The mock broker has not logged its address yet.');
     },

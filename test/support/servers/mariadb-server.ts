@@ -46,7 +46,7 @@ export function startMariaDbWith(
         ...more(place.folder, identity),
       ],
     }),
-    ask: selectOne,
+    checkReady: selectOne,
   });
 }
 

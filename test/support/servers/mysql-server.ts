@@ -42,7 +42,7 @@ export function startMySql(): Promise<TestServer> {
       program: 'mysqld',
       args: [...serverArguments(place), `--port=${place.port}`, '--skip-name-resolve', '--skip-log-bin'],
     }),
-    ask: selectOne,
+    checkReady: selectOne,
   });
 }
 

@@ -9,7 +9,7 @@ export function startNats(): Promise<TestServer> {
     kind: 'nats',
     url: (host, port) => `nats://${host}:${port}`,
     command: ({ port }) => ({ program: 'nats-server', args: ['-a', '127.0.0.1', '-p', String(port)] }),
-    ask: async (host, port) => {
+    checkReady: async (host, port) => {
       const socket = connect(port, host);
       await once(socket, 'data', { signal: AbortSignal.timeout(1_000) }).finally(() => socket.destroy());
     },

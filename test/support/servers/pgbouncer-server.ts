@@ -21,6 +21,6 @@ export function startPgBouncer(behind: Pick<TestServer, 'port'>): Promise<TestSe
       if (identity) chownSync(folder, identity.uid, identity.gid);
       return { program: 'pgbouncer', args: [config] };
     },
-    ask: selectOne,
+    checkReady: selectOne,
   });
 }

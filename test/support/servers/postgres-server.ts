@@ -33,7 +33,7 @@ export function startPostgres({ standbyOf }: PostgresServerOptions = {}): Promis
     url: (host, port) => `postgres://postgres@${host}:${port}/postgres`,
     prepare: (place) => fillFolder(place, identity, standbyOf),
     command: ({ folder, port }) => ({ program: 'postgres', args: serverArguments(folder, port) }),
-    ask: selectOne,
+    checkReady: selectOne,
   });
 }
 

@@ -43,7 +43,7 @@ export interface ServerRecipe {
   prepare?(server: Place): Promise<void>;
   command(server: Place): Command;
   /** Rejects, or waits no longer than a moment, until the server responds. */
-  ask(host: string, port: number): Promise<void>;
+  checkReady(host: string, port: number): Promise<void>;
 }
 
 export interface Command {
@@ -196,7 +196,7 @@ class PrivateServer implements TestServer, Place {
     while (performance.now() - startedMs < START_LIMIT_MS) {
       if (child.exitCode !== null || child.signalCode !== null) break;
       try {
-        return await this.recipe.ask(this.host, this.port);
+        return await this.recipe.checkReady(this.host, this.port);
       } catch {
         await sleep(10); // not up yet: the limit above decides when to give up
       }

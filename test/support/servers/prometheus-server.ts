@@ -38,7 +38,7 @@ export class PrometheusServer {
         ];
         return { program: 'prometheus', args: [`--config.file=${config}`, ...place, '--log.level=warn'] };
       },
-      ask: async (host, port) => {
+      checkReady: async (host, port) => {
         const { ok } = await fetch(`http://${host}:${port}/-/ready`);
         if (!ok) throw new Error('it reads its files');
       },

@@ -16,7 +16,7 @@ export async function startRabbitMq(): Promise<TestServer> {
       args: ['-noinput', '-s', 'rabbit', 'boot', '-boot', 'start_sasl', '+S', '2', '+sbwt', 'none'],
       environment: { ...configure(place), ...runtime(place, clusterPort) },
     }),
-    ask: async (host, port) => {
+    checkReady: async (host, port) => {
       const connection = await connect(urlOf(host, port), { timeout: 1_000 });
       await connection.close();
     },

@@ -74,7 +74,7 @@ function clusterOf(nodes: readonly RedisServer[], stop: () => Promise<void>): Re
       const mine = await redisCommand(node.port, 'CLUSTER', 'NODES');
       if (ownsSlot(String(mine), slot)) return node;
     }
-    throw new Error(`nobody has the slot ${slot}`);
+    throw new Error(`no node has the slot ${slot}`);
   };
   return {
     nodes,

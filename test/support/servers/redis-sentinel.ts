@@ -17,7 +17,7 @@ export interface RedisSentinel {
   /** Resolves once another server than `old` is named, and is a master. */
   failedOver(old: RedisServer): Promise<RedisServer>;
   /** Resolves once `count` replicas follow the master. */
-  followed(count: number): Promise<void>;
+  waitForReplicas(count: number): Promise<void>;
   stop(): Promise<void>;
 }
 
@@ -66,7 +66,8 @@ function sentinelOf(
       });
       return master();
     },
-    followed: (count) => until(`${count} replicas follow`, async () => hasReplicas(await master(), count)),
+    waitForReplicas: (count) =>
+      until(`${count} replicas follow`, async () => hasReplicas(await master(), count)),
     stop,
   };
 }
@@ -79,7 +80,7 @@ function startSentinel(master: RedisServer): Promise<TestServer> {
       program: 'redis-server',
       args: [settingsFile(folder, port, master), '--sentinel'],
     }),
-    ask: ping,
+    checkReady: ping,
   });
 }
 

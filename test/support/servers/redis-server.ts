@@ -17,7 +17,7 @@ export function startRedis(options: RedisServerOptions = {}): Promise<RedisServe
     kind: 'redis',
     url: (host, port) => `redis://${host}:${port}`,
     command: ({ folder, port }) => ({ program: 'redis-server', args: redisArguments(folder, port, options) }),
-    ask: ping,
+    checkReady: ping,
   });
 }
 

@@ -53,7 +53,7 @@ export async function startSecuredRedis(
       ]);
       return { program: `${kind}-server`, args: isSentinel ? [file, '--sentinel'] : [file] };
     },
-    ask: (host) => ping(host, adminPort),
+    checkReady: (host) => ping(host, adminPort),
   });
   return Object.assign(server, { adminPort, storeUrl: server.url });
 }
@@ -82,7 +82,7 @@ export async function startSecuredEtcd(): Promise<SecuredServer> {
       ];
       return { program: 'etcd', args };
     },
-    ask: async () => void (await request(adminPort, 'POST', '/v3/auth/user/list', {})),
+    checkReady: async () => void (await request(adminPort, 'POST', '/v3/auth/user/list', {})),
   });
   const [permission = '', prefix = ''] = documentedPermissions('etcd').split(' ');
   const auth = (path: string, body: object) => request(adminPort, 'POST', `/v3/auth/${path}`, body);
@@ -135,7 +135,7 @@ export async function startSecuredConsul(): Promise<SecuredServer> {
       const file = writeLines(join(folder, 'consul.json'), [JSON.stringify(settings)]);
       return { program: 'consul', args: ['agent', `-config-file=${file}`] };
     },
-    ask: async () => {
+    checkReady: async () => {
       await put('session/create', {});
       await put('acl/policy', { Name: 'app', Rules: documentedPermissions('consul') });
     },
@@ -176,7 +176,7 @@ export async function startSecuredZooKeeper(): Promise<SecuredServer> {
         ],
       };
     },
-    ask: async (host, port) => {
+    checkReady: async (host, port) => {
       if (!(await zookeeperWord(host, adminPort, 'srvr')).includes('Mode:'))
         throw new Error('not serving yet');
       const socket = connect({ host, port, ca: certificates().ca });

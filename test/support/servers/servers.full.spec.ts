@@ -196,11 +196,11 @@ describeWithServers(['etcd'], 'a private etcd server', () => {
   it('keeps its data over a kill, comes back on the same port, and leaves nothing behind', async () => {
     const server = await startEtcd();
     const { port } = server;
-    await server.ask('kv/put', { key: 'YQ==', value: 'MQ==' });
+    await server.send('kv/put', { key: 'YQ==', value: 'MQ==' });
     await server.kill();
     await server.start();
     expect(server.port).toBe(port);
-    expect(await server.ask('kv/range', { key: 'YQ==' })).toMatchObject({ count: '1' });
+    expect(await server.send('kv/range', { key: 'YQ==' })).toMatchObject({ count: '1' });
     await server.stop();
     expect(processesOn(port)).toEqual([]);
     expect(existsSync(server.folder)).toBe(false);
@@ -223,11 +223,11 @@ describeWithServers(['consul'], 'a private Consul server', () => {
   it('keeps its data over a kill, comes back on the same port, and leaves nothing behind', async () => {
     const server = await startConsul();
     const { port, folder } = server;
-    await server.ask('PUT', 'kv/a', '1');
+    await server.send('PUT', 'kv/a', '1');
     await server.kill();
     await server.start();
     expect(server.port).toBe(port);
-    expect(await server.ask('GET', 'kv/a')).toMatchObject([{ Value: 'MQ==' }]);
+    expect(await server.send('GET', 'kv/a')).toMatchObject([{ Value: 'MQ==' }]);
     await server.stop();
     expect(processesOn(port)).toEqual([]);
     expect(existsSync(folder)).toBe(false);

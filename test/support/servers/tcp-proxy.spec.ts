@@ -111,7 +111,7 @@ describe('startProxy', () => {
     expect(String((await once(socket, 'data'))[0])).toBe('frozen');
   });
 
-  it('drops a response although the server has had the request, and keeps that connection silent until healed', async () => {
+  it('drops a response although the server has had the request, and keeps that connection muted until healed', async () => {
     const [unlucky, lucky] = [await client(), await client()];
     proxy.dropReplies(1);
     const delivered: string[] = [];

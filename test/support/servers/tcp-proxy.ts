@@ -17,14 +17,14 @@ export interface TcpProxy {
   thaw(): void;
   /**
    * The next `count` chunks of the server's responses, or those after `passing` more, never arrive, although the server has executed the request. A connection
-   * that lost one stays silent from then on (a stream has no holes) until the client ends it, or {@link heal} does.
+   * that lost one stays muted from then on (a stream has no holes) until the client ends it, or {@link heal} does.
    */
   dropReplies(count: number, passing?: number): void;
   /** False once all that were to be dropped have been. */
   readonly dropsReplies: boolean;
   /** Responses arrive this much later, in order, from now on. 0 ends the delay. */
   delayReplies(delayMs: number): void;
-  /** Ends every fault: silent connections are broken, so that clients connect anew. Resolves when it listens again. */
+  /** Ends every fault: muted connections are broken, so that clients connect anew. Resolves when it listens again. */
   heal(): Promise<void>;
   /** Ends it and all its connections. Twice is harmless. */
   stop(): Promise<void>;
@@ -101,7 +101,7 @@ class Proxy implements TcpProxy {
   async heal(): Promise<void> {
     this.#repliesToDrop = 0;
     this.#replyDelayMs = 0;
-    for (const link of this.#links) if (link.silent) link.destroy();
+    for (const link of this.#links) if (link.muted) link.destroy();
     this.thaw();
     if (this.#listener.listening) return;
     const listening = once(this.#listener, 'listening');
@@ -148,7 +148,7 @@ interface Faults {
 
 /** One connection through the proxy. It starts paused. */
 class Link {
-  silent = false;
+  muted = false;
   #paused = true;
   /** Steps towards the client, in order: chunks and at last its end. */
   readonly #outbox: { readonly dueMs: number; readonly deliver: () => void }[] = [];
@@ -199,8 +199,8 @@ class Link {
   }
 
   #reply(chunk: Buffer): void {
-    this.silent ||= this.faults.drops();
-    if (!this.silent) this.#post(() => this.client.write(chunk));
+    this.muted ||= this.faults.drops();
+    if (!this.muted) this.#post(() => this.client.write(chunk));
   }
 
   #post(deliver: () => void): void {

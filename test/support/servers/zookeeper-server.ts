@@ -43,7 +43,7 @@ function startMember(id: number, members: readonly string[]): Promise<TestServer
     kind: 'zookeeper',
     url: (host, port) => `zookeeper://${host}:${port}`,
     command: (place) => ({ program: 'java', args: [...javaArguments(place), configure(place, id, members)] }),
-    ask: isServing,
+    checkReady: isServing,
   });
 }
 

@@ -24,7 +24,7 @@ describe('the account of a run', () => {
   const ledger: LedgerReport = {
     charges: [charge('a', 9007199254740993n, 'USD'), charge('b', 1980n, 'JPY'), charge('c', 2n, 'USD')],
     duplicatesPrevented: 2,
-    staleCallsRefused: 1,
+    staleCallsRejected: 1,
   };
   const bank: BankStatement = {
     accounts: ACCOUNTS.map((id) => ({ id, cents: OPENING_CENTS })),

@@ -74,7 +74,7 @@ export function drawUpAccount(evidence: Evidence): Account {
     rejections: {
       leaseCheck: journal.rejections('lease-check'),
       databaseGuard: journal.rejections('database-guard'),
-      gatewayToken: ledger.staleCallsRefused,
+      gatewayToken: ledger.staleCallsRejected,
     },
     duplicatesPrevented: ledger.duplicatesPrevented,
     repetitions: repetitionsIn(evidence),

@@ -13,7 +13,7 @@ export interface LedgerReport {
   /** Calls that repeated a completed payment. They got its response, and were not charged again. */
   readonly duplicatesPrevented: number;
   /** Calls that were rejected, because their fencing token was lower than one seen before for the invoice. */
-  readonly staleCallsRefused: number;
+  readonly staleCallsRejected: number;
 }
 
 /** JSON has no bigint, and its numbers are floats: whole minor units travel as text. */
@@ -43,12 +43,12 @@ export function parseChargeRequest(json: string): ChargeRequest {
 
 /** @throws {TypeError} this is no report */
 export function parseLedgerReport(json: string): LedgerReport {
-  const { charges, duplicatesPrevented, staleCallsRefused } = parseObject(json);
+  const { charges, duplicatesPrevented, staleCallsRejected } = parseObject(json);
   if (!Array.isArray(charges)) throw new TypeError('charges must be a list');
   return {
     charges: charges.map((each: Charge) => ({ ...each, amountMinor: parseMinor(each.amountMinor) })),
     duplicatesPrevented: Number(duplicatesPrevented),
-    staleCallsRefused: Number(staleCallsRefused),
+    staleCallsRejected: Number(staleCallsRejected),
   };
 }
 

@@ -36,7 +36,7 @@ describe('the ledger of the gateway', () => {
     const again = ledger.charge(request({ fencingToken: 2, idempotencyKey: 'payout:A-1' }));
     expect(first.kind).toBe('charged');
     expect(again).toEqual({ ...first, kind: 'replayed' });
-    expect(ledger.report()).toMatchObject({ duplicatesPrevented: 1, staleCallsRefused: 0 });
+    expect(ledger.report()).toMatchObject({ duplicatesPrevented: 1, staleCallsRejected: 0 });
     expect(ledger.report().charges).toHaveLength(1);
   });
 
@@ -51,7 +51,7 @@ describe('the ledger of the gateway', () => {
       'charged',
     );
     expect(ledger.charge(request({ fencingToken: 7, idempotencyKey: 'a' })).kind).toBe('replayed');
-    expect(ledger.report().staleCallsRefused).toBe(1);
+    expect(ledger.report().staleCallsRejected).toBe(1);
   });
 
   it('remembers the token of a call that was only replayed, not charged', () => {

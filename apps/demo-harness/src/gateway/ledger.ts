@@ -56,7 +56,7 @@ export class Ledger {
     return {
       charges: this.#charges.slice(after, after + limit),
       duplicatesPrevented: this.#duplicatesPrevented,
-      staleCallsRefused: this.#staleCallsRejected,
+      staleCallsRejected: this.#staleCallsRejected,
     };
   }
 

@@ -151,7 +151,7 @@ export class LiveSession {
       }),
       lanes: this.#lanesNow().map((lane) => this.#laneView(lane)),
       waiting: this.#dispatcher.waiting,
-      refused: this.#rejected,
+      rejected: this.#rejected,
       late: this.#late,
       repeated: this.#journal.replays,
       lastRepeated: this.#lastRepeated,
@@ -175,7 +175,7 @@ export class LiveSession {
     const other = owner === worker.name || owner === undefined ? null : owner;
     const about = { worker: worker.name, other, ...this.#invoiceView(invoiceId) };
     if (message.kind === 'replayed') this.#lastRepeated = about;
-    if (message.kind !== 'refused') return;
+    if (message.kind !== 'rejected') return;
     this.#rejected += 1;
     if (message.isTransfer) this.#late.unshift({ ...about, wanted: 'transfer', other: null });
     else this.#late.unshift({ ...about, wanted: message.by === 'gateway-token' ? 'charge' : 'save' });

@@ -65,7 +65,7 @@ export interface SessionView {
   /** Messages in the queue. */
   readonly waiting: number;
   /** How many stale calls were rejected. */
-  readonly refused: number;
+  readonly rejected: number;
   /** The newest first. */
   readonly late: readonly LateCall[];
   /** How many repeated calls got the first receipt. */

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { DataSource } from 'typeorm';
 
 import { lockDatabase } from '../storage/data-source-options.js';
-import { patiently } from '../storage/patiently.js';
+import { withRetries } from '../storage/with-retries.js';
 import type { DatabaseSettings, StorageSettings } from '../storage/storage-settings.js';
 
 /** A store that can be made unavailable to all processes for a while. */
@@ -43,7 +43,7 @@ export async function cuttable(storage: StorageSettings): Promise<StoreCut> {
 async function occupy(file: DatabaseSettings, forMs: number): Promise<void> {
   const connection = await new DataSource(lockDatabase(file)).initialize();
   try {
-    await patiently(() => connection.query('BEGIN EXCLUSIVE'));
+    await withRetries(() => connection.query('BEGIN EXCLUSIVE'));
     await sleep(forMs);
     await connection.query('ROLLBACK');
   } finally {

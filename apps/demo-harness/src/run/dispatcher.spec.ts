@@ -117,7 +117,7 @@ describe('the dispatcher', () => {
     expect(finished).toBe(false);
     jest.advanceTimersByTime(2_100);
     expect(paused.wake).toHaveBeenCalledTimes(1);
-    says(paused, { kind: 'refused', by: 'lease-check' });
+    says(paused, { kind: 'rejected', by: 'lease-check' });
     fails(paused, { code: 'LEASE_LOST' });
     await Promise.resolve();
     expect(finished).toBe(true);

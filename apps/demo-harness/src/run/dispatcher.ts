@@ -76,7 +76,7 @@ export class Dispatcher {
         return this.#dispatch();
       case 'acquired':
         return this.journal.acquired(message.invoiceId, worker.name, message.token);
-      case 'refused':
+      case 'rejected':
         return this.journal.rejected(message.by);
       case 'replayed':
         return void (this.journal.replays += 1);

@@ -60,7 +60,7 @@ export class WorkerProcess {
 
   /** The worker responds with a message, unless it is paused. */
   requestMetrics(): void {
-    this.#send({ kind: 'tell-metrics' });
+    this.#send({ kind: 'report-metrics' });
   }
 
   wake(): void {

@@ -7,7 +7,7 @@ import type { InvoiceLine } from '../invoices/invoice-line.js';
 import { clearJobs, openAccounts, readBank, type BankStatement } from './bank-book.js';
 import { batchesOf } from './batches.js';
 import { bareServer, invoiceDatabase, lockDatabase } from './data-source-options.js';
-import { patiently } from './patiently.js';
+import { withRetries } from './with-retries.js';
 import { countPaidOut, layOutRecords } from './record-store.js';
 import type { ServerDatabase, StorageSettings } from './storage-settings.js';
 
@@ -45,29 +45,29 @@ export class InvoiceBook {
 
   /** An invoice that the table lacks has no entry. */
   statuses(invoiceIds: readonly string[]): Promise<Map<string, InvoiceStatus>> {
-    return patiently(() => this.#connected((database) => readStatuses(database, invoiceIds)));
+    return withRetries(() => this.#connected((database) => readStatuses(database, invoiceIds)));
   }
 
   /** What the tables of the bank say. */
   bank(): Promise<BankStatement> {
-    return patiently(() => this.#connected(readBank));
+    return withRetries(() => this.#connected(readBank));
   }
 
   /** Forgets what reports and leaders have written so far. */
   clearJobs(): Promise<void> {
-    return patiently(() => this.#connected(clearJobs));
+    return withRetries(() => this.#connected(clearJobs));
   }
 
   /** How many of these invoices are paid by the word of the store of records. */
   paidOut(invoiceIds: readonly string[]): Promise<number> {
-    return patiently(() => countPaidOut(this.settings, invoiceIds));
+    return withRetries(() => countPaidOut(this.settings, invoiceIds));
   }
 
   /** Takes away what the run has put on a server. A SQLite file keeps its tables, for whoever wants to look. */
   async close(): Promise<void> {
     const { data } = this.settings;
     if (data.kind === 'sqlite' || !this.#hasSchema) return;
-    await patiently(() =>
+    await withRetries(() =>
       connected(bareServer(data), (server) => server.query(DROP_SCHEMA[data.kind](data.schema))),
     );
   }

@@ -45,6 +45,6 @@ export async function boot(
   }
   const billing = app.get(settings.unsafe ? UnsafeBillingService : BillingService, { strict: false });
   const bank = app.get(settings.unsafe ? UnsafeTransfersService : TransfersService, { strict: false });
-  const biller = new MoneyMover(billing, bank, (by) => onNews({ type: 'transfer-refused', by }));
+  const biller = new MoneyMover(billing, bank, (by) => onNews({ type: 'transfer-rejected', by }));
   return { app, biller };
 }

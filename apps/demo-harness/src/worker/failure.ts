@@ -32,11 +32,11 @@ export function rejecterOf(error: unknown): Rejecter | null {
   if (error instanceof StaleTokenError) return 'gateway-token';
   if (!isLockError(error)) return null;
   if (error.code === 'FENCED_OUT') return 'database-guard';
-  return error.code === 'LEASE_LOST' ? refuserOfLost(error as LeaseLostError) : null;
+  return error.code === 'LEASE_LOST' ? rejecterOfLost(error as LeaseLostError) : null;
 }
 
 /** A lost lease is reported in three ways: instead of the body's value, instead of its error, or by the check that stopped it. */
-function refuserOfLost({ value, cause }: LeaseLostError): Rejecter | null {
+function rejecterOfLost({ value, cause }: LeaseLostError): Rejecter | null {
   if (cause !== undefined) return rejecterOf(cause);
   return value === undefined ? 'lease-check' : null;
 }

@@ -32,7 +32,7 @@ function work({ app, biller }: Booted): void {
     switch (message.kind) {
       case 'settle':
         return void desk.take(message.delivery, biller);
-      case 'tell-metrics':
+      case 'report-metrics':
         return void register.getMetricsAsJSON().then((metrics) => send({ kind: 'metrics', metrics }));
       case 'stop':
         return void app.close().finally(() => process.exit(0));

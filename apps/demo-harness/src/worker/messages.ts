@@ -12,7 +12,7 @@ export interface Delivery {
 
 export type ToWorker =
   | { readonly kind: 'settle'; readonly delivery: Delivery }
-  | { readonly kind: 'tell-metrics' }
+  | { readonly kind: 'report-metrics' }
   | { readonly kind: 'stop' };
 
 /** The check that rejected a former owner. */
@@ -40,7 +40,7 @@ export type FromWorker =
   | { readonly kind: 'not-started'; readonly reason: string }
   | { readonly kind: 'acquired'; readonly invoiceId: string; readonly token: number }
   /** A former owner was stopped from writing or calling the gateway. */
-  | { readonly kind: 'refused'; readonly by: Rejecter; readonly isTransfer?: true }
+  | { readonly kind: 'rejected'; readonly by: Rejecter; readonly isTransfer?: true }
   /** The invoice had been settled before: the result came from the record. */
   | { readonly kind: 'replayed' }
   /** It has begun an attempt at the invoice: 1 for the first one. */

@@ -62,7 +62,7 @@ describe('the desk of a worker', () => {
     });
     await settle([claimed(1), acquired, record({ type: 'failed', attempt: 1, ending: 'lapsed', cause })]);
     expect(said.slice(-2)).toEqual([
-      { kind: 'refused', by: 'gateway-token' },
+      { kind: 'rejected', by: 'gateway-token' },
       { kind: 'settled', delivery: DELIVERY, token: null },
     ]);
   });

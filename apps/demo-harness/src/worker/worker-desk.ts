@@ -14,7 +14,7 @@ export interface Biller {
 /** The events of locks and records while the current invoice is settled. */
 export type DeskNews =
   | { readonly type: 'acquired'; readonly token: number }
-  | { readonly type: 'transfer-refused'; readonly by: Rejecter }
+  | { readonly type: 'transfer-rejected'; readonly by: Rejecter }
   | IdempotencyEvent;
 
 /** More transfers than that would make the demo slow. */
@@ -46,8 +46,8 @@ export class WorkerDesk {
         return void this.send({ kind: 'attempted', invoiceId: this.#invoiceId, attempt: news.attempt });
       case 'failed':
         return this.#failed(news.cause);
-      case 'transfer-refused':
-        return void this.send({ kind: 'refused', by: news.by, isTransfer: true });
+      case 'transfer-rejected':
+        return void this.send({ kind: 'rejected', by: news.by, isTransfer: true });
     }
   }
 
@@ -62,7 +62,7 @@ export class WorkerDesk {
   #failed(cause: unknown): void {
     this.#token = null;
     const by = rejecterOf(cause);
-    if (by) void this.send({ kind: 'refused', by });
+    if (by) void this.send({ kind: 'rejected', by });
   }
 
   async #resultOf(delivery: Delivery, biller: Biller): Promise<DeliveryResult> {

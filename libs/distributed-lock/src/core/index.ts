@@ -147,7 +147,7 @@ export { markUnsent, wasUnsent } from './store/unsent.js';
 export {
   commandTimeoutMs,
   isUnresponsive,
-  NoAnswer,
+  ResponseTimeoutError,
   pause,
   retryBusyAfterMs,
   onResponseTimeout,

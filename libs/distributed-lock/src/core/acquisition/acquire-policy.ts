@@ -8,7 +8,13 @@ import type { HoldOptions } from '../holds/hold-options.js';
 import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import type { Clock } from '../runtime/clock.js';
 import { LockTimeoutError, StoreUnavailableError, type LockHolder } from '../runtime/errors.js';
-import { isUnresponsive, NoAnswer, retryBusyAfterMs, Wait, type WaitLimit } from '../runtime/wait.js';
+import {
+  isUnresponsive,
+  ResponseTimeoutError,
+  retryBusyAfterMs,
+  Wait,
+  type WaitLimit,
+} from '../runtime/wait.js';
 import type { Busy, KeyWatch, LockStore } from '../store/store.js';
 
 /** A lock request with validated, complete options. */
@@ -25,7 +31,7 @@ export type TimeoutAdvice = string | (() => string | undefined);
 
 /** An attempt on which the store failed or timed out. The store may still have granted the lock. */
 export interface FailedAttempt {
-  readonly kind: 'unanswered';
+  readonly kind: 'failed';
   readonly cause: unknown;
 }
 
@@ -71,7 +77,7 @@ export class AcquirePolicy {
   unavailable({ cause }: FailedAttempt): StoreUnavailableError {
     const { key, store } = this.request;
     const problem =
-      cause instanceof Error && !(cause instanceof NoAnswer)
+      cause instanceof Error && !(cause instanceof ResponseTimeoutError)
         ? `failed: ${cause.message.slice(0, 300)}`
         : 'did not respond';
     return new StoreUnavailableError(

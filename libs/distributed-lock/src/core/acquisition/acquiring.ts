@@ -37,7 +37,7 @@ import {
 } from '../runtime/errors.js';
 import type { LockEventHub } from '../runtime/events.js';
 import { newOwnerId } from '../runtime/platform.js';
-import { NoAnswer, withinTime } from '../runtime/wait.js';
+import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
 import type { Busy, Claim, Grant, LockStore } from '../store/store.js';
 import { requireAcquireResponse } from '../store/store-responses.js';
 import {
@@ -188,7 +188,7 @@ export class StoreLocks {
           if (!lastResponse) continue;
         }
         throwIfAborted(request); // an abort also ends an attempt, and must not be reported as a store failure
-        if (lastResponse.kind === 'unanswered')
+        if (lastResponse.kind === 'failed')
           this.shared.events.tell(request, () => ({ type: 'acquire-unanswered', cause: lastResponse.cause }));
         key.lastResponse = lastResponse;
         if (lastResponse.kind === 'busy' && lastResponse.permits !== undefined)
@@ -270,7 +270,7 @@ export class StoreLocks {
    */
   acquireAhead(request: LockRequest, timeoutMs: number, command: AcquireCommand): (() => void) | undefined {
     const used = this.#keys.get(request.qualifiedKey);
-    if (used?.pending?.isAhead && used.turns.idle) command.follow(used.pending.response);
+    if (used?.pending?.isAhead && used.turns.idle) command.queueBehind(used.pending.response);
     if (used || isAborted(request) || this.#queues.expectsQueue(request)) return undefined;
     const key = this.#newKey(request.qualifiedKey, request.permits);
     const pending = this.#startAttempt(request, { attemptTimeoutMs: timeoutMs }, key, command);
@@ -343,7 +343,7 @@ export class StoreLocks {
 
   /** The error for a call whose `waitMs` has passed. It names the holder if the store reports one in time. */
   async #timeoutError(last: Busy | FailedAttempt, key: LocalKey, policy: AcquirePolicy): Promise<LockError> {
-    if (last.kind === 'unanswered') return policy.unavailable(last);
+    if (last.kind === 'failed') return policy.unavailable(last);
     const { hold } = key;
     const holder = hold
       ? heldLock(hold, this.shared.ownerName).holder
@@ -428,9 +428,10 @@ export class StoreLocks {
       return response;
     };
     const recover = (cause: unknown): FailedAttempt => {
-      if (pending.sentAt) this.#releaseUnused(claim, cause instanceof NoAnswer ? command : undefined);
+      if (pending.sentAt)
+        this.#releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);
       if (through) this.#discarded.add(claim.key);
-      return { kind: 'unanswered', cause };
+      return { kind: 'failed', cause };
     };
     if (through)
       return withinTime<Grant | Busy, Grant | Busy | FailedAttempt>(this.shared.clock, timeoutMs, send, {
@@ -458,7 +459,7 @@ export class StoreLocks {
     return withinTime(this.shared.clock, timeoutMs, () => pending.response, options).catch(
       (cause: unknown) => {
         this.#leaveToNext(pending, key);
-        return { kind: 'unanswered', cause };
+        return { kind: 'failed', cause };
       },
     );
   }
@@ -479,7 +480,9 @@ export class StoreLocks {
    * when it settles.
    */
   #releaseUnused({ key, ownerId, ttlMs, permits }: Claim, underWay?: Promise<unknown>): void {
-    this.shared.releases.giveBack(this.store, { key, ownerId, keepForMs: 0, permits }, ttlMs, { underWay });
+    this.shared.releases.sendInBackground(this.store, { key, ownerId, keepForMs: 0, permits }, ttlMs, {
+      underWay,
+    });
   }
 
   /**

@@ -1,5 +1,5 @@
 import { lockBench, outcomeOf } from '../../../test/lock-bench.js';
-import { refusal, noResponse } from '../../../test/scripted-store.js';
+import { connectionRefused, noResponse } from '../../../test/scripted-store.js';
 import type { Busy } from '../store/store.js';
 
 const KEY = 'invoice:1';
@@ -8,7 +8,7 @@ const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
 describe('a store that is unavailable', () => {
   it.each([
     ['hangs', noResponse],
-    ['rejects', refusal],
+    ['rejects', connectionRefused],
     [
       'throws',
       () => {
@@ -26,7 +26,7 @@ describe('a store that is unavailable', () => {
   });
 
   it('has its error quoted in the message, or is reported as not responding', async () => {
-    const messageOf = async (trouble: typeof refusal): Promise<string> => {
+    const messageOf = async (trouble: typeof connectionRefused): Promise<string> => {
       const { clock, store, locks } = lockBench();
       store.onAcquire = trouble;
       const call = outcomeOf(locks.acquire(KEY, { waitMs: 500 }));
@@ -41,7 +41,7 @@ describe('a store that is unavailable', () => {
   });
 
   it('is not reported as a busy key to callers that are queued behind the attempt', async () => {
-    for (const trouble of [noResponse, refusal]) {
+    for (const trouble of [noResponse, connectionRefused]) {
       const { clock, store, locks } = lockBench();
       store.onAcquire = trouble;
       const calls = Array.from({ length: 20 }, () => outcomeOf(locks.acquire(KEY, { waitMs: 500 })));
@@ -61,7 +61,7 @@ describe('a store that is unavailable', () => {
 
   it('and recovers within waitMs only delays the call', async () => {
     const { clock, store, locks } = lockBench();
-    store.onAcquire = refusal;
+    store.onAcquire = connectionRefused;
     const acquiring = locks.acquire(KEY, { waitMs: 5_000 });
     await clock.advance(2_000);
     store.onAcquire = (_, forward) => forward();
@@ -73,11 +73,11 @@ describe('a store that is unavailable', () => {
 
   it('is judged by the last attempt: busy and then unavailable, or the reverse', async () => {
     const { clock, store, locks } = lockBench();
-    store.onAcquire = () => (clock.monotonicMs() < 500 ? Promise.resolve(BUSY) : refusal());
+    store.onAcquire = () => (clock.monotonicMs() < 500 ? Promise.resolve(BUSY) : connectionRefused());
     const away = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
     await clock.advance(1_000);
     expect(await away).toMatchObject({ code: 'STORE_UNAVAILABLE' });
-    store.onAcquire = () => (clock.monotonicMs() < 1_500 ? refusal() : Promise.resolve(BUSY));
+    store.onAcquire = () => (clock.monotonicMs() < 1_500 ? connectionRefused() : Promise.resolve(BUSY));
     const busy = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
     await clock.advance(1_000);
     expect(await busy).toMatchObject({ code: 'LOCK_TIMEOUT' });

@@ -40,7 +40,7 @@ export class DiscardedAttempts {
   }: AcquirePolicy): Promise<FailedAttempt | undefined> {
     const served = async (): Promise<undefined> =>
       void (await this.releases.served(this.store, request.qualifiedKey));
-    const recover = (cause: unknown): FailedAttempt => ({ kind: 'unanswered', cause });
+    const recover = (cause: unknown): FailedAttempt => ({ kind: 'failed', cause });
     return withinTime<undefined, FailedAttempt | undefined>(this.clock, attemptTimeoutMs, served, {
       signals,
       recover,

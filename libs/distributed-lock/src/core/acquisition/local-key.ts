@@ -7,7 +7,7 @@ import type { Hold } from '../holds/lease.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { TurnQueue } from '../runtime/concurrency-limit.js';
 import type { LockHolder } from '../runtime/errors.js';
-import { NoAnswer, withinTime } from '../runtime/wait.js';
+import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
 import type { Busy, Claim, Grant, Holder, LockStore } from '../store/store.js';
 import type { FailedAttempt } from './acquire-policy.js';
 
@@ -79,7 +79,8 @@ export class LocalKey implements LocalTurn {
     if (this.hold) return { kind: 'busy', retryAfterMs: this.hold.remainingMs || null };
     const sentAt = this.pending?.sentAt;
     const inFlightMs = sentAt ? clock.monotonicMs() - sentAt.monotonicMs : 0;
-    if (inFlightMs >= attemptTimeoutMs) return { kind: 'unanswered', cause: new NoAnswer(inFlightMs) };
+    if (inFlightMs >= attemptTimeoutMs)
+      return { kind: 'failed', cause: new ResponseTimeoutError(inFlightMs) };
     return this.lastResponse ?? { kind: 'busy', retryAfterMs: null };
   }
 }
@@ -92,5 +93,5 @@ export interface AcquireCommand {
   /** Replaces `tryAcquire` of the store. */
   send(claim: Claim): Promise<Grant | Busy>;
   /** An earlier call has sent its attempt ahead, and has not yet queued for the key. `response` never rejects. */
-  follow(response: Promise<unknown>): void;
+  queueBehind(response: Promise<unknown>): void;
 }

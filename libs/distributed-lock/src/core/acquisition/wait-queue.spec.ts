@@ -1,5 +1,5 @@
 import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
-import { after, refusal, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { LockService } from '../locks/lock-service.js';
 import type { LockStore, WaitQueueState } from '../store/store.js';
@@ -168,7 +168,7 @@ describe.each([
     expect(cluster.waiters).toHaveLength(6);
   });
 
-  it.each([refusal, noResponse])(
+  it.each([connectionRefused, noResponse])(
     'does not block a free key when its commands fail: %p',
     async (updateWaitQueue) => {
       cluster.waiters = 'Aaa';

@@ -35,7 +35,7 @@ describe('a call chain', () => {
 
   it('continues from a saved frame', () => {
     const saved = chain.run(part('caller'), () => chain.current);
-    chain.run(part('somebody else'), () =>
+    chain.run(part('another owner'), () =>
       chain.runFrom(saved, part('work'), () => expect(names()).toBe('work caller')),
     );
   });

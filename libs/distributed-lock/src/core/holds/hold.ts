@@ -376,7 +376,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     this.#emit(() => ({ type: 'held-long', token, heldMs }));
   }
 
-  renewalUnanswered(cause: unknown): void {
+  onRenewalFailure(cause: unknown): void {
     this.#emit(() => ({ type: 'renewal-unanswered', token: this.token, cause }));
   }
 

@@ -1,5 +1,5 @@
 import { lockBench, outcomeOf } from '../../../test/lock-bench.js';
-import { after, refusal, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 
 const TTL = { ttlMs: 3_000 };
 
@@ -26,7 +26,7 @@ describe('extend', () => {
 
   it('rejects when the store does not respond, and leaves the lease unchanged', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const lease = await locks.acquire('invoice:1', TTL);
     await expect(lease.extend(3_600_000)).rejects.toMatchObject({ code: 'LEASE_UNCERTAIN' });
     expect(lease.remainingMs).toBe(2_968);
@@ -42,7 +42,7 @@ describe('extend', () => {
     const { clock, store, locks } = lockBench();
     store.onRenew = async (_, forward) => {
       await forward();
-      return refusal();
+      return connectionRefused();
     };
     const lease = await locks.acquire('invoice:1', { ttlMs: 60_000 });
     await expect(lease.extend(1_000)).rejects.toMatchObject({ code: 'LEASE_UNCERTAIN' });
@@ -55,7 +55,7 @@ describe('extend', () => {
 
   it('to a shorter ttl does not forget that the machine has slept', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const lease = await locks.acquire('invoice:1', { ttlMs: 60_000 });
     clock.stepWall(50_000); // of its minute, 10 seconds are left in the store
     await outcomeOf(lease.extend(20_000));
@@ -67,7 +67,7 @@ describe('extend', () => {
 
   it('to a shorter ttl is retried in time', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const lease = await locks.acquire('invoice:1', { ttlMs: 60_000 });
     await outcomeOf(lease.extend(1_000));
     store.onRenew = (_, forward) => forward();
@@ -128,8 +128,8 @@ describe('extend', () => {
 
   it('retries a failed release for the longer of both ttls', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
-    store.onRelease = refusal;
+    store.onRenew = connectionRefused;
+    store.onRelease = connectionRefused;
     const lease = await locks.acquire('invoice:1', { ttlMs: 600 });
     await outcomeOf(lease.extend(20_000)); // may have been applied
     await expect(lease.release()).rejects.toThrow('within 20000 ms');

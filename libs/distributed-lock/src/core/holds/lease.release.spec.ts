@@ -1,5 +1,5 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { LockService } from '../locks/lock-service.js';
 import { systemClock, type Clock, type Timer } from '../runtime/clock.js';
@@ -56,7 +56,7 @@ describe('the release of a lease', () => {
   });
 
   it.each([
-    ['is rejected', refusal],
+    ['is rejected', connectionRefused],
     ['gets no response', noResponse],
   ])(
     'that %s does not replace the result of the work, and is retried in the background',
@@ -78,7 +78,7 @@ describe('the release of a lease', () => {
 
   it('that fails does not replace the error of the work either', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRelease = refusal;
+    store.onRelease = connectionRefused;
     const broken = new Error('broken');
     expect(await outcomeOf(locks.withLock('invoice:1', TTL, () => Promise.reject(broken)))).toBe(broken);
     await clock.advance(10_000);
@@ -87,7 +87,7 @@ describe('the release of a lease', () => {
 
   it('rejects after acquire() if the store is unavailable, and says when the key will be free', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRelease = refusal;
+    store.onRelease = connectionRefused;
     const lease = await locks.acquire('invoice:1', TTL);
     const rejected = await outcomeOf(lease.release());
     expect(rejected).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'committed' });
@@ -100,7 +100,7 @@ describe('the release of a lease', () => {
 
   it('at the end of `await using` never replaces the result of the block', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRelease = refusal;
+    store.onRelease = connectionRefused;
     const lease = await locks.acquire('invoice:1', TTL);
     await lease[Symbol.asyncDispose]();
     expect(lease.state.kind).toBe('released');

@@ -1,5 +1,5 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 import { currentLease } from '../holds/context.js';
 import { type Lease } from '../holds/lease.js';
 
@@ -158,7 +158,7 @@ describe('the deadline of a lease', () => {
 
   it('needs one timer per store, and one per lease only while a renewal is unconfirmed', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const leases: Lease[] = [];
     for (let i = 0; i < 20; i++)
       leases.push(await locks.acquire(`invoice:${i}`, { ...TTL, maxHoldMs: 9_000 }));

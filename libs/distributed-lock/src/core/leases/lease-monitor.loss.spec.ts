@@ -1,7 +1,7 @@
 import { AsyncResource } from 'node:async_hooks';
 
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { refusal } from '../../../test/scripted-store.js';
+import { connectionRefused } from '../../../test/scripted-store.js';
 import { currentLease } from '../holds/context.js';
 import { type Lease } from '../holds/lease.js';
 import { FencedOutError, LeaseLostError } from '../runtime/errors.js';
@@ -150,7 +150,7 @@ describe('the loss of a lease', () => {
     await settled();
     await store.giveToAnother('invoice:1');
     await clock.advance(1_000);
-    store.onRenew = refusal; // invoice:1 was taken over, and invoice:3 will expire
+    store.onRenew = connectionRefused; // invoice:1 was taken over, and invoice:3 will expire
     await clock.advance(4_000);
     expect(seen.length).toBeGreaterThan(3);
     expect(seen.every((key) => key === undefined)).toBe(true);
@@ -160,7 +160,7 @@ describe('the loss of a lease', () => {
 
   it('that its caller never releases admits the next local caller', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const first = await locks.acquire('invoice:1', TTL);
     const second = locks.acquire('invoice:1', { ...TTL, waitMs: 10_000 });
     await clock.advance(2_968);
@@ -175,7 +175,7 @@ describe('the loss of a lease', () => {
 
   it('blocks other local callers while the body continues', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const pause = gate();
     const late = outcomeOf(locks.withLock('invoice:1', TTL, () => pause.passed));
     const next = locks.withLock('invoice:1', { ...TTL, waitMs: 60_000 }, () => 'entered');

@@ -1,5 +1,5 @@
 import { lockBench, settled } from '../../../test/lock-bench.js';
-import { after, refusal, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 import type { RenewalAnswer } from '../store/store.js';
 
 const TTL = { ttlMs: 3_000 };
@@ -68,7 +68,7 @@ describe('the renewal of a lease', () => {
   });
 
   it('leaves the lease uncertain and its deadline unchanged when it fails or times out', async () => {
-    for (const trouble of [refusal, noResponse]) {
+    for (const trouble of [connectionRefused, noResponse]) {
       const { clock, store, locks, events } = lockBench();
       store.onRenew = trouble;
       const lease = await locks.acquire('invoice:1', TTL);
@@ -99,7 +99,7 @@ describe('the renewal of a lease', () => {
 
   it('is retried a bounded number of times while the store rejects every one', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(3_000);
     expect(lease.state.kind).toBe('lease-lost');

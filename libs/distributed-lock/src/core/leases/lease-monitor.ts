@@ -70,7 +70,7 @@ export interface LeaseOwner {
   stateChanged(state: LeaseState): void;
   /** @param lateMs how long after its due time the renewal was sent */
   renewed?(lateMs: number): void;
-  renewalUnanswered(cause: unknown): void;
+  onRenewalFailure(cause: unknown): void;
 }
 
 /** The state machine of one lease. The comment at the top of this file gives its rules. */
@@ -195,7 +195,7 @@ export class LeaseMonitor implements Renewable {
     return isLive(this.check());
   }
 
-  renewalAnswered(response: RenewalAnswer, sentAt: Instant, ttlMs: number): void {
+  onRenewalResponse(response: RenewalAnswer, sentAt: Instant, ttlMs: number): void {
     // A confirmation after the deadline is ignored, because the owner may already have acted on the loss.
     if (!isLive(this.check())) return;
     if (response === 'lost') return this.lose('taken-over');
@@ -207,12 +207,12 @@ export class LeaseMonitor implements Renewable {
   }
 
   /** The renewal failed or timed out. The deadline does not move, and retries become more frequent as it approaches. */
-  renewalUnanswered(cause: unknown): void {
+  onRenewalFailure(cause: unknown): void {
     if (!isLive(this.check())) return;
     const delayMs = jittered(Math.max(this.remainingMs / 4, this.#reliableTtlMs * SHORTEST_RETRY_SHARE));
     this.renewalDueAtMs = this.renewals.clock.monotonicMs() + delayMs;
     this.#apply({ type: 'renewal-unanswered' });
-    this.owner.renewalUnanswered(cause);
+    this.owner.onRenewalFailure(cause);
   }
 
   /**

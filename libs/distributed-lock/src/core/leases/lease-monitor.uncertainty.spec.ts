@@ -1,5 +1,5 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 import { currentLease } from '../holds/context.js';
 
 const TTL = { ttlMs: 3_000 };
@@ -9,7 +9,7 @@ const HOUR_MS = 3_600_000;
 describe('a lease whose renewals get no response', () => {
   it('passes assertHeld() until less than a third of the ttl is left, then throws, and is lost at the deadline', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(1_967);
     expect(lease.state).toMatchObject({ kind: 'uncertain', doubt: 'unanswered' });
@@ -42,7 +42,7 @@ describe('a lease whose renewals get no response', () => {
 
   it('passes again after one confirmation', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const lease = await locks.acquire('invoice:1', TTL);
     await clock.advance(2_500);
     expect(() => lease.assertHeld()).toThrow(UNCERTAIN);
@@ -113,7 +113,7 @@ describe('a lease whose clocks disagree', () => {
 
   it('is lost, reason clock-jump, when the store does not confirm it by the monotonic deadline', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
+    store.onRenew = connectionRefused;
     const lease = await locks.acquire('invoice:1', TTL);
     clock.stepWall(HOUR_MS);
     expect(() => lease.assertHeld()).toThrow(UNCERTAIN);
@@ -125,8 +125,8 @@ describe('a lease whose clocks disagree', () => {
 
   it('counts as lost when the release fails too, because another owner may have had the lock', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRenew = refusal;
-    store.onRelease = refusal;
+    store.onRenew = connectionRefused;
+    store.onRelease = connectionRefused;
     const done = outcomeOf(
       locks.withLock('invoice:1', TTL, () => {
         clock.stepWall(HOUR_MS);

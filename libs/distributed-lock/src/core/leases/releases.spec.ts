@@ -1,5 +1,5 @@
 import { lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 
 const KEY = 'invoice:1';
 const CALL = { ttlMs: 3_000, waitMs: 0 };
@@ -9,7 +9,7 @@ describe('a grant that no call uses', () => {
     const { store, locks } = lockBench();
     store.onAcquire = async (_, forward) => {
       await forward();
-      return refusal();
+      return connectionRefused();
     };
     expect(await outcomeOf(locks.acquire(KEY, CALL))).toMatchObject({ code: 'STORE_UNAVAILABLE' });
     await settled();
@@ -64,9 +64,9 @@ describe('a grant that no call uses', () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = async (_, forward) => {
       await forward();
-      return refusal();
+      return connectionRefused();
     };
-    store.onRelease = refusal;
+    store.onRelease = connectionRefused;
     await outcomeOf(locks.acquire(KEY, CALL));
     await clock.advance(1_000);
     expect(store.releases.length).toBeGreaterThan(3);
@@ -93,10 +93,10 @@ describe('a grant that no call uses', () => {
     const { clock, store, locks } = lockBench();
     let inFlight = 0;
     let most = 0;
-    store.onAcquire = refusal;
+    store.onAcquire = connectionRefused;
     store.onRelease = () => {
       most = Math.max(most, ++inFlight);
-      return after(clock, 5, refusal).finally(() => (inFlight -= 1));
+      return after(clock, 5, connectionRefused).finally(() => (inFlight -= 1));
     };
     const call = outcomeOf(locks.acquire(KEY, { ttlMs: 15_000, waitMs: 10_000 }));
     await clock.advance(10_000);
@@ -116,7 +116,7 @@ describe('a grant that no call uses', () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = async (_, forward) => {
       await forward();
-      return refusal();
+      return connectionRefused();
     };
     store.onRelease = ({ key }, forward) => (key === 'invoice:0' ? noResponse() : forward());
     await Promise.all([0, 1, 2].map((i) => outcomeOf(locks.acquire(`invoice:${i}`, CALL))));

@@ -19,7 +19,7 @@ export interface ReleaseAttemptOptions<Response> {
   /** How long to retry. Default: the TTL, after which the lease has expired anyway. */
   readonly forMs?: number;
   /** Called with the store's response, if one ever arrives. */
-  readonly onAnswer?: (response: Response) => void;
+  readonly onResponse?: (response: Response) => void;
   /** A command in flight that may still take the key after the release. When it settles, the release is sent again. */
   readonly underWay?: Promise<unknown>;
 }
@@ -30,7 +30,7 @@ interface PendingRelease<Request, Response> {
   readonly ttlMs: number;
   /** The monotonic time at which retries stop. */
   readonly untilMs: number;
-  readonly onAnswer: ((response: Response) => void) | undefined;
+  readonly onResponse: ((response: Response) => void) | undefined;
 }
 
 /** The pending releases of one key. */
@@ -67,7 +67,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
    * Sends a release and waits for the response.
    *
    * @param read converts the response to the result
-   * @param onFailure returns the result after an error or a timeout. {@link giveBack} then retries in the background
+   * @param onFailure returns the result after an error or a timeout. {@link sendInBackground} then retries in the background
    * @param command replaces `store.release` in the first attempt
    */
   send<Result>(
@@ -80,7 +80,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
   ): Promise<Result> {
     const timeoutMs = store.answersAtOnce ? Infinity : commandTimeoutMs(ttlMs);
     const recover = (cause: unknown): Result => {
-      this.giveBack(store, request, ttlMs);
+      this.sendInBackground(store, request, ttlMs);
       return onFailure(cause);
     };
     const send = (): Promise<Response> => command?.(request, timeoutMs) ?? store.release(request, timeoutMs);
@@ -88,18 +88,18 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
   }
 
   /** Sends a release in the background, and retries it until the store responds or `forMs` has passed. */
-  giveBack(
+  sendInBackground(
     store: ReleaseTarget<Request, Response>,
     request: Request,
     ttlMs: number,
-    { forMs = ttlMs, onAnswer, underWay }: ReleaseAttemptOptions<Response> = {},
+    { forMs = ttlMs, onResponse, underWay }: ReleaseAttemptOptions<Response> = {},
   ): void {
     if (this.#giveUp.signal.aborted) return;
-    const again = (): void => this.giveBack(store, request, ttlMs, { forMs });
+    const again = (): void => this.sendInBackground(store, request, ttlMs, { forMs });
     underWay?.then(again, again);
     const keys = this.#queues.get(store) ?? new Map<string, KeyQueue<Request, Response>>();
     this.#queues.set(store, keys);
-    const release = { request, ttlMs, untilMs: this.clock.monotonicMs() + forMs, onAnswer };
+    const release = { request, ttlMs, untilMs: this.clock.monotonicMs() + forMs, onResponse };
     const queue = keys.get(request.key);
     if (queue) return void queue.releases.push(release);
     const newQueue: KeyQueue<Request, Response> = {
@@ -166,13 +166,13 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
 
   async #trySend(
     { store }: KeyQueue<Request, Response>,
-    { request, ttlMs, onAnswer }: PendingRelease<Request, Response>,
+    { request, ttlMs, onResponse }: PendingRelease<Request, Response>,
   ): Promise<boolean> {
     const timeoutMs = commandTimeoutMs(ttlMs);
     const command = (): Promise<Response> => store.release(request, timeoutMs);
     try {
       const response = await withinTime(this.clock, timeoutMs, command, { signals: this.#signals });
-      onAnswer?.(response);
+      onResponse?.(response);
       return true;
     } catch {
       return false; // the store is still unavailable, so the caller retries

@@ -1,15 +1,15 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 import type { Clock } from '../runtime/clock.js';
 
 const KEY = 'invoice:1';
 const TTL = { ttlMs: 3_000 };
 
 const troubles: readonly (readonly [what: string, renew: (clock: Clock) => Promise<never>])[] = [
-  ['is rejected', refusal],
+  ['is rejected', connectionRefused],
   ['gets no response', noResponse],
-  ['is rejected after its timeout', (clock) => after(clock, 1_500, refusal)],
-  ['is rejected after the lease has ended', (clock) => after(clock, 20_000, refusal)],
+  ['is rejected after its timeout', (clock) => after(clock, 1_500, connectionRefused)],
+  ['is rejected after the lease has ended', (clock) => after(clock, 20_000, connectionRefused)],
 ];
 
 describe('a renewal that', () => {

@@ -16,8 +16,8 @@ export interface Renewable {
   /** Called just before a renewal is sent. False when there is nothing left to renew. */
   renewalSent(): boolean;
   /** @param ttlMs the TTL that was sent; the lease's TTL may have changed since */
-  renewalAnswered(response: RenewalAnswer, sentAt: Instant, ttlMs: number): void;
-  renewalUnanswered(cause: unknown): void;
+  onRenewalResponse(response: RenewalAnswer, sentAt: Instant, ttlMs: number): void;
+  onRenewalFailure(cause: unknown): void;
 }
 
 const BATCH_SIZE = 100;
@@ -142,10 +142,10 @@ export class Renewals {
       const raw = await withinTime(this.clock, timeoutMs, command, { signals: [this.#unwanted.signal] });
       const responses = requireRenewalResponses(raw, claims.length);
       notify = (lease, i) =>
-        lease.renewalAnswered(responses[i] as RenewalAnswer, sentAt, (claims[i] as Claim).ttlMs);
+        lease.onRenewalResponse(responses[i] as RenewalAnswer, sentAt, (claims[i] as Claim).ttlMs);
     } catch (cause) {
       // It is unknown whether the store has renewed them, so their deadlines do not move.
-      notify = (lease) => lease.renewalUnanswered(cause);
+      notify = (lease) => lease.onRenewalFailure(cause);
     }
     leases.forEach((lease, i) => {
       if (!this.#inFlight.delete(lease)) return; // removed while the renewal was in flight

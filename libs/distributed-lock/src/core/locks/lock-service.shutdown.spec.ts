@@ -1,5 +1,5 @@
 import { gate, lockBench, ManualClock, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, refusal, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
+import { after, connectionRefused, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { LockService } from './lock-service.js';
 
 const KEY = 'invoice:1';
@@ -22,13 +22,13 @@ describe('closing the service', () => {
   it.each([
     ['in the queue of this process', 'local'],
     ['for a busy key', 'busy'],
-    ['for a response of the store', 'answer'],
+    ['for a response of the store', 'response'],
   ])('rejects calls that wait %s', async (_, where) => {
     const { clock, store, locks } = lockBench();
     const pause = gate();
     const held = where === 'local' ? locks.withLock(KEY, TTL, () => pause.passed) : undefined;
     if (where === 'busy') await store.giveToAnother(KEY);
-    if (where === 'answer') store.onAcquire = (_claim, forward) => after(clock, 400, forward);
+    if (where === 'response') store.onAcquire = (_claim, forward) => after(clock, 400, forward);
     const work = jest.fn();
     const waiting = outcomeOf(locks.withLock(KEY, { ...TTL, waitMs: Infinity }, work));
     await clock.advance(50);
@@ -174,7 +174,7 @@ describe('closing the service', () => {
     stores.default.onClose = () => {
       throw new Error('broken');
     };
-    stores.b.onClose = refusal;
+    stores.b.onClose = connectionRefused;
     const locks = new LockService({ stores, clock });
     await locks.close();
     expect(Object.values(stores).map(({ closed }) => closed)).toEqual([1, 1, 1]);
@@ -183,7 +183,7 @@ describe('closing the service', () => {
 
   it('stops retrying the releases that the store did not confirm', async () => {
     const { clock, store, locks } = lockBench();
-    store.onRelease = refusal;
+    store.onRelease = connectionRefused;
     await outcomeOf((await locks.acquire(KEY, { ttlMs: 60_000 })).release());
     const closing = locks.close();
     await clock.advance(2_000);

@@ -3,7 +3,14 @@
 
 import type { Clock, Timer } from './clock.js';
 import { nextTurn } from './platform.js';
-import { NoAnswer, Wait, withinTime, type CommandOptions, type WaitEnd, type WaitLimit } from './wait.js';
+import {
+  ResponseTimeoutError,
+  Wait,
+  withinTime,
+  type CommandOptions,
+  type WaitEnd,
+  type WaitLimit,
+} from './wait.js';
 
 /**
  * A FIFO semaphore with `turns` slots. A caller that got a turn must {@link pass} it on exactly once.
@@ -67,7 +74,7 @@ export class ConcurrencyLimit {
 
   /**
    * @param options as for {@link withinTime}, but `signals` only end the wait for the turn: once the command is sent, they change nothing
-   * @throws {NoAnswer} no command got a response for `timeoutMs`, or a signal ended the wait
+   * @throws {ResponseTimeoutError} no command got a response for `timeoutMs`, or a signal ended the wait
    */
   run<Response, Result = Response>(
     timeoutMs: number,
@@ -112,7 +119,7 @@ export class ConcurrencyLimit {
     timer!.cancel();
     if (end === 'woken' && leftMs() > 0) return;
     if (end === 'woken') turns.pass();
-    throw new NoAnswer(this.clock.monotonicMs() - startedAtMs);
+    throw new ResponseTimeoutError(this.clock.monotonicMs() - startedAtMs);
   }
 }
 

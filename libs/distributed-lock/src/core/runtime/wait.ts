@@ -20,7 +20,7 @@ export interface CommandOptions<Response, Result = Response> {
  * Waits up to `timeoutMs` for the response to `command`, regardless of the driver's own timeouts. The command itself
  * continues, and a late response is dropped. To cancel the command as well, use {@link withDeadline}.
  *
- * @throws {NoAnswer} after `timeoutMs`, and when one of `signals` aborts
+ * @throws {ResponseTimeoutError} after `timeoutMs`, and when one of `signals` aborts
  */
 export function withinTime<Response, Result = Response>(
   clock: Clock,
@@ -49,7 +49,7 @@ export function withinTime<Response, Result = Response>(
         reject(error);
       }
     };
-    const giveUp = (): void => settle(recover, new NoAnswer(timeoutMs));
+    const giveUp = (): void => settle(recover, new ResponseTimeoutError(timeoutMs));
     // The command has been sent, so creating the timer does not delay it. onResponseTimeout() explains the nextTurn().
     const limit = new Wait(clock, { timeoutMs, signals }, (end) => {
       if (end === 'timed-out') nextTurn(giveUp);
@@ -107,7 +107,7 @@ function rethrow(cause: unknown): never {
 /**
  * Stops `work` after `timeoutMs` through the signal that it gets. It is for stores whose driver takes such a signal.
  *
- * @throws {NoAnswer} after `timeoutMs`
+ * @throws {ResponseTimeoutError} after `timeoutMs`
  */
 export async function withDeadline<T>(
   timeoutMs: number,
@@ -118,14 +118,15 @@ export async function withDeadline<T>(
   try {
     return await work(deadline.signal);
   } catch (error) {
-    throw deadline.signal.aborted ? new NoAnswer(timeoutMs) : error;
+    throw deadline.signal.aborted ? new ResponseTimeoutError(timeoutMs) : error;
   } finally {
     onResponse();
   }
 }
 
 /** The store did not respond in time. It is unknown whether it executed the command. */
-export class NoAnswer extends Error {
+export class ResponseTimeoutError extends Error {
+  /** Applications see this name in the `cause` of events and errors, so it is a released value. */
   override readonly name = 'NoAnswer';
 
   constructor(timeoutMs: number) {

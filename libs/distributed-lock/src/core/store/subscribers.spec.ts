@@ -19,13 +19,13 @@ describe('a waiter for a key', () => {
   });
 
   it('is woken once if the store is already subscribed, since it may have missed an earlier release', async () => {
-    const waiters = new Waiters({ hears: (name) => name === 'heard' });
+    const waiters = new Waiters({ hears: (name) => name === 'subscribed' });
     const woken: string[] = [];
-    const watches = ['heard', 'unheard'].map((name) => waiters.watch(name, () => woken.push(name)));
-    waiters.watch('heard', () => woken.push('gone')).stop();
+    const watches = ['subscribed', 'unsubscribed'].map((name) => waiters.watch(name, () => woken.push(name)));
+    waiters.watch('subscribed', () => woken.push('gone')).stop();
     expect(woken).toEqual([]); // not before the caller has its watch
     await Promise.resolve();
-    expect(woken).toEqual(['heard']);
+    expect(woken).toEqual(['subscribed']);
     expect(watches.map(({ hears }) => hears)).toEqual([true, false]);
   });
 

@@ -189,7 +189,7 @@ export class ClaimedWork<T> {
     // Either another attempt has taken over, or our COMMIT succeeded and its response was lost. The record shows which.
     if (settlement === 'refused' && (this.#hasBegun || hasCode(error, 'IDEMPOTENCY_LEASE_LOST')))
       return this.#replayRecorded(() => record.lossError({ cause: error }));
-    if (settlement === 'unanswered' && this.#mayBeCommitted)
+    if (settlement === 'unconfirmed' && this.#mayBeCommitted)
       return this.#replayRecorded(() => commitUnconfirmed(call, error));
     if (ending.kind === 'done' && this.#mayBeCommitted) return this.#replayUnlessFailed(error);
     throw error;

@@ -8,7 +8,7 @@ import {
   isLockError,
   jittered,
   newOwnerId,
-  NoAnswer,
+  ResponseTimeoutError,
   readInstant,
   wasUnsent,
   withinTime,
@@ -117,7 +117,7 @@ export class Claiming {
     call.emit({ type: 'store-unanswered', step: 'claim', cause });
     if (!this.#wasSent || wasUnsent(cause)) return claimUnconfirmed(call, cause);
     const ending = { kind: 'freed', countsAttempt: false, keepMs: call.options.keepMs } as const;
-    const underWay = cause instanceof NoAnswer ? this.#response : undefined;
+    const underWay = cause instanceof ResponseTimeoutError ? this.#response : undefined;
     void call.leases.undoClaim(call, this.#ownerId, ending, underWay);
     return claimUnconfirmed(call, cause);
   }

@@ -7,7 +7,7 @@ import {
   errorOfStartedWork,
   isLockError,
   newOwnerId,
-  NoAnswer,
+  ResponseTimeoutError,
   withinTime,
   type LossReason,
 } from '../../core/index.js';
@@ -149,7 +149,12 @@ export class TransactionWithClaim<T> {
       if (response.kind === 'claimed') await leases.endRecord(call, ownerId, ending);
     } catch (cause) {
       call.emit({ type: 'store-unanswered', step: 'settle', cause });
-      void leases.undoClaim(call, ownerId, ending, cause instanceof NoAnswer ? claiming : undefined);
+      void leases.undoClaim(
+        call,
+        ownerId,
+        ending,
+        cause instanceof ResponseTimeoutError ? claiming : undefined,
+      );
       if (attempt.mayBeCommitted) throw commitUnconfirmed(call, error);
     }
     emitFailed(call, attempt, ending, error);

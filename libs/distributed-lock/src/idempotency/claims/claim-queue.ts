@@ -1,6 +1,12 @@
 // Limits how many claims are in flight, as `StoreLocks` does for locks. `Claiming` sends each claim through it.
 
-import { ConcurrencyLimit, NoAnswer, withinTime, type Clock, type CommandOptions } from '../../core/index.js';
+import {
+  ConcurrencyLimit,
+  ResponseTimeoutError,
+  withinTime,
+  type Clock,
+  type CommandOptions,
+} from '../../core/index.js';
 
 /**
  * A claim waits here for as long as the store makes progress, and its timeout starts when it is sent. A claim that fails in the queue
@@ -32,7 +38,7 @@ export class ClaimQueue {
     // Duplicates share a timeout of the command ahead. Otherwise each would wait a whole timeout for a stalled store,
     // one after the other.
     const unlessStalled = (cause: unknown): Promise<Response> =>
-      cause instanceof NoAnswer ? Promise.reject(cause) : send();
+      cause instanceof ResponseTimeoutError ? Promise.reject(cause) : send();
     const sent = this.#lastByRecord.get(id)?.then(send, unlessStalled) ?? send();
     this.#lastByRecord.set(id, sent);
     const leave = (): void => void (this.#lastByRecord.get(id) === sent && this.#lastByRecord.delete(id));

@@ -125,7 +125,7 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
     this.#lost?.abort(this.lossError());
   }
 
-  renewalUnanswered(cause: unknown): void {
+  onRenewalFailure(cause: unknown): void {
     this.call.emit({ type: 'store-unanswered', step: 'renew', cause });
   }
 
@@ -143,8 +143,8 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
   }
 }
 
-/** `'unanswered'`: it is unknown whether the store has saved the ending. The command is retried in the background. */
-export type SettleOutcome = 'settled' | 'refused' | 'unanswered';
+/** `'unconfirmed'`: it is unknown whether the store has saved the ending. The command is retried in the background. */
+export type SettleOutcome = 'settled' | 'refused' | 'unconfirmed';
 
 /** The longest that a caller waits for the store to save the ending of its call. */
 const TIMEOUT_MS = 2_000;
@@ -209,10 +209,10 @@ export class RecordLeases {
     }
     const retried = this.#sendUntilConfirmed(release, leaseMs);
     const leftMs = Math.max(0, untilMs - this.clock.monotonicMs());
-    const response = await withinTime(this.clock, leftMs, () => retried).catch(() => 'unanswered' as const);
+    const response = await withinTime(this.clock, leftMs, () => retried).catch(() => 'unconfirmed' as const);
     // The first command may have succeeded. The retry is then rejected, unless the ending is `done`: only a done record
     // remembers its owner.
-    return response === 'refused' && ending.kind !== 'done' ? 'unanswered' : response;
+    return response === 'refused' && ending.kind !== 'done' ? 'unconfirmed' : response;
   }
 
   /**
@@ -275,8 +275,12 @@ export class RecordLeases {
     // Runs outside the request's async context, which would otherwise stay in memory during the retries.
     return runOutside(
       () =>
-        new Promise((onAnswer) =>
-          this.#pendingEndings.giveBack(this.#store, release, leaseMs, { forMs, onAnswer, underWay }),
+        new Promise((onResponse) =>
+          this.#pendingEndings.sendInBackground(this.#store, release, leaseMs, {
+            forMs,
+            onResponse,
+            underWay,
+          }),
         ),
     );
   }

@@ -42,8 +42,8 @@ const steps = {
   'renew by another': { type: 'renew', ownerId: 'new' },
   'complete by its owner': { type: 'complete', ownerId: 'me', result: other },
   'complete by another': { type: 'complete', ownerId: 'new', result: other },
-  'better answer by its owner': { type: 'answer', ownerId: 'me', result: other },
-  'better answer by another': { type: 'answer', ownerId: 'new', result: other },
+  'final result by its owner': { type: 'finalize', ownerId: 'me', result: other },
+  'final result by another': { type: 'finalize', ownerId: 'new', result: other },
   'free by its owner': { type: 'free', ownerId: 'me', countsAttempt: true },
   'free by its owner, not counted': { type: 'free', ownerId: 'me', countsAttempt: false },
   'free by another': { type: 'free', ownerId: 'new', countsAttempt: true },
@@ -123,7 +123,7 @@ const TABLE: Record<keyof typeof states, Partial<Record<keyof typeof steps, obje
     forget: ABSENT,
     resolve: doneBy(null),
   },
-  done: { expired: ABSENT, forget: ABSENT, 'better answer by its owner': doneBy('me') },
+  done: { expired: ABSENT, forget: ABSENT, 'final result by its owner': doneBy('me') },
   abandoned: { expired: ABSENT, forget: ABSENT, resolve: doneBy(null) },
 };
 

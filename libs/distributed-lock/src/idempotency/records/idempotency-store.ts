@@ -261,7 +261,7 @@ export type RecordStep =
   | { readonly type: 'lease-ended' | 'expired' | 'forget' }
   | { readonly type: 'renew'; readonly ownerId: string }
   | { readonly type: 'complete'; readonly ownerId: string; readonly result: StoredResult }
-  | { readonly type: 'answer'; readonly ownerId: string; readonly result: StoredResult }
+  | { readonly type: 'finalize'; readonly ownerId: string; readonly result: StoredResult }
   | { readonly type: 'free' | 'lapse'; readonly ownerId: string; readonly countsAttempt: boolean }
   | { readonly type: 'abandon'; readonly ownerId: string }
   | { readonly type: 'resolve'; readonly result: StoredResult };
@@ -285,7 +285,7 @@ export function nextRecordState(state: RecordState, step: RecordStep): RecordSta
       return state.kind === 'lapsed' || state.kind === 'abandoned'
         ? { ...state, kind: 'done', ownerId: null, result: step.result }
         : state;
-    case 'answer':
+    case 'finalize':
       return state.kind === 'done' && state.ownerId === step.ownerId
         ? { ...state, result: step.result }
         : state;

@@ -1,5 +1,5 @@
 import { ManualClock } from '../../../test/lock-bench.js';
-import { after, refusal, ScriptedStore } from '../../../test/scripted-store.js';
+import { after, connectionRefused, ScriptedStore } from '../../../test/scripted-store.js';
 import { LockService, type Lease, type LockOptions } from '../../core/index.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
@@ -78,8 +78,8 @@ describe('a lock that is paired with a record', () => {
 
   describe('after a lost response to the claim', () => {
     beforeEach(() => {
-      deliver = refusal;
-      lockStore.onRelease = refusal;
+      deliver = connectionRefused;
+      lockStore.onRelease = connectionRefused;
     });
 
     it('does not mistake its own grant for another holder', async () => {

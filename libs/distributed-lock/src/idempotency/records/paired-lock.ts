@@ -58,7 +58,7 @@ export class PairedLock {
         return both.then((response) => response.lock ?? { kind: 'busy', retryAfterMs: null });
       },
       // The earlier call queues for the lock in the event-loop turn of its response.
-      follow: (response) => {
+      queueBehind: (response) => {
         earlierCall = response.then(() => new Promise<void>((resolve) => nextTurn(resolve)));
       },
     });

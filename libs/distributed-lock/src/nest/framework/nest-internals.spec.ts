@@ -34,7 +34,7 @@ import {
 
 /*
  * The names in nest-internals.ts against the Nest that is installed. When one of these fails with a new version, Nest has changed that name.
- * Gateways and GraphQL are not installed here.
+ * The names of gateways and GraphQL are tested with real applications, in test/nest/transports and test/nest/idempotent.
  */
 
 const CurrentUser = createParamDecorator(() => 'somebody');

@@ -94,7 +94,7 @@ export class IdempotentMethodCall {
       );
     }
     const { request, response } = this.#exchange;
-    const recorder = new ResponseRecorder(response, method, app.answers, {
+    const recorder = new ResponseRecorder(response, method, app.finalResults, {
       reader: readerOf(method, app, request),
       takesResponse: this.#args.includes(response),
       late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locksFor(method, self))),

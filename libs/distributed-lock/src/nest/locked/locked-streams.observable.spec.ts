@@ -67,7 +67,7 @@ async function idle(): Promise<void> {
 
 /** As the store sees it. */
 async function isTaken(): Promise<boolean> {
-  const claim = { key: 'feed:1', ownerId: 'somebody else', ttlMs: 1_000 };
+  const claim = { key: 'feed:1', ownerId: 'another owner', ttlMs: 1_000 };
   const response = await store.tryAcquire(claim, 100);
   if (response.kind === 'granted') await store.release({ ...claim, keepForMs: 0 }, 100);
   return response.kind === 'busy';

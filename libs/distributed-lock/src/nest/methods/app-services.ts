@@ -205,7 +205,7 @@ interface IdempotencySetting {
 /** The services and options that the `@Idempotent` methods of one application use. */
 export interface AppIdempotency {
   readonly service: IdempotencyService;
-  readonly answers: FinalResults;
+  readonly finalResults: FinalResults;
   readonly caller: CallerOfRequest | undefined;
   /** See {@link allowDirectCalls}. */
   allowsDirectCalls?: boolean;
@@ -262,7 +262,7 @@ export function provideIdempotency(
   service.subscribe(warnOfOmittedResult);
   service.subscribe(({ type, label }) => type === 'replayed' && locks.noteRepeat(label));
   service.subscribe((event) => reportRecordLoss(event, locks));
-  idempotencies.set(locks, { service, answers: new FinalResults(storage), caller });
+  idempotencies.set(locks, { service, finalResults: new FinalResults(storage), caller });
   return service;
 }
 

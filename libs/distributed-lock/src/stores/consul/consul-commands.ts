@@ -48,7 +48,7 @@ export type LockResponse =
 
 /** `delayed`: a lock-delay caused the rejection. `why` is Consul's message. */
 export interface LockRejection {
-  readonly kind: 'refused';
+  readonly kind: 'rejected';
   readonly delayed: boolean;
   readonly why: string;
 }
@@ -152,8 +152,8 @@ export class ConsulCommands {
     const replaced = leftover ? [step.deleteUnchanged(key.name, leftover.modifyIndex)] : [];
     const made = [step.absent(key.name), step.lock(key, ownerId), step.get(key.name)];
     const response = await this.#transact([...replaced, ...made], signal);
-    if (response.kind === 'refused') {
-      return { kind: 'refused', delayed: /lock delay/i.test(response.why), why: response.why };
+    if (response.kind === 'rejected') {
+      return { kind: 'rejected', delayed: /lock delay/i.test(response.why), why: response.why };
     }
     return { kind: 'locked', createIndex: heldIn(key.sessionId, response.records.at(-1)).createIndex };
   }
@@ -162,7 +162,7 @@ export class ConsulCommands {
   async move(key: HeldKey, ownerId: string, toSessionId: string, signal: AbortSignal): Promise<boolean> {
     const taken = step.lock({ ...key, sessionId: toSessionId }, ownerId);
     const response = await this.#transact([step.heldBy(key), step.unlock(key, ownerId), taken], signal);
-    if (response.kind === 'refused') return false;
+    if (response.kind === 'rejected') return false;
     heldIn(toSessionId, response.records.at(-1));
     return true;
   }
@@ -170,7 +170,7 @@ export class ConsulCommands {
   /** Deletes the key if the session holds it. The session stays alive. */
   async remove(key: HeldKey, signal: AbortSignal): Promise<boolean> {
     const response = await this.#transact([step.heldBy(key), step.delete(key.name)], signal);
-    if (response.kind === 'refused') return false;
+    if (response.kind === 'rejected') return false;
     heldIn(key.sessionId, response.records[0]);
     return true;
   }
@@ -188,7 +188,7 @@ export class ConsulCommands {
   async probe(key: HeldKey, signal: AbortSignal): Promise<void> {
     const steps = [step.absent(key.name), step.lock(key, 'boot'), step.get(key.name), step.delete(key.name)];
     const response = await this.#transact(steps, signal);
-    if (response.kind === 'refused') throw new ConsulError(response.why);
+    if (response.kind === 'rejected') throw new ConsulError(response.why);
   }
 
   async #heldOfPart(keys: readonly HeldKey[], signal: AbortSignal): Promise<readonly HeldKey[]> {
@@ -219,7 +219,7 @@ function heldIn(sessionId: string, record: KeyRecord | undefined): KeyRecord {
 type TransactionResponse =
   | { readonly kind: 'done'; readonly records: readonly KeyRecord[] }
   /** Nothing was applied. `failed` has the indexes of the failed steps, and `why` is Consul's message. */
-  | { readonly kind: 'refused'; readonly failed: readonly number[]; readonly why: string };
+  | { readonly kind: 'rejected'; readonly failed: readonly number[]; readonly why: string };
 
 interface RawRecord {
   readonly Value?: string | null;
@@ -245,7 +245,7 @@ export function transactionIn(response: ConsulResponse): TransactionResponse {
   }
   const why = errors.map(({ What }) => What).join('; ');
   if (why === '' || /permission denied|acl not found/i.test(why)) throw errorOf(response);
-  return { kind: 'refused', failed: errors.map(({ OpIndex }) => OpIndex), why };
+  return { kind: 'rejected', failed: errors.map(({ OpIndex }) => OpIndex), why };
 }
 
 /** Parses the response to a read. Null if the key does not exist. */

@@ -219,7 +219,7 @@ function stepOf(ownerId: string, ending: RecordEnding | FinalAnswer): RecordStep
     case 'done':
       return { type: 'complete', ownerId, result: ending.result };
     case 'answered':
-      return { type: 'answer', ownerId, result: ending.result };
+      return { type: 'finalize', ownerId, result: ending.result };
     case 'freed':
       return { type: 'free', ownerId, countsAttempt: ending.countsAttempt };
     case 'lapsed':

@@ -159,22 +159,22 @@ const CLAIM = script(`
     return { 'claimed', text(fence), text(attempt + 1), takenOver }
   end
 
-  local answers = {}
+  local replies = {}
   for i, key in ipairs(KEYS) do
     local found = redis.pcall('HMGET', key, 'answer', 'fingerprint', 'how')
     if found.err then
-      answers[i] = { 'foreign', found.err }
+      replies[i] = { 'foreign', found.err }
     elseif not found[1] then
-      answers[i] = claim(key, ARGV[i])
+      replies[i] = claim(key, ARGV[i])
     elseif differs(found[2], ARGV[i]) then
-      answers[i] = { 'mismatch' }
+      replies[i] = { 'mismatch' }
     elseif found[3] then
-      answers[i] = { 'done', found[1], found[3] }
+      replies[i] = { 'done', found[1], found[3] }
     else
-      answers[i] = found[1]
+      replies[i] = found[1]
     end
   end
-  return answers
+  return replies
 `);
 
 /** ARGV: owner, lease in ms, retention in ms. Returns `renewed` or `lost`. */

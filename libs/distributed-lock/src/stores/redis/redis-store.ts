@@ -155,22 +155,22 @@ const ACQUIRE = script(`
     return string.format('%016.0f', next)
   end
 
-  local lowest, refusal = now, nil
+  local lowest, sharedFailure = now, nil
   if fences[1] then
-    lowest, refusal = above(fences[1], now, KEYS[1])
+    lowest, sharedFailure = above(fences[1], now, KEYS[1])
   elseif call('EXISTS', KEYS[1]) == 1 then
-    refusal = 'fence ' .. KEYS[1] .. ': it holds a value of another type'
+    sharedFailure = 'fence ' .. KEYS[1] .. ': it holds a value of another type'
   end
 
-  local answers, rises = {}, false
+  local replies, rises = {}, false
   for i = 1, count do
     local key, owner, ttl = KEYS[2 * count + 1 + i], ARGV[2 * i], ARGV[2 * i + 1]
-    local token, refused = lowest, refusal
-    if fences[i + 1] and not refused then token, refused = above(fences[i + 1], lowest, KEYS[i + 1]) end
-    if refused then
-      answers[i] = refused
+    local token, failure = lowest, sharedFailure
+    if fences[i + 1] and not failure then token, failure = above(fences[i + 1], lowest, KEYS[i + 1]) end
+    if failure then
+      replies[i] = failure
     elseif call('SET', key, token .. owner, 'PX', ttl, 'NX') then
-      answers[i] = fences[count + 1 + i] and token .. '+' or token
+      replies[i] = fences[count + 1 + i] and token .. '+' or token
       if token == now and isCredible then
         rises = true
       else
@@ -182,19 +182,19 @@ const ACQUIRE = script(`
       local held = redis.pcall('GET', key)
       if type(held) == 'table' then
         local permits = string.match(redis.pcall('HVALS', key)[1] or '', '^%d+ %d+ (%d+)$')
-        answers[i] = permits and 'permits ' .. permits or 'foreign it holds a value of another type'
+        replies[i] = permits and 'permits ' .. permits or 'foreign it holds a value of another type'
       elseif string.sub(held, 17) == owner then
-        answers[i] = string.sub(held, 1, 16)
+        replies[i] = string.sub(held, 1, 16)
         if call('PTTL', key) < tonumber(ttl) then call('PEXPIRE', key, ttl) end
       else
         local remainingMs = call('PTTL', key)
-        answers[i] = remainingMs == -1 and 'foreign it holds a value that never expires'
+        replies[i] = remainingMs == -1 and 'foreign it holds a value that never expires'
           or string.format('busy %.0f', remainingMs)
       end
     end
   end
   if rises then call('SET', KEYS[1], now, 'PX', '2592000000') end
-  return answers[2] and answers or answers[1]
+  return replies[2] and replies or replies[1]
 `);
 
 /**
@@ -203,16 +203,16 @@ const ACQUIRE = script(`
  * A key that holds foreign data counts as lost, and does not fail the other renewals.
  */
 const RENEW = script(`
-  local answers = {}
+  local replies = {}
   for i, key in ipairs(KEYS) do
     local held = redis.pcall('GET', key)
-    answers[i] = 'lost'
+    replies[i] = 'lost'
     if type(held) == 'string' and string.sub(held, 17) == ARGV[2 * i - 1] then
       redis.call('PEXPIRE', key, ARGV[2 * i])
-      answers[i] = 'renewed'
+      replies[i] = 'renewed'
     end
   end
-  return answers
+  return replies
 `);
 
 /**
@@ -228,24 +228,24 @@ const RENEW = script(`
  * which every release would pay for. If a server rejects it for that reason, the message is empty and the waiters read the queue.
  */
 const RELEASE = script(`
-  local answers, nameStart = {}, #KEYS[1] - #ARGV[1] + 1
+  local replies, nameStart = {}, #KEYS[1] - #ARGV[1] + 1
   for i = 1, #KEYS do
     local key = KEYS[i]
     local held = redis.pcall('GET', key)
-    answers[i] = 'not-owner'
+    replies[i] = 'not-owner'
     if type(held) == 'string' and string.sub(held, 17) == ARGV[2 * i] then
-      answers[i] = 'released'
+      replies[i] = 'released'
       if ARGV[2 * i + 1] == '0' then
         redis.call('DEL', key)
         local queue = redis.pcall('GET', string.sub(key, 1, -6) .. 'queue')
         redis.pcall('PUBLISH', string.sub(key, nameStart) .. ':released', type(queue) == 'string' and queue .. ' -2' or '')
       else
-        local kept = redis.pcall('SET', key, '', 'PX', ARGV[2 * i + 1])
-        if kept.err then answers[i] = kept end
+        local reply = redis.pcall('SET', key, '', 'PX', ARGV[2 * i + 1])
+        if reply.err then replies[i] = reply end
       end
     end
   end
-  return answers[2] and answers or answers[1]
+  return replies[2] and replies or replies[1]
 `);
 
 /**

@@ -290,10 +290,10 @@ async function selectNumber(
   expression: string,
   parameters: unknown[],
 ): Promise<number | null> {
-  const rows = (await runner.query(`SELECT ${expression} AS answer`, parameters)) as {
-    readonly answer: unknown;
+  const rows = (await runner.query(`SELECT ${expression} AS outcome`, parameters)) as {
+    readonly outcome: unknown;
   }[];
-  const value = rows[0]?.answer;
+  const value = rows[0]?.outcome;
   return value == null ? null : Number(value);
 }
 

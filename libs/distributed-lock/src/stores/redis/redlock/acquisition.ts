@@ -119,7 +119,7 @@ export class Acquisition {
   #withdrawGrants(): void {
     for (const [node, pending] of this.#requests) {
       void pending.then(({ kind }) => {
-        if (kind !== 'granted' && kind !== 'silent') return;
+        if (kind !== 'granted' && kind !== 'no-response') return;
         return node.withdraw(this.claim, RELEASE_TIMEOUT_MS);
       });
     }

@@ -125,7 +125,7 @@ export class Membership {
   ): number | null {
     const known = members.map(({ high }) => high);
     if (members.length >= majorityOf(this.nodes.length)) return Math.max(...known);
-    if (found.some(([, { kind }]) => kind === 'silent')) return null;
+    if (found.some(([, { kind }]) => kind === 'no-response')) return null;
     return Math.max(...known, ...joining.map(([, { clockUs }]) => clockUs));
   }
 

@@ -23,7 +23,7 @@ import { ADMIT, GRANT, HOLDER, LOOK, RAISE, RELEASE, RENEW } from './redlock-scr
 
 /** No vote: the server did not respond, or its response is unusable. The command may have been applied. */
 export interface NoResponse {
-  readonly kind: 'silent';
+  readonly kind: 'no-response';
   readonly cause: unknown;
 }
 /** No vote, and nothing was done: the server has lost its data, or never had any. */
@@ -73,7 +73,7 @@ interface MissedRelease {
 }
 
 /**
- * One server of a Redlock. Only well-formed replies count as votes. Commands never reject: a failure is a `silent`
+ * One server of a Redlock. Only well-formed replies count as votes. Commands never reject: a failure is a `no-response`
  * vote.
  */
 export class RedlockNode {
@@ -85,7 +85,7 @@ export class RedlockNode {
   readonly #repeater = {
     release: async ({ request }: MissedRelease, timeoutMs: number): Promise<void> => {
       const vote = await this.#releaseOnce(request, timeoutMs);
-      if (vote.kind === 'silent') throw vote.cause;
+      if (vote.kind === 'no-response') throw vote.cause;
     },
   };
 
@@ -156,8 +156,8 @@ export class RedlockNode {
    */
   async release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseVote> {
     const vote = await this.#releaseOnce(request, timeoutMs);
-    if (vote.kind === 'silent')
-      this.#missed.giveBack(this.#repeater, { key: '', request }, REPEAT_RELEASE_MS);
+    if (vote.kind === 'no-response')
+      this.#missed.sendInBackground(this.#repeater, { key: '', request }, REPEAT_RELEASE_MS);
     return vote;
   }
 
@@ -177,7 +177,7 @@ export class RedlockNode {
       if (word === 'member') return { kind: 'member', servers, high, longestMs };
       throw notUsable(this.#serverKey, `the response was ${inspect(reply)}`);
     });
-    return response.kind === 'outside' ? { kind: 'silent', cause: response } : response;
+    return response.kind === 'outside' ? { kind: 'no-response', cause: response } : response;
   }
 
   async admit(id: string, high: number, longestMs: number, timeoutMs: number): Promise<AdmitResponse> {
@@ -228,7 +228,7 @@ export class RedlockNode {
   ): Promise<A | Outside | NoResponse> {
     const response = this.#execute(script, keys, args, timeoutMs, read).catch(
       (cause: unknown): NoResponse => ({
-        kind: 'silent',
+        kind: 'no-response',
         cause,
       }),
     );

@@ -81,16 +81,16 @@ export const RAISE = script(`${MEMBERS_ONLY}
  * `lost` for each, in order. A key that holds foreign data counts as lost, and does not fail the other renewals.
  */
 export const RENEW = script(`${MEMBERS_ONLY}
-  local answers = {}
+  local replies = {}
   for i = 2, #KEYS do
-    answers[i - 1] = 'lost'
+    replies[i - 1] = 'lost'
     if redis.pcall('GET', KEYS[i]) == ARGV[2 * i - 2] then
       redis.call('PEXPIRE', KEYS[i], ARGV[2 * i - 1])
       note(0, tonumber(ARGV[2 * i - 1]))
-      answers[i - 1] = 'renewed'
+      replies[i - 1] = 'renewed'
     end
   end
-  return answers
+  return replies
 `);
 
 /**

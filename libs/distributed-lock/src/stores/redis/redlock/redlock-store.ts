@@ -136,7 +136,7 @@ class RedlockStore implements LockStore {
       (responses) =>
         claims.every((_, i) => this.#isDecided(responses.map((response) => renewedBy(response, i)))),
     );
-    const responded = [...votes.values()].filter(({ kind }) => kind !== 'silent');
+    const responded = [...votes.values()].filter(({ kind }) => kind !== 'no-response');
     if (responded.length < this.#majority) throw this.#tooFew('Leases were not renewed', votes);
     return claims.map((_, i) =>
       this.#hasMajority(responded.map((vote) => renewedBy(vote, i))) ? 'renewed' : 'lost',
@@ -244,10 +244,10 @@ const grantIn = ({ holder, fence }: HeldResponse): string => (holder === '' ? ''
 
 /** Null if the server gave no usable response. */
 function renewedBy(vote: RenewResponse, i: number): boolean | null {
-  if (vote.kind === 'silent') return null;
+  if (vote.kind === 'no-response') return null;
   return vote.kind === 'renewals' && vote.renewed[i] === true;
 }
 
 function releasedBy({ kind }: ReleaseVote): boolean | null {
-  return kind === 'silent' ? null : kind === 'released';
+  return kind === 'no-response' ? null : kind === 'released';
 }

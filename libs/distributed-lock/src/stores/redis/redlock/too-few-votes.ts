@@ -27,5 +27,5 @@ function reasonOf(vote: Vote): string {
   if (vote === undefined) return 'no response';
   if (vote.kind === 'outside')
     return 'it has lost its data, and does not vote until it has been kept out for long enough';
-  return vote.kind === 'silent' ? messageOf(vote.cause) || String(vote.cause) : vote.kind;
+  return vote.kind === 'no-response' ? messageOf(vote.cause) || String(vote.cause) : vote.kind;
 }

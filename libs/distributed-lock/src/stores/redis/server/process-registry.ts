@@ -19,17 +19,17 @@ const POST = script(`${MILLIS}
 
 /** KEYS: the registry. Returns the age in ms and the text of each report, and removes expired ones. */
 const READ = script(`${MILLIS}
-  local answers, all = {}, redis.call('HGETALL', KEYS[1])
+  local replies, all = {}, redis.call('HGETALL', KEYS[1])
   for i = 1, #all, 2 do
-    local postedAt, keptUntil, text = string.match(all[i + 1], '^(%d+) (%d+) (.*)$')
-    if text and tonumber(keptUntil) > now then
-      answers[#answers + 1] = string.format('%.0f', math.max(0, now - postedAt))
-      answers[#answers + 1] = text
+    local postedAt, expiresAt, text = string.match(all[i + 1], '^(%d+) (%d+) (.*)$')
+    if text and tonumber(expiresAt) > now then
+      replies[#replies + 1] = string.format('%.0f', math.max(0, now - postedAt))
+      replies[#replies + 1] = text
     else
       redis.call('HDEL', KEYS[1], all[i])
     end
   end
-  return answers
+  return replies
 `);
 
 /** One hash for all processes: `lock:processes`. It expires with its last report. */

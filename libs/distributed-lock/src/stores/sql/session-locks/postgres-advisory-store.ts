@@ -133,7 +133,7 @@ const KEEP = `
       AND activity.datname = current_database() AND activity.application_name = $2::text
   )
   SELECT name::text, CASE WHEN name IN (SELECT name FROM held) THEN true ELSE pg_try_advisory_lock(name) END AS got
-  FROM unnest($1::bigint[]) AS asked (name)`;
+  FROM unnest($1::bigint[]) AS requested (name)`;
 
 /**
  * Terminates only sessions of this library, and only those of the same role, since this role may not terminate others.

@@ -16,7 +16,7 @@ import type { GuardDependencies } from './guard-dependencies.js';
 import type { WriteProbes } from './write-probes.js';
 
 /** The statement that a stamp is sent before. */
-type Following = Pick<Stamp, 'table' | 'verb'>;
+type NextStatement = Pick<Stamp, 'table' | 'verb'>;
 
 /**
  * A stamp is `UPDATE "invoice" SET "lockToken" = <guard> WHERE "id" = 7`.
@@ -38,7 +38,7 @@ export class RowStamps {
     write: AttemptedWrite,
     tokens: readonly WriteToken[] | null,
     row: ObjectLiteral,
-    following: Following,
+    next: NextStatement,
   ): Stamp {
     const { violations, policy, transactions } = this.shared;
     const { entity } = write;
@@ -48,9 +48,9 @@ export class RowStamps {
       if (!transactions.of(runner)) violations.noTransaction(write);
       if (policy.observing) return this.probes.staleOwner(entity, tokens);
       if (await this.send(runner, entity, tokens, row)) return;
-      await this.#allowWithoutRow(runner, entity, tokens, row, following);
+      await this.#allowWithoutRow(runner, entity, tokens, row, next);
     };
-    return { ...following, entity, run };
+    return { ...next, entity, run };
   }
 
   /**
@@ -64,7 +64,7 @@ export class RowStamps {
     entity: FencedEntity,
     tokens: readonly WriteToken[],
     row: ObjectLiteral,
-    { table }: Following,
+    { table }: NextStatement,
   ): Promise<void> {
     const { fence, violations } = this.shared;
     const reject = async (error: Error): Promise<never> => {

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 const TIMEOUT_MS = 15_000;
 const RETRY_MS = 250;
 
-export async function patiently<T>(attempt: () => Promise<T>): Promise<T> {
+export async function withRetries<T>(attempt: () => Promise<T>): Promise<T> {
   const givesUpAtMs = performance.now() + TIMEOUT_MS;
   for (;;) {
     try {
