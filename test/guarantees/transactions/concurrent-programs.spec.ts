@@ -100,7 +100,7 @@ describeOnDatabases(
     });
 
     it(
-      'lose no confirmed update of a fenced row',
+      'lose no confirmed update of a fenced row, if each call reads what it changes',
       async () => {
         const guarded = await owners.add({ currentManager: () => ambientManager.getStore() });
         const { manager } = (await owners.add({ plain: true })).dataSource;

@@ -17,7 +17,6 @@ const STYLES = ['none', 'callback', 'runner', 'connected runner', 'helper'] as c
 const STEPS = [
   'own call',
   'two own calls at once',
-  'read in one call, write in the next',
   'own call in a savepoint that rolls back',
   'call on another connection',
   'listener',
@@ -25,12 +24,12 @@ const STEPS = [
   'pause',
 ] as const;
 /**
- * What only matters if calls may enter on a guess. Two lost updates are missing, because correct programs send the same statements: the
- * write of an old value after a new read, and its write by another call that entered on a guess.
+ * A call that enters on a guess between the read and the write loses its update. A correct program sends the same statements, so
+ * the guard only warns, and these steps need explicit resume.
  */
+const EXPLICIT_STEPS = ['read in one call, write in the next', 'read, listener, write'] as const;
+/** What only matters if calls may enter on a guess. */
 const GUESS_STEPS = [
-  'read, listener, write',
-  'read on another connection, listener, write',
   'listener that reads a view',
   'listener that reads a view, then the table',
   'listener that reads through a function',
@@ -51,7 +50,7 @@ export const INDIRECT_READS = {
 };
 
 type Resume = 'explicit' | 'guess';
-type StepKind = (typeof STEPS)[number] | (typeof GUESS_STEPS)[number];
+type StepKind = (typeof STEPS | typeof EXPLICIT_STEPS | typeof GUESS_STEPS)[number];
 
 export interface LedgerProgram {
   readonly style: (typeof STYLES)[number];
@@ -80,7 +79,8 @@ export function generateLedgerPrograms(index: number, resume: Resume): LedgerPro
   const step = (): LedgerStep => {
     const by = pick(WRITES);
     if (isGuess && random() < 0.5) return { kind: pick(GUESS_STEPS), row: 'fenced', by };
-    return { kind: pick(STEPS), row: pick(['fenced', 'unfenced'] as const), by };
+    const kind = pick<StepKind>(isGuess ? STEPS : [...STEPS, ...EXPLICIT_STEPS]);
+    return { kind, row: pick(['fenced', 'unfenced'] as const), by };
   };
   return some([2, 3], () => ({
     style: pick(STYLES),
@@ -150,11 +150,6 @@ export class Ledger {
       await own(() => write(manager, step, total + amount));
       pending[row] += amount;
     };
-    const readBeforeListener = async (through = manager) => {
-      const total = await own(() => manager.query('SELECT 1').then(() => read(through, row)));
-      await this.#listen(this.#apart(step, waitMs));
-      return total;
-    };
     switch (kind) {
       case 'own call':
         return addOwn();
@@ -179,10 +174,11 @@ export class Ledger {
         return this.#listeners.push(this.#apart(step, waitMs, kind !== 'listener'));
       case 'pause':
         return setImmediate().then(() => manager.query('SELECT 1'));
-      case 'read, listener, write':
-        return writeOwn(await readBeforeListener());
-      case 'read on another connection, listener, write':
-        return writeOwn(await readBeforeListener(elsewhere));
+      case 'read, listener, write': {
+        const total = await own(() => read(manager, row));
+        await this.#listen(this.#apart(step, waitMs));
+        return writeOwn(total);
+      }
       default:
         await addOwn();
         return this.#listen(this.#addFromIndirectRead(step).catch(this.#failed));

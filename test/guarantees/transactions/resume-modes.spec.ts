@@ -252,43 +252,31 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       expect([await listener, await paid()]).toEqual(['OUTSIDE_TRANSACTION', 1]);
     });
 
-    it.each<[string, string, number, (manager: EntityManager, old: Invoice) => Promise<unknown>]>([
-      ['update() from the old read', 'LOCK_INSIDE_TRANSACTION', 1, (m, old) => setPaid(m, old.paid + 1)],
-      [
-        'save() of the old object',
-        'LOCK_INSIDE_TRANSACTION',
-        1,
-        (m, old) => m.save(Object.assign(old, { paid: 9 })),
-      ],
-      [
-        'save() of the old object after a new read',
-        'LOCK_INSIDE_TRANSACTION',
-        1,
-        (m, old) => load(m).then(() => m.save(Object.assign(old, { paid: 9 }))),
-      ],
-      ['update() from a new read', 'ok', 2, add],
-      ['upsert()', 'LOCK_INSIDE_TRANSACTION', 1, (m) => m.upsert(Invoice, { id, paid: 9 }, ['id'])],
-      ['a compare-and-set', 'ok', 2, (m) => m.update(Invoice, { id, paid: 1 }, { paid: 2 })],
-      [
-        'update() of an old version',
-        'ok',
-        1,
-        (m, { version }) => m.update(Invoice, { id, version }, { paid: 9 }),
-      ],
-      ['increment()', 'ok', 2, (m) => m.increment(Invoice, { id }, 'paid', 1)],
-      ['update() of another column', 'ok', 1, (m) => m.update(Invoice, { id }, { status: 'SETTLED' })],
-      ['an insert', 'ok', 1, (m) => m.insert(InvoiceLine, { invoice: { id }, text: 'new' })],
-    ])('after a guessed call has changed a fenced row, %s is %s', async (_name, expected, total, write) => {
-      const outcome = transaction(async (manager) => {
-        const old = await locked(() => load(manager));
-        await locked(() => add());
-        await locked(() => write(manager, old));
+    // A listener whose update is lost sends the same statements as these programs, so the guard can only warn.
+    describe.each<[string, (manager: EntityManager) => EntityManager]>([
+      ['the transaction', (manager) => manager],
+      ['another guessed call', () => db],
+    ])('lets %s overwrite a column that a guessed call has set', (_writer, through) => {
+      it.each<[string, (manager: EntityManager, old: Invoice) => Promise<unknown>]>([
+        ['update()', (m) => setPaid(m, 9)],
+        ['upsert()', (m) => m.upsert(Invoice, { id, paid: 9 }, ['id'])],
+        ['save() of an object from before', (m, old) => m.save(Object.assign(old, { paid: 9 }))],
+      ])('with %s, and warns', async (_name, write) => {
+        const own = await owners.add({}); // each guard warns once per call site
+        [owner, db] = [own, own.dataSource.manager];
+        await transaction(async (manager) => {
+          const old = await locked(() => load(manager));
+          await locked(() => setPaid(db, 5));
+          expect(guessWarnings()).toHaveLength(1);
+          await locked(() => write(through(manager), old));
+        });
+        expect(await paid()).toBe(9);
       });
-      expect([await outcomeOf(outcome), await paid()]).toEqual([expected, total]);
     });
 
-    describe('after a guessed call has changed the lines or labels of an invoice', () => {
+    describe('when a listener has read a view before the transaction committed', () => {
       type Write = (manager: EntityManager, old: Invoice) => Promise<unknown>;
+      const REJECTED = 'LOCK_INSIDE_TRANSACTION';
       const loadAll = (manager: EntityManager) =>
         manager.findOneOrFail(Invoice, { where: { id }, relations: { lines: true, labels: true } });
       const lineOf = (old: Invoice, index = 0) => ({ id: old.lines[index]!.id });
@@ -296,51 +284,60 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
         (index: number, text: string): Write =>
         (m, old) =>
           m.update(InvoiceLine, lineOf(old, index), { text });
+      const pay: Write = (m) => setPaid(m, 1);
       const addLine: Write = (m) => m.insert(InvoiceLine, { invoice: { id }, text: 'new' });
       const deleteLine: Write = (m, old) => m.delete(InvoiceLine, lineOf(old));
       const deleteLines: Write = (m) => m.delete(InvoiceLine, { invoice: { id } });
       const addLabel: Write = (m) => m.createQueryBuilder().relation(Invoice, 'labels').of(id).add(id);
 
       it.each<[string, string, Write, Write]>([
-        ['an update of the same line', 'LOCK_INSIDE_TRANSACTION', rename(0, 'guest'), rename(0, 'own')],
-        ['an update of another line', 'ok', rename(0, 'guest'), rename(1, 'own')],
-        ['an update beside a new line', 'ok', addLine, rename(0, 'own')],
-        ['an insert after a delete', 'ok', deleteLines, addLine],
-        ['a delete of the changed line', 'LOCK_INSIDE_TRANSACTION', rename(0, 'guest'), deleteLine],
-        ['a delete of all lines', 'LOCK_INSIDE_TRANSACTION', addLine, deleteLines],
+        ['update() of the same column', REJECTED, pay, (m) => setPaid(m, 9)],
+        ['save() of the same column', REJECTED, pay, (m) => m.save(Invoice, { id, paid: 9 })],
+        ['upsert()', REJECTED, pay, (m) => m.upsert(Invoice, { id, paid: 9 }, ['id'])],
+        ['compare-and-set', 'ok', pay, (m) => m.update(Invoice, { id, paid: 1 }, { paid: 2 })],
         [
-          'save() of the old lines',
-          'LOCK_INSIDE_TRANSACTION',
-          addLine,
-          (m, { lines }) => m.save(Invoice, { id, lines }),
+          'update() of the current version',
+          'ok',
+          pay,
+          (m, { version }) => m.update(Invoice, { id, version: version + 1 }, { paid: 9 }),
         ],
+        ['increment()', 'ok', pay, (m) => m.increment(Invoice, { id }, 'paid', 1)],
+        ['update() of another column', 'ok', pay, (m) => m.update(Invoice, { id }, { status: 'SETTLED' })],
+        ['update of the same line', REJECTED, rename(0, 'own'), rename(0, 'listener')],
+        ['update of another line', 'ok', rename(0, 'own'), rename(1, 'listener')],
+        ['insert after a delete', 'ok', deleteLines, addLine],
+        ['delete of the changed line', REJECTED, rename(0, 'own'), deleteLine],
+        ['delete of all lines', REJECTED, addLine, deleteLines],
+        ['save() of the old lines', REJECTED, addLine, (m, { lines }) => m.save(Invoice, { id, lines })],
         [
           'save() of a deleted line',
-          'LOCK_INSIDE_TRANSACTION',
+          REJECTED,
           deleteLine,
           (m, old) => m.save(InvoiceLine, { ...lineOf(old), invoice: { id }, text: 'old' }),
         ],
-        [
-          'save() of the old labels',
-          'LOCK_INSIDE_TRANSACTION',
-          addLabel,
-          (m) => m.save(Invoice, { id, labels: [] }),
-        ],
-      ])('%s is %s', async (_name, expected, guest, own) => {
+        ['save() of the old labels', REJECTED, addLabel, (m) => m.save(Invoice, { id, labels: [] })],
+      ])('its %s is %s', async (_name, expected, own, other) => {
         await label(db);
         await locked(() => addLine(db, {} as Invoice));
-        let changed!: Invoice;
-        const outcome = await outcomeOf(
-          transaction(async (manager) => {
-            const old = await locked(() => loadAll(manager));
-            await locked(() => guest(db, old));
-            changed = await loadAll(db);
-            await locked(() => own(manager, old));
-          }),
-        );
-        expect([outcome, isDeepStrictEqual(await loadAll(db), changed)]).toEqual([
+        const old = await loadAll(db);
+        const [hasRead, mayWrite] = [deferred(), deferred()];
+        let listener!: Promise<unknown>;
+        await transaction(async (manager) => {
+          await locked(() => own(manager, old));
+          const readThenWrite = async () => {
+            await db.query('SELECT paid FROM balance');
+            hasRead.resolve();
+            await mayWrite.promise;
+            await other(db, old);
+          };
+          listener = outcomeOf(locked(readThenWrite));
+          await hasRead.promise;
+        });
+        const committed = await loadAll(db);
+        mayWrite.resolve();
+        expect([await listener, isDeepStrictEqual(await loadAll(db), committed)]).toEqual([
           expected,
-          expected !== 'ok',
+          expected === REJECTED,
         ]);
       });
     });

@@ -42,6 +42,4 @@ export interface ObservedStatement {
   readonly change: RowChange | undefined;
   /** Set if it carries fencing tokens. */
   readonly write: { readonly entity: FencedEntity; readonly leases: readonly Lease[] } | undefined;
-  /** True if the guard has reported that its values come from an outdated read. */
-  readonly hasStaleValues: boolean;
 }

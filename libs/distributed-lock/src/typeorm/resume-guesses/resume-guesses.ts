@@ -57,7 +57,7 @@ export class ResumeGuesses {
     return watch(transaction, this.guard).onDemand(hold, giveUp);
   }
 
-  /** The checks that keep `transaction` and the calls that resume its locks on a guess from overwriting each other. */
+  /** The check that keeps a call that resumes a lock of `transaction` on a guess from overwriting its changes. */
   lostUpdatesOf(transaction: OpenTransaction): LostUpdates {
     return watch(transaction, this.guard).lostUpdates;
   }

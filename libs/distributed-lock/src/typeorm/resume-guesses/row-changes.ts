@@ -9,9 +9,9 @@ export interface RowChange {
   readonly mayInsert: boolean;
   /**
    * The primary keys of its rows, as text that is equal whenever the database may find them equal. Undefined if it selects rows by other
-   * criteria, or until the database has generated their keys.
+   * criteria, or if the database generates their keys.
    */
-  readonly rows: () => ReadonlySet<string> | undefined;
+  readonly rows: ReadonlySet<string> | undefined;
   /** The data columns that an update assigns. */
   readonly assigned: readonly string[];
   /** `assigned`, without increments and without columns whose current value the statement compares. */
@@ -25,12 +25,11 @@ export function overwrites(later: RowChange, earlier: RowChange): boolean {
 
 function replacesData(later: RowChange, earlier: RowChange): boolean {
   // A row whose key the database generates is new. Any other may be the deleted one.
-  if (earlier.verb === 'delete') return later.mayInsert && later.rows() !== undefined;
+  if (earlier.verb === 'delete') return later.mayInsert && later.rows !== undefined;
   if (later.verb === 'delete') return earlier.mayInsert || earlier.assigned.length > 0;
   return later.replaced.some((column) => earlier.mayInsert || earlier.assigned.includes(column));
 }
 
-function mayShareRow(later: RowChange, earlier: RowChange): boolean {
-  const [rows, earlierRows] = [later.rows(), earlier.rows()];
+function mayShareRow({ rows }: RowChange, { rows: earlierRows }: RowChange): boolean {
   return !rows || !earlierRows || [...rows].some((row) => earlierRows.has(row));
 }

@@ -6,7 +6,7 @@ import type { EntityMetadata, ObjectLiteral } from 'typeorm';
 import { mayHideWrite } from '../../../sql/index.js';
 import type { ObservedStatement, RowChange } from '../../resume-guesses/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
-import { currentStatement, currentWriteCall } from '../calls/write-call.js';
+import { currentStatement } from '../calls/write-call.js';
 import type { Statement } from '../connection/statement.js';
 import { columnValue, operatorOf, primaryKeyOf, rowsNamedBy } from '../hooks/row-identity.js';
 
@@ -23,8 +23,6 @@ export function observe(statement: Statement, write: ObservedStatement['write'])
     change: changeOf(statement, write),
     isRead: isQuery,
     callsRoutine: () => isQuery && mayHideWrite(dialect, sql),
-    hasStaleValues:
-      write !== undefined && currentWriteCall()?.reported.has(`stale-read ${write.entity.name}`) === true,
   };
 }
 
@@ -36,7 +34,7 @@ function changeOf(statement: Statement, write: ObservedStatement['write']): RowC
   if (built?.sql !== sql || !metadata || statement.isUnfenced) return undefined;
   const table = metadata.tableName.toLowerCase();
   const verb = writes.at(-1)?.verb; // the earlier ones are in its WITH clause
-  const { valuesSet = [], onUpdate, updateEntity } = built.builder.expressionMap;
+  const { valuesSet = [], onUpdate } = built.builder.expressionMap;
   const named = verb === 'INSERT' ? undefined : rowsNamedBy({ metadata }, built.builder);
   const assignments = verb === 'UPDATE' || onUpdate ? assignmentsOf(sql, metadata, write) : [];
   const columns = {
@@ -48,15 +46,10 @@ function changeOf(statement: Statement, write: ObservedStatement['write']): RowC
   if (verb !== 'INSERT') {
     const rows = named && keysOf(metadata, named);
     const isDelete = verb === 'DELETE';
-    return { table, verb: isDelete ? 'delete' : 'update', mayInsert: false, rows: () => rows, ...columns };
+    return { table, verb: isDelete ? 'delete' : 'update', mayInsert: false, rows, ...columns };
   }
-  const values = [valuesSet].flat();
   // An upsert may meet its row through another unique column.
-  const given = onUpdate && hasOtherUniqueKey(metadata) ? undefined : keysOf(metadata, values);
-  // TypeORM merges generated keys into the values, after the statement.
-  const getsKeys = !onUpdate && updateEntity;
-  const rows = (): ReadonlySet<string> | undefined =>
-    given ?? (getsKeys ? keysOf(metadata, values) : undefined);
+  const rows = onUpdate && hasOtherUniqueKey(metadata) ? undefined : keysOf(metadata, [valuesSet].flat());
   return { table, verb: onUpdate ? 'update' : 'insert', mayInsert: true, rows, ...columns };
 }
 

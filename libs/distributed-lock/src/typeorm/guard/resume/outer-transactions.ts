@@ -132,7 +132,7 @@ export class OuterTransactions {
     statement: Statement,
     guarded: GuardedWrite | undefined,
   ): Promise<void> {
-    if (this.guesses) this.#resumed.beforeOwnStatement(transaction, observe(statement, guarded));
+    this.guesses?.lostUpdatesOf(transaction).noteOwn(observe(statement, guarded));
     const tables = statement.writes.flatMap(({ table }) => table.slice(-1));
     for (const table of tables) this.#outer(transaction).written.add(table.toLowerCase());
     if (guarded?.leases.some((lease) => leases.includes(lease))) this.#outer(transaction).isGuarded = true;

@@ -29,7 +29,7 @@ const UNCOMMITTED: Hazard = {
 };
 const OVERWRITES: Hazard = {
   problem:
-    'may overwrite a change with values that were read before it, and one of the two calls has resumed the lock on a guess',
+    'may overwrite a change that its call has not seen, after that call resumed the lock of a transaction on a guess',
   fix:
     "Pass the transaction's manager to each call that belongs to it, and set resume: 'explicit'. An increment also passes, and so does " +
     'an update whose criteria name the primary key and the current value.',
@@ -68,6 +68,7 @@ export class ResumedCalls {
    *
    * @param own the transaction that the statement runs in
    * @throws {OutsideTransactionError} the statement must not bypass a retaining transaction
+   * @throws {LockInsideTransactionError} it may overwrite a fenced change of that transaction
    */
   beforeStatement(
     lease: Lease,
@@ -100,23 +101,11 @@ export class ResumedCalls {
       const isGuess = guesses !== undefined && resumption.unconfirmed.has(end.locks);
       if (mentionsAny(statement.sql, other.written) || (statement.write && other.isGuarded))
         await this.#awaitEnd(other, lease, statement, own, isGuess);
-      const lostUpdates = guesses?.lostUpdatesOf(other.transaction);
-      const guest = { hold: lease.hold, resumption };
-      if (isGuess && lostUpdates?.mustOutwait(guest, statement) && end.at === Infinity)
-        await this.#waitForEnd(other.transaction, lease.hold, true);
-      if (
-        isGuess ? lostUpdates?.beforeGuest(guest, statement) : lostUpdates?.beforeOwn(statement, 'elsewhere')
-      )
+      if (isGuess && guesses.lostUpdatesOf(other.transaction).beforeGuest(lease.hold, resumption, statement))
         this.#rejectOverwrite(statement);
       if (statement.write && !other.isGuarded)
         other.transaction.freshSince.set(lease.hold, nextSequenceNumber());
     }
-  }
-
-  /** @throws {LockInsideTransactionError} this statement of `transaction` may lose an update of a fenced row */
-  beforeOwnStatement(transaction: Transaction, statement: ObservedStatement): void {
-    if (this.dependencies.guesses?.lostUpdatesOf(transaction).beforeOwn(statement, 'inside'))
-      this.#rejectOverwrite(statement);
   }
 
   #rejectOverwrite({ write, leases, change }: ObservedStatement): void {
