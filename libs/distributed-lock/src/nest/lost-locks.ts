@@ -14,7 +14,8 @@ const WHY: Partial<Record<Loss['reason'], string>> = {
   expired: 'The store did not confirm its renewals in time, or this process was paused.',
   'clock-jump': 'The clocks of this machine disagree about its deadline. The machine may have slept.',
   'max-hold': 'It exceeded maxHoldMs.',
-  'session-ended': 'This process is stopping, and the work had no more time.',
+  'session-ended':
+    'This process is stopping, or the database has ended the session of a transaction that the work used.',
 };
 
 const TOO_SHORT =
