@@ -273,7 +273,7 @@ export const OMITTED_RESULT_NOTE = 'A retry runs nothing, and gets IDEMPOTENCY_R
 function warnOfOmittedResult(event: IdempotencyEvent): void {
   if (event.type !== 'result-omitted') return;
   const why = event.cause instanceof Error ? event.cause.message : String(event.cause);
-  logger.warn(`${event.label} has completed, but its result cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`);
+  logger.warn(`${event.label} is done, and its result cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`);
 }
 
 function reportRecordLoss(event: IdempotencyEvent, locks: LockService): void {
