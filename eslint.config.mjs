@@ -105,6 +105,12 @@ export default defineConfig(
     files: ['libs/*/browser/*.{ts,tsx}'],
     languageOptions: { parserOptions: { project: './libs/distributed-lock/browser/tsconfig.json' } },
   },
+  {
+    // A longer file probably has two jobs.
+    files: SHIPPED,
+    ignores: SPECS,
+    rules: { 'max-lines': ['error', { max: 430, skipBlankLines: true, skipComments: true }] },
+  },
   forbidIn(SHIPPED),
   forbidIn(['apps/*/src/**/*.ts'], 'newDate'),
   forbidIn(['libs/*/src/**/clock.ts'], 'dateNow'),

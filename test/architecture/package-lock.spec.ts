@@ -1,0 +1,13 @@
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { REPOSITORY } from './repository-files.js';
+
+describe('the repository', () => {
+  it('locks dependencies by version and hash, without the address that they came from', () => {
+    const lock = JSON.parse(readFileSync(join(REPOSITORY, 'package-lock.json'), 'utf8'));
+    const addresses = Object.values<{ resolved?: string }>(lock.packages).flatMap(
+      ({ resolved }) => resolved ?? [],
+    );
+    expect(addresses).toEqual([]);
+  });
+});
