@@ -5,6 +5,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 import type { Lease, LockService, LockStore } from 'nestjs-distributed-lock';
 
 import { eventually } from './eventually.js';
+import { expectTakenAfterOutage } from './expect-taken.js';
 import type { TestServer } from './servers/index.js';
 
 /** Freezes the server for two ttls. Expects that the holder is notified in time, and that the next owner is served then. */
@@ -25,6 +26,49 @@ export async function expectFreezeSurvived(
   expect(next.token).toBeGreaterThan(held.token);
   await next.release();
   await (await one.acquire('k', { waitMs })).release();
+}
+
+/** Pauses the leader of a cluster. Expects that a lease outlives the election, and that tokens keep rising. */
+export async function expectElectionSurvived(
+  findLeader: () => Promise<TestServer>,
+  [one, other]: readonly [LockService, LockService],
+  ttlMs: number,
+): Promise<void> {
+  const tokens = [await tokenOf(one, 'invoice:1')];
+  const held = await one.acquire('held', { ttlMs, waitMs: 60_000 });
+
+  const leader = await findLeader();
+  leader.pause();
+  tokens.push(await tokenOf(other, 'invoice:1'), await tokenOf(one, 'invoice:1'));
+  await expectTakenAfterOutage(other, 'held');
+  await eventually(() => held.extend(ttlMs)); // on the remaining members
+  held.assertHeld();
+  leader.resume();
+  tokens.push(await tokenOf(other, 'invoice:1'));
+  expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b));
+  expect(await held.release()).toBe('released');
+}
+
+async function tokenOf(service: LockService, key: string): Promise<number> {
+  const lease = await service.acquire(key, { waitMs: 60_000 });
+  await lease.release();
+  return lease.token;
+}
+
+/** Kills and restarts the server within `ttlMs`. Expects that a lease outlives the restart. */
+export async function expectRestartSurvived(
+  server: TestServer,
+  newService: () => LockService,
+  ttlMs: number,
+): Promise<void> {
+  const held = await newService().acquire('k', { ttlMs });
+  await server.kill();
+  await pause(500);
+  await server.start();
+  await eventually(() => held.extend(ttlMs));
+  held.assertHeld();
+  await expectTakenAfterOutage(newService(), 'k');
+  expect(await held.release()).toBe('released');
 }
 
 /**

@@ -5,29 +5,15 @@ import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { elsewhere, empty, Owners, seed, withOwners, type Owner } from '../../support/owners.js';
+import { elsewhere, Owners, withOwners, type Owner } from '../../support/owners.js';
+import { useTwoOwners } from '../../support/two-owners.js';
 import { advanceUntilSettled } from '../../support/clocks.js';
 
 describeOnEachDatabase('The fence', (start, dialect) => {
   /** MySQL's usual collations do not. */
   const isCaseSensitive = dialect !== 'mysql';
-  let owners: Owners;
-  let owner: Owner;
-  let other: Owner;
-  let lastId = 0;
-  let id: string;
-
-  beforeAll(async () => {
-    owners = await Owners.on(await start());
-    owner = await owners.add();
-    other = await owners.add();
-  });
-  beforeEach(async () => {
-    id = `${++lastId}`;
-    await empty(owner);
-    await seed(owner, id);
-  });
-  afterAll(() => owners.stop());
+  let owners: Owners, owner: Owner, other: Owner, id: string;
+  useTwoOwners(start, (fixture) => ({ owners, first: owner, second: other, id } = fixture));
 
   const rowOf = async (key: string): Promise<unknown> => {
     const rows = await owner.dataSource.query<Record<string, unknown>[]>('SELECT * FROM lock_fence');

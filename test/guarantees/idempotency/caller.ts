@@ -4,33 +4,25 @@ import { join } from 'node:path';
 
 import type { CallerNews, CallerOrder } from './caller-process.js';
 
-/** A process that makes calls and stops in the middle of each. */
-export class Caller {
-  readonly news: CallerNews[] = [];
+/** A process that makes calls and stops in the middle of each. `script` is a file of this folder. */
+export class CallingProcess<News extends { readonly type: string }> {
+  readonly news: News[] = [];
   readonly #child: ChildProcess;
 
-  constructor(order: CallerOrder) {
+  constructor(script: string, order: object) {
     const runner = join(__dirname, '../../support/processes/run-typescript.mjs');
-    const args = [runner, join(__dirname, 'caller-process.ts'), JSON.stringify(order)];
+    const args = [runner, join(__dirname, script), JSON.stringify(order)];
     this.#child = spawn(process.execPath, args, { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] });
-    this.#child.on('message', (news) => this.news.push(news as CallerNews));
+    this.#child.on('message', (news) => this.news.push(news as News));
   }
 
   /** Waits until `count` calls have reported `type`. */
-  async until(type: CallerNews['type'], count: number): Promise<void> {
+  async until(type: News['type'], count: number): Promise<void> {
     while (this.news.filter((news) => news.type === type).length < count) {
       if (this.#child.exitCode !== null)
         throw new Error(`the calling process ended with ${this.#child.exitCode}`);
       await once(this.#child, 'message', { signal: AbortSignal.timeout(60_000) });
     }
-  }
-
-  effectsOf(key: string): number {
-    return this.news.filter((news) => news.type === 'effect' && news.key === key).length;
-  }
-
-  endOf(key: string): CallerNews | undefined {
-    return this.news.find((news) => news.type === 'ended' && news.key === key);
   }
 
   pause(): void {
@@ -50,5 +42,20 @@ export class Caller {
     const ended = once(this.#child, 'exit');
     this.#child.kill('SIGKILL');
     await ended;
+  }
+}
+
+/** Runs caller-process.ts. */
+export class Caller extends CallingProcess<CallerNews> {
+  constructor(order: CallerOrder) {
+    super('caller-process.ts', order);
+  }
+
+  effectsOf(key: string): number {
+    return this.news.filter((news) => news.type === 'effect' && news.key === key).length;
+  }
+
+  endOf(key: string): CallerNews | undefined {
+    return this.news.find((news) => news.type === 'ended' && news.key === key);
   }
 }

@@ -1,8 +1,5 @@
-import { spawn, type ChildProcess } from 'node:child_process';
-import { once } from 'node:events';
-import { join } from 'node:path';
-
 import { describeOnEachDatabase } from '../../support/databases.js';
+import { CallingProcess } from './caller.js';
 import { codeOf, effect, TransactionalPlace, type Replica } from './transactional-place.js';
 import type {
   StoppingCall,
@@ -47,45 +44,14 @@ function rowOf(claim: 'first' | 'inside', stopAt: TransactionalStep, onCrash: Ro
   return { claim, stopAt, onCrash, key: `${claim}, ${stopAt}, ${onCrash}` };
 }
 
-/** A process whose calls stop in the middle. */
-class CallingProcess {
-  readonly news: TransactionalNews[] = [];
-  readonly #child: ChildProcess;
-
+class TransactionalCaller extends CallingProcess<TransactionalNews> {
   constructor(order: TransactionalOrder) {
-    const runner = join(__dirname, '../../support/processes/run-typescript.mjs');
-    const script = join(__dirname, 'transactional-process.ts');
-    this.#child = spawn(process.execPath, [runner, script, JSON.stringify(order)], {
-      stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
-    });
-    this.#child.on('message', (news) => this.news.push(news as TransactionalNews));
+    super('transactional-process.ts', order);
   }
 
   async untilStopped(count: number): Promise<void> {
-    while (this.news.filter(({ type }) => type === 'stopped').length < count) {
-      if (this.#child.exitCode !== null) throw new Error(`it ended with ${this.#child.exitCode}`);
-      await once(this.#child, 'message', { signal: AbortSignal.timeout(60_000) });
-    }
+    await this.until('stopped', count);
     expect(this.news.filter(({ type }) => type === 'ended')).toEqual([]);
-  }
-
-  pause(): void {
-    this.#child.kill('SIGSTOP');
-  }
-
-  /** Wakes it up and lets its calls go on, to its end. */
-  async resume(): Promise<void> {
-    const ended = once(this.#child, 'exit');
-    this.#child.kill('SIGCONT');
-    this.#child.send('go on');
-    await ended;
-  }
-
-  async kill(): Promise<void> {
-    if (this.#child.exitCode !== null || this.#child.signalCode !== null) return;
-    const ended = once(this.#child, 'exit');
-    this.#child.kill('SIGKILL');
-    await ended;
   }
 }
 
@@ -99,10 +65,10 @@ describeOnEachDatabase('a process in the middle of a transactional call', (start
   });
   afterAll(() => place.stop());
 
-  const processes: CallingProcess[] = [];
+  const processes: TransactionalCaller[] = [];
   afterAll(() => Promise.all(processes.map((process) => process.kill())));
-  const processFor = (calls: readonly StoppingCall[], leaseMs: number): CallingProcess => {
-    const process = new CallingProcess({ source: withoutDriver(place), leaseMs, calls });
+  const processFor = (calls: readonly StoppingCall[], leaseMs: number): TransactionalCaller => {
+    const process = new TransactionalCaller({ source: withoutDriver(place), leaseMs, calls });
     processes.push(process);
     return process;
   };
@@ -145,7 +111,7 @@ describeOnEachDatabase('a process in the middle of a transactional call', (start
 
   describe('that is stopped past its lease (SIGSTOP)', () => {
     const key = 'stopped after its effect';
-    let owner: CallingProcess;
+    let owner: TransactionalCaller;
     let successors: string;
 
     beforeAll(async () => {

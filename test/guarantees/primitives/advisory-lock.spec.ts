@@ -4,26 +4,15 @@ import { lockKey, LockService, memoryStore } from 'nestjs-distributed-lock';
 import { guardDataSource, withAdvisoryLock } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, everywhere, Order } from './model.js';
+import { useDataSources } from './data-sources.js';
+import { everywhere, Order } from './model.js';
 
 const ROUNDS = 8;
 
 describeOnEachDatabase('withAdvisoryLock()', (start, dialect) => {
-  let database: TestDatabase;
-  let sources: DataSource[];
-  let source: DataSource;
-  let other: DataSource;
-
-  beforeAll(async () => {
-    database = await start();
-    sources = await connectAll(database, 3);
-    [source, other] = sources as [DataSource, DataSource];
-  });
+  let database: TestDatabase, sources: DataSource[], source: DataSource, other: DataSource;
+  useDataSources(start, (fixture) => ({ database, sources, source, other } = fixture));
   beforeEach(() => source.getRepository(Order).clear());
-  afterAll(async () => {
-    for (const each of sources) await each.destroy();
-    await database.stop();
-  });
 
   if (dialect === 'sqlite') {
     it('says on SQLite what to use instead', async () => {

@@ -3,28 +3,17 @@ import type { DataSource } from 'typeorm';
 import { claimBatch, leaseBatch, type LeasedRow } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, everywhere, Job, Order } from './model.js';
+import { useDataSources } from './data-sources.js';
+import { everywhere, Job, Order } from './model.js';
 
 const JOBS = 60;
 const ROUNDS = 20;
 const LONG_MS = 120_000;
 
 describeOnEachDatabase('Claims of rows', (start, dialect) => {
-  let database: TestDatabase;
-  let sources: DataSource[];
-  let source: DataSource;
-  let other: DataSource;
-
-  beforeAll(async () => {
-    database = await start();
-    sources = await connectAll(database, 3);
-    [source, other] = sources as [DataSource, DataSource];
-  });
+  let database: TestDatabase, sources: DataSource[], source: DataSource, other: DataSource;
+  useDataSources(start, (fixture) => ({ database, sources, source, other } = fixture));
   beforeEach(() => source.getRepository(Job).clear());
-  afterAll(async () => {
-    for (const each of sources) await each.destroy();
-    await database.stop();
-  });
 
   const jobs = (of = source) => of.getRepository(Job);
   const add = (count: number) =>

@@ -3,31 +3,15 @@ import type { DataSource } from 'typeorm';
 import { withRowLock } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, everywhere, Order } from './model.js';
+import { orderHelpers, useDataSources } from './data-sources.js';
+import { everywhere, Order } from './model.js';
 
 const ROUNDS = 20;
 
 describeOnEachDatabase('withRowLock()', (start, dialect) => {
-  let database: TestDatabase;
-  let sources: DataSource[];
-  let source: DataSource;
-  let other: DataSource;
-  let lastReference = 0;
-
-  beforeAll(async () => {
-    database = await start();
-    sources = await connectAll(database, 3);
-    [source, other] = sources as [DataSource, DataSource];
-  });
-  afterAll(async () => {
-    for (const each of sources) await each.destroy();
-    await database.stop();
-  });
-
-  const orders = (of = source) => of.getRepository(Order);
-  const newReference = (): string => `order-${++lastReference}`;
-  const newOrder = async (): Promise<number> => (await orders().save({ reference: newReference() })).id;
-  const amountOf = async (id: number): Promise<number> => (await orders().findOneByOrFail({ id })).amount;
+  let database: TestDatabase, sources: DataSource[], source: DataSource, other: DataSource;
+  useDataSources(start, (fixture) => ({ database, sources, source, other } = fixture));
+  const { orders, newOrder, amountOf } = orderHelpers(() => source);
 
   if (dialect === 'sqlite') {
     it('says on SQLite what to use instead', async () => {

@@ -2,32 +2,16 @@ import { In, type DataSource } from 'typeorm';
 
 import { insertOnce, transition, withRowLock } from 'nestjs-distributed-lock/typeorm';
 
-import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
-import { connectAll, everywhere, Order, Seat } from './model.js';
+import { describeOnEachDatabase } from '../../support/databases.js';
+import { orderHelpers, useDataSources } from './data-sources.js';
+import { everywhere, Order, Seat } from './model.js';
 
 const ROUNDS = 20;
 
 describeOnEachDatabase('Primitives for one row', (start, dialect) => {
-  let database: TestDatabase;
-  let sources: DataSource[];
-  let source: DataSource;
-  let other: DataSource;
-  let lastReference = 0;
-
-  beforeAll(async () => {
-    database = await start();
-    sources = await connectAll(database, 3);
-    [source, other] = sources as [DataSource, DataSource];
-  });
-  afterAll(async () => {
-    for (const each of sources) await each.destroy();
-    await database.stop();
-  });
-
-  const orders = (of = source) => of.getRepository(Order);
-  const newReference = (): string => `order-${++lastReference}`;
-  const newOrder = async (): Promise<number> => (await orders().save({ reference: newReference() })).id;
-  const amountOf = async (id: number): Promise<number> => (await orders().findOneByOrFail({ id })).amount;
+  let sources: DataSource[], source: DataSource, other: DataSource;
+  useDataSources(start, (fixture) => ({ sources, source, other } = fixture));
+  const { orders, newReference, newOrder, amountOf } = orderHelpers(() => source);
 
   describe('transition()', () => {
     it('lets exactly one of all callers win, in every round', async () => {

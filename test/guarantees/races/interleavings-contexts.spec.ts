@@ -4,27 +4,13 @@ import { unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, InvoiceLine } from '../../support/invoices.js';
-import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
+import { contents, Owners, type Owner } from '../../support/owners.js';
+import { useTwoOwners } from '../../support/two-owners.js';
 import { deferred } from '../../support/deferred.js';
 
 describeOnEachDialect('Work that outlives its call, or runs beside many others', (start) => {
-  let owners: Owners;
-  let first: Owner;
-  let second: Owner;
-  let lastId = 0;
-  let id: string;
-
-  beforeAll(async () => {
-    owners = await Owners.on(await start());
-    first = await owners.add();
-    second = await owners.add();
-  });
-  beforeEach(async () => {
-    id = `${++lastId}`;
-    await empty(first);
-    await seed(first, id);
-  });
-  afterAll(() => owners.stop());
+  let owners: Owners, first: Owner, second: Owner, id: string;
+  useTwoOwners(start, (fixture) => ({ owners, first, second, id } = fixture));
 
   const read = (owner = second): Promise<Invoice> => owner.repository(Invoice).findOneByOrFail({ id });
   const pay = async (owner: Owner, amount: number): Promise<void> => {

@@ -2,27 +2,13 @@ import { memoryStore, type LockStore } from 'nestjs-distributed-lock';
 
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine } from '../../support/invoices.js';
-import { elsewhere, empty, Owners, seed, withOwners, type Owner } from '../../support/owners.js';
+import { elsewhere, Owners, seed, withOwners, type Owner } from '../../support/owners.js';
+import { useTwoOwners } from '../../support/two-owners.js';
 import { untilSessionsWait } from '../../support/waiting-sessions.js';
 
 describeOnEachDatabase('Two owners of one lock', (start, dialect) => {
-  let owners: Owners;
-  let first: Owner;
-  let second: Owner;
-  let lastId = 0;
-  let id: string;
-
-  beforeAll(async () => {
-    owners = await Owners.on(await start());
-    first = await owners.add();
-    second = await owners.add();
-  });
-  beforeEach(async () => {
-    id = `${++lastId}`;
-    await empty(first);
-    await seed(first, id);
-  });
-  afterAll(() => owners.stop());
+  let owners: Owners, first: Owner, second: Owner, id: string;
+  useTwoOwners(start, (fixture) => ({ owners, first, second, id } = fixture));
 
   const read = (owner = second): Promise<Invoice> => owner.repository(Invoice).findOneByOrFail({ id });
   const pay = async (owner: Owner, amount: number, between = async (): Promise<unknown> => undefined) => {

@@ -32,40 +32,48 @@ import { Owners, seed, type Owner } from '../../support/owners.js';
 import { deferred } from '../../support/deferred.js';
 import { startBilling, type Billing } from './transaction-libraries.js';
 
+/** The methods of {@link Billing} that differ only in the `@Transactional` of their library. */
+function decoratedMethods(Transactional: () => MethodDecorator) {
+  class DecoratedMethods {
+    @Locked('invoice:<0>')
+    @Transactional()
+    async lockedFirst(
+      _id: string,
+      work: (lease?: Lease) => Promise<unknown>,
+      @CurrentLease() lease?: Lease,
+    ): Promise<unknown> {
+      return work(lease);
+    }
+
+    @Transactional()
+    @Locked('invoice:<0>')
+    async transactionFirst(_id: string, work: () => Promise<unknown>): Promise<unknown> {
+      return work();
+    }
+
+    @Locked('invoice:<0>')
+    @Idempotent('settle:<0>', { fingerprint: false })
+    @Transactional()
+    async idempotentFirst(_id: string, work: () => Promise<unknown>): Promise<unknown> {
+      return work();
+    }
+
+    @Transactional()
+    @Idempotent('settle:<0>', { fingerprint: false })
+    async transactionAboveIdempotent(_id: string, work: () => Promise<unknown>): Promise<unknown> {
+      return work();
+    }
+  }
+  return DecoratedMethods;
+}
+
 @Injectable()
-class BillingOfTypeOrmTransactional implements Billing {
+class BillingOfTypeOrmTransactional extends decoratedMethods(Transactional) implements Billing {
   constructor(
     @InjectRepository(Invoice) private readonly invoices: Repository<Invoice>,
     @InjectRepository(Label) private readonly labels: Repository<Label>,
-  ) {}
-
-  @Locked('invoice:<0>')
-  @Transactional()
-  async lockedFirst(
-    _id: string,
-    work: (lease?: Lease) => Promise<unknown>,
-    @CurrentLease() lease?: Lease,
-  ): Promise<unknown> {
-    return work(lease);
-  }
-
-  @Transactional()
-  @Locked('invoice:<0>')
-  async transactionFirst(_id: string, work: () => Promise<unknown>): Promise<unknown> {
-    return work();
-  }
-
-  @Locked('invoice:<0>')
-  @Idempotent('settle:<0>', { fingerprint: false })
-  @Transactional()
-  async idempotentFirst(_id: string, work: () => Promise<unknown>): Promise<unknown> {
-    return work();
-  }
-
-  @Transactional()
-  @Idempotent('settle:<0>', { fingerprint: false })
-  async transactionAboveIdempotent(_id: string, work: () => Promise<unknown>): Promise<unknown> {
-    return work();
+  ) {
+    super();
   }
 
   async settle(id: string): Promise<unknown> {
@@ -79,36 +87,9 @@ class BillingOfTypeOrmTransactional implements Billing {
 }
 
 @Injectable()
-class BillingOfNestjsCls implements Billing {
-  constructor(private readonly host: TransactionHost<TransactionalAdapterTypeOrm>) {}
-
-  @Locked('invoice:<0>')
-  @ClsTransactional()
-  async lockedFirst(
-    _id: string,
-    work: (lease?: Lease) => Promise<unknown>,
-    @CurrentLease() lease?: Lease,
-  ): Promise<unknown> {
-    return work(lease);
-  }
-
-  @ClsTransactional()
-  @Locked('invoice:<0>')
-  async transactionFirst(_id: string, work: () => Promise<unknown>): Promise<unknown> {
-    return work();
-  }
-
-  @Locked('invoice:<0>')
-  @Idempotent('settle:<0>', { fingerprint: false })
-  @ClsTransactional()
-  async idempotentFirst(_id: string, work: () => Promise<unknown>): Promise<unknown> {
-    return work();
-  }
-
-  @ClsTransactional()
-  @Idempotent('settle:<0>', { fingerprint: false })
-  async transactionAboveIdempotent(_id: string, work: () => Promise<unknown>): Promise<unknown> {
-    return work();
+class BillingOfNestjsCls extends decoratedMethods(ClsTransactional) implements Billing {
+  constructor(private readonly host: TransactionHost<TransactionalAdapterTypeOrm>) {
+    super();
   }
 
   async settle(id: string): Promise<unknown> {

@@ -6,27 +6,13 @@ import { fencedTransaction, guardDataSource } from 'nestjs-distributed-lock/type
 
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { elsewhere, empty, Owners, seed, withOwners, type Owner } from '../../support/owners.js';
+import { elsewhere, Owners, seed, withOwners, type Owner } from '../../support/owners.js';
+import { useTwoOwners } from '../../support/two-owners.js';
 import { untilSessionsWait } from '../../support/waiting-sessions.js';
 
 describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
-  let owners: Owners;
-  let first: Owner;
-  let second: Owner;
-  let lastId = 0;
-  let id: string;
-
-  beforeAll(async () => {
-    owners = await Owners.on(await start());
-    first = await owners.add();
-    second = await owners.add();
-  });
-  beforeEach(async () => {
-    id = `${++lastId}`;
-    await empty(first);
-    await seed(first, id);
-  });
-  afterAll(() => owners.stop());
+  let owners: Owners, first: Owner, second: Owner, id: string;
+  useTwoOwners(start, (fixture) => ({ owners, first, second, id } = fixture));
 
   const read = (): Promise<Invoice> => second.repository(Invoice).findOneByOrFail({ id });
   const settle = (manager: EntityManager): Promise<unknown> =>

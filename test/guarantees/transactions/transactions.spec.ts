@@ -5,27 +5,13 @@ import { fencedTransaction, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
+import { contents, Owners, type Owner } from '../../support/owners.js';
+import { useTwoOwners } from '../../support/two-owners.js';
 import { deferred } from '../../support/deferred.js';
 
 describeOnEachDatabase('A transaction of a guarded DataSource', (start, dialect) => {
-  let owners: Owners;
-  let first: Owner;
-  let second: Owner;
-  let lastId = 0;
-  let id: string;
-
-  beforeAll(async () => {
-    owners = await Owners.on(await start());
-    first = await owners.add();
-    second = await owners.add();
-  });
-  beforeEach(async () => {
-    id = `${++lastId}`;
-    await empty(first);
-    await seed(first, id);
-  });
-  afterAll(() => owners.stop());
+  let owners: Owners, first: Owner, second: Owner, id: string;
+  useTwoOwners(start, (fixture) => ({ owners, first, second, id } = fixture));
 
   const read = (): Promise<Invoice> => second.repository(Invoice).findOneByOrFail({ id });
   const settle = (manager: EntityManager): Promise<unknown> =>

@@ -1,10 +1,6 @@
-import { setTimeout as pause } from 'node:timers/promises';
-
 import { LockService, type LockStore } from 'nestjs-distributed-lock';
 import { etcdStore, type EtcdStoreOptions } from 'nestjs-distributed-lock/etcd';
 
-import { expectTakenAfterOutage } from '../../support/expect-taken.js';
-import { eventually } from '../../support/eventually.js';
 import {
   describeWithServers,
   startEtcd,
@@ -12,7 +8,12 @@ import {
   type EtcdServer,
 } from '../../support/servers/index.js';
 import { Opened } from '../../support/opened.js';
-import { expectFreezeSurvived, loseData } from '../../support/server-trouble.js';
+import {
+  expectElectionSurvived,
+  expectFreezeSurvived,
+  expectRestartSurvived,
+  loseData,
+} from '../../support/server-trouble.js';
 
 const TIMEOUT_MS = 30_000;
 /** Longer than a test may take. */
@@ -28,19 +29,7 @@ describeWithServers(['etcd'], 'etcd in trouble', () => {
     const hosts = members.map(({ url }) => url);
     const one = serviceAt({ hosts });
     const other = serviceAt({ hosts: [...hosts].reverse() });
-    const tokens = [await tokenOf(one, 'invoice:1')];
-    const held = await one.acquire('held', { ttlMs: LONG_TTL_MS, waitMs: 60_000 });
-
-    const leader = await leaderOf(members);
-    leader.pause();
-    tokens.push(await tokenOf(other, 'invoice:1'), await tokenOf(one, 'invoice:1'));
-    await expectTakenAfterOutage(other, 'held');
-    await eventually(() => held.extend(LONG_TTL_MS)); // on the remaining members
-    held.assertHeld();
-    leader.resume();
-    tokens.push(await tokenOf(other, 'invoice:1'));
-    expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b));
-    expect(await held.release()).toBe('released');
+    await expectElectionSurvived(() => leaderOf(members), [one, other], LONG_TTL_MS);
   });
 
   it('notifies the holder in time when it is frozen for two TTLs, and serves the next owner when it resumes', async () => {
@@ -51,15 +40,7 @@ describeWithServers(['etcd'], 'etcd in trouble', () => {
 
   it('keeps a lease over a restart that is shorter than it', async () => {
     const server = await started();
-    const service = serviceAt({ hosts: server.url });
-    const held = await service.acquire('k', { ttlMs: LONG_TTL_MS });
-    await server.kill();
-    await pause(500);
-    await server.start();
-    await eventually(() => held.extend(LONG_TTL_MS));
-    held.assertHeld();
-    await expectTakenAfterOutage(serviceAt({ hosts: server.url }), 'k');
-    expect(await held.release()).toBe('released');
+    await expectRestartSurvived(server, () => serviceAt({ hosts: server.url }), LONG_TTL_MS);
   });
 
   it('rejects lower tokens after a loss of data, and names the offset with which they rise again', async () => {
@@ -110,12 +91,6 @@ describeWithServers(['etcd'], 'etcd in trouble', () => {
   const storeAt = (options: EtcdStoreOptions): LockStore => opened.store(etcdStore(options));
   const serviceAt = (options: EtcdStoreOptions): LockService => opened.service(etcdStore(options));
 });
-
-async function tokenOf(service: LockService, key: string): Promise<number> {
-  const lease = await service.acquire(key, { waitMs: 60_000 });
-  await lease.release();
-  return lease.token;
-}
 
 async function leaderOf(members: readonly EtcdServer[]): Promise<EtcdServer> {
   for (const member of members) {

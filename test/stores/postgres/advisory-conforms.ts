@@ -1,10 +1,11 @@
 import { createHash } from 'node:crypto';
 
-import { createLockTables, postgresAdvisoryStore } from 'nestjs-distributed-lock/typeorm';
-import { DataSource } from 'typeorm';
+import { postgresAdvisoryStore } from 'nestjs-distributed-lock/typeorm';
+import type { DataSource } from 'typeorm';
 
 import { until } from '../../support/eventually.js';
-import { describeWithServers, startPostgres, type PostgresServer } from '../../support/servers/index.js';
+import { describeWithServers, startPostgres } from '../../support/servers/index.js';
+import { useLeaseTable } from '../lease-table.js';
 import { itConforms } from '../run-conformance.js';
 
 /** Cases run concurrently, and each store holds a connection. */
@@ -14,28 +15,15 @@ const POOL_SIZE = 40;
 export function advisoryLocksConform(title: string, options: string): void {
   describeWithServers(['postgres'], 'the advisory locks of PostgreSQL', () => {
     describe(title, () => {
-      let server: PostgresServer;
       let dataSource: DataSource;
-
-      beforeAll(async () => {
-        server = await startPostgres();
-        const poolErrorHandler = (): void => undefined; // the restart case
-        dataSource = new DataSource({
-          type: 'postgres',
-          url: server.url,
-          extra: { options },
-          poolSize: POOL_SIZE,
-          poolErrorHandler,
-        });
-        await createLockTables(dataSource);
-        await dataSource.initialize();
-      });
-      afterAll(async () => {
-        await dataSource.destroy();
-        await server.stop();
-      });
+      const table = useLeaseTable(
+        startPostgres,
+        { type: 'postgres', extra: { options }, poolSize: POOL_SIZE },
+        (connected) => (dataSource = connected),
+      );
 
       itConforms(() => ({
+        ...table,
         connect: async () => {
           const store = postgresAdvisoryStore({ dataSource });
           await store.open?.();
@@ -43,8 +31,7 @@ export function advisoryLocksConform(title: string, options: string): void {
         },
         // As an administrator does it: the lease first, so that its holder does not take the lock again.
         evict: async (key) => {
-          const sql = `UPDATE lock_lease SET owner_id = NULL, expires_at = '-infinity' WHERE key = $1`;
-          await dataSource.query(sql, [key]);
+          await table.evict(key);
           const its = `locktype = 'advisory' AND ((classid::bigint << 32) | objid::bigint) = $1`;
           const number = [advisoryLock(key)];
           await dataSource.query(`SELECT pg_terminate_backend(pid) FROM pg_locks WHERE ${its}`, number);
@@ -55,17 +42,7 @@ export function advisoryLocksConform(title: string, options: string): void {
           );
           await new Promise(setImmediate); // the holder, in this process, sees its connection end together with that response
         },
-        restart: async () => {
-          await server.kill();
-          await server.start();
-        },
-        tokenFloor: () => (Date.now() - 60_000) * 1_000,
-        tellsRemainingTime: true,
         endsLateByMs: 250,
-        peek: async (key) => {
-          const sql = 'SELECT 1 FROM lock_lease WHERE key = $1 AND expires_at > clock_timestamp()';
-          return (await dataSource.query(sql, [key])).length === 1 ? 'taken' : 'free';
-        },
       }));
     });
   });

@@ -1,10 +1,8 @@
-import { once } from 'node:events';
-
 import { Redis } from 'ioredis';
 import { fingerprintOf, IdempotencyService, type IdempotencyStore } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore, type RedisClient } from 'nestjs-distributed-lock/redis';
 
-import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
+import { describeWithServers } from '../../support/servers/index.js';
 import {
   claimOn,
   done,
@@ -15,23 +13,12 @@ import {
   settle,
   take,
 } from '../../support/record-steps.js';
+import { commandsSent, useStoreOnServer } from './store-on-server.js';
 
 describeWithServers(['redis'], 'the idempotency store on its Redis server', () => {
-  let server: RedisServer;
-  let raw: Redis;
-  let store: IdempotencyStore;
-
-  beforeAll(async () => {
-    server = await startRedis();
-    raw = new Redis(server.url);
-    store = redisIdempotencyStore({ url: server.url });
-  });
-  beforeEach(async () => void (await raw.flushall()));
-  afterAll(async () => {
-    await store.close();
-    raw.disconnect();
-    await server.stop();
-  });
+  let raw: Redis, store: IdempotencyStore;
+  useStoreOnServer(redisIdempotencyStore, (fixture) => ({ raw, store } = fixture));
+  const commandsDuring = (work: () => Promise<unknown>) => commandsSent(raw, work);
 
   it('sends two commands for a first call and one for a replay, counted on the wire', async () => {
     const calls = new IdempotencyService({ store });
@@ -169,22 +156,5 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
 
   function codeOf(error: { readonly code: string }): string {
     return error.code;
-  }
-
-  async function commandsDuring(work: () => Promise<unknown>): Promise<string[]> {
-    const monitor = await raw.monitor();
-    const sent: string[] = [];
-    const ended = new Promise<void>((resolve) => {
-      monitor.on('monitor', (_time: string, [command = '']: string[], source: string) => {
-        if (command === 'echo') resolve();
-        else if (source !== 'lua') sent.push(command);
-      });
-    });
-    await work();
-    await raw.echo('end');
-    await ended;
-    monitor.disconnect();
-    await once(monitor, 'end');
-    return sent;
   }
 });

@@ -1,5 +1,4 @@
 import { createHash } from 'node:crypto';
-import { once } from 'node:events';
 
 import { Redis } from 'ioredis';
 import { LockService, type LockStore } from 'nestjs-distributed-lock';
@@ -7,6 +6,7 @@ import { redisIdempotencyStore, redisStore, type RedisClient } from 'nestjs-dist
 
 import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
+import { commandsSent, useStoreOnServer } from './store-on-server.js';
 
 const TIMEOUT_MS = 30_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
@@ -16,21 +16,9 @@ const FENCE = 'lock:fence';
 const OWN_FENCE = 'lock:{invoice:1}:fence';
 
 describeWithServers(['redis'], 'the Redis store on its server', () => {
-  let server: RedisServer;
-  let raw: Redis;
-  let store: LockStore;
-
-  beforeAll(async () => {
-    server = await startRedis();
-    raw = new Redis(server.url);
-    store = redisStore({ url: server.url });
-  });
-  beforeEach(async () => void (await raw.flushall()));
-  afterAll(async () => {
-    await store.close();
-    raw.disconnect();
-    await server.stop();
-  });
+  let server: RedisServer, raw: Redis, store: LockStore;
+  useStoreOnServer(redisStore, (fixture) => ({ server, raw, store } = fixture));
+  const commandsDuring = (work: () => Promise<unknown>) => commandsSent(raw, work);
 
   it('sends one command to acquire a lock, one to renew three, and one to release a lock', async () => {
     const held = [claim, { ...claim, key: 'b' }, { ...claim, key: 'c' }];
@@ -251,24 +239,6 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
   async function connections(): Promise<number> {
     const list = (await raw.client('LIST')) as string;
     return list.trim().split('\n').length;
-  }
-
-  /** The commands that the server received during `work`, except those of scripts and of this test. */
-  async function commandsDuring(work: () => Promise<void>): Promise<string[]> {
-    const monitor = await raw.monitor();
-    const sent: string[] = [];
-    const ended = new Promise<void>((resolve) => {
-      monitor.on('monitor', (_time: string, [command = '']: string[], source: string) => {
-        if (command === 'echo') resolve();
-        else if (source !== 'lua') sent.push(command);
-      });
-    });
-    await work();
-    await raw.echo('end');
-    await ended;
-    monitor.disconnect();
-    await once(monitor, 'end');
-    return sent;
   }
 });
 

@@ -1,12 +1,11 @@
 import fc from 'fast-check';
-import { Redis } from 'ioredis';
 
-import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
+import { describeWithServers } from '../../support/servers/index.js';
 import { runAmnesia } from './amnesia-world.js';
 import { forgottenToken } from './directed-histories.js';
 import { faultsOf } from './history.js';
-import { stopClocks } from './rounds.js';
 import { CLOCK_FLOOR, nameOf, replaced } from './script-texts.js';
+import { useServersWithStoppedClocks } from './servers.js';
 import { SEED } from '../../support/seed.js';
 
 const ODDS = { requestLost: 0.05, replyLost: 0.05, sentAgain: 0, keyVanishes: 0.05 };
@@ -21,20 +20,7 @@ jest.setTimeout(LIMIT_MS);
 
 describeWithServers(['redis'], 'tokens of Redlock while servers lose their data', () => {
   describe.each([3, 5])('on %d servers', (size) => {
-    let servers: RedisServer[];
-    let raw: Redis[];
-
-    beforeAll(async () => {
-      servers = await Promise.all(Array.from({ length: size }, () => startRedis()));
-      raw = servers.map(({ url }) => new Redis(url, { enableAutoPipelining: true }));
-      await Promise.all(raw.map((client) => client.ping()));
-    });
-    beforeEach(stopClocks);
-    afterEach(() => void jest.useRealTimers());
-    afterAll(async () => {
-      for (const client of raw) client.disconnect();
-      await Promise.all(servers.map((server) => server.stop()));
-    });
+    const raw = useServersWithStoppedClocks(size);
 
     it('never repeat and never fall, not even without the clocks of the servers', async () => {
       const seeds = fc.sample(fc.nat(), { seed: SEED, numRuns: WORLDS });

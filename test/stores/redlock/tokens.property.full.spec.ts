@@ -1,12 +1,11 @@
 import fc from 'fast-check';
-import { Redis } from 'ioredis';
 
-import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
+import { describeWithServers } from '../../support/servers/index.js';
 import { lateRaises } from './directed-histories.js';
 import { faultsOf } from './history.js';
-import { stopClocks } from './rounds.js';
 import { nameOf, NOT_BEYOND, OWNERSHIP, replaced, type Rewrite } from './script-texts.js';
 import { runTokens } from './tokens-world.js';
+import { useServersWithStoppedClocks } from './servers.js';
 import { SEED } from '../../support/seed.js';
 
 const ODDS = { requestLost: 0.15, replyLost: 0.1, sentAgain: 0, keyVanishes: 0.12 };
@@ -44,20 +43,7 @@ jest.setTimeout(LIMIT_MS);
 
 describeWithServers(['redis'], 'tokens of Redlock under a timeless adversary', () => {
   describe.each([3, 5])('on %d servers', (size) => {
-    let servers: RedisServer[];
-    let raw: Redis[];
-
-    beforeAll(async () => {
-      servers = await Promise.all(Array.from({ length: size }, () => startRedis()));
-      raw = servers.map(({ url }) => new Redis(url, { enableAutoPipelining: true }));
-      await Promise.all(raw.map((client) => client.ping()));
-    });
-    beforeEach(stopClocks);
-    afterEach(() => void jest.useRealTimers());
-    afterAll(async () => {
-      for (const client of raw) client.disconnect();
-      await Promise.all(servers.map((server) => server.stop()));
-    });
+    const raw = useServersWithStoppedClocks(size);
 
     it.each([
       ['requests and responses are lost and keys vanish', ODDS],

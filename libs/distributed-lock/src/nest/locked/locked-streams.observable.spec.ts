@@ -13,9 +13,8 @@ import {
   toArray,
 } from 'rxjs';
 
+import { isTakenIn, useStandaloneLocks } from '../../../test/standalone-locks.js';
 import { currentLease, Lease, LockService, type LockStore } from '../../core/index.js';
-import { memoryStore } from '../../stores/memory/index.js';
-import { serveStandalone } from '../methods/app-services.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
 import { Locked } from './locked.js';
 
@@ -48,30 +47,15 @@ let store: LockStore;
 let locks: LockService;
 let feed: Feed;
 
-beforeEach(() => {
-  store = memoryStore();
-  locks = new LockService({ stores: { default: store } });
-  serveStandalone(locks);
-  feed = new Feed();
-});
-
-afterEach(async () => {
-  serveStandalone(undefined);
-  await locks.close(0);
-});
+useStandaloneLocks((fixture) => ({ locks, store } = fixture));
+beforeEach(() => void (feed = new Feed()));
 
 /** Waits until no lock is held, being released or waited for. */
 async function idle(): Promise<void> {
   while (locks.busy) await sleep(1);
 }
 
-/** As the store sees it. */
-async function isTaken(): Promise<boolean> {
-  const claim = { key: 'feed:1', ownerId: 'another owner', ttlMs: 1_000 };
-  const response = await store.tryAcquire(claim, 100);
-  if (response.kind === 'granted') await store.release({ ...claim, keepForMs: 0 }, 100);
-  return response.kind === 'busy';
-}
+const isTaken = (): Promise<boolean> => isTakenIn(store, 'feed:1');
 
 describe('@Locked on a method that returns an Observable', () => {
   it('acquires no lock before a subscription', async () => {

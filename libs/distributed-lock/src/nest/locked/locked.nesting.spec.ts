@@ -3,9 +3,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Injectable, Logger } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 
+import { recordEvents, useStandaloneLocks } from '../../../test/standalone-locks.js';
 import { currentLease, Lease, lockKey, LockService, type LockEvent } from '../../core/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { serveStandalone } from '../methods/app-services.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
 import { DistributedLockModule } from '../module.js';
 import { Locked } from './locked.js';
@@ -13,17 +13,8 @@ import { Locked } from './locked.js';
 let events: LockEvent[];
 let locks: LockService;
 
-beforeEach(() => {
-  locks = new LockService({ stores: { default: memoryStore(), other: memoryStore() } });
-  events = [];
-  locks.events.subscribe((event) => events.push(event));
-  serveStandalone(locks);
-});
-
-afterEach(async () => {
-  serveStandalone(undefined);
-  await locks.close(0);
-});
+useStandaloneLocks((fixture) => ({ locks } = fixture), ['other']);
+beforeEach(() => void (events = recordEvents(locks)));
 
 const count = (type: LockEvent['type']): number => events.filter((event) => event.type === type).length;
 

@@ -1,7 +1,7 @@
 import { StreamableFile } from '@nestjs/common';
 
+import { useStandaloneLocks } from '../../../test/standalone-locks.js';
 import { currentLease, LockService } from '../../core/index.js';
-import { memoryStore } from '../../stores/memory/index.js';
 import { serveStandalone } from '../methods/app-services.js';
 import { Locked } from './locked.js';
 
@@ -17,15 +17,7 @@ class Billing {
 
 let locks: LockService;
 
-beforeEach(() => {
-  locks = new LockService({ stores: { default: memoryStore() } });
-  serveStandalone(locks);
-});
-
-afterEach(async () => {
-  serveStandalone(undefined);
-  await locks.close(0);
-});
+useStandaloneLocks((fixture) => ({ locks } = fixture));
 
 describe('@Locked on what cannot be locked', () => {
   it('an unbound call is rejected and names the fix', async () => {

@@ -1,6 +1,5 @@
+import { recordEvents, useStandaloneLocks } from '../../../test/standalone-locks.js';
 import { lockKey, LockService, type Lease, type LockEvent, type LockKey } from '../../core/index.js';
-import { memoryStore } from '../../stores/memory/index.js';
-import { serveStandalone } from '../methods/app-services.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
 import { Locked } from './locked.js';
 
@@ -48,12 +47,8 @@ class Bank {
 let locks: LockService;
 let events: LockEvent[];
 
-beforeEach(() => {
-  locks = new LockService({ stores: { default: memoryStore() } });
-  events = [];
-  locks.events.subscribe((event) => events.push(event));
-  serveStandalone(locks);
-});
+useStandaloneLocks((fixture) => ({ locks } = fixture));
+beforeEach(() => void (events = recordEvents(locks)));
 
 describe('@Locked with several keys', () => {
   it('takes all of them, and passes the lease of all on', async () => {

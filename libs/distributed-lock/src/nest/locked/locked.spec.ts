@@ -1,5 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
+import { recordEvents, useStandaloneLocks } from '../../../test/standalone-locks.js';
 import {
   currentLease,
   LockService,
@@ -67,17 +68,8 @@ class Billing {
 let locks: LockService;
 let events: LockEvent[];
 
-beforeEach(() => {
-  locks = new LockService({ stores: { default: memoryStore() } });
-  events = [];
-  locks.events.subscribe((event) => events.push(event));
-  serveStandalone(locks);
-});
-
-afterEach(async () => {
-  serveStandalone(undefined);
-  await locks.close(0);
-});
+useStandaloneLocks((fixture) => ({ locks } = fixture));
+beforeEach(() => void (events = recordEvents(locks)));
 
 describe('@Locked', () => {
   it('runs the method under the lock that its arguments name, with its this and its result', async () => {

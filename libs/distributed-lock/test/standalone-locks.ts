@@ -1,0 +1,46 @@
+// The fixture for unit tests of `@Locked`: a `LockService` on memory stores, which serves objects made with `new`.
+
+import { LockService, type LockEvent, type LockStore } from '../src/core/index.js';
+import { serveStandalone } from '../src/nest/methods/app-services.js';
+import { memoryStore } from '../src/stores/memory/index.js';
+
+export interface StandaloneLocks {
+  readonly locks: LockService;
+  /** The default store. */
+  readonly store: LockStore;
+}
+
+/** Passes a new service to `receive` before each test, and closes it afterwards. */
+export function useStandaloneLocks(
+  receive: (fixture: StandaloneLocks) => void,
+  otherStoreNames: readonly string[] = [],
+): void {
+  let locks: LockService;
+
+  beforeEach(() => {
+    const store = memoryStore();
+    const others = Object.fromEntries(otherStoreNames.map((name) => [name, memoryStore()]));
+    locks = new LockService({ stores: { default: store, ...others } });
+    serveStandalone(locks);
+    receive({ locks, store });
+  });
+  afterEach(async () => {
+    serveStandalone(undefined);
+    await locks.close(0);
+  });
+}
+
+/** A list that collects the events of `locks` from now on. */
+export function recordEvents(locks: LockService): LockEvent[] {
+  const events: LockEvent[] = [];
+  locks.events.subscribe((event) => events.push(event));
+  return events;
+}
+
+/** Whether the store rejects another owner for `key`. */
+export async function isTakenIn(store: LockStore, key: string): Promise<boolean> {
+  const claim = { key, ownerId: 'another owner', ttlMs: 1_000 };
+  const response = await store.tryAcquire(claim, 100);
+  if (response.kind === 'granted') await store.release({ ...claim, keepForMs: 0 }, 100);
+  return response.kind === 'busy';
+}
