@@ -47,7 +47,7 @@ class AppProcess {
   }
 }
 
-const PATHS = ['entity', 'file', 'stored', 'plain'];
+const PATHS = ['entity', 'file', 'plain', 'stored'];
 
 describe('a process that was killed between the work and its response', () => {
   let records: TestDatabase;
