@@ -18,20 +18,24 @@ const CONSTANT = 1.5;
 /** One clock for all processes of the machine. */
 const nowMs = () => Number(process.hrtime.bigint()) / 1e6;
 
+let pauses = 0;
+/** Spreads evenly over 50 to 150 ms, so that a library that polls is met at any point of its interval. */
+const nextPauseMs = () => 50 + (((pauses += 1) * 61.8) % 100);
+
 export async function contender(library, port) {
   const withLock = await connect(library, port);
-  let letGo;
+  let endWork;
   return {
     hold: (key) =>
       new Promise((held, failed) => {
         const work = () => {
           held();
-          return new Promise((resolve) => (letGo = resolve));
+          return new Promise((resolve) => (endWork = resolve));
         };
         withLock(key, work).catch(failed);
       }),
-    letGo() {
-      letGo();
+    release() {
+      endWork();
       return nowMs();
     },
     /** Resolves with the time at which it got the lock. */
@@ -91,11 +95,11 @@ async function warmUp(team, forMs) {
 }
 
 /** From the end of the holder's work to the start of the waiter's. */
-async function handOffMs({ members: [holder, waiter] }, pauseMs = 50 + Math.random() * 100) {
+async function handOffMs({ members: [holder, waiter] }, pauseMs = nextPauseMs()) {
   await holder.call('hold', 'invoice:42');
   const startedAtMs = waiter.call('waitFor', 'invoice:42');
-  await sleep(pauseMs); // usually a random one: libraries that poll are met at any point of their own pause
-  const endedAtMs = await holder.call('letGo');
+  await sleep(pauseMs);
+  const endedAtMs = await holder.call('release');
   return (await startedAtMs) - endedAtMs;
 }
 
@@ -104,7 +108,7 @@ async function commandsPerHandOff({ members }, waiters, port) {
   const done = members.map((member) => member.call('waitInCrowd', 'invoice:43', waiters));
   await sleep(300); // until all of them wait
   const stopCounting = await countCommands(port);
-  await members[0].call('letGo');
+  await members[0].call('release');
   await Promise.all(done);
   return (await stopCounting()) / (PROCESSES * waiters);
 }

@@ -14,8 +14,8 @@ export async function contender(library, port) {
   return {
     async kilobytesPerLock() {
       const before = heapBytes();
-      let letGo;
-      const end = new Promise((resolve) => (letGo = resolve));
+      let endWork;
+      const end = new Promise((resolve) => (endWork = resolve));
       let ended;
       await new Promise((allHeld) => {
         let held = 0;
@@ -27,7 +27,7 @@ export async function contender(library, port) {
       });
       await sleep(100); // until what only served the acquisition has ended
       const after = heapBytes();
-      letGo();
+      endWork();
       await ended;
       return (after - before) / LOCKS / 1_024;
     },

@@ -23,7 +23,7 @@ export async function contender(kind, port) {
   await client.set('bare', JSON.stringify(result));
   await Promise.all(keys.map(replay)); // the first call with a key stores the result
   const once = kind === GET ? () => client.get('bare') : replay;
-  return { answersPerSecond: (forMs) => rateOf(once, 64, forMs) };
+  return { responsesPerSecond: (forMs) => rateOf(once, 64, forMs) };
 }
 
 export async function measure({ rounds, roundMs, warmUpMs }) {
@@ -32,7 +32,7 @@ export async function measure({ rounds, roundMs, warmUpMs }) {
   const figures = await takeTurns(
     contenders,
     rounds,
-    ({ call }) => call('answersPerSecond', roundMs),
+    ({ call }) => call('responsesPerSecond', roundMs),
     warmUpMs,
   );
   await stop(...contenders, redis);
