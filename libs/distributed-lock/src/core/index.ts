@@ -94,6 +94,7 @@ export {
 export type { ReleaseResult } from './holds/hold.js';
 export { Lease, type LocksTogether } from './holds/lease.js';
 export {
+  LEADER_RULES,
   LeaderElection,
   SHORT_TERM_MS,
   type LeaderOptions,
@@ -102,21 +103,32 @@ export {
 } from './scheduling/leader-election.js';
 export { LockService, type LockServiceOptions, type WithLockOptions } from './locks/lock-service.js';
 export {
+  DEFAULT_STORE,
   LOCK_DEFAULT_RULES,
   LOCK_RULES,
+  SHUTDOWN_GRACE_RULE,
+  STORE_RULE,
   type LockDefaults,
   type LockOptions,
   type LockStores,
   type StoreName,
 } from './options/options.js';
-export { numberRules, requireDurationMs } from './runtime/number-rules.js';
+export { NumberRule, numberRules, TextRule, valueRule } from './runtime/option-rules.js';
 export { newOwnerId, nextTurn, requireFromApplication, sha256, types } from './runtime/platform.js';
-export { convertOptions, readOptions, unquoted, type OptionRules } from './runtime/read-options.js';
+export {
+  applyRules,
+  convertOptions,
+  readOptions,
+  readSettings,
+  unquoted,
+  type OptionRules,
+  type Settings,
+} from './runtime/read-options.js';
 export { Releases } from './leases/releases.js';
 export { Renewals } from './leases/renewals.js';
 export { leasesOn, MANY_KEYS, oncePerList } from './holds/lease-lists.js';
 export { ByOwner, nameOfOwner, type LockClaimer } from './store/by-owner.js';
-export { heldSince, NativeTokens, requireTokenOffset } from './store/native-tokens.js';
+export { heldSince, NativeTokens, TOKEN_OFFSET_RULE } from './store/native-tokens.js';
 export { nameIn, ownerName } from './store/owner-name.js';
 export type {
   Busy,

@@ -6,7 +6,7 @@ import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
 import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot } from '../core/index.js';
-import { DASHBOARD_OPTIONS, type LockDashboardOptions } from './options.js';
+import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 
 /** The state of all locks at one point in time. */
 export interface Snapshot extends ClusterSnapshot {
@@ -58,7 +58,7 @@ export class LockFeed {
 
   constructor(
     @Inject(LockService) private readonly locks: LockService,
-    @Inject(DASHBOARD_OPTIONS) private readonly options: LockDashboardOptions,
+    @Inject(DASHBOARD_OPTIONS) private readonly options: DashboardSettings,
   ) {}
 
   /** Ends all snapshots. */
@@ -98,7 +98,7 @@ export class LockFeed {
   }
 
   #localSnapshot(): ClusterSnapshot & Pick<Snapshot, 'only'> {
-    const { store = 'default' } = this.options;
+    const { store } = this.options;
     const { held, waiting } = this.locks.overview();
     return {
       held: held.filter((lock) => lock.store === store && (lock.holder.heldMs ?? 0) >= POLL_INTERVAL_MS),

@@ -2,7 +2,7 @@
 
 import type { CanActivate, ModuleMetadata, Type } from '@nestjs/common';
 
-import type { StoreName } from '../core/index.js';
+import { type OptionRules, type Settings, STORE_RULE, valueRule, type StoreName } from '../core/index.js';
 
 /** The route and access control of the dashboard. */
 export interface LockDashboardOptions {
@@ -19,3 +19,13 @@ export interface LockDashboardOptions {
 }
 
 export const DASHBOARD_OPTIONS = Symbol.for('nestjs-distributed-lock/page');
+
+export const DASHBOARD_RULES = {
+  path: valueRule('any', 'locks'),
+  guards: valueRule<NonNullable<LockDashboardOptions['guards']>>('any', []),
+  imports: 'any',
+  store: STORE_RULE,
+  allowRelease: valueRule('flag', false),
+} satisfies OptionRules<LockDashboardOptions>;
+
+export type DashboardSettings = Settings<LockDashboardOptions, typeof DASHBOARD_RULES>;

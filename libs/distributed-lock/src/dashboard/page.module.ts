@@ -12,9 +12,9 @@ import {
   type OnModuleDestroy,
 } from '@nestjs/common';
 
-import { readOptions, LockConfigInvalidError } from '../core/index.js';
+import { LockConfigInvalidError, readSettings } from '../core/index.js';
 import { LockFeed } from './feed.js';
-import { DASHBOARD_OPTIONS, type LockDashboardOptions } from './options.js';
+import { DASHBOARD_OPTIONS, DASHBOARD_RULES, type LockDashboardOptions } from './options.js';
 import { DashboardRoutes } from './routes.js';
 
 /**
@@ -33,14 +33,8 @@ export class LockDashboardModule implements OnModuleDestroy {
 
   /** @throws {LockConfigInvalidError} in production, if the dashboard has no guard */
   static forRoot(given: LockDashboardOptions = {}): DynamicModule {
-    const options = readOptions('LockDashboardModule', given, {
-      path: 'any',
-      guards: 'any',
-      imports: 'any',
-      store: 'any',
-      allowRelease: 'flag',
-    });
-    const { path = 'locks', guards = [], imports = [] } = options;
+    const options = readSettings('LockDashboardModule', given, DASHBOARD_RULES);
+    const { path, guards, imports = [] } = options;
     if (guards.length === 0 && process.env['NODE_ENV'] === 'production') {
       throw new LockConfigInvalidError(
         'LockDashboardModule has no guard, and NODE_ENV is "production", so any client could see who holds which lock. ' +

@@ -18,7 +18,7 @@ import {
 import { DecoratedProviders } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { LockFeed } from './feed.js';
-import { DASHBOARD_OPTIONS, type LockDashboardOptions } from './options.js';
+import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 import { readQuery, viewOf, type About } from './view.js';
 
 /** The members that the requests and responses of Express and Fastify have in common. */
@@ -51,7 +51,7 @@ export class DashboardRoutes {
     @Inject(LockService) private readonly locks: LockService,
     @Inject(DecoratedProviders) private readonly providers: DecoratedProviders,
     @Inject(LockFeed) private readonly feed: LockFeed,
-    @Inject(DASHBOARD_OPTIONS) private readonly options: LockDashboardOptions,
+    @Inject(DASHBOARD_OPTIONS) private readonly options: DashboardSettings,
   ) {}
 
   @Get()
@@ -142,7 +142,7 @@ export class DashboardRoutes {
     const methods = this.providers.knownLocks;
     return {
       namespace: decodeURIComponent(prefix.slice(0, -1)),
-      mayRelease: options.allowRelease ?? false,
+      mayRelease: options.allowRelease,
       store: locks.kindOf(options.store),
       nameOf: ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>) => qualifiedKey.slice(prefix.length),
       guardsOf: (lock) => (lock.permits === undefined ? locks.fences.guardedBy(lock) : []),

@@ -3,7 +3,16 @@
 import { Inject, Injectable } from '@nestjs/common';
 import { HealthIndicatorService, type HealthIndicatorResult } from '@nestjs/terminus';
 
-import { readOptions, LockService, withinTime, type LockEvent, type StoreName } from '../core/index.js';
+import {
+  LockService,
+  type OptionRules,
+  readSettings,
+  STORE_RULE,
+  valueRule,
+  withinTime,
+  type LockEvent,
+  type StoreName,
+} from '../core/index.js';
 
 /** Which store to check, and the timeout. */
 export interface LockHealthOptions {
@@ -12,6 +21,11 @@ export interface LockHealthOptions {
   /** The store is reported as down after this time without a response. Default 1 000. */
   readonly timeoutMs?: number;
 }
+
+const RULES = {
+  store: STORE_RULE,
+  timeoutMs: valueRule('duration', 1_000),
+} satisfies OptionRules<LockHealthOptions>;
 
 /**
  * A `@nestjs/terminus` health indicator for the lock store. Add it to the `providers` of the module that has
@@ -51,10 +65,7 @@ export class LockHealthIndicator {
     name: Name,
     options: LockHealthOptions = {},
   ): Promise<HealthIndicatorResult<Name>> {
-    const { store = 'default', timeoutMs = 1_000 } = readOptions('LockHealthIndicator', options, {
-      store: 'any',
-      timeoutMs: 'duration',
-    });
+    const { store, timeoutMs } = readSettings('LockHealthIndicator', options, RULES);
     const indicator = this.indicators.check(name);
     this.locks.kindOf(store); // throws for an unknown store name
     const [storeProbe, fenceProbe] = await Promise.allSettled([

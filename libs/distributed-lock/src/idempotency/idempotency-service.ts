@@ -17,7 +17,7 @@ import {
   hasCode,
   KeySpace,
   Lifecycle,
-  requireDurationMs,
+  SHUTDOWN_GRACE_RULE,
   StoreUnavailableError,
   systemClock,
   openStore,
@@ -34,7 +34,7 @@ import { TransactionWithClaim } from './attempts/transaction-with-claim.js';
 import { LocalCall, LocalCalls } from './claims/local-calls.js';
 import { RecordLeases, type OwnedRecord, type RunOnceCall } from './claims/owned-record.js';
 import { withExistingRecord } from './compatibility/legacy-records.js';
-import { Purges, type PurgeOptions } from './purging.js';
+import { PURGE_PERIOD_RULE, Purges, type PurgeOptions } from './purging.js';
 import { claimUnconfirmed, notAdmitted } from './records/idempotency-errors.js';
 import {
   IdempotencyListeners,
@@ -271,7 +271,7 @@ export class IdempotencyService {
    * tries again. The timer does not keep the process alive.
    */
   purgeEvery(everyMs: number, locks: LockService, options: PurgeOptions = {}): void {
-    requireDurationMs('purgeEveryMs', everyMs, { atLeast: 1, infinite: true });
+    PURGE_PERIOD_RULE.check(everyMs);
     if (everyMs === Infinity || this.#store.purgesItself) return;
     this.#purges.planEvery(everyMs, () => this.purge(locks, options));
   }
@@ -282,7 +282,7 @@ export class IdempotencyService {
    * A call that is still running then keeps its record until the lease expires. Otherwise a retry could run
    * concurrently with it.
    */
-  async close({ graceMs = 10_000 }: { readonly graceMs?: number } = {}): Promise<void> {
+  async close({ graceMs = SHUTDOWN_GRACE_RULE.default }: { readonly graceMs?: number } = {}): Promise<void> {
     this.#purges.stopPlan();
     await this.#lifecycle.close(graceMs);
     await this.#leases.close();

@@ -13,7 +13,7 @@ export {
   type IdempotencyListener,
   type IdempotentCallEvent,
 } from './records/idempotency-events.js';
-export { IDEMPOTENCY_DEFAULT_RULES, ISOLATION_LEVELS } from './records/idempotency-options.js';
+export { IDEMPOTENCY_DEFAULT_RULES, ISOLATION_LEVELS, ON_CRASH_RULE } from './records/idempotency-options.js';
 export type {
   Attempt,
   CrashHook,
@@ -50,7 +50,7 @@ export {
   type StoredRecord,
   type StoredResult,
 } from './records/idempotency-store.js';
-export type { PurgeOptions } from './purging.js';
+export { PURGE_PERIOD_RULE, type PurgeOptions } from './purging.js';
 export { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from './records/record-identity.js';
 export { FinalResults, UnstoredResult } from './attempts/results.js';
 export type { EntitySource, NamedSource } from './result-classes/entities.js';

@@ -1,10 +1,13 @@
 // Deletes expired records in batches, once or periodically. `IdempotencyService.purge()` and `purgeEvery()` call it.
 
 import {
+  applyRules,
   hasCode,
   jittered,
+  NumberRule,
+  numberRules,
+  type OptionRules,
   pause,
-  requireDurationMs,
   runOutside,
   withinTime,
   type Clock,
@@ -25,6 +28,21 @@ export interface PurgeOptions {
   readonly signal?: AbortSignal;
 }
 
+const RULES = {
+  ...numberRules({
+    pauseMs: { type: 'duration', default: 50, atLeast: 0 },
+    batchSize: { type: 'number', default: 1_000, atLeast: 1 },
+  }),
+  signal: 'any',
+} satisfies OptionRules<PurgeOptions>;
+
+export const PURGE_PERIOD_RULE = new NumberRule('purgeEveryMs', {
+  type: 'duration',
+  default: 3_600_000,
+  atLeast: 1,
+  infinite: true,
+});
+
 const PURGE_KEY = 'idempotency-purge';
 const PURGE_SUBJECT = { key: PURGE_KEY, label: PURGE_KEY };
 const BATCH_TIMEOUT_MS = 10_000;
@@ -40,12 +58,8 @@ export class Purges {
   ) {}
 
   /** Only one process purges at a time. The others do not wait for it. */
-  async purge(
-    locks: LockService,
-    { batchSize = 1_000, pauseMs = 50, signal }: PurgeOptions,
-  ): Promise<number> {
-    requireDurationMs('pauseMs', pauseMs, { atLeast: 0 });
-    requireDurationMs('batchSize', batchSize, { atLeast: 1 });
+  async purge(locks: LockService, options: PurgeOptions): Promise<number> {
+    const { batchSize, pauseMs, signal } = applyRules(options, RULES);
     const signals = signal ? [signal, this.closing] : [this.closing];
     try {
       return await locks.withLock(PURGE_KEY, { waitMs: 0, tenant: null }, async (lease) => {

@@ -9,12 +9,13 @@ import {
   readOptions,
   type OptionRules,
   LockConfigInvalidError,
-  requireDurationMs,
+  SHUTDOWN_GRACE_RULE,
+  valueRule,
   type Clock,
   type LockDefaults,
   type LockStore,
 } from '../core/index.js';
-import { IDEMPOTENCY_DEFAULT_RULES } from '../idempotency/index.js';
+import { IDEMPOTENCY_DEFAULT_RULES, PURGE_PERIOD_RULE } from '../idempotency/index.js';
 import type { IdempotencyModuleOptions } from './methods/app-services.js';
 
 /** Options of `forRoot()`. */
@@ -103,9 +104,7 @@ export interface AsyncLockOptions extends StaticLockOptions, Pick<ModuleMetadata
 /** The injection token of the validated options. */
 export const LOCK_OPTIONS = Symbol.for('nestjs-distributed-lock/options');
 
-export const DEFAULT_SHUTDOWN_GRACE_MS = 10_000;
-
-const RULES: OptionRules<DistributedLockOptions & StaticLockOptions> = {
+export const MODULE_RULES = {
   store: 'url',
   stores: 'any',
   name: 'any',
@@ -119,29 +118,30 @@ const RULES: OptionRules<DistributedLockOptions & StaticLockOptions> = {
     encryption: 'any',
     caller: 'function',
     onEvent: 'function',
-    purgeEveryMs: 'duration',
+    purgeEveryMs: PURGE_PERIOD_RULE,
   } satisfies OptionRules<IdempotencyModuleOptions>,
-  campaign: 'flag',
-  shutdownGraceMs: 'duration',
+  campaign: valueRule('flag', true),
+  shutdownGraceMs: SHUTDOWN_GRACE_RULE.named('shutdownGraceMs'),
   clock: 'any',
-  filter: 'flag',
-};
+  filter: valueRule('flag', true),
+} satisfies OptionRules<DistributedLockOptions & StaticLockOptions>;
 
 /** Reads the options that are needed before any provider exists. */
-export function staticOptions(given: StaticLockOptions): StaticLockOptions {
-  return convertOptions(given, RULES);
+export function staticOptions(given: StaticLockOptions): Required<StaticLockOptions> {
+  const { filter = MODULE_RULES.filter.default } = convertOptions(given, MODULE_RULES);
+  return { filter };
 }
 
 /** @throws {LockConfigInvalidError} names the option and says what to write */
 export function checkOptions(given: DistributedLockOptions = {}): DistributedLockOptions {
-  const options = readOptions('DistributedLockModule', given, RULES);
+  const options = readOptions('DistributedLockModule', given, MODULE_RULES);
   if (typeof options.tenant === 'string')
     throw invalidOption("tenant must be a function. Write tenant: () => 'name'");
   if (options.stores && 'default' in options.stores) {
     throw invalidOption('stores.default has the name of the option store. Write it there, or rename it');
   }
   if (options.namespace === '') throw invalidOption('namespace is empty. Omit it or give it a name');
-  requireDurationMs('shutdownGraceMs', options.shutdownGraceMs ?? DEFAULT_SHUTDOWN_GRACE_MS, { atLeast: 0 });
+  if (options.shutdownGraceMs != null) MODULE_RULES.shutdownGraceMs.check(options.shutdownGraceMs);
   return options;
 }
 

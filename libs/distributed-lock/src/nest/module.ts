@@ -80,7 +80,7 @@ export class DistributedLockModule {
 }
 
 function registration(options: readonly Provider[], given: StaticLockOptions): DynamicModule {
-  const { filter = true } = staticOptions(given);
+  const { filter } = staticOptions(given);
   return {
     module: DistributedLockModule,
     global: true,

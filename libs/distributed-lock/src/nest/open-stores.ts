@@ -76,6 +76,7 @@ async function recordsFrom(source: RecordSource): Promise<RecordSource> {
   );
 }
 
+/** Only the types. The store of the URL applies its own defaults and ranges. */
 const URL_RULES: OptionRules<StoreUrl> = {
   url: 'url',
   tls: 'any',

@@ -30,7 +30,7 @@ import { isUnderTest } from './framework/nest-internals.js';
 import { admitDisconnects } from './gateway-disconnects.js';
 import { warnOfLostLocks } from './lost-locks.js';
 import { idempotencyOf, retireLocks } from './methods/app-services.js';
-import { DEFAULT_SHUTDOWN_GRACE_MS, LOCK_OPTIONS, type DistributedLockOptions } from './module-options.js';
+import { LOCK_OPTIONS, MODULE_RULES, type DistributedLockOptions } from './module-options.js';
 import { LockEvents } from './providers/lock-events.js';
 
 const logger = new EscapingLogger('DistributedLock');
@@ -59,9 +59,9 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
     @Inject(Campaigns) campaigns: Campaigns,
   ) {
-    this.#graceLeftMs = options.shutdownGraceMs ?? DEFAULT_SHUTDOWN_GRACE_MS;
+    this.#graceLeftMs = options.shutdownGraceMs ?? MODULE_RULES.shutdownGraceMs.default;
     admitDisconnects(modules, locks.lifecycle);
-    campaigns.isEnabled = options.campaign ?? true;
+    campaigns.isEnabled = options.campaign ?? MODULE_RULES.campaign.default;
     locks.events.subscribeToRare((event) => {
       if (event.type === 'own-chain-wait') logger.warn(`"${event.key}" waits. ${event.advice}`);
     });

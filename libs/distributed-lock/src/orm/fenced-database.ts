@@ -13,14 +13,14 @@ import {
   type OptionRules,
   parseKeyTemplate,
   readOptions,
-  requireDurationMs,
   requireToken,
   rootCauseMessage,
   runOutside,
   sanitizedError,
+  valueRule,
 } from '../core/index.js';
 import { type IdempotencyService, ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
-import { FENCE_TABLE } from '../sql/fence/index.js';
+import { FENCE_TABLE, IDLE_LIMIT_RULE } from '../sql/fence/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSession, type SqlSource } from '../sql/index.js';
 import type { RecordTableStore } from '../stores/sql/idempotency-table/index.js';
 import { hasMethod, type TransactionAdapter } from './adapter.js';
@@ -87,14 +87,14 @@ const RULES: OptionRules<FencedDatabaseOptions<unknown>> = {
   locks: 'any',
   idempotency: 'any',
   tenant: 'any',
-  idleLimitMs: 'duration',
+  idleLimitMs: IDLE_LIMIT_RULE,
 };
-const CALL_RULES: OptionRules<DatabaseTransactionOptions> = {
+const CALL_RULES = {
   isolation: 'any',
   leases: 'any',
-  independent: 'flag',
-  requireLock: 'flag',
-};
+  independent: valueRule('flag', false),
+  requireLock: valueRule('flag', true),
+} satisfies OptionRules<DatabaseTransactionOptions>;
 
 /**
  * Fenced transactions for Prisma, Drizzle, Kysely, `pg` and `mysql2`. **Writes outside {@link transaction} are
@@ -131,8 +131,7 @@ export class FencedDatabase<Tx> {
       throw invalid(
         "cannot have both tenant and idempotency: the transactional calls of all tenants would write to this tenant's database",
       );
-    if (idleLimitMs !== undefined && idleLimitMs !== false)
-      requireDurationMs('idleLimitMs', idleLimitMs, { atLeast: 1 });
+    if (idleLimitMs !== undefined && idleLimitMs !== false) IDLE_LIMIT_RULE.check(idleLimitMs);
     const database = (this.#database = sqlDatabase(options.database));
     if (database.dialect === 'sqlite')
       throw invalid('supports PostgreSQL, MySQL and MariaDB, but not SQLite');
@@ -173,8 +172,8 @@ export class FencedDatabase<Tx> {
     const {
       isolation,
       leases,
-      independent,
-      requireLock = true,
+      independent = CALL_RULES.independent.default,
+      requireLock = CALL_RULES.requireLock.default,
     } = readOptions('transaction()', options, CALL_RULES);
     if (typeof work !== 'function') throw invalid('needs a function: transaction((tx) => …)');
     if (isolation !== undefined && !ISOLATION_LEVELS.includes(isolation))

@@ -41,7 +41,7 @@ export {
   textLiteral,
 } from './dialect.js';
 export { type OldRows, removeOldRows } from './old-rows.js';
-export { createOnce, openOwnConnection, OwnConnections } from './own-connections.js';
+export { createOnce, openOwnConnection, OwnConnections, POOL_SIZE_RULE } from './own-connections.js';
 export { cut, isBehindPooler, type ServerConnection } from './server-connection.js';
 export { mayHideWrite } from './sql-effects.js';
 export { type SqlWrite, writesOf, type WriteVerb } from './sql-writes.js';

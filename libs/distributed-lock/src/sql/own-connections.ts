@@ -1,6 +1,6 @@
 // Runs statements on the library's own connections, with timeouts and retries. The SQL stores and the fence use it.
 
-import { LockConfigInvalidError, systemClock, withinTime, onResponseTimeout } from '../core/index.js';
+import { NumberRule, systemClock, withinTime, onResponseTimeout } from '../core/index.js';
 import type { OwnSession, SqlDatabase, SqlPool } from './connection.js';
 import { prepareMysqlSession } from './drivers/index.js';
 import { cut, type ServerConnection } from './server-connection.js';
@@ -12,6 +12,15 @@ export interface OwnConnectionOptions {
   /** The timeout for all connection attempts together. */
   readonly timeoutMs?: number;
 }
+
+/** The option `poolSize` of the SQL stores. */
+export const POOL_SIZE_RULE = new NumberRule('poolSize', {
+  type: 'number',
+  whole: true,
+  default: 4,
+  atLeast: 1,
+  atMost: Infinity,
+});
 
 /** Dropping a connection costs more than waiting for a server that is only slow. */
 const MIN_TIMEOUT_MS = 1_000;
@@ -31,16 +40,10 @@ export class OwnConnections {
   #opened: Promise<SqlPool> | undefined;
   #closed = false;
 
-  /** @throws {LockConfigInvalidError} `poolSize` is not a positive integer */
   constructor(
     private readonly database: SqlDatabase,
     readonly poolSize: number,
-  ) {
-    if (Number.isInteger(poolSize) && poolSize > 0) return;
-    throw new LockConfigInvalidError(
-      `poolSize is ${String(poolSize)}. Write a number of connections, at least 1.`,
-    );
-  }
+  ) {}
 
   /**
    * Runs `work` on one connection, and retries after transient errors. The timeout includes the wait for a connection.

@@ -1,6 +1,7 @@
 // The state behind `LockTesting`, which creates one bench for each installation or application.
 
 import {
+  DEFAULT_STORE,
   labelledKey,
   LockService,
   namedTenant,
@@ -41,7 +42,7 @@ export class TestBench {
   #idempotency: IdempotencyService | undefined;
 
   constructor(options: LockTestingOptions) {
-    const names = ['default', ...(options.stores ?? [])];
+    const names = [DEFAULT_STORE, ...(options.stores ?? [])];
     this.stores = Object.fromEntries(names.map((name) => [name, new TestStore(options.clock)]));
     this.records = new TestRecordStore(options.clock);
     this.#elsewhere = new LockService({ ...options, stores: this.stores });
@@ -64,7 +65,7 @@ export class TestBench {
 
   heldLease(key: KeyInput, options: TestKeyOptions): Lease | undefined {
     const qualifiedKey = this.#qualify(key, options);
-    const store = options.store ?? 'default';
+    const store = options.store ?? DEFAULT_STORE;
     return this.heldLeases().find((lease) => lease.qualifiedKey === qualifiedKey && lease.store === store);
   }
 
@@ -84,7 +85,7 @@ export class TestBench {
   }
 
   lastToken(key: KeyInput, options: TestKeyOptions): number | undefined {
-    return this.stores[options.store ?? 'default']?.lastToken(this.#qualify(key, options));
+    return this.stores[options.store ?? DEFAULT_STORE]?.lastToken(this.#qualify(key, options));
   }
 
   /** Ends all leases, including those held elsewhere, and clears the remembered tokens and the records. */

@@ -5,8 +5,8 @@ import type { DataSource } from 'typeorm';
 
 import { LockConfigInvalidError, type LockStore, readOptions } from '../core/index.js';
 import type { IdempotencyStore } from '../idempotency/index.js';
-import { recordTableStore } from '../stores/sql/idempotency-table/index.js';
-import { leaseTableStore } from '../stores/sql/lease-table/index.js';
+import { RECORD_TABLE_RULES, recordTableStore } from '../stores/sql/idempotency-table/index.js';
+import { LEASE_TABLE_RULES, leaseTableStore } from '../stores/sql/lease-table/index.js';
 import { advisoryLockStore, namedLockStore } from '../stores/sql/session-locks/index.js';
 import { databaseOf, dialectOf } from './database/index.js';
 import { GuardedTransactions } from './guarded-transactions.js';
@@ -46,10 +46,9 @@ export interface TypeOrmStoreOptions {
 export function typeormStore(given: TypeOrmStoreOptions): LockStore {
   const options = readOptions('typeormStore()', given, {
     dataSource: 'any',
-    table: 'any',
-    poolSize: 'number',
+    ...LEASE_TABLE_RULES,
   });
-  return leaseTableStore(databaseOf(options.dataSource), options.table, options.poolSize);
+  return leaseTableStore(databaseOf(options.dataSource), options);
 }
 
 /** Options of {@link typeormIdempotencyStore}. */
@@ -90,8 +89,7 @@ export interface TypeOrmIdempotencyStoreOptions {
 export function typeormIdempotencyStore(given: TypeOrmIdempotencyStoreOptions): IdempotencyStore {
   const options = readOptions('typeormIdempotencyStore()', given, {
     dataSource: 'any',
-    table: 'any',
-    poolSize: 'number',
+    ...RECORD_TABLE_RULES,
   });
   const { dataSource, table, poolSize } = options;
   return recordTableStore(databaseOf(dataSource), {
@@ -100,6 +98,8 @@ export function typeormIdempotencyStore(given: TypeOrmIdempotencyStoreOptions): 
     transactions: (statements) => new GuardedTransactions(dataSource, statements),
   });
 }
+
+const SESSION_LOCK_RULES = { dataSource: 'any', table: LEASE_TABLE_RULES.table } as const;
 
 /** Options of {@link postgresAdvisoryStore}. */
 export interface PostgresAdvisoryStoreOptions {
@@ -135,7 +135,7 @@ export interface PostgresAdvisoryStoreOptions {
  * @throws {LockConfigInvalidError} the database is not PostgreSQL, or the name of the table is not usable
  */
 export function postgresAdvisoryStore(given: PostgresAdvisoryStoreOptions): LockStore {
-  const options = readOptions('postgresAdvisoryStore()', given, { dataSource: 'any', table: 'any' });
+  const options = readOptions('postgresAdvisoryStore()', given, SESSION_LOCK_RULES);
   const { dataSource, table } = options;
   if (dialectOf(dataSource) !== 'postgres') {
     throw new LockConfigInvalidError(
@@ -180,7 +180,7 @@ export interface MysqlNamedLockStoreOptions {
  * @throws {LockConfigInvalidError} the database is neither MariaDB nor MySQL, or the name of the table is not usable
  */
 export function mysqlNamedLockStore(given: MysqlNamedLockStoreOptions): LockStore {
-  const options = readOptions('mysqlNamedLockStore()', given, { dataSource: 'any', table: 'any' });
+  const options = readOptions('mysqlNamedLockStore()', given, SESSION_LOCK_RULES);
   const { dataSource, table } = options;
   if (dialectOf(dataSource) !== 'mysql') {
     throw new LockConfigInvalidError(

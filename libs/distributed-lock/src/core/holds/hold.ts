@@ -6,6 +6,7 @@ import { currentExecution, Execution } from '../context/execution.js';
 import { resultUnderLock, type WorkResult } from '../context/outcomes.js';
 import { callingRequest } from '../context/request-scope.js';
 import { isLive, LeaseMonitor, type LeaseOwner, type LeaseState } from '../leases/lease-monitor.js';
+import { TTL_RULE } from '../options/options.js';
 import { nextSequenceNumber, type Clock } from '../runtime/clock.js';
 import {
   leaseLost,
@@ -17,7 +18,6 @@ import {
   type LossReason,
 } from '../runtime/errors.js';
 import type { LockEventDetails, LockSubject } from '../runtime/events.js';
-import { requireDurationMs } from '../runtime/number-rules.js';
 import type { Claim, LockStore, ReleaseAnswer } from '../store/store.js';
 import type {
   HoldDependencies,
@@ -180,7 +180,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
 
   async extend(ttlMs: number): Promise<void> {
     const { minTtlMs, maxTtlMs } = this.lockStore;
-    requireDurationMs('ttlMs', ttlMs, { atLeast: Math.max(minTtlMs, this.#minHoldMs), atMost: maxTtlMs });
+    TTL_RULE.check(ttlMs, { atLeast: Math.max(minTtlMs, this.#minHoldMs), atMost: maxTtlMs });
     this.assertHeld();
     await this.#monitor.extend(ttlMs);
     this.assertHeld();

@@ -30,9 +30,11 @@ import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys
 import { namedTenant } from '../keys/scope.js';
 import { Releases } from '../leases/releases.js';
 import {
+  DEFAULT_STORE,
   LOCK_DEFAULT_RULES,
   LOCK_RULES,
   resolveTiming,
+  SHUTDOWN_GRACE_RULE,
   type LockDefaults,
   type LockOptions,
   type StoreName,
@@ -47,7 +49,6 @@ import {
   turnTookTooLong,
 } from '../runtime/errors.js';
 import { LockEventHub } from '../runtime/events.js';
-import { requireDurationMs } from '../runtime/number-rules.js';
 import { newOwnerId } from '../runtime/platform.js';
 import { convertOptions, type OptionRules } from '../runtime/read-options.js';
 import { withinTime } from '../runtime/wait.js';
@@ -277,7 +278,7 @@ export class LockService {
    * @throws {TokenInvalidError} the token is too far ahead of the database's clock
    * @throws {StoreUnavailableError} a fence did not respond
    */
-  async acceptToken({ key, token }: HandedOverToken, origin: TokenOrigin = 'default'): Promise<void> {
+  async acceptToken({ key, token }: HandedOverToken, origin: TokenOrigin = DEFAULT_STORE): Promise<void> {
     const { name, store } = typeof origin === 'object' ? foreignStore(origin) : this.#locksOf(origin);
     const where = { qualifiedKey: this.qualify(key), store: name, storeId: `${store.kind}:${name}` };
     await this.fences.accept({ key, token, tokenOrder: store.tokenOrder, ...where });
@@ -414,8 +415,8 @@ export class LockService {
    * Shuts the service down. New calls are rejected with `SHUTTING_DOWN`. Running work has `graceMs` to finish, including its nested calls.
    * Then its locks are released, and the stores close. Calling it twice is harmless.
    */
-  async close(graceMs = 10_000): Promise<void> {
-    requireDurationMs('graceMs', graceMs, { atLeast: 0 });
+  async close(graceMs: number = SHUTDOWN_GRACE_RULE.default): Promise<void> {
+    SHUTDOWN_GRACE_RULE.check(graceMs);
     await this.lifecycle.close(graceMs);
     await (this.#closed ??= this.#closeStores());
   }
@@ -577,7 +578,7 @@ export class LockService {
     }
   }
 
-  #locksOf(name: string = 'default'): StoreLocks {
+  #locksOf(name: string = DEFAULT_STORE): StoreLocks {
     const locks = this.#locks.get(name);
     if (locks) return locks;
     const names = [...this.#locks.keys()].map((known) => `"${known}"`).join(', ');

@@ -1,10 +1,10 @@
 // The options of a lock, with their defaults and validation rules. `LockService` and `@Locked` validate against them.
 
 import { LockConfigInvalidError } from '../runtime/errors.js';
-import { numberRules } from '../runtime/number-rules.js';
+import { NumberRule, numberRules, valueRule } from '../runtime/option-rules.js';
 import type { OptionRules } from '../runtime/read-options.js';
 import type { LockStore } from '../store/store.js';
-import { requirePermits } from './permits.js';
+import { PERMITS_RULE, requirePermits } from './permits.js';
 
 /** Options that can be set once for all locks. Durations are milliseconds. */
 export interface LockDefaults {
@@ -51,6 +51,20 @@ const NUMBERS = numberRules({
   maxHoldMs: { type: 'duration', default: 3_600_000, atLeast: 1, infinite: true },
 });
 
+/** The range of a TTL depends on the store. */
+export const TTL_RULE = NUMBERS.ttlMs;
+
+/** The name of the store that a lock uses unless it names another. */
+export const DEFAULT_STORE = 'default';
+export const STORE_RULE = valueRule<StoreName>('any', DEFAULT_STORE);
+
+/** How long running work may continue when a service closes. */
+export const SHUTDOWN_GRACE_RULE = new NumberRule('graceMs', {
+  type: 'duration',
+  default: 10_000,
+  atLeast: 0,
+});
+
 export const LOCK_DEFAULT_RULES: OptionRules<LockDefaults> = {
   ttlMs: NUMBERS.ttlMs,
   waitMs: NUMBERS.waitMs,
@@ -59,9 +73,9 @@ export const LOCK_DEFAULT_RULES: OptionRules<LockDefaults> = {
 
 export const LOCK_RULES: OptionRules<LockOptions> = {
   ...LOCK_DEFAULT_RULES,
-  permits: 'number',
+  permits: PERMITS_RULE,
   minHoldMs: NUMBERS.minHoldMs,
-  store: 'any',
+  store: STORE_RULE,
   tenant: 'any',
   scope: 'any',
   signal: 'any',

@@ -6,18 +6,21 @@
 // are two differences: an owner does not block the next caller in its process, and it has no fencing token.
 
 import { LockConfigInvalidError } from '../runtime/errors.js';
+import { NumberRule } from '../runtime/option-rules.js';
 import type { LockStore } from '../store/store.js';
 
-/** The limit exists because the store scans all owners of a key on each attempt. */
-const MAX_PERMITS = 1_000;
+export const PERMITS_RULE = new NumberRule('permits', {
+  type: 'number',
+  whole: true,
+  default: undefined,
+  atLeast: 1,
+  atMost: 1_000, // the store scans all owners of a key on each attempt
+  advice: 'Omit it to allow one call at a time.',
+});
 
 /** @throws {LockConfigInvalidError} the number is invalid, or the store does not support permits */
 export function requirePermits(permits: number, { kind, offersPermits }: LockStore): void {
-  if (!Number.isInteger(permits) || permits < 1 || permits > MAX_PERMITS) {
-    throw new LockConfigInvalidError(
-      `permits is ${permits}. Write a whole number from 1 to ${MAX_PERMITS}, or omit it to allow one call at a time.`,
-    );
-  }
+  PERMITS_RULE.check(permits);
   if (offersPermits) return;
   throw new LockConfigInvalidError(
     `A ${kind} store has no permits: it allows one call at a time. Omit permits, or name a store on Redis: { store: 'redis' }.`,

@@ -1,24 +1,13 @@
 // Converts and checks options, which often come from the environment or a factory, where the compiler checks neither
-// names nor types. Every public entry point calls `readOptions()` first. Defaults and ranges are in number-rules.ts.
+// names nor types. Every public entry point calls `readOptions()` or `readSettings()` first. Defaults and ranges are in option-rules.ts.
 
-import { NumberRule } from './number-rules.js';
+import { ValueRule, type OptionType } from './option-rules.js';
 import { WarnOnce, warnOnce } from './warn-once.js';
 
-/**
- * How one option is read:
- *
- * - `duration`, `number`, `flag`: a string such as `'30s'`, `'5000'` or `'false'` is converted
- * - a {@link NumberRule}: the same, with a default and a range
- * - `url`: a blank string counts as unset
- * - `function`: any other type causes a warning
- * - a list of strings: any other string causes a warning
- * - an object: the rules of nested options
- * - `any`: the value is passed on
- */
-type OptionRule =
-  'duration' | 'number' | 'flag' | 'url' | 'function' | 'any' | readonly string[] | NumberRule | Rules;
+/** A type alone, a rule that also has a default or a range, or the rules of nested options. */
+type OptionRule = OptionType | ValueRule<unknown> | Rules;
 
-interface Rules {
+export interface Rules {
   readonly [name: string]: OptionRule;
 }
 
@@ -26,6 +15,15 @@ type NamesOf<Options> = Options extends unknown ? keyof Options : never;
 
 /** One rule for each option, so an option that is added to `Options` without a rule does not compile. */
 export type OptionRules<Options> = Readonly<Record<NamesOf<Options>, OptionRule>>;
+
+/** Options in which each one that has a default is set. */
+export type Settings<Options, Given> = Options & {
+  readonly [
+    Name in keyof Given as Given[Name] extends ValueRule<NonNullable<unknown>> ? Name : never
+  ]: DefaultOf<Given[Name]>;
+};
+
+type DefaultOf<Rule> = Rule extends ValueRule<infer Default> ? Default : never;
 
 type Values = Record<string, unknown>;
 
@@ -41,6 +39,40 @@ export function readOptions<Options extends object>(
 ): Options {
   for (const mistake of mistakesIn(given, rules, '')) warnOnce(`${owner}: ${mistake}`);
   return convertOptions(given, rules);
+}
+
+/**
+ * {@link readOptions}, and then {@link applyRules}.
+ *
+ * @throws {LockConfigInvalidError} a value is out of its range
+ */
+export function readSettings<Options extends object, Given extends OptionRules<NoInfer<Options>>>(
+  owner: string,
+  given: Options,
+  rules: Given,
+): Settings<Options, Given> {
+  return applyRules(readOptions(owner, given, rules), rules);
+}
+
+/**
+ * Fills in the defaults, and checks the range of each option that has a default. Do not use it for options that
+ * inherit the application's defaults, such as `ttlMs`.
+ *
+ * @throws {LockConfigInvalidError} a value is out of its range
+ */
+export function applyRules<Options extends object, Given extends Rules>(
+  options: Options,
+  rules: Given,
+): Settings<Options, Given> {
+  const settings = { ...options } as Values;
+  for (const [name, rule] of Object.entries(rules)) {
+    const given = (options as Values)[name]; // the spread has left out the getters of a configuration class
+    if (given !== undefined) settings[name] = given;
+    if (!(rule instanceof ValueRule) || rule.default === undefined) continue;
+    if (given === undefined) settings[name] = rule.default;
+    else rule.check?.(given);
+  }
+  return settings as Settings<Options, Given>;
 }
 
 /**
@@ -78,15 +110,15 @@ const UNIT_MS = { ms: 1, s: 1_000, m: 60_000, min: 60_000, h: 3_600_000, d: 86_4
 
 function convert(value: unknown, rule: OptionRule | undefined): unknown {
   if (typeof value !== 'string')
-    return isNested(rule) && isRecord(value) ? convertOptions(value, rule) : value;
-  if (rule === undefined || rule === 'any') return value;
-  if (rule === 'flag' && value === '') return value; // released programs turn options off with an empty variable
+    return isRecord(value) && isNested(rule) ? convertOptions(value, rule) : value;
+  const type = rule instanceof ValueRule ? rule.type : rule;
+  if (type === undefined || type === 'any') return value;
+  if (type === 'flag' && value === '') return value; // released programs turn options off with an empty variable
   const text = unquoted(value);
   if (text === '') return undefined;
-  if (rule === 'flag') return parseFlag(text);
-  const type = rule instanceof NumberRule ? rule.spec.type : rule;
+  if (type === 'flag') return parseFlag(text);
   if (type === 'duration') return parseDuration(text) ?? value;
-  if (type === 'number' || type === 'count') return parseNumber(text) ?? value;
+  if (type === 'number') return parseNumber(text) ?? value;
   return value;
 }
 
@@ -121,7 +153,8 @@ function mistakesIn(given: unknown, rules: Rules, prefix: string): readonly stri
     const rule = rules[name];
     const path = prefix + name;
     if (rule === undefined) return unknownName(name, rules, prefix);
-    return isNested(rule) ? mistakesIn(value, rule, `${path}.`) : (wrongValue(path, value, rule) ?? []);
+    if (isNested(rule)) return mistakesIn(value, rule, `${path}.`);
+    return wrongValue(path, value, rule instanceof ValueRule ? rule.type : rule) ?? [];
   });
 }
 
@@ -134,14 +167,14 @@ function unknownName(name: string, rules: Rules, prefix: string): string {
 }
 
 /** The value is never quoted: a misplaced one may be a secret. */
-function wrongValue(path: string, value: unknown, rule: Exclude<OptionRule, Rules>): string | undefined {
-  if (rule === 'function' && value && typeof value !== 'function') return `"${path}" must be a function.`;
-  if (rule === 'flag' && value === '') return `"${path}" is empty. Write true or false, or leave it out.`;
+function wrongValue(path: string, value: unknown, type: OptionType): string | undefined {
+  if (type === 'function' && value && typeof value !== 'function') return `"${path}" must be a function.`;
+  if (type === 'flag' && value === '') return `"${path}" is empty. Write true or false, or leave it out.`;
   if (typeof value !== 'string' || unquoted(value) === '') return undefined;
-  if (rule === 'flag' && parseFlag(unquoted(value)) === undefined)
+  if (type === 'flag' && parseFlag(unquoted(value)) === undefined)
     return `"${path}" is neither true nor false, so its default applies.`;
-  if (typeof rule === 'string' || rule instanceof NumberRule || rule.includes(value)) return undefined;
-  return `"${path}" has an unknown value. Known values: ${rule.join(', ')}.${suggestion(value, rule)}`;
+  if (typeof type === 'string' || type.includes(value)) return undefined;
+  return `"${path}" has an unknown value. Known values: ${type.join(', ')}.${suggestion(value, type)}`;
 }
 
 function pathsIn(rules: Rules, prefix: string): readonly string[] {
@@ -175,7 +208,7 @@ function editDistance(a: string, b: string): number {
 }
 
 function isNested(rule: OptionRule | undefined): rule is Rules {
-  return isRecord(rule) && !(rule instanceof NumberRule);
+  return isRecord(rule) && !(rule instanceof ValueRule);
 }
 
 function isRecord(value: unknown): value is Values {

@@ -8,12 +8,13 @@ import { runOutside } from '../context/async-context.js';
 import type { Lease } from '../holds/lease.js';
 import { labelledKey } from '../keys/keys.js';
 import type { LockService } from '../locks/lock-service.js';
-import { type LockOptions } from '../options/options.js';
+import { DEFAULT_STORE, LOCK_RULES, type LockOptions } from '../options/options.js';
 import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import type { Timer } from '../runtime/clock.js';
 import { LockConfigInvalidError } from '../runtime/errors.js';
 import type { LockEventDetails } from '../runtime/events.js';
-import { requireDurationMs } from '../runtime/number-rules.js';
+import { numberRules } from '../runtime/option-rules.js';
+import type { OptionRules } from '../runtime/read-options.js';
 import { pause, Wait } from '../runtime/wait.js';
 
 /**
@@ -34,6 +35,13 @@ export interface LeaderOptions extends Pick<LockOptions, 'ttlMs' | 'store' | 'te
    */
   readonly graceMs?: number;
 }
+
+export const LEADER_RULES = {
+  ttlMs: LOCK_RULES.ttlMs,
+  ...numberRules({ graceMs: { type: 'duration', default: 10_000, atLeast: 0 } }),
+  store: LOCK_RULES.store,
+  tenant: LOCK_RULES.tenant,
+} satisfies OptionRules<LeaderOptions>;
 
 /**
  * The status of a process in an election.
@@ -94,8 +102,8 @@ export class LeaderElection {
         `This process is a candidate for "${role}" already. Give the second work a role of its own.`,
       );
     }
-    const { graceMs = 10_000, ...lock } = options;
-    requireDurationMs('graceMs', graceMs, { atLeast: 0 });
+    const { graceMs = LEADER_RULES.graceMs.default, ...lock } = options;
+    LEADER_RULES.graceMs.check(graceMs);
     this.locks.checkOptions(lock);
     this.locks.qualify(role, lock.tenant);
     const candidate = new Candidate(this.locks, role, work, { ...lock, graceMs });
@@ -231,6 +239,6 @@ class Candidate {
 
   #emit(details: LockEventDetails): void {
     const { key, template } = labelledKey(this.role);
-    this.locks.events.emit({ key, template, store: this.options.store ?? 'default', ...details });
+    this.locks.events.emit({ key, template, store: this.options.store ?? DEFAULT_STORE, ...details });
   }
 }

@@ -7,6 +7,7 @@
 import type { Lease } from '../holds/lease.js';
 import { isLive } from '../leases/lease-monitor.js';
 import type { LockService } from '../locks/lock-service.js';
+import { DEFAULT_STORE } from '../options/options.js';
 import { Backoff, type BackoffPolicy } from '../runtime/backoff.js';
 import { didNotRun, hasCode } from '../runtime/errors.js';
 import type { LockEventDetails } from '../runtime/events.js';
@@ -231,7 +232,7 @@ function reportMissed(locks: LockService, tick: Tick, reason: MissReason, cause?
 
 function report(
   locks: LockService,
-  { name, store = 'default', tenant }: Tick,
+  { name, store = DEFAULT_STORE, tenant }: Tick,
   details: LockEventDetails,
 ): void {
   locks.events.tell({ key: name, template: name, store, tenant }, () => details);

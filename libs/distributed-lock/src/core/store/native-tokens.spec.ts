@@ -1,4 +1,4 @@
-import { NativeTokens, requireTokenOffset } from './native-tokens.js';
+import { NativeTokens, TOKEN_OFFSET_RULE } from './native-tokens.js';
 
 describe('tokens of a server that counts', () => {
   it('are its numbers plus the offset', () => {
@@ -26,9 +26,9 @@ describe('tokens of a server that counts', () => {
   );
 
   it('have an offset from 0 to the largest safe integer', () => {
-    expect(requireTokenOffset(Number.MAX_SAFE_INTEGER)).toBe(Number.MAX_SAFE_INTEGER);
+    expect(TOKEN_OFFSET_RULE.resolve(Number.MAX_SAFE_INTEGER)).toBe(Number.MAX_SAFE_INTEGER);
     for (const wrong of [-1, 0.5, 2 ** 53, NaN, Infinity, '5', null]) {
-      expect(() => requireTokenOffset(wrong as number)).toThrow(
+      expect(() => TOKEN_OFFSET_RULE.resolve(wrong as number)).toThrow(
         expect.objectContaining({ code: 'LOCK_CONFIG_INVALID' }),
       );
     }

@@ -1,7 +1,7 @@
 // Fencing tokens from a server's own counter, for the etcd, Consul and ZooKeeper stores. The Redis and SQL stores use
 // `heldSince()`.
 
-import { LockConfigInvalidError } from '../runtime/errors.js';
+import { NumberRule } from '../runtime/option-rules.js';
 import type { Grant } from './store.js';
 
 /**
@@ -45,14 +45,14 @@ export class NativeTokens {
   }
 }
 
-/** @throws {LockConfigInvalidError} unless it is a safe integer from 0 */
-export function requireTokenOffset(tokenOffset: number): number {
-  if (Number.isSafeInteger(tokenOffset) && tokenOffset >= 0) return tokenOffset;
-  throw new LockConfigInvalidError(
-    `tokenOffset is ${JSON.stringify(tokenOffset)}. Write the largest token of the store before, a whole number from 0 to ` +
-      '2^53 - 1.',
-  );
-}
+export const TOKEN_OFFSET_RULE = new NumberRule('tokenOffset', {
+  type: 'number',
+  whole: true,
+  default: 0,
+  atLeast: 0,
+  atMost: Number.MAX_SAFE_INTEGER,
+  advice: 'Use the highest token of the previous store.',
+});
 
 /**
  * How long a key has been held in milliseconds, for stores whose tokens are timestamps in microseconds. Null if the

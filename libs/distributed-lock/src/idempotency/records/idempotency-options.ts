@@ -1,7 +1,13 @@
 // The options of idempotent calls, with their defaults and validation. `IdempotencyService` resolves them for each
 // call.
 
-import { convertOptions, type OptionRules, LockConfigInvalidError, numberRules } from '../../core/index.js';
+import {
+  convertOptions,
+  type OptionRules,
+  LockConfigInvalidError,
+  numberRules,
+  valueRule,
+} from '../../core/index.js';
 import type { ResultClasses } from '../serialization/typed-json.js';
 import type { IdempotencyStore, IsolationLevel } from './idempotency-store.js';
 import type { PairedLock } from './paired-lock.js';
@@ -209,9 +215,11 @@ export const IDEMPOTENCY_DEFAULT_RULES = numberRules<keyof IdempotencyDefaults>(
   retentionMs: { type: 'duration', default: DAY_MS, atLeast: 1 },
   unknownRetentionMs: { type: 'duration', default: 30 * DAY_MS, atLeast: 1 },
   waitMs: { type: 'duration', default: 10_000, atLeast: 0, infinite: true },
-  maxAttempts: { type: 'count', default: 5 },
-  maxResultBytes: { type: 'count', default: 256 * 1_024 },
+  maxAttempts: { type: 'number', whole: true, default: 5, atLeast: 1 },
+  maxResultBytes: { type: 'number', whole: true, default: 256 * 1_024, atLeast: 1 },
 });
+
+export const ON_CRASH_RULE = valueRule<'rerun'>('any', 'rerun');
 
 const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
   ...IDEMPOTENCY_DEFAULT_RULES,
@@ -220,7 +228,7 @@ const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
   pairedLock: 'any',
   equivalentFingerprints: 'any',
   comparesAllVersions: 'any',
-  onCrash: 'any',
+  onCrash: ON_CRASH_RULE,
   onlyDelegates: 'flag',
   finalErrors: 'any',
   classes: 'any',
@@ -228,7 +236,10 @@ const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
   signal: 'any',
   transactional: 'flag',
 };
-const TRANSACTIONAL_RULES: OptionRules<TransactionalOptions> = { claim: 'any', isolation: 'any' };
+const TRANSACTIONAL_RULES = {
+  claim: valueRule<'first'>('any', 'first'),
+  isolation: 'any',
+} satisfies OptionRules<TransactionalOptions>;
 
 /** Only `@Idempotent` sets `minRetryMs`. It has further options, which were checked when it was declared. */
 export function readCallOptions<T>(options: RunOnceOptions<T>): RunOnceOptions<T> {
@@ -256,7 +267,7 @@ export function resolveOptions<T>(
   const waitMs = rules.waitMs.resolve(given.waitMs, defaults.waitMs);
   const maxAttempts = rules.maxAttempts.resolve(given.maxAttempts, defaults.maxAttempts);
   const maxResultBytes = rules.maxResultBytes.resolve(given.maxResultBytes, defaults.maxResultBytes);
-  const { fingerprint = NO_FINGERPRINT, onCrash = 'rerun' } = options;
+  const { fingerprint = NO_FINGERPRINT, onCrash = ON_CRASH_RULE.default } = options;
   requireCrashRule(onCrash);
   const keepMs = Math.max(retentionMs, unknownRetentionMs);
   // No spread: objects that are built by spreading are slow to create and to read, and this runs for every call.
@@ -290,10 +301,10 @@ function withNothingAround<T>(work: () => Promise<T>): Promise<T> {
 /** The defaults of an application, and those of the library where it has none. */
 export function resolveDefaults(defaults: IdempotencyDefaults = {}): Required<IdempotencyDefaults> {
   const given = convertOptions(defaults, IDEMPOTENCY_DEFAULT_RULES);
-  const values = Object.entries(IDEMPOTENCY_DEFAULT_RULES).map(([name, rule]) => [
-    name,
-    rule.orDefault(given[name as keyof IdempotencyDefaults]),
-  ]);
+  const values = Object.entries(IDEMPOTENCY_DEFAULT_RULES).map(([name, rule]) => {
+    const value = given[name as keyof IdempotencyDefaults];
+    return [name, value === undefined ? rule.default : value];
+  });
   return Object.fromEntries(values) as Required<IdempotencyDefaults>;
 }
 
@@ -311,7 +322,7 @@ function transactionalOf<T>(
   if (transactional === undefined || transactional === false) return undefined;
   const options =
     transactional === true ? {} : convertOptions(transactional, TRANSACTIONAL_RULES, 'transactional');
-  const { claim = 'first', isolation } = options;
+  const { claim = TRANSACTIONAL_RULES.claim.default, isolation } = options;
   if (claim !== 'first' && claim !== 'inside')
     throw new LockConfigInvalidError(`transactional.claim is ${String(claim)}. Write 'first' or 'inside'.`);
   if (isolation !== undefined && !ISOLATION_LEVELS.includes(isolation))

@@ -4,7 +4,7 @@
 import { Inject, Injectable, Logger, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
 import { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
-import { contextWasKept, isContextKept, LockService } from '../../core/index.js';
+import { contextWasKept, DEFAULT_STORE, isContextKept, LockService } from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
 import { auditOf, type AuditedMethod } from '../diagnostics/audit.js';
 import { checkOwner, checkTransactional, requireSamePermits } from '../diagnostics/checks.js';
@@ -93,7 +93,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
   /** The locks of all methods with `@Locked`. Those whose keys are made by a function are not known before a call. */
   get knownLocks(): KnownLock[] {
     return this.lockedMethods.flatMap(({ templates, options, label }) =>
-      templates.map(({ text }) => ({ template: text, store: options.store ?? 'default', method: label })),
+      templates.map(({ text }) => ({ template: text, store: options.store ?? DEFAULT_STORE, method: label })),
     );
   }
 

@@ -6,14 +6,16 @@ import { ModulesContainer } from '@nestjs/core';
 
 import {
   Backoff,
+  DEFAULT_STORE,
   hasCode,
   isLockError,
   labelledKey,
+  LOCK_RULES,
   LockConfigInvalidError,
   LockService,
+  NumberRule,
   printable,
   readOptions,
-  requireDurationMs,
   runOutside,
   type LockEvent,
   type LockOptions,
@@ -33,14 +35,14 @@ export interface ScheduledJobOptions extends Pick<LockOptions, 'store' | 'tenant
   readonly everyMs?: number;
 }
 
-const RULES: OptionRules<ScheduledJobOptions> = {
-  store: 'any',
-  tenant: 'any',
-  ttlMs: 'duration',
-  maxHoldMs: 'duration',
+const RULES = {
+  store: LOCK_RULES.store,
+  tenant: LOCK_RULES.tenant,
+  ttlMs: LOCK_RULES.ttlMs,
+  maxHoldMs: LOCK_RULES.maxHoldMs,
   onBusy: 'any',
-  everyMs: 'duration',
-};
+  everyMs: new NumberRule('everyMs', { type: 'duration', default: undefined, atLeast: 1 }),
+} satisfies OptionRules<ScheduledJobOptions>;
 
 const logger = new Logger('DistributedLock');
 /** Gives the application time to register, start or stop its jobs. */
@@ -90,7 +92,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     const { onBusy, everyMs, ...lock } = readOptions('oncePerTick()', options, RULES);
     const key = `${labelledKey(name).key} (job)`;
     locks.checkOptions(lock);
-    if (everyMs !== undefined) requireDurationMs('everyMs', everyMs, { atLeast: 1 });
+    if (everyMs !== undefined) RULES.everyMs.check(everyMs);
     if (typeof work !== 'function')
       throw new LockConfigInvalidError('oncePerTick() needs a function as its second argument.');
     if (onBusy !== undefined && onBusy !== 'skip')
@@ -105,7 +107,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
           locks.events.emit({
             type: 'skipped',
             ...labelledKey(key),
-            store: lock.store ?? 'default',
+            store: lock.store ?? DEFAULT_STORE,
             retryAfterMs,
           });
         });

@@ -3,7 +3,7 @@
 
 import type { AnyNode } from 'acorn';
 
-import { matchKey, renderKey, type LockService } from '../../core/index.js';
+import { DEFAULT_STORE, matchKey, renderKey, type LockService } from '../../core/index.js';
 import { missedPlaceholder } from '../diagnostics/likely-mistakes.js';
 import { changesData, isCronJob, isHttpHandler } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
@@ -82,7 +82,7 @@ function audited(
   return {
     method: label,
     keys,
-    store: options.store ?? 'default',
+    store: options.store ?? DEFAULT_STORE,
     guards,
     unguarded,
     isIdempotent: facts.isIdempotent,

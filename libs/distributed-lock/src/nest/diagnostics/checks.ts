@@ -3,7 +3,7 @@
 
 import { Logger } from '@nestjs/common';
 
-import { LockConfigInvalidError, type LockService } from '../../core/index.js';
+import { DEFAULT_STORE, LockConfigInvalidError, type LockService } from '../../core/index.js';
 import { warnOfMethod } from '../diagnostics/likely-mistakes.js';
 import {
   sendsOwnResponse,
@@ -85,7 +85,7 @@ function withMethodInError(method: DecoratedMethod, check: () => void): void {
 export function requireSamePermits(methods: readonly LockedMethod[]): void {
   const known = new Map<string, LockedMethod>();
   for (const method of methods) {
-    const { store = 'default', tenant, permits } = method.options;
+    const { store = DEFAULT_STORE, tenant, permits } = method.options;
     for (const { text, literals } of method.templates) {
       const place = JSON.stringify([store, tenant, literals]);
       const other = known.get(place) ?? method;

@@ -3,7 +3,7 @@
 
 import type { AnyNode, CallExpression } from 'acorn';
 
-import { LockConfigInvalidError, renderKey } from '../../core/index.js';
+import { DEFAULT_STORE, LockConfigInvalidError, renderKey } from '../../core/index.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { readMethodSource, type DecoratedMethod, type MethodSource } from '../methods/method-source.js';
 import {
@@ -163,7 +163,7 @@ function passesLease({ node }: OwnCall, callee: LockedMethod): boolean {
 
 function isSameKey(call: OwnCall, callee: LockedMethod): boolean {
   const [held, wanted] = [call.caller.options, callee.options];
-  if ((held.store ?? 'default') !== (wanted.store ?? 'default') || held.tenant !== wanted.tenant)
+  if ((held.store ?? DEFAULT_STORE) !== (wanted.store ?? DEFAULT_STORE) || held.tenant !== wanted.tenant)
     return false;
   const keys = visibleKeys(call.caller, placeholder);
   return visibleKeys(callee, (index, path) => valueOfArgument(call, index, path)).some((key) =>

@@ -8,6 +8,7 @@ import { isObservable, lastValueFrom } from 'rxjs';
 import { Body, currentExecution, isLockError, LockConfigInvalidError, WarnOnce } from '../../core/index.js';
 import {
   knownClassesOf,
+  ON_CRASH_RULE,
   type Attempt,
   type FinalErrors,
   type PairedLock,
@@ -135,7 +136,7 @@ export class IdempotentMethodCall {
  * method under that claim, where the store cannot apply `onCrash`.
  */
 function guardsRetries({ plan, method }: MethodCall<IdempotentMethod>): boolean {
-  return plan.hasForeignAboveIdempotent && (method.options.onCrash ?? 'rerun') !== 'rerun';
+  return plan.hasForeignAboveIdempotent && (method.options.onCrash ?? ON_CRASH_RULE.default) !== 'rerun';
 }
 
 /** Once `work` has failed with an unknown outcome, further calls get that error instead of running it. */

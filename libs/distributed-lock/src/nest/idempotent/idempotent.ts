@@ -2,7 +2,7 @@
 // idempotent-call.ts runs each call.
 
 import { LockConfigInvalidError, readOptions, type OptionRules } from '../../core/index.js';
-import { IDEMPOTENCY_DEFAULT_RULES } from '../../idempotency/index.js';
+import { IDEMPOTENCY_DEFAULT_RULES, ON_CRASH_RULE } from '../../idempotency/index.js';
 import type { FitsKey, IsAny } from '../locked/method-types.js';
 import type { KeySource } from '../methods/method-key.js';
 import type { DecoratedMethod, Method } from '../methods/method-source.js';
@@ -129,7 +129,7 @@ const RULES: OptionRules<IdempotentOptions> = {
   name: 'any',
   tenant: 'any',
   scope: 'any',
-  onCrash: 'any',
+  onCrash: ON_CRASH_RULE,
   onlyDelegates: 'flag',
   finalErrors: 'any',
   classes: 'any',

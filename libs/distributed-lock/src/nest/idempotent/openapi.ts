@@ -9,6 +9,7 @@ import { isLocked } from '../locked/locked-call.js';
 import type { DecoratedMethod } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { FENCING_TOKEN_HEADER } from '../providers/lock-context.js';
+import { DEFAULT_KEY_HEADER } from '../requests/client-key.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 
 /* The metadata keys of `@nestjs/swagger`. */
@@ -61,7 +62,7 @@ export function describeRoutes(owner: object): void {
 
 function contractOf(method: DecoratedMethod): RouteContract {
   if (isIdempotent(method)) {
-    const { header: name = 'Idempotency-Key', required = true } = method.options;
+    const { header: name = DEFAULT_KEY_HEADER, required = true } = method.options;
     const errors = {
       409: 'A request with the same idempotency key is in progress. Retry later.',
       422: 'The idempotency key was used before, with other data.',

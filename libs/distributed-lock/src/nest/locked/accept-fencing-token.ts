@@ -10,9 +10,12 @@ import {
   globalSlot,
   labelledKey,
   LockConfigInvalidError,
-  readOptions,
+  type OptionRules,
+  readSettings,
+  type Settings,
   TokenInvalidError,
   TokenRequiredError,
+  valueRule,
   type OpenReceivedTokens,
   type TokenOrigin,
 } from '../../core/index.js';
@@ -97,11 +100,7 @@ export function AcceptFencingToken<K extends KeySource, From extends TokenSource
   key: K,
   given: AcceptFencingTokenOptions<From> = {},
 ): AcceptingDecorator<K, From> {
-  const options = readOptions('@AcceptFencingToken', given, {
-    store: 'any',
-    required: 'flag',
-    from: 'function',
-  });
+  const options = readSettings('@AcceptFencingToken', given, RULES);
   return (...target) => {
     const describe = (decorated: DecoratedMethod): AcceptingMethod =>
       acceptingMethod(decorated, key, options);
@@ -109,6 +108,12 @@ export function AcceptFencingToken<K extends KeySource, From extends TokenSource
     if (!from) TokenHeaderParameter()(owner, name, headerIndex);
   };
 }
+
+const RULES = {
+  store: 'any',
+  required: valueRule('flag', true),
+  from: 'function',
+} satisfies OptionRules<AcceptFencingTokenOptions>;
 
 /** A method with `@AcceptFencingToken`. */
 export interface AcceptingMethod extends DecoratedMethod {
@@ -128,7 +133,7 @@ export function isAccepting(method: DecoratedMethod): method is AcceptingMethod 
 function acceptingMethod(
   decorated: DecoratedMethod,
   key: KeySource,
-  { store, required = true, from }: AcceptFencingTokenOptions,
+  { store, required, from }: Settings<AcceptFencingTokenOptions, typeof RULES>,
 ): AcceptingMethod {
   const source = readMethodSource(decorated);
   const kind = resultKindOf(decorated, source);

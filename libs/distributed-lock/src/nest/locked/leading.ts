@@ -3,7 +3,13 @@
 
 import 'reflect-metadata';
 
-import { readOptions, LockConfigInvalidError, type LeaderOptions, type Lease } from '../../core/index.js';
+import {
+  LEADER_RULES,
+  readOptions,
+  LockConfigInvalidError,
+  type LeaderOptions,
+  type Lease,
+} from '../../core/index.js';
 import { injectLocks } from '../methods/app-services.js';
 import { isStaticOwner } from '../methods/method-source.js';
 
@@ -36,12 +42,7 @@ export type LeadingDecorator = <M extends (lease: Lease) => Promise<unknown>>(
  * @throws {LockConfigInvalidError} at boot: two methods have the same role, or the object is made for each request
  */
 export function Leading(role: string, given: LeaderOptions = {}): LeadingDecorator {
-  const options = readOptions(`@Leading('${role}')`, given, {
-    ttlMs: 'duration',
-    graceMs: 'duration',
-    store: 'any',
-    tenant: 'any',
-  });
+  const options = readOptions(`@Leading('${role}')`, given, LEADER_RULES);
   return (owner, name) => {
     if (isStaticOwner(owner)) {
       throw new LockConfigInvalidError(

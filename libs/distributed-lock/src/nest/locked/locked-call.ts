@@ -12,6 +12,7 @@ import {
   LockConfigInvalidError,
   namedTenant,
   parseKeyTemplate,
+  valueRule,
   type KeysInput,
   type KeyTemplate,
   type LockOptions,
@@ -84,11 +85,13 @@ export function isLocked(method: DecoratedMethod): method is LockedMethod {
   return method.decorator === '@Locked';
 }
 
+export const ON_BUSY_RULE = valueRule(['throw', 'skip'], 'throw');
+
 /** @throws {LockConfigInvalidError} the template does not fit the method, or the method cannot be locked */
 export function lockedMethod(
   decorated: DecoratedMethod,
   keys: KeysSource,
-  { onBusy = 'throw', returns, lease, ...given }: LockedOptions,
+  { onBusy = ON_BUSY_RULE.default, returns, lease, ...given }: LockedOptions,
 ): LockedMethod {
   const options = 'scope' in given ? { ...given, tenant: namedTenant(given) } : given;
   const source = readMethodSource(decorated);

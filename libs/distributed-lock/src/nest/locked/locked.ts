@@ -9,6 +9,7 @@ import {
   isLocked,
   lockedMethod,
   lockedPromise,
+  ON_BUSY_RULE,
   type LockedCall,
   type LockedMethod,
   type LockedOptions,
@@ -76,7 +77,7 @@ export function Locked<K extends KeysSource, Busy extends OnBusy>(
 
 const RULES: OptionRules<LockedOptions> = {
   ...LOCK_RULES,
-  onBusy: ['throw', 'skip'],
+  onBusy: ON_BUSY_RULE,
   lease: 'function',
   returns: ['promise', 'observable', 'async-iterable'],
 };

@@ -14,13 +14,13 @@ import {
   globalSlot,
   LockConfigInvalidError,
   ownStore,
-  requireDurationMs,
   type Clock,
   type LockService,
 } from '../../core/index.js';
 import {
   FinalResults,
   IdempotencyService,
+  PURGE_PERIOD_RULE,
   type IdempotencyDefaults,
   type IdempotencyEvent,
   type IdempotencyListener,
@@ -212,7 +212,6 @@ export interface AppIdempotency {
 }
 
 const logger = new EscapingLogger('DistributedLock');
-const HOUR_MS = 60 * 60 * 1_000;
 
 /**
  * Keyed by the `LockService` of the application. Copies of this package share the map, so the fields of its values must
@@ -233,8 +232,9 @@ export function idempotencyOf(locks: LockService): AppIdempotency | undefined {
  */
 export async function openIdempotency(locks: LockService, setting: IdempotencySetting): Promise<void> {
   if (!setting.idempotency) return;
-  const { purgeEveryMs = HOUR_MS } = setting.idempotency;
-  requireDurationMs('idempotency.purgeEveryMs', purgeEveryMs, { atLeast: 1, infinite: true });
+  const purgeEveryMs = PURGE_PERIOD_RULE.named('idempotency.purgeEveryMs').resolve(
+    setting.idempotency.purgeEveryMs,
+  );
   const service = provideIdempotency(locks, setting, setting.idempotency);
   await service.open().catch(async (error: unknown) => {
     await service.close({ graceMs: 0 });

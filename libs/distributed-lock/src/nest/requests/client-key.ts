@@ -17,6 +17,9 @@ const MAX_KEY_LENGTH = 255;
 /** Bounds the work of the patterns on transports that do not limit a header's size. */
 const MAX_FIELD_LENGTH = 1_024;
 
+/** The default of the option `header` on HTTP. */
+export const DEFAULT_KEY_HEADER = 'Idempotency-Key';
+
 /**
  * The key that the client sent. `"abc"` and `abc` are the same key.
  *
@@ -27,7 +30,7 @@ export function clientKeyOf(
   { request, keyFields }: IncomingCall,
   isRequired: boolean,
 ): string | undefined {
-  const name = options.header ?? (keyFields ? 'idempotencyKey' : 'Idempotency-Key');
+  const name = options.header ?? (keyFields ? 'idempotencyKey' : DEFAULT_KEY_HEADER);
   const value = (keyFields ? keyFields[name] : request.headers?.[name.toLowerCase()]) ?? undefined;
   if (value === undefined && !isRequired) return undefined;
   const key = parseKey(Number.isSafeInteger(value) ? JSON.stringify(value) : value);

@@ -2,6 +2,7 @@ export { FenceRows } from './fence-rows.js';
 export { FENCE_TABLE, type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
 export { DatabaseFence, isMissingTable, type PinOwner, type ProtectedData } from './database-fence.js';
 export {
+  IDLE_LIMIT_RULE,
   idleLimitFor,
   maxIdleMs,
   requireLevel,

@@ -1,8 +1,15 @@
 // The rules that fenced transactions follow with every database library: pin before the work, the idle limit and the
 // isolation level. The TypeORM guard and the adapters use them.
 
-import { type Lease, LockConfigInvalidError } from '../../core/index.js';
+import { type Lease, LockConfigInvalidError, NumberRule } from '../../core/index.js';
 import { isSerializationFailure } from '../index.js';
+
+/** The option `idleLimitMs`, where it is a number. Its default depends on the lock: see {@link idleLimitFor}. */
+export const IDLE_LIMIT_RULE = new NumberRule('idleLimitMs', {
+  type: 'duration',
+  default: undefined,
+  atLeast: 1,
+});
 
 /** Two thirds of the usual TTL. For owners that have no TTL, or one that is not known here. */
 export const USUAL_IDLE_LIMIT_MS = 10_000;

@@ -3,13 +3,17 @@
 import { randomBytes } from 'node:crypto';
 
 import {
-  readOptions,
   jittered,
   LockConfigInvalidError,
   NativeTokens,
+  numberRules,
+  type OptionRules,
+  readSettings,
   remakable,
-  requireTokenOffset,
   connectionFailure,
+  type Settings,
+  TextRule,
+  TOKEN_OFFSET_RULE,
   withDeadline,
   type Busy,
   type Claim,
@@ -64,6 +68,22 @@ export interface ConsulStoreOptions {
   readonly tokenOffset?: number;
 }
 
+const RULES = {
+  url: 'any',
+  token: 'any',
+  tls: 'any',
+  keyPrefix: new TextRule('keyPrefix', {
+    default: 'lock/',
+    accepts: (prefix) => /^[\w-]+(?:\/[\w-]+)*\/?$/.test(prefix),
+    expected: 'one like "lock/", of letters, digits, "_", "-" and single slashes',
+  }),
+  ...numberRules({
+    lockDelayMs: { type: 'duration', whole: true, default: 0, atLeast: 0, atMost: 60_000 }, // Consul's limit
+    maxConnections: { type: 'number', whole: true, default: 20, atLeast: 2 },
+  }),
+  tokenOffset: TOKEN_OFFSET_RULE,
+} satisfies OptionRules<ConsulStoreOptions>;
+
 interface ConsulSettings {
   readonly client: ClientSettings;
   readonly keyPrefix: string;
@@ -100,15 +120,7 @@ const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
  * @throws {LockConfigInvalidError} the URL, token, prefix or a number is invalid
  */
 export function consulStore(given: ConsulStoreOptions): LockStore {
-  const options = readOptions('consulStore()', given, {
-    url: 'any',
-    token: 'any',
-    tls: 'any',
-    keyPrefix: 'any',
-    lockDelayMs: 'duration',
-    maxConnections: 'number',
-    tokenOffset: 'number',
-  });
+  const options = readSettings('consulStore()', given, RULES);
   return remakable(() => new ConsulStore(settingsOf(options)));
 }
 
@@ -402,25 +414,15 @@ function adviceOn(cause: unknown, keyPrefix: string): string | undefined {
   return `the endpoint is not the API of Consul 1.8 or newer (${cause.message}).`;
 }
 
-/** Consul's limit for a lock-delay. */
-const LONGEST_DELAY_MS = 60_000;
-
-/** @throws {LockConfigInvalidError} an option is invalid. The message names it and the fix */
-function settingsOf(options: ConsulStoreOptions): ConsulSettings {
-  const { token, tls, keyPrefix = 'lock/', lockDelayMs = 0, maxConnections = 20, tokenOffset = 0 } = options;
-  if (!/^[\w-]+(?:\/[\w-]+)*\/?$/.test(keyPrefix)) {
-    rejectOption('keyPrefix', keyPrefix, 'one like "lock/", of letters, digits, "_", "-" and single slashes');
-  }
+/** @throws {LockConfigInvalidError} the URL or the token is invalid. The message names the fix */
+function settingsOf(options: Settings<ConsulStoreOptions, typeof RULES>): ConsulSettings {
+  const { token, tls, keyPrefix, lockDelayMs, maxConnections, tokenOffset } = options;
   if (token !== undefined && !/^[\x21-\x7e]+$/.test(token)) rejectToken();
-  if (!isWhole(lockDelayMs, 0) || lockDelayMs > LONGEST_DELAY_MS) {
-    rejectOption('lockDelayMs', lockDelayMs, `a whole number of milliseconds from 0 to ${LONGEST_DELAY_MS}`);
-  }
-  if (!isWhole(maxConnections, 2)) rejectOption('maxConnections', maxConnections, 'a whole number from 2');
   return {
     client: { url: securedUrl(urlOf(options.url), tls), token, tls, maxConnections },
     keyPrefix,
     lockDelayMs,
-    tokenOffset: requireTokenOffset(tokenOffset),
+    tokenOffset,
   };
 }
 
@@ -434,13 +436,6 @@ function urlOf(url: string | undefined): URL {
     'The url of consulStore() is not usable. Write that of an agent, e.g. "http://127.0.0.1:8500", without user, path ' +
       'and query. An ACL token goes into token.',
   );
-}
-
-const isWhole = (value: unknown, least: number): boolean =>
-  Number.isSafeInteger(value) && Number(value) >= least;
-
-function rejectOption(option: string, value: unknown, what: string): never {
-  throw new LockConfigInvalidError(`${option} is ${JSON.stringify(value)}. Write ${what}.`);
 }
 
 /** The message omits the value, which is a secret even if it is invalid. */

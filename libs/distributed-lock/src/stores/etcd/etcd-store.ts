@@ -3,12 +3,14 @@
 import { randomBytes } from 'node:crypto';
 
 import {
-  readOptions,
   LockConfigInvalidError,
   NativeTokens,
+  type OptionRules,
+  readSettings,
   remakable,
-  requireTokenOffset,
   connectionFailure,
+  TextRule,
+  TOKEN_OFFSET_RULE,
   tryEachMember,
   withDeadline,
   type Busy,
@@ -43,6 +45,18 @@ export interface EtcdStoreOptions {
   readonly tokenOffset?: number;
 }
 
+const RULES = {
+  hosts: 'any',
+  auth: 'any',
+  tls: 'any',
+  keyPrefix: new TextRule('keyPrefix', {
+    default: 'lock/',
+    accepts: (prefix) => prefix !== '',
+    expected: 'one that is not empty, e.g. "lock/"',
+  }),
+  tokenOffset: TOKEN_OFFSET_RULE,
+} satisfies OptionRules<EtcdStoreOptions>;
+
 /**
  * Stores locks in etcd 3.4 or newer. It uses the JSON gateway, and needs no client library.
  *
@@ -61,17 +75,8 @@ export interface EtcdStoreOptions {
  * @throws {LockConfigInvalidError} the hosts, prefix, credentials or offset are invalid
  */
 export function etcdStore(given: EtcdStoreOptions): LockStore {
-  const options = readOptions('etcdStore()', given, {
-    hosts: 'any',
-    auth: 'any',
-    tls: 'any',
-    keyPrefix: 'any',
-    tokenOffset: 'number',
-  });
-  const { hosts, auth, tls, keyPrefix = 'lock/', tokenOffset = 0 } = options;
-  if (keyPrefix === '') throw new LockConfigInvalidError('keyPrefix is empty. Write one like "lock/".');
+  const { hosts, auth, tls, keyPrefix, tokenOffset } = readSettings('etcdStore()', given, RULES);
   const gateway = { hosts: hostsOf(hosts).map((host) => securedUrl(host, tls)), auth, tls };
-  requireTokenOffset(tokenOffset);
   return remakable(() => new EtcdStore(new Gateway(gateway), keyPrefix, tokenOffset));
 }
 

@@ -1,6 +1,14 @@
 // The idempotency store in process memory. Applications and `storesAt()` create it, and `IdempotencyService` calls it.
 
-import { readOptions, StoreUnavailableError, systemClock, type Clock } from '../../core/index.js';
+import {
+  type OptionRules,
+  readSettings,
+  type Settings,
+  StoreUnavailableError,
+  systemClock,
+  valueRule,
+  type Clock,
+} from '../../core/index.js';
 import {
   ABSENT,
   nextRecordState,
@@ -27,6 +35,12 @@ export interface MemoryIdempotencyStoreOptions {
   readonly clock?: Clock;
 }
 
+const RULES = {
+  clock: 'any',
+  maxRecords: valueRule('number', 10_000),
+  maxStoredCharacters: valueRule('number', 64 * 1_024 * 1_024),
+} satisfies OptionRules<MemoryIdempotencyStoreOptions>;
+
 /**
  * Stores idempotency records in the memory of this process. They are gone when it ends. For tests, and for
  * applications with a single replica whose clients do not retry after a restart.
@@ -35,12 +49,7 @@ export interface MemoryIdempotencyStoreOptions {
  * DistributedLockModule.forRoot({ store: 'memory:', idempotency: { store: memoryIdempotencyStore({ maxRecords: 100_000 }) } });
  */
 export function memoryIdempotencyStore(given: MemoryIdempotencyStoreOptions = {}): IdempotencyStore {
-  const options = readOptions('memoryIdempotencyStore()', given, {
-    clock: 'any',
-    maxRecords: 'number',
-    maxStoredCharacters: 'number',
-  });
-  return new MemoryIdempotencyStore(options);
+  return new MemoryIdempotencyStore(readSettings('memoryIdempotencyStore()', given, RULES));
 }
 
 interface Entry {
@@ -62,7 +71,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   #characters = 0;
   #lastFence = 0;
 
-  constructor(private readonly options: MemoryIdempotencyStoreOptions) {
+  constructor(private readonly options: Settings<MemoryIdempotencyStoreOptions, typeof RULES>) {
     this.#clock = options.clock ?? systemClock;
   }
 
@@ -189,7 +198,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   }
 
   #fits(): boolean {
-    const { maxRecords = 10_000, maxStoredCharacters = 64 * 1_024 * 1_024 } = this.options;
+    const { maxRecords, maxStoredCharacters } = this.options;
     return this.#records.size < maxRecords && this.#characters < maxStoredCharacters;
   }
 

@@ -3,7 +3,7 @@
 
 import { inspect } from 'node:util';
 
-import { readOptions, remakable, type LockStore } from '../../core/index.js';
+import { type OptionRules, readSettings, remakable, valueRule, type LockStore } from '../../core/index.js';
 import {
   claimedFrom,
   type ClaimAnswer,
@@ -21,6 +21,7 @@ import { LossDetector } from './loss-detector.js';
 import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
 import type { RedisStoreOptions } from './redis-store.js';
 import {
+  ALLOW_EVICTION_RULE,
   PLACE_RULES,
   checkServer,
   connectTo,
@@ -47,6 +48,12 @@ type ConnectionOptionsOf<Options> = Options extends unknown
 /** Options as for `redisStore()`, without `minReplicas`. */
 export type RedisIdempotencyStoreOptions = RecordKeyPrefix & ConnectionOptionsOf<RedisStoreOptions>;
 
+const RULES = {
+  ...PLACE_RULES,
+  keyPrefix: valueRule('any', 'idempotency:'),
+  allowEviction: ALLOW_EVICTION_RULE,
+} satisfies OptionRules<RedisIdempotencyStoreOptions>;
+
 /** A shorter lease could expire before the response arrives on a busy network. */
 const MIN_LEASE_MS = 20;
 
@@ -67,12 +74,8 @@ const MIN_LEASE_MS = 20;
  * @throws {LockConfigInvalidError} not exactly one of `url`, `client`, `sentinels` and `cluster`
  */
 export function redisIdempotencyStore(given: RedisIdempotencyStoreOptions): IdempotencyStore {
-  const options = readOptions('redisIdempotencyStore()', given, {
-    ...PLACE_RULES,
-    keyPrefix: 'any',
-    allowEviction: 'flag',
-  });
-  const { keyPrefix = 'idempotency:', allowEviction = false } = options;
+  const options = readSettings('redisIdempotencyStore()', given, RULES);
+  const { keyPrefix, allowEviction } = options;
   return remakable(
     () =>
       new RedisIdempotencyStore(

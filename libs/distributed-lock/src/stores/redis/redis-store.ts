@@ -4,10 +4,12 @@
 import { inspect } from 'node:util';
 
 import {
-  readOptions,
   heldSince,
   LockConfigInvalidError,
+  numberRules,
+  type OptionRules,
   probeLock,
+  readSettings,
   remakable,
   type ProcessRegistry,
   type Busy,
@@ -25,6 +27,8 @@ import {
 import { pairableLockStores, serverOf } from './paired-scripts.js';
 import { permitHolders, RedisPermits } from './permits.js';
 import {
+  ALLOW_EVICTION_RULE,
+  keyPrefixRule,
   PLACE_RULES,
   responsesIn,
   checkServer,
@@ -34,14 +38,12 @@ import {
   releaseChannel,
   ReleaseWatch,
   requireAccepted,
-  requireKeyPrefix,
   script,
   ScriptBatches,
   ScriptRunner,
   tagBeside,
   touchKey,
   wholeMs,
-  type RedisClient,
   type RedisConnection,
   type RedisTarget,
   type RedisScript,
@@ -67,6 +69,13 @@ interface RedisStoreSettings {
 /** Options of `redisStore()`. Set one of `url`, `client`, `sentinels` and `cluster`. */
 export type RedisStoreOptions = RedisStoreSettings & RedisTarget;
 
+const RULES = {
+  ...PLACE_RULES,
+  keyPrefix: keyPrefixRule('lock:'),
+  allowEviction: ALLOW_EVICTION_RULE,
+  ...numberRules({ minReplicas: { type: 'number', whole: true, default: 0, atLeast: 0, atMost: Infinity } }),
+} satisfies OptionRules<RedisStoreOptions>;
+
 /** The value of an owner key is a token of this many digits, followed by the owner id. */
 const TOKEN_LENGTH = 16;
 /** A shorter lease could expire before the response arrives on a busy network. */
@@ -90,15 +99,11 @@ const MAX_CLOCK_SKEW_MS = 5_000;
  *   with a client that has no pipelines
  */
 export function redisStore(given: RedisStoreOptions): LockStore {
-  const options = readOptions('redisStore()', given, {
-    ...PLACE_RULES,
-    keyPrefix: 'any',
-    allowEviction: 'flag',
-    minReplicas: 'number',
-  });
-  const { keyPrefix = 'lock:', allowEviction = false, minReplicas = 0 } = options;
-  requireReplicas(minReplicas, options.client);
-  const settings = { keyPrefix: requireKeyPrefix(keyPrefix), allowEviction, minReplicas };
+  const options = readSettings('redisStore()', given, RULES);
+  const { keyPrefix, allowEviction, minReplicas, client } = options;
+  if (minReplicas > 0 && client && typeof client.pipeline !== 'function')
+    throw new LockConfigInvalidError('minReplicas needs a client with pipelines. Pass an ioredis instance.');
+  const settings = { keyPrefix, allowEviction, minReplicas };
   return remakable(() => new RedisStore(connectTo(options, 'redisStore'), settings, serverOf(options)));
 }
 
@@ -472,16 +477,4 @@ function grantFrom(response: unknown, ownerKey: string): Grant | Busy {
   throw new Error(
     `Redis key ${JSON.stringify(key)} is not usable: ${why}. Nothing was locked. Remove that key, or choose another keyPrefix.`,
   );
-}
-
-/** @throws {LockConfigInvalidError} `minReplicas` is not a whole number, or the client cannot wait for replicas */
-function requireReplicas(minReplicas: number, client: RedisClient | undefined): void {
-  if (!Number.isInteger(minReplicas) || minReplicas < 0) {
-    throw new LockConfigInvalidError(
-      `minReplicas is ${String(minReplicas)}. Write a whole number, 0 for none.`,
-    );
-  }
-  if (minReplicas > 0 && client && typeof client.pipeline !== 'function') {
-    throw new LockConfigInvalidError('minReplicas needs a client with pipelines. Pass an ioredis instance.');
-  }
 }

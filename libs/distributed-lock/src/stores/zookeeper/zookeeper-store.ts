@@ -3,14 +3,17 @@
 import type { ConnectionOptions } from 'node:tls';
 
 import {
-  readOptions,
   ByOwner,
   LockConfigInvalidError,
   NativeTokens,
+  numberRules,
+  type OptionRules,
+  readSettings,
   remakable,
-  requireTokenOffset,
   connectionFailure,
   probeLock,
+  TextRule,
+  TOKEN_OFFSET_RULE,
   tryEachMember,
   withDeadline,
   type Busy,
@@ -57,6 +60,19 @@ export interface ZooKeeperStoreOptions {
   readonly tokenOffset?: number;
 }
 
+const RULES = {
+  hosts: 'any',
+  auth: 'any',
+  tls: 'any',
+  root: new TextRule('root', {
+    default: '/locks',
+    accepts: (root) => /^(?:\/[\w-][\w.-]*)+$/.test(root),
+    expected: 'the path of a node, e.g. "/locks": slashes, letters, digits, "_" and "-"',
+  }),
+  ...numberRules({ maxConnections: { type: 'number', whole: true, default: 20, atLeast: 1 } }),
+  tokenOffset: TOKEN_OFFSET_RULE,
+} satisfies OptionRules<ZooKeeperStoreOptions>;
+
 interface ZooKeeperSettings {
   readonly hosts: readonly ZkHost[];
   readonly root: string;
@@ -90,15 +106,8 @@ const UNKNOWN_LIMITS: SessionLimits = { minMs: 1, maxMs: 2 ** 31 - 1 };
  * @throws {LockConfigInvalidError} the hosts, the root or a number is invalid
  */
 export function zookeeperStore(given: ZooKeeperStoreOptions): LockStore {
-  const options = readOptions('zookeeperStore()', given, {
-    hosts: 'any',
-    auth: 'any',
-    tls: 'any',
-    root: 'any',
-    maxConnections: 'number',
-    tokenOffset: 'number',
-  });
-  return remakable(() => new ZooKeeperStore(settingsOf(options)));
+  const settings = settingsOf(given);
+  return remakable(() => new ZooKeeperStore(settings));
 }
 
 class ZooKeeperStore implements LockStore {
@@ -347,22 +356,13 @@ async function grantedTimeoutMs(
 }
 
 /** @throws {LockConfigInvalidError} an option is invalid. The message names it and the fix */
-export function settingsOf(options: ZooKeeperStoreOptions): ZooKeeperSettings {
-  const { root = '/locks', auth, maxConnections = 20, tokenOffset = 0 } = options;
-  if (!/^(?:\/[\w-][\w.-]*)+$/.test(root)) {
-    rejectOption('root', root, 'the path of a node, e.g. "/locks": slashes, letters, digits, "_" and "-"');
-  }
-  if (!Number.isSafeInteger(maxConnections) || maxConnections < 1) {
-    rejectOption('maxConnections', maxConnections, 'a whole number from 1');
-  }
-  return {
-    hosts: hostsOf(options.hosts),
-    root,
-    auth,
-    tls: options.tls,
-    maxConnections,
-    tokenOffset: requireTokenOffset(tokenOffset),
-  };
+export function settingsOf(given: ZooKeeperStoreOptions): ZooKeeperSettings {
+  const { hosts, root, auth, tls, maxConnections, tokenOffset } = readSettings(
+    'zookeeperStore()',
+    given,
+    RULES,
+  );
+  return { hosts: hostsOf(hosts), root, auth, tls, maxConnections, tokenOffset };
 }
 
 function hostsOf(hosts: string | readonly string[] | undefined): ZkHost[] {
@@ -377,8 +377,4 @@ function hostsOf(hosts: string | readonly string[] | undefined): ZkHost[] {
   throw new LockConfigInvalidError(
     'The hosts of zookeeperStore() are not usable. Write "127.0.0.1:2181", or several of one ensemble.',
   );
-}
-
-function rejectOption(option: string, value: unknown, what: string): never {
-  throw new LockConfigInvalidError(`${option} is ${JSON.stringify(value)}. Write ${what}.`);
 }

@@ -20,6 +20,8 @@ import {
  */
 export type UnfencedWrites = 'refuse' | 'warn' | 'allow';
 
+export const UNFENCED_WRITES: readonly UnfencedWrites[] = ['refuse', 'warn', 'allow'];
+
 /** Options of `@FencedBy`. */
 export interface FencedByOptions {
   /** Overrides the guard's `unfencedWrites` for this entity. */
@@ -67,7 +69,7 @@ const TOKEN_COLUMN = { type: 'bigint', default: 0, select: false } as const;
  */
 export function FencedBy(key: string | LockKey, given: FencedByOptions = {}): ClassDecorator {
   const options = readOptions('@FencedBy', given, {
-    unfencedWrites: ['refuse', 'warn', 'allow'],
+    unfencedWrites: UNFENCED_WRITES,
     acceptCascades: 'any',
   });
   const { template } = typeof key === 'string' ? lockKey(key) : key;

@@ -5,6 +5,7 @@ export {
   LockTokenColumn,
   lockTokenColumn,
   noteGuarded,
+  UNFENCED_WRITES,
   type UnfencedWrites,
 } from './fenced-by.js';
 export {

@@ -18,13 +18,21 @@ import type { DataSource, EntityManager, EntityMetadata, QueryRunner } from 'typ
 
 import {
   type OptionRules,
-  readOptions,
   type Lease,
   LockConfigInvalidError,
+  readSettings,
+  valueRule,
   type LockService,
+  type Settings,
 } from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
-import { fenceTable, replacedName, TenantKeys, StaleSessions } from '../../sql/fence/index.js';
+import {
+  fenceTable,
+  IDLE_LIMIT_RULE,
+  replacedName,
+  TenantKeys,
+  StaleSessions,
+} from '../../sql/fence/index.js';
 import { SessionWatch } from '../../sql/transaction/index.js';
 import {
   dialectOf,
@@ -43,6 +51,7 @@ import {
   type FencedEntity,
   fencedJunctionsOf,
   noteGuarded,
+  UNFENCED_WRITES,
   type UnfencedWrites,
 } from '../fence/index.js';
 import { markGuardedWrites } from '../migrations/index.js';
@@ -144,20 +153,23 @@ export interface GuardOptions {
   readonly currentManager?: () => EntityManager | QueryRunner | undefined;
 }
 
-const RULES: OptionRules<GuardOptions> = {
+/** The defaults of `mode` and `idleLimitMs` depend on other options: see {@link install}. */
+const RULES = {
   mode: ['enforce', 'observe'],
-  unfencedWrites: ['refuse', 'warn', 'allow'],
-  staleWrites: ['refuse', 'count'],
-  fenceOnAcquire: 'flag',
-  replicaReads: ['refuse', 'allow'],
-  readBeforeLock: ['warn', 'refuse'],
-  idleLimitMs: 'duration',
+  unfencedWrites: valueRule(UNFENCED_WRITES, 'refuse'),
+  staleWrites: valueRule(['refuse', 'count'], 'refuse'),
+  fenceOnAcquire: valueRule('flag', true),
+  replicaReads: valueRule(['refuse', 'allow'], 'refuse'),
+  readBeforeLock: valueRule(['warn', 'refuse'], 'warn'),
+  idleLimitMs: IDLE_LIMIT_RULE,
   tenant: 'any',
-  preparedStatements: 'flag',
-  singleStatementSave: 'flag',
-  resume: ['explicit', 'guess'],
+  preparedStatements: valueRule('flag', false),
+  singleStatementSave: valueRule('flag', true),
+  resume: valueRule(['explicit', 'guess'], 'guess'),
   currentManager: 'function',
-};
+} satisfies OptionRules<GuardOptions>;
+
+type GuardSettings = Settings<GuardOptions, typeof RULES>;
 
 /** The guards of one DataSource, for the rest of this package. */
 export interface DataSourceGuard {
@@ -206,11 +218,11 @@ export function guardDataSource(
   if (!dataSource.isInitialized) reject('is not initialised; await dataSource.initialize() first');
   if (guards.has(dataSource)) reject('is guarded already; guard it once');
   requireSharedDatabase(dataSource);
-  const checked = readOptions('The TypeORM guard', options, RULES);
+  const checked = readSettings('The TypeORM guard', options, RULES);
   installOnEachInitialize(dataSource, () => guardUntilDestroyed(dataSource, locks, checked));
 }
 
-function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options: GuardOptions): void {
+function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options: GuardSettings): void {
   const guard = install(dataSource, locks, options);
   guards.set(dataSource, guard);
   noteGuarded(dataSource);
@@ -249,19 +261,19 @@ function install(
   dataSource: DataSource,
   locks: LockService,
   {
-    unfencedWrites = 'refuse',
+    unfencedWrites,
     staleWrites,
     mode = staleWrites === 'count' ? 'observe' : 'enforce',
-    fenceOnAcquire = true,
-    replicaReads = 'refuse',
-    readBeforeLock = 'warn',
+    fenceOnAcquire,
+    replicaReads,
+    readBeforeLock,
     idleLimitMs = mode === 'observe' ? false : undefined,
     tenant,
-    preparedStatements = false,
-    singleStatementSave = true,
-    resume = 'guess',
+    preparedStatements,
+    singleStatementSave,
+    resume,
     currentManager,
-  }: GuardOptions,
+  }: GuardSettings,
 ): DataSourceGuard {
   const dialect = dialectOf(dataSource);
   const policy = new GuardPolicy(locks.events, { observing: mode === 'observe', readBeforeLock });

@@ -10,7 +10,7 @@ import {
   type Repository,
 } from 'typeorm';
 
-import { LeaseLostError, LockConfigInvalidError, newOwnerId, requireDurationMs } from '../../core/index.js';
+import { LeaseLostError, LockConfigInvalidError, newOwnerId, NumberRule } from '../../core/index.js';
 import { NOW_MS } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 import {
@@ -32,6 +32,22 @@ export interface BatchChoice<E extends ObjectLiteral> extends TimeoutOption, Dat
   /** The maximum number of rows, at least 1. */
   readonly limit: number;
 }
+
+const CHOICE_RULES = {
+  where: 'any',
+  order: 'any',
+  limit: new NumberRule('limit', {
+    type: 'number',
+    whole: true,
+    default: undefined,
+    atLeast: 1,
+    advice: 'Nothing was claimed.',
+  }),
+} as const;
+const LEASE_RULES = {
+  ...CHOICE_RULES,
+  ttlMs: new NumberRule('ttlMs', { type: 'duration', default: undefined, atLeast: 1 }),
+};
 
 const INSTEAD = 'leaseBatch() works there too';
 
@@ -62,11 +78,11 @@ export async function claimBatch<E extends ObjectLiteral, T>(
   work: (rows: E[], manager: EntityManager) => Promise<T> | T,
 ): Promise<T | undefined> {
   const { manager, target } = repositoryOf(rows, options, 'claimBatch()');
-  requireLimit(options.limit);
+  CHOICE_RULES.limit.check(options.limit);
   requireRowLocks(manager, 'claimBatch()', INSTEAD);
   return transactionWithin(
     manager,
-    timeoutOf('claimBatch()', options, { where: 'any', order: 'any', limit: 'any' }),
+    timeoutOf('claimBatch()', options, CHOICE_RULES),
     async (inner, remainingMs) => {
       const claimed = await withLockLimit(inner, remainingMs, () =>
         freeRows(inner.getRepository(target), options),
@@ -91,14 +107,6 @@ export function freeRows<E extends ObjectLiteral>(
     loadEagerRelations: false, // rows of an outer join cannot be locked
     lock: { mode: mode as 'pessimistic_write', onLocked: 'skip_locked' },
   });
-}
-
-/** @throws {LockConfigInvalidError} it is not a positive integer */
-export function requireLimit(limit: unknown): void {
-  if (Number.isSafeInteger(limit) && (limit as number) >= 1) return;
-  throw new LockConfigInvalidError(
-    `limit is ${String(limit)}. Write a number of rows, at least 1. Nothing was claimed.`,
-  );
 }
 
 /** Which rows {@link leaseBatch} takes, and for how long. */
@@ -135,14 +143,9 @@ export async function leaseBatch<E extends ObjectLiteral>(
 ): Promise<LeasedRow<E>[]> {
   const repository = repositoryOf(rows, options, 'leaseBatch()');
   const { ttlMs, limit } = options;
-  const timeoutMs = timeoutOf('leaseBatch()', options, {
-    where: 'any',
-    order: 'any',
-    limit: 'any',
-    ttlMs: 'any',
-  });
-  requireLimit(limit);
-  requireDurationMs('ttlMs', ttlMs, { atLeast: 1 });
+  const timeoutMs = timeoutOf('leaseBatch()', options, LEASE_RULES);
+  CHOICE_RULES.limit.check(limit);
+  LEASE_RULES.ttlMs.check(ttlMs);
   const batch = new Batch(repository, options);
   const claimed = await boundedWrite(repository, { timeoutMs, caller: 'leaseBatch()' }, (inner) =>
     batch.claimIn(inner),
@@ -258,7 +261,7 @@ export class LeasedRow<E extends ObjectLiteral> {
    * @throws {LeaseLostError} another worker has it. Stop working on it
    */
   async extend(ttlMs = this.#claim.ttlMs): Promise<void> {
-    requireDurationMs('ttlMs', ttlMs, { atLeast: 1 });
+    LEASE_RULES.ttlMs.check(ttlMs);
     const dataSource = dataSourceOf(this.#repository.manager);
     const before = dataSource.driver.escape(claimColumn(this.#repository, 'untilMs'));
     const now = `${NOW_MS[dialectOf(dataSource)]} + ${Math.ceil(ttlMs)}`;

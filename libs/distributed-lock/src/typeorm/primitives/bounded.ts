@@ -9,6 +9,7 @@ import {
   LockTimeoutError,
   numberRules,
   onResponseTimeout,
+  type OptionRules,
 } from '../../core/index.js';
 import { countdown, driverCode, retryTransient, withMysqlLockLimit } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
@@ -33,9 +34,9 @@ const BUSY = /^(?:55P03|ER_LOCK_WAIT_TIMEOUT|ER_LOCK_NOWAIT)$/;
 export function timeoutOf<Options extends TimeoutOption>(
   caller: string,
   options: Options,
-  otherNames: Readonly<Record<Exclude<keyof Options, 'timeoutMs' | 'dataSource'>, 'any'>>,
+  otherRules: OptionRules<Omit<NoInfer<Options>, 'timeoutMs' | 'dataSource'>>,
 ): number {
-  const rules = { ...NUMBERS, dataSource: 'any', ...otherNames } as const;
+  const rules = { ...NUMBERS, dataSource: 'any', ...otherRules } as const;
   return NUMBERS.timeoutMs.resolve(convertOptions(options, rules, caller).timeoutMs);
 }
 

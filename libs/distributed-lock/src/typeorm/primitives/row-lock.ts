@@ -8,7 +8,7 @@ import {
   type Repository,
 } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../core/index.js';
+import { LockConfigInvalidError, valueRule } from '../../core/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 import {
   busyError,
@@ -34,6 +34,8 @@ export interface RowLockOptions extends TimeoutOption, DataSourceChoice {
    */
   readonly mode?: 'no-key-update' | 'update';
 }
+
+const RULES = { onBusy: 'any', mode: valueRule<'no-key-update'>('any', 'no-key-update') } as const;
 
 type RowWork<E, T> = (row: E, manager: EntityManager) => Promise<T> | T;
 
@@ -81,7 +83,7 @@ export async function withRowLock<E extends ObjectLiteral, T>(
   options: RowLockOptions = {},
 ): Promise<T | undefined> {
   const { manager, target } = repositoryOf(rows, options, 'withRowLock()');
-  const timeoutMs = timeoutOf('withRowLock()', options, { onBusy: 'any', mode: 'any' });
+  const timeoutMs = timeoutOf('withRowLock()', options, RULES);
   requireRowLocks(manager, 'withRowLock()', INSTEAD);
   let entered = false;
   try {
@@ -100,7 +102,7 @@ export async function withRowLock<E extends ObjectLiteral, T>(
 function lockedRow<E extends ObjectLiteral>(
   repository: Repository<E>,
   id: unknown,
-  { timeoutMs, mode = 'no-key-update' }: RowLockOptions & { readonly timeoutMs: number },
+  { timeoutMs, mode = RULES.mode.default }: RowLockOptions & { readonly timeoutMs: number },
 ): Promise<E> {
   const weak = mode === 'no-key-update' && dialectOf(dataSourceOf(repository.manager)) === 'postgres';
   return withLockLimit(repository.manager, timeoutMs, () =>

@@ -2,7 +2,7 @@
 
 import { In, IsNull, type FindOptionsWhere, type ObjectLiteral, type Repository } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../core/index.js';
+import { LockConfigInvalidError, valueRule } from '../../core/index.js';
 import { boundedWrite, timeoutOf, type TimeoutOption } from './bounded.js';
 import { idOf } from './row-lock.js';
 import { affectedRows, type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
@@ -15,6 +15,8 @@ export interface TransitionOptions<P extends string = string> extends TimeoutOpt
 
 type ValueOf<E, P extends string> = P extends keyof E ? E[P] : never;
 type Changes<E extends ObjectLiteral> = Parameters<Repository<E>['update']>[1];
+
+const RULES = { property: valueRule('any', 'status') };
 
 /**
  * Moves a row from one status to another, in one statement. True if this call has done it. Of several
@@ -44,14 +46,14 @@ export async function transition<E extends ObjectLiteral, P extends string = 'st
   options: TransitionOptions<P> = {},
 ): Promise<boolean> {
   const repository = repositoryOf(rows, options, 'transition()');
-  const { property = 'status' } = options;
+  const { property = RULES.property.default } = options;
   const leaving: readonly unknown[] = Array.isArray(from) ? (from as readonly unknown[]) : [from];
   requireStep(repository, property, leaving, to, extra);
   const where = { ...idOf(repository, id), [property]: isOneOf(leaving) } as FindOptionsWhere<E>;
   const changes = { ...extra, [property]: to } as Changes<E>;
   const affected = await boundedWrite(
     repository,
-    { timeoutMs: timeoutOf('transition()', options, { property: 'any' }), caller: 'transition()' },
+    { timeoutMs: timeoutOf('transition()', options, RULES), caller: 'transition()' },
     (inner) => inner.update(where, changes),
   );
   return affectedRows(affected) === 1;

@@ -2,10 +2,11 @@
 
 import type { ConnectionOptions } from 'node:tls';
 
-import { LockConfigInvalidError } from '../../../core/index.js';
+import { LockConfigInvalidError, type OptionRules, type Settings } from '../../../core/index.js';
 import {
+  ALLOW_EVICTION_RULE,
   connectToServer,
-  requireKeyPrefix,
+  keyPrefixRule,
   type RedisClient,
   type RedisConnection,
 } from '../server/index.js';
@@ -37,6 +38,16 @@ export type RedlockStoreOptions = RedlockSettings &
       }
   );
 
+export const REDLOCK_RULES = {
+  urls: 'any',
+  clients: 'any',
+  tls: 'any',
+  keyPrefix: keyPrefixRule('redlock:'),
+  allowEviction: ALLOW_EVICTION_RULE,
+} satisfies OptionRules<RedlockStoreOptions>;
+
+export type RedlockStoreSettings = Settings<RedlockStoreOptions, typeof REDLOCK_RULES>;
+
 /** A connection to a server, and its name in messages. */
 export interface NamedLink {
   readonly link: RedisConnection;
@@ -63,11 +74,6 @@ export function linksOf(options: RedlockStoreOptions): readonly NamedLink[] {
     link: connectToServer(undefined, client, 'redlockStore', tls),
     name: `client ${i + 1}`,
   }));
-}
-
-/** @throws {LockConfigInvalidError} the prefix has braces, which would replace the hash tag */
-export function prefixOf({ keyPrefix = 'redlock:' }: RedlockStoreOptions): string {
-  return requireKeyPrefix(keyPrefix);
 }
 
 function named(link: RedisConnection): NamedLink {

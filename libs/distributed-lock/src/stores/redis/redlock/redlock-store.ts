@@ -2,8 +2,8 @@
 // `storesAt()` create it, and the core calls it as a `LockStore`.
 
 import {
-  readOptions,
   isLockError,
+  readSettings,
   StoreUnavailableError,
   systemClock,
   probeLock,
@@ -32,7 +32,12 @@ import {
   type ReleaseVote,
   type RenewResponse,
 } from './redlock-node.js';
-import { linksOf, prefixOf, type RedlockStoreOptions } from './redlock-options.js';
+import {
+  linksOf,
+  REDLOCK_RULES,
+  type RedlockStoreOptions,
+  type RedlockStoreSettings,
+} from './redlock-options.js';
 import { tooFewVotes, type Vote } from './too-few-votes.js';
 
 /** A shorter lease could expire during two round trips on a busy network. */
@@ -60,13 +65,7 @@ const CLOSE_TIMEOUT_MS = 500;
  * @throws {LockConfigInvalidError} an even number of servers, one of them twice, or a prefix with braces
  */
 export function redlockStore(given: RedlockStoreOptions): LockStore {
-  const options = readOptions('redlockStore()', given, {
-    urls: 'any',
-    clients: 'any',
-    tls: 'any',
-    keyPrefix: 'any',
-    allowEviction: 'flag',
-  });
+  const options = readSettings('redlockStore()', given, REDLOCK_RULES);
   return remakable(() => new RedlockStore(options));
 }
 
@@ -83,9 +82,9 @@ class RedlockStore implements LockStore {
   readonly #keyPrefix: string;
   #established: Promise<void> | undefined;
 
-  constructor(options: RedlockStoreOptions) {
+  constructor(options: RedlockStoreSettings) {
     const links = linksOf(options);
-    const keyPrefix = prefixOf(options);
+    const { keyPrefix } = options;
     const onOutside = (node: RedlockNode): void => this.#membership.noticed(node);
     this.#nodes = links.map(
       ({ link, name }) => new RedlockNode(link, name, keyPrefix, links.length, onOutside),
@@ -98,7 +97,7 @@ class RedlockStore implements LockStore {
     this.#keyPrefix = keyPrefix;
     this.#majority = majorityOf(links.length);
     this.#membership = new Membership(this.#nodes);
-    this.#allowEviction = options.allowEviction ?? false;
+    this.#allowEviction = options.allowEviction;
   }
 
   async open(): Promise<void> {

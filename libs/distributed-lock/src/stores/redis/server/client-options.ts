@@ -7,7 +7,7 @@ import type { ConnectionOptions } from 'node:tls';
 import type { RedisOptions } from 'ioredis';
 
 import { mergeTls, normalizeRedisUrl, takeTlsParameters } from '../../../addresses/index.js';
-import type { OptionRules } from '../../../core/index.js';
+import { valueRule, type OptionRules } from '../../../core/index.js';
 
 /** Login and TLS for Sentinel and Cluster. For a single server, put the login in the URL. */
 export interface RedisAccess {
@@ -23,6 +23,8 @@ export interface RedisAccess {
   /** TLS for the sentinels. */
   readonly sentinelTls?: ConnectionOptions;
 }
+
+export const ALLOW_EVICTION_RULE = valueRule('flag', false);
 
 /** The rules for the connection options, which the lock store and the idempotency store share. */
 export const PLACE_RULES = {

@@ -9,14 +9,7 @@ export {
   type ServerInfo,
   type ServerTerms,
 } from './boot-check.js';
-export {
-  redisKeys,
-  releaseChannel,
-  requireKeyPrefix,
-  spreadTags,
-  tagBeside,
-  type RedisKeys,
-} from './keys.js';
+export { keyPrefixRule, redisKeys, releaseChannel, spreadTags, tagBeside, type RedisKeys } from './keys.js';
 export {
   connectToServer,
   connectTo,
@@ -40,4 +33,4 @@ export {
   type ConfirmedReply,
   type RedisScript,
 } from './scripts.js';
-export { PLACE_RULES } from './client-options.js';
+export { ALLOW_EVICTION_RULE, PLACE_RULES } from './client-options.js';

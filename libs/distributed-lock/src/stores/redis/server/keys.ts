@@ -1,6 +1,6 @@
 // Builds the Redis key names and cluster hash tags of a lock, for the Redis and Redlock stores.
 
-import { LockConfigInvalidError } from '../../../core/index.js';
+import { TextRule } from '../../../core/index.js';
 
 /** The Redis keys of one lock. */
 export interface RedisKeys {
@@ -26,12 +26,13 @@ export function releaseChannel(owner: string): string {
   return `${owner}:released`;
 }
 
-/** @throws {LockConfigInvalidError} the prefix has braces, which would replace the hash tag */
-export function requireKeyPrefix(prefix: string): string {
-  if (!/[{}]/.test(prefix)) return prefix;
-  throw new LockConfigInvalidError(
-    `keyPrefix is ${JSON.stringify(prefix)}. Write one without braces, e.g. "lock:".`,
-  );
+/** Braces in the prefix would replace the hash tag. */
+export function keyPrefixRule(defaultPrefix: string): TextRule {
+  return new TextRule('keyPrefix', {
+    default: defaultPrefix,
+    accepts: (prefix) => !/[{}]/.test(prefix),
+    expected: 'one without braces, e.g. "lock:"',
+  });
 }
 
 const SLOTS = 16_384;

@@ -1,6 +1,7 @@
 export {
   DEFAULT_IDEMPOTENCY_TABLE,
   idempotencyTableSql,
+  RECORD_TABLE_RULES,
   RecordTableStore,
   recordTableStore,
 } from './sql-idempotency-store.js';

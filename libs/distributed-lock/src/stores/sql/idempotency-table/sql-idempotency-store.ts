@@ -1,7 +1,13 @@
 // The idempotency store on a SQL table. `sqlIdempotencyStore()` and `typeormIdempotencyStore()` create it, and the core
 // calls it through `IdempotencyStore`.
 
-import { LockConfigInvalidError, type LockStore, remakable } from '../../../core/index.js';
+import {
+  applyRules,
+  LockConfigInvalidError,
+  type LockStore,
+  remakable,
+  valueRule,
+} from '../../../core/index.js';
 import type {
   ClaimAnswer,
   FinalAnswer,
@@ -21,6 +27,7 @@ import {
   chain,
   type Dialect,
   OwnConnections,
+  POOL_SIZE_RULE,
   requireUsableTable,
   tableIn,
   type TablePlace,
@@ -37,7 +44,12 @@ import {
 } from './records.js';
 import { postgresRecords, sqliteRecords } from './standard-records.js';
 
-const DEFAULT_POOL_SIZE = 4;
+export const DEFAULT_IDEMPOTENCY_TABLE = 'idempotency_record';
+export const RECORD_TABLE_RULES = {
+  table: valueRule('any', DEFAULT_IDEMPOTENCY_TABLE),
+  poolSize: POOL_SIZE_RULE,
+};
+
 /** A shorter lease would expire before a busy database has responded. */
 const MIN_LEASE_MS = 20;
 /** How often a claim is attempted. Each lost race means that another caller has made progress. */
@@ -51,10 +63,8 @@ interface RecordTableOptions {
 }
 
 /** Stores each idempotency record as a row of a table. */
-export function recordTableStore(
-  database: SqlDatabase,
-  { table = DEFAULT_IDEMPOTENCY_TABLE, poolSize = DEFAULT_POOL_SIZE, transactions }: RecordTableOptions = {},
-): IdempotencyStore {
+export function recordTableStore(database: SqlDatabase, options: RecordTableOptions = {}): IdempotencyStore {
+  const { table, poolSize, transactions } = applyRules(options, RECORD_TABLE_RULES);
   const statements = recordStatements(database, table);
   return remakable(
     () =>
@@ -215,8 +225,6 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     return (await this.pool.run(timeoutMs, work)) ? yes : no;
   }
 }
-
-export const DEFAULT_IDEMPOTENCY_TABLE = 'idempotency_record';
 
 /** Leaves room for the name of its index. */
 const IDENTIFIER = /^[A-Za-z_][A-Za-z0-9_]{0,49}$/;

@@ -3,6 +3,7 @@ export { busyFor, grantName, type LeaseStatements, rowsOf, type Session } from '
 export { PROCESS_TABLE, ProcessTable } from './process-table.js';
 export {
   DEFAULT_LEASE_TABLE,
+  LEASE_TABLE_RULES,
   leaseStatements,
   openLeaseTable,
   leaseTableSql,

@@ -2,6 +2,7 @@
 // calls it through `LockStore`.
 
 import {
+  applyRules,
   newOwnerId,
   probeLock,
   type ProcessRegistry,
@@ -15,6 +16,7 @@ import {
   type ReleaseAnswer,
   type ReleaseRequest,
   remakable,
+  valueRule,
   type RenewalAnswer,
   type WaitQueueChange,
   type WaitQueueState,
@@ -23,6 +25,7 @@ import {
   type BatchCall,
   Batcher,
   chainingStores,
+  POOL_SIZE_RULE,
   stepsAfterClaim,
   type Dialect,
   OwnConnections,
@@ -41,16 +44,18 @@ import { postgresStatements } from './postgres-statements.js';
 import { processTableSql, ProcessTable } from './process-table.js';
 import { sqliteStatements } from './sqlite-statements.js';
 
-const DEFAULT_POOL_SIZE = 4;
+export const DEFAULT_LEASE_TABLE = 'lock_lease';
+export const LEASE_TABLE_RULES = { table: valueRule('any', DEFAULT_LEASE_TABLE), poolSize: POOL_SIZE_RULE };
+
 /** A shorter lease would expire before a busy database has responded. */
 const MIN_TTL_MS = 20;
 
 /** Stores each lock as a row of the lease table. */
 export function leaseTableStore(
   database: SqlDatabase,
-  table = DEFAULT_LEASE_TABLE,
-  poolSize = DEFAULT_POOL_SIZE,
+  options: { readonly table?: string; readonly poolSize?: number },
 ): LockStore {
+  const { table, poolSize } = applyRules(options, LEASE_TABLE_RULES);
   return remakable(() => new LeaseTableStore(database, table, poolSize));
 }
 
@@ -149,8 +154,6 @@ export class LeaseTableStore implements LockStore {
     await Promise.all([this.#pool.close(), this.#purge.close()]);
   }
 }
-
-export const DEFAULT_LEASE_TABLE = 'lock_lease';
 
 const IDENTIFIER = /^[A-Za-z_][A-Za-z0-9_]{0,62}$/;
 

@@ -4,8 +4,8 @@
 import { LockConfigInvalidError, type LockStore, readOptions } from '../../../core/index.js';
 import type { IdempotencyStore } from '../../../idempotency/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSource } from '../../../sql/index.js';
-import { recordTableStore } from '../idempotency-table/index.js';
-import { leaseTableStore } from '../lease-table/index.js';
+import { RECORD_TABLE_RULES, recordTableStore } from '../idempotency-table/index.js';
+import { LEASE_TABLE_RULES, leaseTableStore } from '../lease-table/index.js';
 import { advisoryLockStore, namedLockStore } from '../session-locks/index.js';
 
 /** Options of {@link sqlStore}. */
@@ -35,8 +35,7 @@ export interface SqlStoreOptions {
 export function sqlStore(options: SqlStoreOptions): LockStore {
   const { database, ...rest } = readOptions('sqlStore()', options, {
     database: 'any',
-    table: 'any',
-    poolSize: 'number',
+    ...LEASE_TABLE_RULES,
     sessionLocks: 'flag',
   });
   return lockStoreIn(sqlDatabase(database), rest);
@@ -46,7 +45,7 @@ export function lockStoreIn(
   database: SqlDatabase,
   { table, poolSize, sessionLocks = database.sessionLocks }: Omit<SqlStoreOptions, 'database'> = {},
 ): LockStore {
-  if (!sessionLocks) return leaseTableStore(database, table, poolSize);
+  if (!sessionLocks) return leaseTableStore(database, { table, poolSize });
   if (database.dialect === 'postgres') return advisoryLockStore(database, table);
   if (database.dialect === 'mysql') return namedLockStore(database, table);
   throw new LockConfigInvalidError('SQLite has no session locks. Omit the option sessionLocks.');
@@ -75,8 +74,7 @@ export interface SqlIdempotencyStoreOptions {
 export function sqlIdempotencyStore(options: SqlIdempotencyStoreOptions): IdempotencyStore {
   const { database, table, poolSize } = readOptions('sqlIdempotencyStore()', options, {
     database: 'any',
-    table: 'any',
-    poolSize: 'number',
+    ...RECORD_TABLE_RULES,
   });
   return recordTableStore(sqlDatabase(database), { table, poolSize });
 }

@@ -3,13 +3,15 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { StoresAt, StoresAtOptions } from '../../../addresses/index.js';
-import { hasCode } from '../../../core/index.js';
+import { applyRules, hasCode, valueRule } from '../../../core/index.js';
 import { type DatabaseAddress, databaseAt } from '../../../sql/drivers/index.js';
 import { countdown } from '../../../sql/index.js';
 import { recordTableStore } from '../idempotency-table/index.js';
 import { ForceReleaseFence } from './force-release-fence.js';
 import { inspectDatabase } from './inspect-database.js';
 import { lockStoreIn } from './sql-stores.js';
+
+const RULES = { createTables: valueRule('flag', false), migrationMs: valueRule('duration', 10_000) };
 
 /**
  * Makes the stores for the address of a database, as `storesAt()` and `forRoot({ store: 'postgres://…' })`
@@ -19,10 +21,8 @@ import { lockStoreIn } from './sql-stores.js';
  * const address = parseStoreAddress('postgres://billing@localhost/billing');
  * if (address.kind === 'postgres') await storesInDatabase(address).locks.open?.();
  */
-export function storesInDatabase(
-  place: DatabaseAddress,
-  { createTables = false, migrationMs = 10_000, tls }: StoresAtOptions = {},
-): StoresAt {
+export function storesInDatabase(place: DatabaseAddress, options: StoresAtOptions = {}): StoresAt {
+  const { createTables, migrationMs, tls } = applyRules(options, RULES);
   const database = { ...databaseAt(place, tls), createsTables: createTables || place.kind === 'sqlite' };
   return {
     locks: opensWhenMigrated(lockStoreIn(database), migrationMs),

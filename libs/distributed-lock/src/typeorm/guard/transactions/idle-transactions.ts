@@ -9,9 +9,8 @@ import {
   isLive,
   type Lease,
   LockConfigInvalidError,
-  requireDurationMs,
 } from '../../../core/index.js';
-import { idleLimitFor, maxIdleMs, USUAL_IDLE_LIMIT_MS } from '../../../sql/fence/index.js';
+import { IDLE_LIMIT_RULE, idleLimitFor, maxIdleMs, USUAL_IDLE_LIMIT_MS } from '../../../sql/fence/index.js';
 import {
   controlOf,
   type Dialect,
@@ -58,7 +57,7 @@ export class IdleLimits {
     readonly limitMs: number | false | undefined,
     private readonly sessions: SessionWatch,
   ) {
-    if (typeof limitMs === 'number') requireDurationMs('idleLimitMs', limitMs, { atLeast: 1 });
+    if (typeof limitMs === 'number') IDLE_LIMIT_RULE.check(limitMs);
   }
 
   /** For an owner without a ttl. Undefined: no limit. */
