@@ -60,7 +60,7 @@ export {
 export type { Fence, Fences, TokenCheck, TokenOrigin } from './acquisition/fence.js';
 export { escapePattern } from './runtime/escape-pattern.js';
 export { globalSlot } from './runtime/global-slots.js';
-export { contextWasKept, isContextKept, keepContext } from './context/keep-context.js';
+export { contextWasKept, isContextKept, KEEP_CONTEXT_ADVICE, keepContext } from './context/keep-context.js';
 export { KeySpace, type KeySpaceOptions } from './keys/key-space.js';
 export {
   keyPartText,

@@ -3,6 +3,7 @@
 import type { ModulesContainer } from '@nestjs/core';
 
 import type { Lifecycle } from '../core/index.js';
+import { copyMetadata } from './framework/copy-metadata.js';
 import { isGateway, providersOf } from './framework/nest-internals.js';
 
 type Handler = (...args: unknown[]) => unknown;
@@ -34,8 +35,7 @@ function admitted(handler: Handler): Handler {
       return lifecycle ? lifecycle.runAdmitted(run) : run();
     },
   });
-  for (const key of Reflect.getOwnMetadataKeys(handler) as unknown[])
-    Reflect.defineMetadata(key, Reflect.getOwnMetadata(key, handler), wrapper);
+  copyMetadata(handler, wrapper);
   wrappers.add(wrapper);
   return wrapper;
 }

@@ -3,9 +3,7 @@
 
 import { describeDuration, type LockEvent, type LockService, type ForceReleasedLock } from '../core/index.js';
 import { SHORTEST_LIKELY_TTL_MS } from './diagnostics/likely-mistakes.js';
-import { EscapingLogger } from './framework/escaping-logger.js';
-
-const logger = new EscapingLogger('DistributedLock');
+import { escapingLogger } from './framework/loggers.js';
 
 type Loss = Extract<LockEvent, { type: 'lease-lost' }>;
 
@@ -27,7 +25,7 @@ export function warnOfLostLocks(locks: LockService): void {
   locks.events.subscribeToRare((event) => {
     if (event.type === 'lease-lost') void warn(event, reasons);
     if (event.type === 'session-terminated')
-      logger.warn(
+      escapingLogger.warn(
         event.idleLimitMs !== undefined
           ? `The database ended session ${event.pid}: its transaction under lock ${JSON.stringify(event.key)} was idle for ${event.idleLimitMs} ms.`
           : `Terminated database session ${event.pid}, a stale owner of lock ${JSON.stringify(event.key)} with token ${event.token}.`,
@@ -38,7 +36,7 @@ export function warnOfLostLocks(locks: LockService): void {
 async function warn(loss: Loss, reasons: ForceReleaseReasons): Promise<void> {
   const wasTooShort = loss.reason === 'expired' && loss.heldMs < SHORTEST_LIKELY_TTL_MS;
   const why = wasTooShort ? TOO_SHORT : (WHY[loss.reason] ?? (await reasons.of(loss)));
-  logger.warn(
+  escapingLogger.warn(
     `Lock "${loss.key}" was lost after ${describeDuration(loss.heldMs)}. ${why} ` +
       'Work under it is notified through lease.signal, and is not stopped. If it hangs, restart this process.',
   );

@@ -1,15 +1,12 @@
 // Creates and opens the lock stores and the idempotency store that the module's options name. The `LockService` factory
 // in module.ts calls it at boot.
 
-import { Logger } from '@nestjs/common';
-
 import type { StoresAt, StoreUrl } from '../addresses/index.js';
 import { LockService, ownStore, readOptions, type LockStore, type OptionRules } from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
+import { logger } from './framework/loggers.js';
 import { openIdempotency, type IdempotencyModuleOptions } from './methods/app-services.js';
 import { invalidOption, type DistributedLockOptions, type StoreSource } from './module-options.js';
-
-const logger = new Logger('DistributedLock');
 
 /** Creates the `LockService`, and opens its stores. */
 export async function openLocks(options: DistributedLockOptions): Promise<LockService> {

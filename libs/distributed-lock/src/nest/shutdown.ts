@@ -25,15 +25,13 @@ import { ModulesContainer } from '@nestjs/core';
 
 import { LeaderElection, LockService, systemClock } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
-import { EscapingLogger } from './framework/escaping-logger.js';
+import { escapingLogger } from './framework/loggers.js';
 import { isUnderTest } from './framework/nest-internals.js';
 import { admitDisconnects } from './gateway-disconnects.js';
 import { warnOfLostLocks } from './lost-locks.js';
 import { idempotencyOf, retireLocks } from './methods/app-services.js';
 import { LOCK_OPTIONS, MODULE_RULES, type DistributedLockOptions } from './module-options.js';
 import { LockEvents } from './providers/lock-events.js';
-
-const logger = new EscapingLogger('DistributedLock');
 
 /** A deploy sends these signals. They end the process at once unless it has a listener for them. */
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
@@ -63,7 +61,7 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
     admitDisconnects(modules, locks.lifecycle);
     campaigns.isEnabled = options.campaign ?? MODULE_RULES.campaign.default;
     locks.events.subscribeToRare((event) => {
-      if (event.type === 'own-chain-wait') logger.warn(`"${event.key}" waits. ${event.advice}`);
+      if (event.type === 'own-chain-wait') escapingLogger.warn(`"${event.key}" waits. ${event.advice}`);
     });
     warnOfLostLocks(locks);
   }
@@ -85,7 +83,7 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
       if (type !== 'acquired' || clock.monotonicMs() - bootedAtMs < ENABLE_HOOKS_WITHIN_MS) return;
       stop();
       if (SIGNALS.some((signal) => process.listenerCount(signal) > 0)) return;
-      logger.warn(
+      escapingLogger.warn(
         `Nothing closes this application when it gets ${SIGNALS[0]}, so a deploy cuts off running work, and its keys ` +
           `("${template}") stay taken until their ttl expires. Call app.enableShutdownHooks() in main.ts.`,
       );

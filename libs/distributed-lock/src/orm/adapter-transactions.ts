@@ -9,6 +9,7 @@ import {
   contextLeases,
   currentExecution,
   isLive,
+  KEEP_CONTEXT_ADVICE,
   Lease,
   nextSequenceNumber,
   WarnOnce,
@@ -218,7 +219,8 @@ export class AdapterTransactions<Tx> {
     if (!this.#warned.isFirst(operation)) return;
     process.emitWarning(
       `${operation} went past the transaction of its idempotent call. If the call fails, the write stays, and the next attempt does it ` +
-        'again. Write through the parameter `@CurrentManager() tx`. If a queue started it for another caller, wrap the queue: keepContext(queue).',
+        'again. Write through the parameter `@CurrentManager() tx`. ' +
+        KEEP_CONTEXT_ADVICE,
       { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
     );
   }

@@ -3,6 +3,7 @@
 
 import {
   contextLeases,
+  KEEP_CONTEXT_ADVICE,
   type Lease,
   OutsideTransactionError,
   printable,
@@ -148,7 +149,7 @@ export function retainedElsewhere({ key, store }: Lease): OutsideTransactionErro
   return new OutsideTransactionError(
     `A statement under "${key}" was rejected, because it bypasses the open transaction that retains this lock, and cannot see its ` +
       'uncommitted writes. Use the tx of that transaction. If the call is unrelated work, such as an event listener, start it after ' +
-      'COMMIT. If a queue started it, wrap the queue: keepContext(queue).',
+      `COMMIT. ${KEEP_CONTEXT_ADVICE}`,
     { key, store },
   );
 }

@@ -61,3 +61,8 @@ export async function connected(pool: SqlPool): Promise<SqlPool> {
 export function queryPrepared(session: SqlSession, sql: string, parameters?: unknown[]): Promise<unknown> {
   return session.prepared ? session.prepared(sql, parameters) : session.query(sql, parameters);
 }
+
+/** Reads the response to a MySQL write. */
+export function affectedRows(response: unknown): number {
+  return Number((response as { readonly affectedRows?: unknown }).affectedRows);
+}

@@ -14,6 +14,7 @@ export {
   stepsAfterClaim,
 } from './batch/index.js';
 export {
+  affectedRows,
   type OwnSession,
   queryPrepared,
   type SqlDatabase,

@@ -53,6 +53,10 @@ export function keepContext<T extends object>(limiter: T): T {
   return proxy;
 }
 
+/** Ends the messages whose cause may be a lost async context. */
+export const KEEP_CONTEXT_ADVICE =
+  'If a queue started this for another caller, wrap the queue where it is made: keepContext(queue).';
+
 /** Whether {@link keepContext} made this object. */
 export const isContextKept = (object: unknown): boolean => proxies.has(object as object);
 

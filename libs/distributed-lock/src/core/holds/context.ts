@@ -2,6 +2,7 @@
 // the decorators. It also gives `LockService` its warnings about nested calls that may deadlock.
 
 import { contextChain, type Frame } from '../context/async-context.js';
+import { KEEP_CONTEXT_ADVICE } from '../context/keep-context.js';
 import { FencedOutError, LockConfigInvalidError, LockNotHeldError, type Outcome } from '../runtime/errors.js';
 import type { LockEventHub, LockEventDetails } from '../runtime/events.js';
 import type { LockStore } from '../store/store.js';
@@ -226,15 +227,13 @@ function ambiguous(tokens: readonly HandedOverToken[]): LockConfigInvalidError {
 /** Bounds the memory for warnings, and the noise in the log. */
 const MAX_WARNINGS = 100;
 
-const KEEP_CONTEXT =
-  'If a queue started this for another caller, wrap the queue where it is made: keepContext(queue).';
 const PASS_LEASE =
   'This call waits for a lock that the work around it holds. Pass the lease on: withLock(key, { lease }, …). For a method, add the ' +
   'parameter `@CurrentLease() lease?: Lease`, and call this.inner(…, lease). For a command or an event, write ' +
-  `@Locked(key, { lease: (command) => command.lease }). ${KEEP_CONTEXT}`;
+  `@Locked(key, { lease: (command) => command.lease }). ${KEEP_CONTEXT_ADVICE}`;
 const PASS_INNER_LEASE =
   'This call waits for its own caller, because it was passed the lease of a method further out. Pass on the lease that the caller ' +
-  `itself was given. ${KEEP_CONTEXT}`;
+  `itself was given. ${KEEP_CONTEXT_ADVICE}`;
 
 /**
  * Emits warnings about calls that may deadlock, with themselves or with each other. It relies on the async context,

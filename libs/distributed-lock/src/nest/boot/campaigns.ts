@@ -14,7 +14,7 @@ import {
   type Lease,
   type LockEvent,
 } from '../../core/index.js';
-import { EscapingLogger } from '../framework/escaping-logger.js';
+import { EscapingLogger } from '../framework/loggers.js';
 import { providersOf, type NestProvider } from '../framework/nest-internals.js';
 import { leadingMethodsOf } from '../locked/leading.js';
 import { chainOf } from '../methods/method-source.js';

@@ -1,7 +1,7 @@
 // Finds the decorated methods of an application at boot, and runs the boot checks on them. `DistributedLockModule`
 // registers this provider.
 
-import { Inject, Injectable, Logger, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
+import { Inject, Injectable, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
 import { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
 import { contextWasKept, DEFAULT_STORE, isContextKept, LockService } from '../../core/index.js';
@@ -17,6 +17,7 @@ import {
   unguardedEntitiesIn,
   unguardedMessage,
 } from '../diagnostics/unguarded-entities.js';
+import { logger } from '../framework/loggers.js';
 import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { bindLocks, idempotencyOf } from '../methods/app-services.js';
@@ -27,8 +28,6 @@ import { registerObjectTypes } from '../transports/graphql.js';
 import { wrapHandlers } from '../transports/request-context.js';
 import { oncePerTick } from './schedules.js';
 import { transactionLibrariesOf } from './transaction-libraries.js';
-
-const logger = new Logger('DistributedLock');
 
 type ClassLike = { readonly name: string; readonly prototype: unknown };
 type Factory = (...dependencies: unknown[]) => unknown;

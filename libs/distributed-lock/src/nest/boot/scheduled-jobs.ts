@@ -1,7 +1,7 @@
 // Defines `ScheduledJobs`, which applications inject to run dynamic jobs once per tick. It also starts the recovery of
 // unfinished ticks for all cron jobs, and logs tick events.
 
-import { Inject, Injectable, Logger, type OnApplicationBootstrap } from '@nestjs/common';
+import { Inject, Injectable, type OnApplicationBootstrap } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
 import {
@@ -22,6 +22,7 @@ import {
   type LockTimeoutError,
   type OptionRules,
 } from '../../core/index.js';
+import { logger } from '../framework/loggers.js';
 import { activeCronJobs } from '../framework/nest-internals.js';
 import { Job, type CronJob } from './job.js';
 import { DecoratedProviders } from './providers.js';
@@ -44,7 +45,6 @@ const RULES = {
   everyMs: new NumberRule('everyMs', { type: 'duration', default: undefined, atLeast: 1 }),
 } satisfies OptionRules<ScheduledJobOptions>;
 
-const logger = new Logger('DistributedLock');
 /** Gives the application time to register, start or stop its jobs. */
 const RECOVERY_DELAY_MS = 1_000;
 const MAX_RECOVERY_DELAY_MS = 600_000;

@@ -1,10 +1,9 @@
 // Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick, and warns of jobs that only seem to.
 // providers.ts installs it at boot. For the names of ticks, see docs/adr/0027-stored-identities.md.
 
-import { Logger } from '@nestjs/common';
-
 import { labelledKey, type LockService } from '../../core/index.js';
 import { fieldOf, nodesIn, pathOf, unlessItThrows } from '../diagnostics/method-syntax.js';
+import { logger } from '../framework/loggers.js';
 import { intervalMsOf, scheduleOf, type ScheduledFunction } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { locksFor } from '../methods/app-services.js';
@@ -13,8 +12,6 @@ import { storedNameOf } from '../methods/provider-identity.js';
 import { ScheduledCall, type PlannedRun } from '../methods/scheduled-call.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { Job, type JobIdentity } from './job.js';
-
-const logger = new Logger('DistributedLock');
 
 type Place = Pick<LockedMethod, 'owner' | 'name' | 'method'>;
 

@@ -4,15 +4,13 @@
 import Module from 'node:module';
 import { resolve } from 'node:path';
 
-import { Logger } from '@nestjs/common';
 import type { ModulesContainer } from '@nestjs/core';
 
 import type { AmbientSource } from '../../core/index.js';
 import { dataSourcesOf } from '../diagnostics/data-sources.js';
 import { hasGuard } from '../diagnostics/unguarded-entities.js';
+import { logger } from '../framework/loggers.js';
 import { providersOf } from '../framework/nest-internals.js';
-
-const logger = new Logger('DistributedLock');
 
 interface TransactionHost {
   readonly tx: object;

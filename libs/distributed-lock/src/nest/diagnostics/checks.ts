@@ -1,10 +1,9 @@
 // Validates decorated methods at boot, and prepares their handlers for Nest. `DecoratedProviders` calls it for each
 // prototype and class.
 
-import { Logger } from '@nestjs/common';
-
 import { DEFAULT_STORE, LockConfigInvalidError, type LockService } from '../../core/index.js';
 import { warnOfMethod } from '../diagnostics/likely-mistakes.js';
+import { logger } from '../framework/loggers.js';
 import {
   sendsOwnResponse,
   isGraphQlMethod,
@@ -27,8 +26,6 @@ import { CALLER_ADVICE } from '../requests/callers.js';
 import { addExchangeParameters } from '../requests/http-request.js';
 import { isIdempotent, type IdempotentMethod } from '../requests/idempotent-method.js';
 import { provideRequestContext } from '../transports/request-context.js';
-
-const logger = new Logger('DistributedLock');
 
 /**
  * Checks the decorated methods of one prototype or class. It runs at boot, because by then all decorators have run.

@@ -17,7 +17,7 @@ export function dataSourcesOf(modules: ModulesContainer): NamedSource[] {
   );
 }
 
-function isDataSource(instance: unknown): instance is EntitySource {
+export function isDataSource(instance: unknown): instance is EntitySource {
   // Reads the descriptor, because a proxy provider may throw when a property is read outside its request.
   return Object.getOwnPropertyDescriptor(Object(instance), '@instanceof')?.value === DATA_SOURCE;
 }

@@ -1,9 +1,8 @@
 // Warns of settings that are valid but probably not what was meant. module.ts and checks.ts call it at boot, in
 // production too.
 
-import { Logger } from '@nestjs/common';
-
 import type { KeyTemplate } from '../../core/index.js';
+import { logger } from '../framework/loggers.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';
 import { isLocked } from '../locked/locked-call.js';
 import { readMethodSource, type DecoratedMethod } from '../methods/method-source.js';
@@ -11,8 +10,6 @@ import { isIdempotent } from '../requests/idempotent-method.js';
 
 /** Below this, a duration was probably meant as seconds. */
 export const SHORTEST_LIKELY_TTL_MS = 1_000;
-
-const logger = new Logger('DistributedLock');
 
 interface ModuleDefaults {
   readonly defaults?: { readonly ttlMs?: number | undefined } | undefined;

@@ -1,9 +1,8 @@
 // Gives each provider a distinct name for its records and ticks where `Class.method` is not unique.
 // `DecoratedProviders` calls it at boot. See docs/adr/0027-stored-identities.md.
 
-import { Logger } from '@nestjs/common';
-
 import { LockConfigInvalidError } from '../../core/index.js';
+import { logger } from '../framework/loggers.js';
 import { isHttpHandler, scheduleOf, type NestProvider } from '../framework/nest-internals.js';
 import { isLocked } from '../locked/locked-call.js';
 import { chainOf, type DecoratedMethod } from '../methods/method-source.js';
@@ -11,8 +10,6 @@ import { setStoredName } from '../methods/provider-identity.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { unlessItThrows } from './method-syntax.js';
-
-const logger = new Logger('DistributedLock');
 
 /** A decorated method on one provider. */
 interface Use {

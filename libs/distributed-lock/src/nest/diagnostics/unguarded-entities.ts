@@ -2,11 +2,13 @@
 // must work without `DistributedLockTypeOrmModule` and imports no TypeORM, so it reads the marks that the TypeORM entry
 // point leaves.
 
-import { Inject, Injectable, Logger, type OnApplicationShutdown, type OnModuleInit } from '@nestjs/common';
+import { Inject, Injectable, type OnApplicationShutdown, type OnModuleInit } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
 import { type KeyTemplate, LockService, matchKey } from '../../core/index.js';
+import { logger } from '../framework/loggers.js';
 import { providersOf } from '../framework/nest-internals.js';
+import { isDataSource } from './data-sources.js';
 
 /** Set in typeorm/fence/fenced-by.ts. */
 const FENCED_BY = Symbol.for('nestjs-distributed-lock/fenced-by');
@@ -14,8 +16,6 @@ const HAS_GUARD = Symbol.for('nestjs-distributed-lock/has-guard');
 
 /** How long after the boot an application may still call `guardDataSource()` itself. */
 const GRACE_MS = 60_000;
-
-const logger = new Logger('DistributedLock');
 
 export interface UnguardedEntity {
   readonly name: string;
@@ -97,14 +97,11 @@ export function unguardedMessage(entities: readonly UnguardedEntity[]): string {
 
 function dataSourcesOf(modules: ModulesContainer): readonly DataSourceLike[] {
   const instances = new Set(providersOf(modules).map(({ instance }) => instance));
-  return [...instances].filter(isDataSource);
+  return [...instances].filter(hasEntities);
 }
 
-/** Runs no getter: `instance` may be any provider, also a mock that has every property. */
-function isDataSource(instance: unknown): instance is DataSourceLike {
-  if (typeof instance !== 'object' || instance === null) return false;
-  const kind: unknown = Object.getOwnPropertyDescriptor(instance, '@instanceof')?.value;
-  return kind === Symbol.for('DataSource') && Array.isArray((instance as DataSourceLike).entityMetadatas);
+function hasEntities(instance: unknown): instance is DataSourceLike {
+  return isDataSource(instance) && Array.isArray(instance.entityMetadatas);
 }
 
 export function hasGuard(dataSource: object | undefined): boolean {

@@ -4,11 +4,9 @@
 import type { ArgumentsHost } from '@nestjs/common';
 
 import { WarnOnce, type LockError } from '../../core/index.js';
-import { EscapingLogger } from '../framework/escaping-logger.js';
+import { escapingLogger } from '../framework/loggers.js';
 import { retryDelayMs, statusOf } from './lock-problem.js';
 import { expectsReply, rmqContextOf } from './rabbitmq.js';
-
-const logger = new EscapingLogger('DistributedLock');
 
 /**
  * Logs an error that may not be the caller's fault, or the holder of a lock that seems to be stuck. Returns whether it
@@ -18,10 +16,10 @@ const logger = new EscapingLogger('DistributedLock');
  */
 export function logFault(error: LockError): boolean {
   const { code, message, key = '', help } = error as LockError & { readonly help?: string | null };
-  if (statusOf(error) >= 500) logger.error(message, error.stack);
+  if (statusOf(error) >= 500) escapingLogger.error(message, error.stack);
   // Only a lock that is held for a long time has `help`.
-  else if (help && stuckLocks.isNew(key)) logger.warn(`${message} ${help}`);
-  else if (code === 'LOCK_KEY_INVALID' && invalidKeys.isNew(message)) logger.warn(message);
+  else if (help && stuckLocks.isNew(key)) escapingLogger.warn(`${message} ${help}`);
+  else if (code === 'LOCK_KEY_INVALID' && invalidKeys.isNew(message)) escapingLogger.warn(message);
   else return false;
   return true;
 }
@@ -51,8 +49,9 @@ const invalidKeys = new LogThrottle(20);
 /** Logs every lock error of a message handler, because an event has no caller that would receive the error. */
 export function logMessageError(error: LockError, host: ArgumentsHost): void {
   const rmq = rmqContextOf(host);
-  if (rmq && !expectsReply(rmq) && retryDelayMs(error) !== null) logger.error(`${error.message} ${LOST}`);
-  else if (!logFault(error)) logger.warn(error.message);
+  if (rmq && !expectsReply(rmq) && retryDelayMs(error) !== null)
+    escapingLogger.error(`${error.message} ${LOST}`);
+  else if (!logFault(error)) escapingLogger.warn(error.message);
 }
 
 const LOST =

@@ -14,10 +14,8 @@ import { from, lastValueFrom, type Observable } from 'rxjs';
 import { finalize } from 'rxjs/operators';
 
 import { isCoveredByRecord, isLockError, type LockError } from '../../core/index.js';
-import { EscapingLogger } from '../framework/escaping-logger.js';
+import { escapingLogger } from '../framework/loggers.js';
 import { retryDelayMs } from './lock-problem.js';
-
-const logger = new EscapingLogger('DistributedLock');
 
 /**
  * Acknowledges a message of RabbitMQ when its handler has ended, so that no message is lost while a lock is busy.
@@ -127,7 +125,7 @@ function settle(context: RmqContext, ending: 'done' | 'failed' | 'not begun'): v
     else channel.nack(message, false, ending === 'not begun');
   } catch (error) {
     // The connection has ended, so RabbitMQ gives the message to another consumer.
-    logger.warn(
+    escapingLogger.warn(
       `RabbitMQ got no acknowledgement for a message (${ending}), and will deliver it again: ${(error as Error).message}.`,
     );
   }
@@ -141,7 +139,7 @@ function explainDoubleAck(channel: RmqChannel): void {
   explained.add(channel);
   channel.once('error', (error) => {
     if (error.message.includes('unknown delivery tag'))
-      logger.error(`${error.message}. ${ACKNOWLEDGED_TWICE}`);
+      escapingLogger.error(`${error.message}. ${ACKNOWLEDGED_TWICE}`);
     throw error; // Without this listener it would be thrown, too. Then the client connects again.
   });
 }

@@ -14,7 +14,7 @@ import {
 import { WarnOnce } from '../../core/index.js';
 import type { FinalErrors } from '../../idempotency/index.js';
 import { LockHttpException } from '../errors/lock-problem.js';
-import { EscapingLogger } from '../framework/escaping-logger.js';
+import { escapingLogger } from '../framework/loggers.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 import type { Headers, CapturedResponse } from './response-capture.js';
 
@@ -78,12 +78,11 @@ export function finalErrorsOfRoute(method: IdempotentMethod, byStatus: FinalErro
   };
 }
 
-const logger = new EscapingLogger('DistributedLock');
 const warned = new WarnOnce();
 
 function warnOfStoredError(method: IdempotentMethod, status: number): void {
   if (!warned.isFirst(method)) return;
-  logger.warn(
+  escapingLogger.warn(
     `${method.label} failed with status ${status}, which is stored under its written key. Every call with that key gets this error until ` +
       'retentionMs has passed, even if its cause is gone. Set finalErrors to choose the errors that are stored, or throw a 503 for a ' +
       'failure that may pass.',

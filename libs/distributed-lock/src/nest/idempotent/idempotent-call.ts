@@ -14,7 +14,7 @@ import {
   type PairedLock,
   type RunOnceOptions,
 } from '../../idempotency/index.js';
-import { EscapingLogger } from '../framework/escaping-logger.js';
+import { escapingLogger } from '../framework/loggers.js';
 import { isGraphQlMethod } from '../framework/nest-internals.js';
 import { idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
 import type { Claim, MethodCall } from '../methods/method-plan.js';
@@ -160,12 +160,11 @@ function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
 
 const WITHOUT_RECORD: Claim = { runBody: (body) => body() };
 
-const logger = new EscapingLogger('DistributedLock');
 const warned = new WarnOnce();
 
 function warnOfUnnamedCaller(method: IdempotentMethod): void {
   if (!warned.isFirst(method)) return;
-  logger.warn(
+  escapingLogger.warn(
     `${method.label} was called with credentials that identify no caller. A retry with a new cookie or token will be rejected instead of ` +
       "replayed. Set forRoot({ idempotency: { caller: (request) => request.user.id } }), or @Idempotent({ caller: 'anybody' }).",
   );

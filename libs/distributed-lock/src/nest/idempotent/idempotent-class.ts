@@ -1,15 +1,12 @@
 // Applies a class-level `@Idempotent()` to the routes and mutations that change data. The decorator in idempotent.ts
 // calls it.
 
-import { Logger } from '@nestjs/common';
-
 import { LockConfigInvalidError } from '../../core/index.js';
+import { logger } from '../framework/loggers.js';
 import { sendsOwnResponse, changesData, isMutation } from '../framework/nest-internals.js';
 import { chainOf, readMethodSource, resultKindOf } from '../methods/method-source.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
-
-const logger = new Logger('DistributedLock');
 
 /**
  * Applies `decorate` to the POST, PUT, PATCH and DELETE routes and the mutations of a class, unless they have their own `@Idempotent`. An

@@ -16,7 +16,7 @@ import {
   type FinalErrors,
   type ResultClasses,
 } from '../../idempotency/index.js';
-import { EscapingLogger } from '../framework/escaping-logger.js';
+import { escapingLogger } from '../framework/loggers.js';
 import { OMITTED_RESULT_NOTE } from '../methods/app-services.js';
 import { isSharedByAllCallers } from '../requests/callers.js';
 import type { HttpResponse } from '../requests/http-request.js';
@@ -86,7 +86,6 @@ const OWN_CLASSES: ResultClasses = {
   'http-to-follow': { type: PendingBody },
 };
 
-const logger = new EscapingLogger('DistributedLock');
 const SENT_BY_HANDLER = new UnstoredResult('the handler sent it through the response. Return it instead.');
 const HEAD_UNKNOWN = new UnstoredResult(
   'an error response, such as a timeout, was sent in its place, so the status and headers that it sets through @Res() are unknown. ' +
@@ -277,11 +276,11 @@ export class ResponseRecorder {
 
   #warnOfFailedPut(error: unknown): void {
     const what = `${this.method.label} has sent its response, but it was not stored, so a retry may get a different one`;
-    logger.warn(`${what}: ${String(error)}`);
+    escapingLogger.warn(`${what}: ${String(error)}`);
   }
 
   #warnOfOmitted(why: string): void {
-    logger.warn(
+    escapingLogger.warn(
       `${this.method.label} is done, and its response cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`,
     );
   }

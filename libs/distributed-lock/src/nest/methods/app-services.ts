@@ -27,7 +27,7 @@ import {
   type IdempotencyStore,
   type ResultEncryption,
 } from '../../idempotency/index.js';
-import { EscapingLogger } from '../framework/escaping-logger.js';
+import { escapingLogger } from '../framework/loggers.js';
 import { isStaticOwner, type DecoratedMethod } from './method-source.js';
 
 /**
@@ -211,8 +211,6 @@ export interface AppIdempotency {
   allowsDirectCalls?: boolean;
 }
 
-const logger = new EscapingLogger('DistributedLock');
-
 /**
  * Keyed by the `LockService` of the application. Copies of this package share the map, so the fields of its values must
  * keep their names.
@@ -273,13 +271,15 @@ export const OMITTED_RESULT_NOTE = 'A retry runs nothing, and gets IDEMPOTENCY_R
 function warnOfOmittedResult(event: IdempotencyEvent): void {
   if (event.type !== 'result-omitted') return;
   const why = event.cause instanceof Error ? event.cause.message : String(event.cause);
-  logger.warn(`${event.label} is done, and its result cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`);
+  escapingLogger.warn(
+    `${event.label} is done, and its result cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`,
+  );
 }
 
 function reportRecordLoss(event: IdempotencyEvent, locks: LockService): void {
   if (event.type !== 'records-lost') return;
   locks.inspector.noteRecordLoss();
-  logger.error(
+  escapingLogger.error(
     `The idempotency store has lost its records within the last ${Math.ceil(event.intactAgoMs / 1_000)} s. ` +
       'It was flushed, or restarted without persistence. A retry of a call that completed before then runs again, so check for duplicates. ' +
       'To prevent this, give the records a Redis database of their own with "appendonly yes", or store them in SQL.',

@@ -4,6 +4,7 @@
 import 'reflect-metadata';
 
 import { LockConfigInvalidError } from '../../core/index.js';
+import { copyMetadata } from '../framework/copy-metadata.js';
 import { injectLocks } from './app-services.js';
 import { enter } from './invoke.js';
 import { planOf, type MethodCall, type MethodPlan } from './method-plan.js';
@@ -63,9 +64,7 @@ function copyProperties(method: Method, wrapper: Method): void {
     if (BELONGS_TO_ONE_FUNCTION.has(key)) continue;
     Object.defineProperty(wrapper, key, Object.getOwnPropertyDescriptor(method, key) as PropertyDescriptor);
   }
-  for (const key of Reflect.getOwnMetadataKeys(method) as unknown[]) {
-    Reflect.defineMetadata(key, Reflect.getOwnMetadata(key, method), wrapper);
-  }
+  copyMetadata(method, wrapper);
 }
 
 const BELONGS_TO_ONE_FUNCTION: ReadonlySet<string | symbol> = new Set(['prototype', 'arguments', 'caller']);

@@ -1,7 +1,12 @@
 // The errors of the transaction rules, and what a driver's error proves. `Transaction`, the TypeORM guard and the
 // adapters use them.
 
-import { type Lease, LockInsideTransactionError, rootCauseMessage } from '../../core/index.js';
+import {
+  KEEP_CONTEXT_ADVICE,
+  type Lease,
+  LockInsideTransactionError,
+  rootCauseMessage,
+} from '../../core/index.js';
 import { driverCode } from '../index.js';
 
 /**
@@ -77,11 +82,9 @@ export interface Hazard {
   readonly fix: string;
 }
 
-const KEEP_CONTEXT =
-  'If a queue started this in the transaction of another call, wrap the queue: keepContext(queue).';
 export const LOCK_FIRST =
   'Lock first, then begin: put @Locked above @Transactional, withLock() around transaction(), or LockInterceptor before a ' +
-  `transaction interceptor. ${KEEP_CONTEXT}`;
+  `transaction interceptor. ${KEEP_CONTEXT_ADVICE}`;
 
 export const OLD_SNAPSHOT: Hazard = {
   problem: 'is in a transaction whose snapshot is older than the lock, so its reads may be stale',
@@ -109,7 +112,7 @@ export const KEEPS_RECORD =
 export function writeInOlderTransaction(key: string): LockInsideTransactionError {
   return new LockInsideTransactionError(
     `A write of the transactional idempotent call "${key}" was rejected, because it is in a transaction that began before the call. ` +
-      `${KEEPS_RECORD} ${KEEP_CONTEXT}`,
+      `${KEEPS_RECORD} ${KEEP_CONTEXT_ADVICE}`,
     { key, outcome: 'unknown' },
   );
 }

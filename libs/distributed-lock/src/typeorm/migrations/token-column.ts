@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto';
 import type { QueryRunner } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import { type Dialect } from '../../sql/index.js';
+import { quoteName as quoteAnyName, type Dialect } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 
 /** The name of the token column. */
@@ -116,7 +116,6 @@ const NAME = /^[\p{L}_][\p{L}\p{N}_$-]*$/u;
 /** PostgreSQL truncates longer names, and MySQL and MariaDB reject them. */
 const LONGEST_NAME_BYTES = 63;
 const DIGEST_CHARACTERS = 16;
-const QUOTE: Readonly<Record<Dialect, string>> = { postgres: '"', sqlite: '"', mysql: '`' };
 
 /** The name of an application's table, in the SQL of one dialect. */
 export interface TableName {
@@ -152,7 +151,7 @@ export function tableOf(runner: QueryRunner, table: string): string {
 /** @throws {LockConfigInvalidError} the name cannot be used */
 export function quoteName(dialect: Dialect, name: string): string {
   if (!NAME.test(name) || Buffer.byteLength(name) > LONGEST_NAME_BYTES) reject(name);
-  return `${QUOTE[dialect]}${name}${QUOTE[dialect]}`;
+  return quoteAnyName(dialect, name);
 }
 
 /** A name for an object that belongs to a table. It uses a hash if the plain name would be too long. */

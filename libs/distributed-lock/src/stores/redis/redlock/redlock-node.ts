@@ -14,8 +14,10 @@ import {
 import {
   messageOf,
   redisKeys,
+  releaseChannel,
   ReleaseWatch,
   ScriptRunner,
+  wholeMs,
   type RedisConnection,
   type RedisScript,
 } from '../server/index.js';
@@ -190,7 +192,7 @@ export class RedlockNode {
 
   /** Subscribes to releases of the key on this server. */
   watch(key: string, wake: () => void): KeyWatch {
-    return this.#watch.watch(channelOf(redisKeys(this.keyPrefix, key).owner), wake);
+    return this.#watch.watch(releaseChannel(redisKeys(this.keyPrefix, key).owner), wake);
   }
 
   async close(): Promise<void> {
@@ -205,7 +207,7 @@ export class RedlockNode {
 
   #releaseOnce({ key, ownerId, keepForMs }: ReleaseRequest, timeoutMs: number): Promise<ReleaseVote> {
     const { owner } = redisKeys(this.keyPrefix, key);
-    return this.#release(owner, [ownerId, wholeMs(keepForMs), channelOf(owner)], timeoutMs);
+    return this.#release(owner, [ownerId, wholeMs(keepForMs), releaseChannel(owner)], timeoutMs);
   }
 
   async #release(owner: string, args: readonly string[], timeoutMs: number): Promise<ReleaseVote> {
@@ -269,17 +271,8 @@ export function wrongSize(servers: string | number, here: number): string {
   );
 }
 
-function channelOf(owner: string): string {
-  return `${owner}:released`;
-}
-
 function isToken(value: unknown): boolean {
   return typeof value === 'string' && Number.isSafeInteger(Number(value)) && Number(value) > 0;
-}
-
-/** Redis rejects fractions. Rounds up, because a lease must not expire in the store before it does for its holder. */
-function wholeMs(durationMs: number): string {
-  return String(Math.ceil(durationMs));
 }
 
 /** Foreign data under a lock's key is an error. It must never be reported as "busy". */

@@ -8,6 +8,7 @@ import {
   sameRequest,
 } from '../../../idempotency/index.js';
 import {
+  affectedRows,
   derivedTable,
   driverCode,
   type MysqlOperation,
@@ -381,10 +382,6 @@ function asRow(found: Readonly<Record<string, unknown>>): RecordRow {
     codec: text('codec'),
     body: text('body'),
   };
-}
-
-function affectedRows(response: unknown): number {
-  return Number((response as { readonly affectedRows?: unknown }).affectedRows);
 }
 
 /** Only MariaDB executes this comment. */

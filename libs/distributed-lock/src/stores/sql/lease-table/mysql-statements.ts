@@ -1,7 +1,7 @@
 // The statements of the lease table on MySQL and MariaDB. The lease table store and the named lock store run them.
 
 import type { Claim, ReleaseRequest } from '../../../core/index.js';
-import { type MysqlOperation, NOW_MICROS, stepsOf } from '../../../sql/index.js';
+import { affectedRows, type MysqlOperation, NOW_MICROS, stepsOf } from '../../../sql/index.js';
 import {
   acquireResponseOf,
   type BatchedLeases,
@@ -158,8 +158,4 @@ function namesOf({ key, ownerId }: Pick<Claim, 'key' | 'ownerId'>): Buffer[] {
 
 function microsOf(durationMs: number): number {
   return Math.ceil(durationMs * MICROS_PER_MS);
-}
-
-function affectedRows(response: unknown): number {
-  return Number((response as { readonly affectedRows?: unknown }).affectedRows);
 }

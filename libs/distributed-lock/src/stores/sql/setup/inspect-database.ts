@@ -6,6 +6,7 @@ import { systemClock } from '../../../core/index.js';
 import { FENCE_TABLE } from '../../../sql/fence/index.js';
 import {
   type Dialect,
+  isBehindPooler,
   isMissingOrDenied,
   NOW_MS,
   OwnConnections,
@@ -61,8 +62,7 @@ async function inspect(
   if (keeps === 'fences' && Number(settings['standby']) === 1) {
     findings.push(`${address} is read-only. It cannot record new owners. Connect to the primary.`);
   }
-  const { processID } = session.connection;
-  if (dialect === 'postgres' && settings['pid'] !== processID) {
+  if (dialect === 'postgres' && isBehindPooler(session.connection, settings['pid'])) {
     findings.push(
       `${address} is a pooler. Waiting calls get no release notifications there, and poll instead. Give the locks an address that ` +
         'leads to the server itself.',

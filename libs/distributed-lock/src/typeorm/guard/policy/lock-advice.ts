@@ -1,6 +1,13 @@
 // Chooses the one likely fix for a write without the lock of its row. violations.ts puts it into errors and reports.
 
-import { keyPartText, type KeyTemplate, type Lease, leasesAround, matchKey } from '../../../core/index.js';
+import {
+  KEEP_CONTEXT_ADVICE,
+  keyPartText,
+  type KeyTemplate,
+  type Lease,
+  leasesAround,
+  matchKey,
+} from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 
 /**
@@ -19,7 +26,7 @@ export function missingLockAdvice(
     return 'There is a permit, but others may have one at the same time. Lock this key without permits.';
   const hasKey = (lease: Lease): boolean => lease.key === key;
   if (!held.some(hasKey) && ofProcess.some(hasKey))
-    return 'Another call of this process holds it. If a queue runs this write for that call, wrap the queue: keepContext(queue). Otherwise add @Locked.';
+    return `Another call of this process holds it. ${KEEP_CONTEXT_ADVICE} Otherwise add @Locked.`;
   const addLock = `Put ${lockedFor(entity, 'the outermost method that reads or writes the row')}.`;
   const [first] = held;
   if (!first) return addLock;

@@ -1,7 +1,7 @@
 // Keeps all writes of a transactional idempotent call in its transaction, so that they commit once or not at all.
 // `RunnerGuard` calls it for each statement.
 
-import { OutsideTransactionError, WarnOnce } from '../../../core/index.js';
+import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce } from '../../../core/index.js';
 import { endsTransaction } from '../../../sql/index.js';
 import { effectOf, tieRecords } from '../../../sql/transaction/index.js';
 import type { Statement } from '../connection/statement.js';
@@ -9,7 +9,7 @@ import type { Transactions } from './transactions.js';
 
 const INSTEAD =
   "Write through the parameter `@CurrentManager() manager`. If this write may happen more than once, use unfenced('why', () => …). " +
-  'If a queue started this for another caller, wrap the queue: keepContext(queue).';
+  KEEP_CONTEXT_ADVICE;
 
 /** A write elsewhere would survive the rollback of the call, and a retry would repeat it. */
 export class IdempotentWrites {
@@ -73,7 +73,7 @@ export class IdempotentWrites {
     process.emitWarning(
       `A write to ${write.table.join('.')} went past the transaction of its idempotent call, because it has a lock or a transaction of its ` +
         'own. If the call fails, the write stays, and the next attempt does it again. To prevent that, take the lock around the call, and ' +
-        'write through the manager of the call. If a queue started it for another caller, wrap the queue: keepContext(queue).',
+        `write through the manager of the call. ${KEEP_CONTEXT_ADVICE}`,
       { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
     );
   }

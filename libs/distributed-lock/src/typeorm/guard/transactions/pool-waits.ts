@@ -2,7 +2,7 @@
 
 import type { DataSource, QueryRunner } from 'typeorm';
 
-import { OutsideTransactionError } from '../../../core/index.js';
+import { KEEP_CONTEXT_ADVICE, OutsideTransactionError } from '../../../core/index.js';
 import { MethodLayer, override } from '../../database/index.js';
 import type { Transaction, Transactions } from './transactions.js';
 
@@ -131,7 +131,7 @@ export class PoolWaits {
     return new OutsideTransactionError(
       `A statement outside of the open transaction${under} was not sent. It needs a second connection, and all ${this.#poolSize} ` +
         'connections of the pool belong to transactions that wait for one, too. Use the manager of the transaction, or make poolSize ' +
-        'larger than the number of calls at a time. If a queue started this for another caller, wrap the queue: keepContext(queue).',
+        `larger than the number of calls at a time. ${KEEP_CONTEXT_ADVICE}`,
       { key: lease?.key, store: lease?.store },
     );
   }

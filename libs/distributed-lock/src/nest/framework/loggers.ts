@@ -1,10 +1,10 @@
-// A Nest logger that escapes control characters, so that user input cannot forge log lines. The Nest integration uses
-// it for messages that contain keys or reasons.
+// The loggers of the Nest integration.
 
 import { Logger } from '@nestjs/common';
 
 import { printable } from '../../core/index.js';
 
+/** Escapes control characters, so that user input cannot forge log lines. */
 export class EscapingLogger extends Logger {
   override log(message: string, ...rest: unknown[]): void {
     super.log(printable(message), ...rest);
@@ -18,3 +18,9 @@ export class EscapingLogger extends Logger {
     super.error(printable(message), ...rest);
   }
 }
+
+const CONTEXT = 'DistributedLock';
+
+export const logger = new Logger(CONTEXT);
+/** For messages that contain keys or reasons. */
+export const escapingLogger = new EscapingLogger(CONTEXT);
