@@ -11,7 +11,14 @@ export interface OpenFile {
   /** The names that are struck through. */
   readonly deprecated: readonly string[];
   /** The members that are offered after `text`, which ends with a dot. */
-  completionsAfter(text: string): { readonly current: string[]; readonly deprecated: string[] };
+  completionsAfter(text: string): Completions;
+}
+
+interface Completions {
+  readonly current: string[];
+  readonly deprecated: string[];
+  /** Whether the list shows all deprecated members below the others. */
+  readonly deprecatedAreLast: boolean;
 }
 
 /** Opens `code` in the TypeScript language service, with the strictest options. */
@@ -48,9 +55,13 @@ export function openInEditor({ folder }: Project, code: string): OpenFile {
       const offered = service.getCompletionsAtPosition(file, code.indexOf(text) + text.length, {});
       const entries = offered?.entries ?? [];
       const deprecated = entries.filter(({ kindModifiers }) => kindModifiers?.includes('deprecated'));
+      const current = entries.filter((entry) => !deprecated.includes(entry));
       return {
-        current: entries.filter((entry) => !deprecated.includes(entry)).map(({ name }) => name),
+        current: current.map(({ name }) => name),
         deprecated: deprecated.map(({ name }) => name),
+        deprecatedAreLast: deprecated.every((last) =>
+          current.every(({ sortText }) => sortText < last.sortText),
+        ),
       };
     },
   };

@@ -89,6 +89,8 @@ describe('the tarball of npm pack', () => {
     );
     const owners = Object.keys(released);
     const membersOf = (owner: string) => released[owner]?.filter((name) => name !== 'constructor') ?? [];
+    /** The root entry point exports the other owners by their names. */
+    const aliases = `type Fences = LockService['fences']; type SqlDatabase = import('${NAME}/sql').SqlDatabase;`;
     let file: OpenFile;
 
     beforeAll(() => {
@@ -101,11 +103,11 @@ describe('the tarball of npm pack', () => {
       file = openInEditor(
         library.project(),
         `${ENTRY_POINTS.map((name) => `import '${name}';`).join('\n')}
-        import type { Claim, ${owners.filter((owner) => owner !== 'SqlDatabase').join()} } from '${NAME}';
-        import type { SqlDatabase } from '${NAME}/sql';
+        import type { Claim, ${owners.filter((owner) => !aliases.includes(`type ${owner} `)).join()} } from '${NAME}';
         import type { Busy, Claim as StoreClaim } from '${NAME}/store';
         import { LockDashboardModule } from '${NAME}/dashboard';
         import { LockPageModule, type LockPageOptions } from '${NAME}/page';
+        ${aliases}
         ${uses.join('\n')}
         export const acquire = (claim: Claim): StoreClaim | Busy => claim;
         export const modules = (options: LockPageOptions) => [LockPageModule.forRoot(options), LockDashboardModule.forRoot(options)];
@@ -127,21 +129,35 @@ describe('the tarball of npm pack', () => {
       );
     });
 
-    it.each([
+    /** Each type with its public members, and with its deprecated ones that are not internals. */
+    const frontDoor = [
       [
         'Lease',
         'assertHeld each extend heldMs key lose lossError onStateChange ownerId qualifiedKey release remainingMs run signal state ' +
           'store storeId template toJSON token tokenOf',
+        ['claim', 'lockStore'],
       ],
-      ['Fence', 'accept barOpenTransactions concerns guards probe raise raisesAtOnce'],
-      ['LockEventHub', 'emit subscribe'],
-    ])('offers only the public members of %s as current', (owner, members) => {
-      expect(file.completionsAfter(`a${owner}.`).current.sort()).toEqual(members.split(' '));
-    });
+      [
+        'Fence',
+        'accept barOpenTransactions concerns guards probe raise raisesAtOnce',
+        ['beforeAcquire', 'requireOutside'],
+      ],
+      ['Fences', 'add', []],
+      ['LockEventHub', 'emit subscribe', []],
+    ] as const;
 
-    it('does not offer an internal member that was never released', () => {
-      const { current, deprecated } = file.completionsAfter('aFence.');
-      expect([...current, ...deprecated]).not.toContain('resumeRules');
+    it.each(frontDoor)(
+      'offers only the public members of %s as current, and lists them first',
+      (owner, members) => {
+        const { current, deprecatedAreLast } = file.completionsAfter(`a${owner}.`);
+        expect(current.sort()).toEqual(members.split(' '));
+        expect(deprecatedAreLast).toBe(true);
+      },
+    );
+
+    it.each(frontDoor)('offers no internal member of %s that was never released', (owner, _, others) => {
+      const { deprecated } = file.completionsAfter(`a${owner}.`);
+      expect(deprecated.sort()).toEqual([...membersOf(owner), ...others].sort());
     });
 
     it('strikes through the names that have moved to another entry point, and not their successors', () => {

@@ -11,7 +11,7 @@ import { warnDeprecated } from '../runtime/deprecation.js';
 import { hasCode, isLockError, StoreUnavailableError } from '../runtime/errors.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
 import type { Claim, LockStore } from '../store/store.js';
-import type { ResumeRules, RunInContext } from './retained-locks.js';
+import type { ResumeRules, RetainedLocks, RunInContext } from './retained-locks.js';
 
 /**
  * A database that stores the highest token of each key, and rejects writes that come with a lower one.
@@ -77,6 +77,8 @@ export interface Fence {
   requireOutside?(key: string): void;
   /** @internal The transactions that were open before the current idempotent call, and in which it has written. */
   outerTransactions?(): readonly OuterTransaction[];
+  /** @internal For programs of 0.3. The library uses {@link resumeRules}, and does not call it. */
+  retainedLocks?(hint: unknown): readonly RetainedLocks[];
   /** @internal Present if its transactions can retain locks. */
   readonly resumeRules?: ResumeRules;
   /**
@@ -131,7 +133,7 @@ const PREPARE_TIMEOUT_MS = 15_000;
 /** A fence gets this share of the real timeout, so that it can fail first with a more specific error. */
 const FENCE_SHARE = 0.9;
 
-/** All fences of one lock service. */
+/** All fences of one lock service. Only {@link add} is for applications. */
 export class Fences {
   /** @internal */
   readonly ambient = new AmbientTransactions();
@@ -185,7 +187,7 @@ export class Fences {
     return this.ambient.watchRecord(key, barred());
   }
 
-  /** See {@link ResumeRules.contextFor}. */
+  /** @internal See {@link ResumeRules.contextFor}. */
   contextFor(hint: unknown, keys: () => readonly string[]): RunInContext | undefined {
     for (const fence of this.#fences.keys()) {
       const runInContext = fence.resumeRules?.contextFor?.(hint, keys);
@@ -194,11 +196,16 @@ export class Fences {
     return undefined;
   }
 
-  /** See {@link Fence.resumeRules}. Undefined if no fence tracks transactions. */
+  /** @internal See {@link Fence.resumeRules}. Undefined if no fence tracks transactions. */
   get resumeRules(): readonly ResumeRules[] | undefined {
     let all: ResumeRules[] | undefined;
     for (const { resumeRules } of this.#fences.keys()) if (resumeRules) (all ??= []).push(resumeRules);
     return all;
+  }
+
+  /** For programs of 0.3: the locks of the open transactions that a call with this `hint` may run in. */
+  retainedLocks(hint: unknown): readonly RetainedLocks[] | undefined {
+    return this.resumeRules?.flatMap((rules) => rules.candidates(hint, 'library').map(({ locks }) => locks));
   }
 
   /**
