@@ -37,7 +37,7 @@ export const withoutUnused: Plugin = {
 };
 
 /** What is passed to these, or is in them, is only read by people, and the page never shows it. */
-const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT$|^PASS_(?:INNER_)?LEASE$/;
+const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT_ADVICE$|^PASS_(?:INNER_)?LEASE$/;
 
 /** Methods for operators, for several keys, for wait queues and for shutdown. A bundler removes no methods. */
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
@@ -45,7 +45,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   BaseHold: 'extend abandon requestStop',
   ChainWarnings: 'beforeJoining',
   Execution: 'unlessTerminated onTerminate',
-  Fences: 'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin',
+  Fences: 'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks',
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns',
   Lease: 'extend join resume tokenOf isInside',
@@ -54,6 +54,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   LockService:
     'acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join',
+  NumberRule: 'named expected',
   QueuePlace: 'polling checkTurn keepAlive moveToEnd leave isStalled isOverdue enqueue update observe',
   Releases: 'close',
   StoreLocks: 'overview releaseAll acquireFree acquireAhead',
