@@ -62,8 +62,9 @@ describe('readSettings()', () => {
     [{ delayMs: 0.5 }, 'delayMs is 0.5. Write a whole number of milliseconds from 0 to 9.'],
     [{ delayMs: '1s' }, 'delayMs is 1000.'],
     [{ attempts: 2 ** 53 }, 'attempts is 9007199254740992.'],
+    [{ attempts: 5n }, 'attempts is 5n.'],
     [{ attempts: [1] }, 'attempts is an array.'],
-  ])('rejects %j', (given, message) => expect(() => read(given)).toThrow(message));
+  ])('rejects %p', (given, message) => expect(() => read(given)).toThrow(message));
 
   it('leaves an option without a default to the code that uses it', () => {
     expect(read({ everyMs: 'false' })).toMatchObject({ everyMs: false });

@@ -148,5 +148,6 @@ export function numberRules<Name extends string>(
 
 function shown(value: unknown): string {
   if (typeof value === 'object' && value !== null) return Array.isArray(value) ? 'an array' : 'an object';
+  if (typeof value === 'bigint') return `${value}n`;
   return typeof value === 'string' ? `'${value}'` : String(value);
 }
