@@ -2,7 +2,11 @@
 import type { EntitySubscriberInterface, SaveOptions } from 'typeorm';
 
 import { IdempotencyService, type Lease, memoryIdempotencyStore } from 'nestjs-distributed-lock';
-import type { GuardOptions } from 'nestjs-distributed-lock/typeorm';
+import {
+  type GuardOptions,
+  installWriteTriggerSql,
+  removeWriteTriggerSql,
+} from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnDatabases } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
@@ -131,6 +135,14 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
       expect(await locked(() => pay())).toEqual(ONE);
     });
 
+    if (dialect === 'postgres')
+      it('with the write trigger', async () => {
+        await outsider.dataSource.query(installWriteTriggerSql(dialect, 'bill').join(';'));
+        opened.atEnd(() => outsider.dataSource.query(removeWriteTriggerSql(dialect, 'bill').join(';')));
+        const other = await add();
+        expect(await locked(() => pay(other), other)).toEqual(ONE);
+      });
+
     it('with a version and an update date, if the database can return them', async () => {
       const [verbs, row] = await payOther(Versioned);
       expect(verbs).toEqual(dialect === 'postgres' ? ONE : ['SELECT', 'BEGIN', 'UPDATE', 'SELECT', 'COMMIT']);
@@ -174,6 +186,34 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
       it('if the driver counts changed rows, and not matched ones', async () => {
         const other = await add({}, { flags: ['-FOUND_ROWS'] });
         expect(await locked(() => pay(other), other)).toEqual(USUAL);
+      });
+
+    if (dialect === 'postgres')
+      it.each([
+        ['trigger', 'CREATE TRIGGER divert BEFORE UPDATE ON bill FOR EACH ROW EXECUTE FUNCTION divert()'],
+        [
+          'trigger of a child table',
+          `CREATE TABLE old_bill () INHERITS (bill);
+          WITH moved AS (DELETE FROM bill RETURNING *) INSERT INTO old_bill SELECT * FROM moved;
+          CREATE TRIGGER divert BEFORE UPDATE ON old_bill FOR EACH ROW EXECUTE FUNCTION divert()`,
+        ],
+        ['rule', 'CREATE RULE divert AS ON UPDATE TO bill DO INSTEAD INSERT INTO approval VALUES (NEW.paid)'],
+      ])('if a %s writes elsewhere, so that the UPDATE counts no row', async (_name, setUp) => {
+        await outsider.dataSource.query(`
+          CREATE TABLE approval (paid int);
+          CREATE FUNCTION divert() RETURNS trigger LANGUAGE plpgsql AS $$
+            BEGIN INSERT INTO approval VALUES (NEW.paid); RETURN NULL; END $$;
+          ${setUp}`);
+        opened.atEnd(() =>
+          outsider.dataSource.query(
+            'DROP FUNCTION divert CASCADE; DROP TABLE IF EXISTS approval, old_bill CASCADE',
+          ),
+        );
+        const other = await add();
+        const verbs = await locked(() => pay(other), other);
+
+        expect(await outsider.dataSource.query('SELECT paid FROM approval')).toEqual([{ paid: 1 }]);
+        expect(verbs).toEqual(USUAL);
       });
 
     it('with a relation', async () => {

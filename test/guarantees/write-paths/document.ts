@@ -58,7 +58,7 @@ ${table([
   ],
   [
     'Entity',
-    'It has no listener, subscriber, lazy relation, tree or single-table inheritance. On MariaDB and MySQL: no version, update-date or generated column.',
+    'It has no listener, subscriber, lazy relation, tree or single-table inheritance. On MariaDB and MySQL: no version, update-date or generated column. On PostgreSQL: it is no view, and at boot its table has no rule and no `BEFORE UPDATE` row trigger of your own.',
   ],
   [
     'DataSource',

@@ -20,6 +20,8 @@ export interface TokenStorage extends ColumnName {
   readonly domain?: string | undefined;
   /** MySQL only: the engine, if it has no transactions. */
   readonly unsafeEngine?: string | undefined;
+  /** PostgreSQL only: a view, rule or trigger may replace an UPDATE. That can have effects and still count no row. */
+  readonly mayReplaceUpdates: boolean;
 }
 
 type Flag = boolean | number | string | null;
@@ -31,7 +33,11 @@ interface CatalogRow {
   readonly is_view: Flag;
   readonly not_null_domain?: string | null;
   readonly unsafe_engine?: string | null;
+  readonly may_replace_updates?: boolean;
 }
+
+/** The name of our own row trigger on PostgreSQL. It only throws. */
+export const WRITE_TRIGGER = 'lock_guard_rows';
 
 const storages = new WeakMap<FencedEntity, TokenStorage>();
 
@@ -70,6 +76,7 @@ async function storagesOf(
       state: row.not_null === null ? 'missing' : Number(row.not_null) === 1 ? 'not-null' : 'nullable',
       domain: row.not_null_domain ?? undefined,
       unsafeEngine: row.unsafe_engine ?? undefined,
+      mayReplaceUpdates: row.may_replace_updates === true,
     };
     const isView = Number(row.is_view) === 1 && own.state !== 'missing';
     found[Number(row.position)] = isView ? await beneathView(dataSource, dialect, own) : own;
@@ -84,8 +91,9 @@ async function beneathView(
 ): Promise<TokenStorage> {
   const source = await SOURCE_COLUMN[dialect](dataSource, view);
   const [storage] = source ? await storagesOf(dataSource, dialect, [source]) : [];
+  if (storage) return { ...storage, mayReplaceUpdates: view.mayReplaceUpdates };
   // MySQL derives a view's NOT NULL from its table.
-  return storage ?? (dialect === 'mysql' ? view : { ...view, state: 'unknown' });
+  return dialect === 'mysql' ? view : { ...view, state: 'unknown' };
 }
 
 const postgresRelation = ({ schema, table }: ColumnName): string =>
@@ -95,12 +103,19 @@ const mysqlText = (name: string): string => `_utf8mb4 ${textLiteral('mysql', nam
 const isMysqlTable = ({ schema, table }: ColumnName): string =>
   `TABLE_SCHEMA = ${schema ? mysqlText(schema) : 'DATABASE()'} AND TABLE_NAME = ${mysqlText(table)}`;
 
+/** The bits of `pg_trigger.tgtype` for BEFORE UPDATE … FOR EACH ROW. Such a trigger skips the row if it returns NULL. */
+const BEFORE_ROW_UPDATE = 19;
+
 /** The rest of a SELECT that returns one {@link CatalogRow}, or none for a missing table. */
 const CATALOG: Readonly<Record<Dialect, (column: ColumnName) => string>> = {
-  // A domain inherits NOT NULL from the domain that it is based on.
+  // A domain inherits NOT NULL from the domain that it is based on. Each view has a rule.
   postgres: (name) => `
     CASE WHEN a.attnum IS NOT NULL THEN a.attnotnull OR d.typname IS NOT NULL END AS not_null, c.relkind = 'v' AS is_view,
-    CASE WHEN (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND atttypid = a.atttypid) = 1 THEN d.typname::text END AS not_null_domain
+    CASE WHEN (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND atttypid = a.atttypid) = 1 THEN d.typname::text END AS not_null_domain,
+    EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid) OR EXISTS (
+      WITH RECURSIVE tree AS (SELECT c.oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid)
+      SELECT FROM pg_trigger JOIN tree ON tgrelid = tree.oid
+      WHERE tgtype & ${BEFORE_ROW_UPDATE} = ${BEFORE_ROW_UPDATE} AND tgname <> '${WRITE_TRIGGER}') AS may_replace_updates
     FROM pg_class c
     LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = ${textLiteral('postgres', name.column)}
     LEFT JOIN pg_type d ON d.oid = a.atttypid AND EXISTS (

@@ -7,7 +7,7 @@
 import type { EntityManager, EntityMetadata, EntitySubscriberInterface, EntityTarget } from 'typeorm';
 
 import { contextLeases } from '../../../core/index.js';
-import type { FencedEntity } from '../../fence/index.js';
+import { type FencedEntity, tokenStorageOf } from '../../fence/index.js';
 import { isUnfenced } from '../calls/call-context.js';
 import { isReliable } from '../policy/write-tokens.js';
 import { type EntityPlan, planOf } from '../presumed-rows/entity-plan.js';
@@ -125,6 +125,8 @@ export class SingleSaves {
     const { metadata } = plan.entity;
     if (metadata.relations.some((relation) => relation.getEntityValue(row) !== undefined)) return undefined;
     if (this.#hasSubscriber(metadata)) return undefined;
+    // Only without such rules and triggers does a count of 0 prove that nothing was written.
+    if (tokenStorageOf(plan.entity)?.mayReplaceUpdates) return undefined;
     const earlier = this.#earlier.get(row);
     // An instance that was never loaded is most likely a new row.
     if (!earlier && row.constructor?.name !== 'Object') return undefined;
