@@ -252,6 +252,28 @@ for (const [name, library] of Object.entries({
       },
     );
 
+    // The async context cannot tell such a branch from separate work, such as an audit entry. Only an ended lock rejects it.
+    it.each([
+      ['lockFirst', 'LOCK_NOT_HELD', 0],
+      ['fee', 'LOCK_NOT_HELD', 0],
+      ['unlocked', 'committed', 10],
+    ] as const)('ends a new transaction of such a branch of %s as %s', async (method, outcome, left) => {
+      const { id, balance } = await bank.account();
+      const rolledBack = gate();
+      let branch!: Promise<unknown>;
+      const work = () => {
+        branch = rolledBack.opened.then(() => app.host.withTransaction(() => app.accounts.add(id, 10)));
+        return Promise.all([branch, fail()]);
+      };
+      await expect(app.accounts[method](id, work)).rejects.toBe(FAILURE);
+      rolledBack.open();
+      const ended = await branch.then(
+        () => 'committed',
+        (error: { code: string }) => error.code,
+      );
+      expect([ended, await balance()]).toEqual([outcome, left]);
+    });
+
     it('gives the main client to such a branch if it holds no lock, as nestjs-cls does', async () => {
       const rolledBack = gate();
       let branch!: Promise<unknown>;
