@@ -7,9 +7,9 @@ import type { Plugin } from 'esbuild';
  * them.
  */
 
-/** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for the page of locks, and for metrics. */
+/** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for idempotency, for the dashboard, and for metrics. */
 const UNUSED =
-  /(?:world\/(?:deployment|process|record-server|story)|serialization\/typed-json|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease))\.ts$/;
+  /(?:world\/(?:deployment|process|record-server|story)|serialization\/typed-json|idempotency\/(?:purging|records\/idempotency-options)|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease))\.ts$/;
 
 /** In the place of each thing that such a file exports, there is something that does nothing. */
 export const withoutUnused: Plugin = {
@@ -39,26 +39,38 @@ export const withoutUnused: Plugin = {
 /** What is passed to these, or is in them, is only read by people, and the page never shows it. */
 const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT_ADVICE$|^PASS_(?:INNER_)?LEASE$/;
 
-/** Methods for operators, for several keys, for wait queues and for shutdown. A bundler removes no methods. */
+/** Methods for operators, for several keys, for waiting, for failover and for shutdown. A bundler removes no methods. */
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
-  AcquirePolicy: 'help',
-  BaseHold: 'extend abandon requestStop',
-  ChainWarnings: 'beforeJoining',
-  Execution: 'unlessTerminated onTerminate',
-  Fences: 'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks',
+  AcquirePolicy: 'help timedOut',
+  AmbientTransactions: 'watchRecord report',
+  BaseHold: 'extend abandon requestStop terminate',
+  ChainWarnings: 'beforeJoining once',
+  ConcurrencyLimit: 'inTurn wait',
+  Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
+  Fences:
+    'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
+    'probe contextFor outerTransaction',
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns',
-  Lease: 'extend join resume tokenOf isInside',
+  Lease: 'extend join resume tokenOf isInside release run',
   LeaseMonitor: 'extend',
-  Lifecycle: 'runAdmitted drain resume',
+  Lifecycle: 'run runAdmitted drain resume',
+  LocalKey: 'lookUpHolder',
+  LockServer: 'failOver repeatTo watch',
   LockService:
     'acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join',
+  MemoryStore: 'look',
   NumberRule: 'named expected',
-  QueuePlace: 'polling checkTurn keepAlive moveToEnd leave isStalled isOverdue enqueue update observe',
+  QueuePlace:
+    'polling checkTurn keepAlive moveToEnd leave isStalled isOverdue enqueue update observe ' +
+    'isCurrent onNotification',
   Releases: 'close',
-  StoreLocks: 'overview releaseAll acquireFree acquireAhead',
-  WaitQueues: 'leaveAll senderFor',
+  StoreLocks: 'overview releaseAll acquireFree acquireAhead waitForTurn leaveToNext',
+  Terminations: 'terminateIfForced',
+  TurnQueue: 'take',
+  Waiters: 'watch',
+  WaitQueues: 'leaveAll senderFor noteContention',
 };
 
 /** The code without the texts of errors and of notes, and without the bodies of unused methods. */
