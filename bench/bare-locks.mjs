@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { OURS, OURS_AROUND_WORK } from './setup/libraries.mjs';
 import { startContenders, stop } from './setup/processes.mjs';
 import { startRedis } from './setup/redis-server.mjs';
-import { interleave, median, ratioOf } from './setup/rounds.mjs';
+import { interleaveSlices, median, ratioOf } from './setup/rounds.mjs';
 
 const BASELINE = 'redis-semaphore';
 const LABELS = {
@@ -15,12 +15,12 @@ const LABELS = {
 const IN_FLIGHT = 64;
 
 /** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
-export async function measure({ rounds, roundMs, warmUpMs }) {
+export async function measure(effort) {
   const redis = await startRedis();
   const file = join(import.meta.dirname, 'redis-locks.mjs');
   const contenders = await startContenders(file, Object.keys(LABELS), redis.port);
-  const measureOnce = ({ call }) => call('locksPerSecond', IN_FLIGHT, roundMs);
-  const rates = await interleave(contenders, rounds, measureOnce, warmUpMs);
+  const measureOnce = ({ call }, forMs) => call('locksPerSecond', IN_FLIGHT, forMs);
+  const rates = await interleaveSlices(contenders, effort, measureOnce);
   await stop(...contenders, redis);
 
   const ratio = (name) => ratioOf(rates[name], rates[BASELINE]);

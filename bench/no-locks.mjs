@@ -7,7 +7,7 @@ import { DataSource, EntitySchema } from 'typeorm';
 import { startPostgres } from './setup/postgres-server.mjs';
 import { startContenders, stop } from './setup/processes.mjs';
 import { startRedis } from './setup/redis-server.mjs';
-import { interleave, mediansOf, ratioOf, runRound } from './setup/rounds.mjs';
+import { interleaveSlices, mediansOf, ratioOf, runRound } from './setup/rounds.mjs';
 
 const OPERATIONS = {
   'unfenced-save': 'read and `save()` of an unfenced entity',
@@ -18,6 +18,7 @@ const ROWS = 10_000;
 
 /** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
 export async function measure({ rounds, roundMs, warmUpMs }) {
+  const effort = { rounds, roundMs, warmUpMs: 3 * warmUpMs }; // TypeORM needs thousands of calls until Node has optimized it
   const [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
   const head = ['Operation', 'No library, CPU ms', 'Guarded, CPU ms', 'Ratio'];
   const result = { title: 'Code that takes no lock', head, rows: [], headlines: {} };
@@ -25,8 +26,9 @@ export async function measure({ rounds, roundMs, warmUpMs }) {
   try {
     contenders = await startContenders(import.meta.filename, ['plain', 'guarded'], postgres.url, redis.port);
     for (const [id, label] of Object.entries(OPERATIONS)) {
-      const measureOnce = ({ call }) => call('cpuMs', id, roundMs);
-      const samples = await interleave(contenders, rounds, measureOnce, 1.5 * warmUpMs);
+      const samples = await interleaveSlices(contenders, effort, ({ call }, forMs) =>
+        call('cpuMs', id, forMs),
+      );
       const { plain, guarded } = mediansOf(samples);
       result.headlines[id] = ratioOf(samples.guarded, samples.plain);
       result.rows.push([label, plain.toFixed(3), guarded.toFixed(3), result.headlines[id]]);

@@ -9,7 +9,7 @@ import { DATABASES } from './payment/databases.mjs';
 import { CPUS, startContenders, startProcess, stop } from './setup/processes.mjs';
 import { startRedis } from './setup/redis-server.mjs';
 import { atMost } from './setup/results.mjs';
-import { interleave, median, ratioOf } from './setup/rounds.mjs';
+import { interleaveSlices, median, ratioOf } from './setup/rounds.mjs';
 
 /** @typedef {{ name: string, call: (name: string, ...args: unknown[]) => Promise<unknown> }} Contender */
 /** @typedef {{ rate: number, cpuMs: number, commits: number, connections: number }} Round */
@@ -106,12 +106,12 @@ async function throughput(servers, contenders, cells, effort) {
     const { latencyMs, inFlight } = cell;
     await servers.network.call('delay', latencyMs);
     // Each cell has a new application object, which undoes only a part of the warm-up.
-    const warmUpMs = effort.warmUpMs * (cell === cells[0] ? 4 : 0.5);
+    const warmUpMs = effort.warmUpMs * (cell === cells[0] ? 8 : 0.5);
     for (const one of contenders)
       await connectAndWarmUp(one, servers.urlsOf(one.name, latencyMs > 0), warmUpMs);
     const roundMs = effort.roundMs * (latencyMs > 0 ? 0.5 : 1); // timers set the pace then, not the CPU
-    const measureOnce = (contender) => measureRound(servers, contender, inFlight, roundMs);
-    const byName = await interleave(contenders, effort.rounds, measureOnce, 0);
+    const measureOnce = (contender, forMs) => measureSlice(servers, contender, inFlight, forMs);
+    const byName = await interleaveSlices(contenders, { ...effort, roundMs, warmUpMs: 0 }, measureOnce);
     for (const { call } of contenders) await call('verifyAndDisconnect');
 
     const all = (name, figure) => byName[name].map((round) => round[figure]);
@@ -119,7 +119,7 @@ async function throughput(servers, contenders, cells, effort) {
       byName[name] && byName[baseline] && ratioOf(all(name, 'rate'), all(baseline, 'rate'));
     for (const { name } of contenders) {
       const [rate, cpuMs, commits] = ['rate', 'cpuMs', 'commits'].map((figure) => median(all(name, figure)));
-      const connections = inFlight > 1 ? Math.max(...all(name, 'connections')) : ''; // the warm-up has filled the pools
+      const connections = inFlight > 1 ? Math.ceil(Math.max(...all(name, 'connections'))) : ''; // the warm-up has filled the pools
       result.rows.push([
         `${latencyMs} ms`,
         inFlight,
@@ -165,7 +165,7 @@ async function connectAndWarmUp({ call }, urls, longestMs) {
 }
 
 /** @param {Servers} servers @param {Contender} contender @param {number} inFlight @param {number} forMs @returns {Promise<Round>} */
-async function measureRound(servers, { name, call }, inFlight, forMs) {
+async function measureSlice(servers, { name, call }, inFlight, forMs) {
   await call('createInvoices', forMs);
   await call('round', inFlight, forMs / 20); // reopens the connections that a pool has closed while the others ran
   const before = await servers.commits();

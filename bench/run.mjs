@@ -15,7 +15,7 @@ import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 import { aimsOf } from './setup/results.mjs';
 
-/** Together they fill the summary, within five minutes. */
+/** Together they fill the summary, in about six minutes. */
 const DEFAULT = ['payment', 'no-locks', 'bare-locks', 'hand-off-commands'];
 const BY_NAME = [
   'hot-key',
@@ -30,7 +30,7 @@ const BY_NAME = [
   'guarded-writes',
 ];
 /** Node compiles what runs often. A slow machine needs `warmUpMs` until rates no longer rise. */
-const EFFORT = { rounds: 11, roundMs: 800, warmUpMs: 2_500 };
+const EFFORT = { rounds: 11, roundMs: 1_000, warmUpMs: 2_500 };
 const SMOKE_TEST = { rounds: 2, roundMs: 50, warmUpMs: 50 };
 
 const { options, measurements, effort, payments } = readArguments();

@@ -5,6 +5,8 @@
 
 /** Enough for code that has run before, or costs little. */
 const WARM_UP_MS = 700;
+/** The speed of a shared machine changes within a second. Contenders that alternate faster than that see the same speed. */
+const SLICES_PER_ROUND = 4;
 
 /**
  * Calls `measureOnce` for each contender in each round. The order reverses after each round, so that a trend favours none.
@@ -24,6 +26,29 @@ export async function interleave(contenders, rounds, measureOnce, warmUpMs = WAR
       samples[contender.name].push(await measureOnce(contender));
   }
   return samples;
+}
+
+/**
+ * As {@link interleave}, but the contenders also alternate within a round. A sample is the mean of the round's slices, so it includes
+ * rare costs such as a full garbage collection.
+ *
+ * @template {{ name: string }} Contender @template {number | Record<string, number>} Sample
+ * @param {Contender[]} contenders @param {Effort} effort @param {(contender: Contender, forMs: number) => Promise<Sample>} measureSlice
+ * @returns {Promise<Record<string, Sample[]>>}
+ */
+export async function interleaveSlices(contenders, { rounds, roundMs, warmUpMs }, measureSlice) {
+  const measureOnce = (contender) => measureSlice(contender, roundMs / SLICES_PER_ROUND);
+  const slices = await interleave(contenders, rounds * SLICES_PER_ROUND, measureOnce, warmUpMs);
+  const byRound = (list) => Array.from({ length: rounds }, () => mean(list.splice(0, SLICES_PER_ROUND)));
+  return Object.fromEntries(Object.entries(slices).map(([name, list]) => [name, byRound(list)]));
+}
+
+/** Of numbers, or of each field of objects. @template {number | Record<string, number>} Sample @param {Sample[]} list @returns {Sample} */
+function mean(list) {
+  if (typeof list[0] === 'number') return list.reduce((sum, one) => sum + one) / list.length;
+  return Object.fromEntries(
+    Object.keys(list[0]).map((field) => [field, mean(list.map((one) => one[field]))]),
+  );
 }
 
 /** As {@link interleave}, but resolves with the median of each contender. @returns {Promise<Record<string, number>>} */
