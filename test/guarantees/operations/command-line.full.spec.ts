@@ -78,13 +78,13 @@ function findsAndFrees(start: () => Promise<Place>): void {
       const listed = await run(['ls', 'invoice:', '--namespace', 'shop'], place.address);
       expect(listed).toMatchObject({ code: 0, complained: '' });
       expect(listed.said).toMatch(
-        /^HELD FOR +KEY +HOLDER +STATE +WAITING\n\d+ m?s +invoice:42 +billing-1 +alive +1 call waits, up to \d+ m?s\n\n/,
+        /^HELD FOR +KEY +HOLDER +STATE +WAITING\n\d+ m?s +invoice:42 +billing-1 +renewal not overdue +1 call waits, up to \d+ m?s\n\n/,
       );
 
       const shown = await run(['show', line, '--namespace', 'shop', '--fence', place.fence], place.address);
       expect(shown).toMatchObject({ code: 0, complained: '' });
       expect(shown.said).toMatch(
-        /^billing-1 has held "invoice:42" for \d+ m?s, since \S+ \S+ UTC\. It is alive/,
+        /^billing-1 has held "invoice:42" for \d+ m?s, since \S+ \S+ UTC\. It acquired or last renewed the lock /,
       );
       expect(shown.said).toContain('1 call waits for it: billing-2 (1, up to ');
       gaveUp.abort();
@@ -215,6 +215,11 @@ describe('The command line', () => {
     [['ls', '--store', 'etcd:http://127.0.0.1:1'], /^etcd:.* keeps no list of its locks\..* show KEY/],
     [['ls', '--store', 'sqlite:/nowhere/app.db'], /^There is no file \/nowhere\/app\.db\./],
     [['ls', '--store', 'nosuch://u:secret@h'], /^store "nosuch:…" is not a store. Write /],
+    [['release', 'a', '--store', 'redis://127.0.0.1:1', '--fence', ''], /^--fence is empty\..* omit --fence/],
+    [
+      ['doctor', '--store', 'redis://127.0.0.1:1', '--fence', 'nosuch://u:secret@h'],
+      /^--fence is invalid(?!.*secret)/,
+    ],
     [['show', 'a', 'b'], /^Too many arguments\. Put the key/],
     [['release', 'a', '--token', 'x'], /^--token is "x". Write a whole number/],
   ])('says in one line what is wrong with %j', async (args, complaint) => {

@@ -18,7 +18,8 @@ export interface StuckHolderOrder {
 
 /**
  * Holds invoices as `billing-1`, says `holding`, and hangs. `write 42` makes it write an invoice under its lock, and print what came of it:
- * `42 FENCED_OUT`. `stop` stops the process, at a moment when it has no file locked.
+ * `42 FENCED_OUT`. `stop` stops the process, at a moment when it has no file locked. `freeze 42` writes the invoice in a
+ * transaction, says `42 frozen`, and stops the process before COMMIT. `freeze 42 unguarded` writes a label instead.
  */
 async function hang({ store, database, invoices }: StuckHolderOrder): Promise<void> {
   const dataSource = await databaseAt(database, { entities: [Invoice, InvoiceLine, Label] }).initialize();
@@ -30,10 +31,21 @@ async function hang({ store, database, invoices }: StuckHolderOrder): Promise<vo
   guardDataSource(dataSource, locks);
   const orders = createInterface(process.stdin);
   orders.on('line', (order) => void (order === 'stop' && process.kill(process.pid, 'SIGSTOP')));
+  const freezeInTransaction = (id: string, isGuarded: boolean): Promise<void> =>
+    dataSource.transaction(async (manager) => {
+      if (isGuarded) await manager.update(Invoice, { id }, { status: 'UNCOMMITTED' });
+      else await manager.insert(Label, { name: id });
+      process.stdout.write(`${id} frozen\n`);
+      process.kill(process.pid, 'SIGSTOP');
+    });
   const work = async (id: string): Promise<void> => {
     held += 1;
     if (held === Object.keys(invoices).length) process.stdout.write('holding\n');
-    for await (const [order] of on(orders, 'line')) if (order === `write ${id}`) break;
+    for await (const [order] of on(orders, 'line')) {
+      if (order === `write ${id}`) break;
+      if (order === `freeze ${id}`) await freezeInTransaction(id, true);
+      if (order === `freeze ${id} unguarded`) await freezeInTransaction(id, false);
+    }
     const write = dataSource.getRepository(Invoice).update({ id }, { status: 'LATE' });
     const outcome = await write.then(
       () => 'written',

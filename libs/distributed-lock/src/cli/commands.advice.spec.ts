@@ -33,7 +33,9 @@ describe('an on-call engineer who is new to this library', () => {
     expect(commandIn(help)).toBe('npx nestjs-distributed-lock show invoice:42 --namespace shop');
 
     const shown = await run(commandIn(help));
-    expect(shown).toMatch(/It is alive: .*\nIts work seems to hang: it usually takes 200 ms\.\n/);
+    expect(shown).toMatch(
+      /It acquired or last renewed the lock .*\nIts work seems to hang: it usually takes 200 ms\.\n/,
+    );
     expect(shown).toContain('\nCheck billing-1 first. If it cannot finish, force-release the lock:\n');
 
     const released = await run(commandIn(shown));

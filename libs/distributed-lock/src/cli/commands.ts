@@ -57,9 +57,6 @@ type Command = (args: CliArgs, store: OpenStore) => Promise<CommandResult>;
 
 export const commands: Readonly<Record<string, Command>> = { ls: list, show, release, doctor };
 
-/** `null`: it is not known whether the holder still renews. */
-type IsAlive = boolean | null;
-
 /** `ls` shows at most this many held locks and this many waits, the longest first. */
 const MAX_ROWS = 100;
 
@@ -94,7 +91,7 @@ async function list(args: CliArgs, store: OpenStore): Promise<CommandResult> {
   const awaitedKeys = new Set(waiting.map(({ key }) => key).filter((key) => !heldKeys.has(key)));
   const rows = [
     ...held.map(({ key, holder, isAlive, remainingMs }) => {
-      const state = isAlive ? 'alive' : `not renewed, free in ${describeDuration(remainingMs)}`;
+      const state = isAlive ? 'renewal not overdue' : `not renewed, free in ${describeDuration(remainingMs)}`;
       return [describeDuration(holder.heldMs ?? 0), readableKey(key), nameOf(holder), state, waitersFor(key)];
     }),
     ...[...awaitedKeys].map((key) => [
@@ -142,11 +139,12 @@ async function describe(args: CliArgs, status: LockStatus, store: OpenStore): Pr
     return { text, data: status, isFine: true };
   }
   const lock = await findReport(status, store);
+  // True only means that no renewal is overdue. Null: the TTL is unknown, because only the report has it.
   const isAlive =
     lock && status.remainingMs !== null ? !isUnresponsive(status.remainingMs, lock.ttlMs) : null;
   const release = releaseCommand(args, key, holder.token);
   const text = [
-    [describeHolder(key, holder), describeLease(status, isAlive)].join(' '),
+    [describeHolder(key, holder), describeLease(status, lock?.ttlMs)].join(' '),
     ...(isAlive === false ? [] : describeWork(holder, lock?.usualMs)),
     store.at.locks.board ? describeWaiters(status) : 'This store does not know who waits.',
     isAlive === false
@@ -308,12 +306,16 @@ function describeHolder(key: string, holder: LockHolder): string {
   return `${nameOf(holder)} has held "${readableKey(key)}" for ${describeDuration(heldMs)}, since ${since} UTC.`;
 }
 
-function describeLease({ remainingMs }: LockStatus, isAlive: IsAlive): string {
+/** A lease shows when its holder last ran, but never that it still runs. */
+function describeLease({ remainingMs }: LockStatus, ttlMs: number | undefined): string {
   if (remainingMs === null) return 'The key is free when it is released, or when its session ends.';
-  const end = `free in ${describeDuration(remainingMs)}`;
-  if (isAlive === null) return `The key is ${end}, unless it renews the lock.`;
-  if (isAlive) return `It is alive: it renews the lock. If it stops, the key is ${end}.`;
-  return `It has missed a renewal. Without one, the key is ${end}.`;
+  const end = `the key is free in ${describeDuration(remainingMs)}`;
+  // A lease that exceeds the reported TTL has been extended since the report.
+  if (ttlMs === undefined || remainingMs > ttlMs)
+    return `It is unknown whether it still renews the lock. Without a renewal, ${end}. Look again: only a renewal makes that time rise.`;
+  if (isUnresponsive(remainingMs, ttlMs)) return `It has missed a renewal. Without one, ${end}.`;
+  const ago = describeDuration(ttlMs - remainingMs);
+  return `It acquired or last renewed the lock ${ago} ago, and may have stopped since. Without a renewal, ${end}.`;
 }
 
 function describeWaiters({ waiting }: LockStatus): string {

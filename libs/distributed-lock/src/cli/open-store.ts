@@ -9,7 +9,7 @@ import {
   type StoresAt,
   type StoreUrlOptions,
 } from '../addresses/index.js';
-import { LockService } from '../core/index.js';
+import { LockConfigInvalidError, LockService } from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
 import { type CliArgs, UsageError } from './args.js';
 
@@ -39,6 +39,7 @@ export async function openStore(args: CliArgs): Promise<OpenStore> {
     throw new UsageError('Where are the locks? Write --store redis://host:6379, or set LOCK_STORE.');
   if (parseStoreAddress(store).kind === 'memory')
     throw new UsageError('The locks of "memory:" are local to one process. Other processes cannot see them.');
+  if (fence !== undefined) requireFenceUrl(fence);
   const at = await storesAtExisting(store, { keyPrefix, tokenOffset });
   const database = fence === undefined ? undefined : await storesAtExisting(fence);
   if (database && !database.fence)
@@ -59,6 +60,17 @@ export async function openStore(args: CliArgs): Promise<OpenStore> {
       await Promise.all([locks.close(0), database?.locks.close()]);
     },
   };
+}
+
+/** The errors of the parser speak of a store, so they would point to `--store`. */
+function requireFenceUrl(fence: string): void {
+  const fix = 'Write the URL of the database with the guarded tables, or omit --fence.';
+  if (fence.trim() === '') throw new LockConfigInvalidError(`--fence is empty. ${fix}`);
+  try {
+    parseStoreAddress(fence);
+  } catch (error) {
+    throw new LockConfigInvalidError(`--fence is invalid: ${(error as Error).message}`);
+  }
 }
 
 /** Rejects a missing SQLite file, which the driver would otherwise create. */

@@ -7,7 +7,6 @@ import {
   FencedOutError,
   hasCode,
   isLive,
-  isLockError,
   type KeyTemplate,
   labelledKey,
   type Lease,
@@ -25,6 +24,7 @@ import {
   type SqlDatabase,
   type SqlSession,
 } from '../index.js';
+import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
 import { type FenceRow, fenceTable } from './fence-table.js';
@@ -162,21 +162,14 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   async evict(token: TokenCheck, timeoutMs: number): Promise<'fenced' | 'blocked'> {
     const { staleSessions, tenantKeys } = this.#options;
     if (!tenantKeys.concern(token)) return 'fenced';
-    // Safety rests on the fence below. A session that survives here is terminated when it blocks the next owner.
-    await staleSessions
-      .evict({ ...this.#withTemplate(token), token: token.token - 1 })
-      .catch(() => undefined);
     const limitMs = Math.min(timeoutMs, EVICT_MS);
-    const remainingMs = countdown(limitMs);
-    try {
-      await this.accept(token, limitMs, 0);
-      return 'fenced';
-    } catch (error) {
-      // Each driver reports a timeout differently.
-      if (isLockError(error) || remainingMs() > limitMs / 2) throw error;
-      await this.newestOwner(token.qualifiedKey); // throws if the database is unavailable, and not just this row
-      return 'blocked';
-    }
+    return evictHolder({
+      staleSessions,
+      next: this.#withTemplate(token),
+      limitMs,
+      raise: () => this.accept(token, limitMs, 0),
+      read: () => this.newestOwner(token.qualifiedKey),
+    });
   }
 
   async accept(token: TokenCheck, timeoutMs: number, graceMs = STALE_GRACE_MS): Promise<void> {

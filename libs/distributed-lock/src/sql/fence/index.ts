@@ -1,3 +1,4 @@
+export { evictHolder } from './eviction.js';
 export { FenceRows } from './fence-rows.js';
 export { FENCE_TABLE, type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
 export { DatabaseFence, isMissingTable, type PinOwner, type ProtectedData } from './database-fence.js';
