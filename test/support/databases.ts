@@ -24,6 +24,7 @@ export interface TestDatabase {
   source(options?: Partial<DataSourceOptions>): DataSource;
   /** The same, initialised: its own pool, as another process would have. */
   connect(options?: Partial<DataSourceOptions>): Promise<DataSource>;
+  /** Also destroys the DataSources of `connect()` that are still open. */
   stop(): Promise<void>;
 }
 
@@ -115,5 +116,20 @@ function memoryFolder(): string {
 export function testDatabase(place: string, stop: () => Promise<void>): TestDatabase {
   const dialect = place.startsWith('postgres:') ? 'postgres' : place.startsWith('/') ? 'sqlite' : 'mysql';
   const source = (options?: Partial<DataSourceOptions>): DataSource => databaseAt(place, options);
-  return { dialect, place, source, connect: (options) => source(options).initialize(), stop };
+  let connected: DataSource[] = [];
+  const stillOpen = (): DataSource[] => connected.filter(({ isInitialized }) => isInitialized);
+  return {
+    dialect,
+    place,
+    source,
+    async connect(options) {
+      const dataSource = await source(options).initialize();
+      connected = [...stillOpen(), dataSource];
+      return dataSource;
+    },
+    async stop() {
+      // A shared server outlives the spec, so one open connection to it would keep the process alive.
+      await Promise.all(stillOpen().map((dataSource) => dataSource.destroy())).finally(stop);
+    },
+  };
 }
