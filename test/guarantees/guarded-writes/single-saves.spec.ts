@@ -258,7 +258,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
           values.paid = 0;
           return saving;
         });
-        expect(verbs).toEqual(['UPDATE', 'SELECT']);
+        expect(verbs).toEqual(['SELECT']);
       }));
 
     it('if another transaction changes the row while the UPDATE waits for it', async () => {

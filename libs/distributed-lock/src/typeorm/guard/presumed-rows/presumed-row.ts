@@ -8,11 +8,14 @@ import { isDate } from 'node:util/types';
 
 import type { DeleteResult, EntityMetadata, ObjectLiteral } from 'typeorm';
 
-import type { StatementBuilder } from '../hooks/typeorm-hooks.js';
+import type { StatementBuilder, WriteMethod } from '../hooks/typeorm-hooks.js';
 import type { AddParameter } from './column-comparisons.js';
 import type { ColumnPlan, EntityPlan } from './entity-plan.js';
 
-/** Ends a `save()` whose UPDATE matched no row, before TypeORM changes the application's object. It never reaches the application. */
+/**
+ * Ends a `save()` whose UPDATE matched no row, or whose arguments have changed, before TypeORM changes the application's object. It never
+ * reaches the application.
+ */
 export const MISMATCH = new Error('The row does not have the presumed values.');
 
 /** What one column is presumed to hold, and the SQL that verifies it. */
@@ -28,6 +31,7 @@ export class PresumedRow {
   private constructor(
     private readonly plan: EntityPlan,
     private readonly row: object,
+    private readonly isOnlyRow: () => boolean,
     /** The values of `row` when `save()` was called. */
     private readonly given: readonly unknown[],
     private readonly presumed: ObjectLiteral,
@@ -39,8 +43,14 @@ export class PresumedRow {
    * Undefined unless the database can verify a presumption for each column that `row` has.
    *
    * @param earlier the values with which `row` was last loaded or saved, from {@link valuesOf}
+   * @param isOnlyRow whether the call still saves `row` alone, without relations
    */
-  static of(plan: EntityPlan, row: object, earlier: readonly unknown[] | undefined): PresumedRow | undefined {
+  static of(
+    plan: EntityPlan,
+    row: object,
+    earlier: readonly unknown[] | undefined,
+    isOnlyRow: () => boolean,
+  ): PresumedRow | undefined {
     const given = valuesOf(plan, row);
     const presumed: ObjectLiteral = {};
     const parameters: ObjectLiteral = {};
@@ -60,7 +70,7 @@ export class PresumedRow {
       setAt(presumed, column.path, presumption.value);
       conditions.push(presumption.condition);
     }
-    return new PresumedRow(plan, row, given, presumed, conditions.join(' AND '), parameters);
+    return new PresumedRow(plan, row, isOnlyRow, given, presumed, conditions.join(' AND '), parameters);
   }
 
   /** The result of the SELECT of `save()`. Undefined for any other query. */
@@ -70,13 +80,28 @@ export class PresumedRow {
     return Promise.resolve([this.presumed]);
   }
 
-  /** Adds the verification to the UPDATE of `save()`. False for any other statement. */
-  restrict(builder: StatementBuilder): boolean {
-    if (this.stage !== 'loaded' || builder.expressionMap.callListeners) return false;
+  /**
+   * Called before the guard gives a row its token. {@link load} must not fail instead: TypeORM would release its query runner while the
+   * SELECT of another entity still connects, and that connection would be lost.
+   *
+   * @throws {MISMATCH} the arguments have changed
+   */
+  requireAsGiven(): void {
+    if (this.#isUnsent() && !this.#isAsGiven()) throw MISMATCH;
+  }
+
+  /**
+   * Adds the verification to the UPDATE of `save()`. False for a later statement, and for one of another call.
+   *
+   * @throws {MISMATCH} the first statement is not the presumed UPDATE, because the arguments have changed
+   */
+  restrict(builder: StatementBuilder, method: WriteMethod): boolean {
+    const { callListeners, mainAlias } = builder.expressionMap;
+    if (!this.#isUnsent() || callListeners) return false;
+    const isOwn = mainAlias?.hasMetadata && mainAlias.metadata === this.plan.entity.metadata;
+    if (this.stage === 'planned' || method !== 'update' || !isOwn) throw MISMATCH;
     this.stage = 'sent';
-    // The application may change its object before it awaits `save()`.
-    const isAsGiven = valuesOf(this.plan, this.row).every((value, i) => isSame(value, this.given[i]));
-    builder.andWhere(isAsGiven ? this.condition : '1 = 0', this.parameters);
+    builder.andWhere(this.#isAsGiven() ? this.condition : '1 = 0', this.parameters);
     return true;
   }
 
@@ -84,6 +109,17 @@ export class PresumedRow {
   confirm({ affected }: Pick<DeleteResult, 'affected'>): void {
     if (!affected) throw MISMATCH;
     this.stage = 'written';
+  }
+
+  #isUnsent(): boolean {
+    return this.stage === 'planned' || this.stage === 'loaded';
+  }
+
+  /** The application may change the arguments before it awaits `save()`, and TypeORM reads them only later. */
+  #isAsGiven(): boolean {
+    return (
+      this.isOnlyRow() && valuesOf(this.plan, this.row).every((value, i) => isSame(value, this.given[i]))
+    );
   }
 }
 

@@ -98,11 +98,11 @@ export class BuilderGuards {
     execute: () => Promise<unknown>,
   ): Promise<unknown> {
     const { mainAlias, callListeners, onUpdate } = builder.expressionMap;
+    const presumed = currentPersistCall()?.presumed;
+    const isPresumed = presumed?.restrict(builder, method);
     const entity = this.#entityOf(builder);
     if (!entity && !(mainAlias?.hasMetadata && this.junctions.protects(mainAlias.metadata))) return execute();
     const statement: WriteStatement = { builder, probes: [] };
-    const presumed = currentPersistCall()?.presumed;
-    const isPresumed = presumed?.restrict(builder);
     const send = (): Promise<unknown> => {
       if (!entity || method === 'update') return execute();
       return method === 'insert'

@@ -93,7 +93,7 @@ export class SingleSaves {
     const row = onlyRowOf(given);
     const plan = row && !manager.queryRunner ? this.#planFor(target ?? row.constructor) : undefined;
     if (!row || !plan || !allowsOneStatement(options)) return ways.usualWay();
-    const presumed = this.#presume(plan, row);
+    const presumed = this.#presume(plan, row, given);
     const mismatches = this.#mismatches.get(plan) as Mismatches;
     if (!presumed || mismatches.shouldSkip(presumed.condition)) return ways.usualWay();
     return ways.presuming(presumed).then(
@@ -121,16 +121,23 @@ export class SingleSaves {
       : undefined;
   }
 
-  #presume(plan: EntityPlan, row: object): PresumedRow | undefined {
+  #presume(plan: EntityPlan, row: object, given: unknown): PresumedRow | undefined {
     const { metadata } = plan.entity;
-    if (metadata.relations.some((relation) => relation.getEntityValue(row) !== undefined)) return undefined;
-    if (this.#hasSubscriber(metadata)) return undefined;
+    const isOnlyRow = (): boolean =>
+      onlyRowOf(given) === row &&
+      metadata.relations.every((relation) => relation.getEntityValue(row) === undefined);
+    if (!isOnlyRow() || this.#hasSubscriber(metadata)) return undefined;
     // Only without such rules and triggers does a count of 0 prove that nothing was written.
     if (tokenStorageOf(plan.entity)?.mayReplaceUpdates) return undefined;
     const earlier = this.#earlier.get(row);
     // An instance that was never loaded is most likely a new row.
     if (!earlier && row.constructor?.name !== 'Object') return undefined;
-    const presumed = PresumedRow.of(plan, row, earlier?.plan === plan ? earlier.values : undefined);
+    const presumed = PresumedRow.of(
+      plan,
+      row,
+      earlier?.plan === plan ? earlier.values : undefined,
+      isOnlyRow,
+    );
     return presumed && this.#breaksNoRule(plan.entity, row) ? presumed : undefined;
   }
 

@@ -51,6 +51,7 @@ export class WriteGuard implements EntitySubscriberInterface {
 
   beforeInsert({ entity: row, metadata }: InsertEvent<ObjectLiteral>): void {
     if (metadata !== this.entity.metadata || !row) return;
+    currentPersistCall()?.presumed?.requireAsGiven();
     this.tokenValues.forget(row);
     if (isUnfenced()) return;
     this.tokenValues.set(row, (values) => this.access.forInsert(this.entity, values));
@@ -65,6 +66,7 @@ export class WriteGuard implements EntitySubscriberInterface {
     queryRunner,
   }: UpdateEvent<ObjectLiteral>): void {
     if (metadata !== this.entity.metadata || !values || !row) return;
+    currentPersistCall()?.presumed?.requireAsGiven();
     this.tokenValues.forget(values);
     const write = { entity: this.entity, path: 'save()', key: this.access.keyOf(this.entity, row) };
     const tokens = this.access.toRow(write, row, values, queryRunner);
