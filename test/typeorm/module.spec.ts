@@ -222,6 +222,23 @@ describeOnEachDatabase('DistributedLockTypeOrmModule', (start) => {
     });
   }
 
+  it.each(['abc', '10 seconds', true, {}, 0])('rejects the idleLimitMs %j', async (idleLimitMs) => {
+    const service = new LockService({ stores: { default: memoryStore() } });
+    const dataSource = await connect();
+    const message = expect.stringMatching(/^idleLimitMs is .*Write a number of milliseconds/);
+    expect(() => guardDataSource(dataSource, service, { idleLimitMs } as object)).toThrow(
+      expect.objectContaining({ code: 'LOCK_CONFIG_INVALID', message }),
+    );
+    await service.close();
+  });
+
+  it.each(['10s', '1e4', 'false', '', null])('accepts the idleLimitMs %j', async (idleLimitMs) => {
+    const service = new LockService({ stores: { default: memoryStore() } });
+    const dataSource = await connect();
+    expect(() => guardDataSource(dataSource, service, { idleLimitMs } as object)).not.toThrow();
+    await service.close();
+  });
+
   it('rejects a DataSource that is not initialised', async () => {
     const service = new LockService({ stores: { default: memoryStore() } });
     const dataSource = await connect();

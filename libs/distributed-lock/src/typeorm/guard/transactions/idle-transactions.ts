@@ -57,7 +57,7 @@ export class IdleLimits {
     readonly limitMs: number | false | undefined,
     private readonly sessions: SessionWatch,
   ) {
-    if (typeof limitMs === 'number') IDLE_LIMIT_RULE.check(limitMs);
+    checkLimit(limitMs);
   }
 
   /** For an owner without a ttl. Undefined: no limit. */
@@ -235,4 +235,10 @@ function requireNoLock(policy: GuardPolicy, [lease]: readonly Lease[], sql: stri
         { key, store },
       ),
   );
+}
+
+/** Released programs may pass null for the default, or a text that JavaScript reads as a number, such as `'1e4'`. */
+function checkLimit(limitMs: unknown): void {
+  if (limitMs === undefined || limitMs === null || limitMs === false) return;
+  IDLE_LIMIT_RULE.check(typeof limitMs === 'string' ? Number(limitMs) || limitMs : limitMs);
 }
