@@ -22,9 +22,8 @@ const CLIENT_TOKENS: Record<string, string> = {
   drizzle: 'DRIZZLE',
   kysely: 'KyselyService',
 };
+/** These get the versions that this repository has installed. */
 const PACKAGES = [
-  'nestjs-cls',
-  '@nestjs-cls/transactional',
   'pg',
   'ioredis',
   '@types/pg',
@@ -148,6 +147,8 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
     const packages = PACKAGES.map(
       (name) => `${name}@${readJson(`node_modules/${name}/package.json`).version}`,
     );
+    const recipe = read(REPOSITORY, 'docs/recipes/transactional.md');
+    packages.push(.../^npm install (nestjs-cls.*)/m.exec(recipe)![1]!.split(' '));
     npm(
       ['install', '--no-audit', '--prefer-offline', '--ignore-scripts', library.tarball, ...packages],
       project,
