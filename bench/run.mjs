@@ -15,7 +15,7 @@ import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 import { aimsOf } from './setup/results.mjs';
 
-/** Together they fill the summary, in about six minutes. */
+/** Together they fill the summary, in 6 to 8 minutes. */
 const DEFAULT = ['payment', 'no-locks', 'bare-locks', 'hand-off-commands'];
 const BY_NAME = [
   'hot-key',
