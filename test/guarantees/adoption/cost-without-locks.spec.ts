@@ -3,7 +3,6 @@ import { promiseHooks } from 'node:v8';
 
 import { Column, Entity, PrimaryColumn } from 'typeorm';
 
-import { CAPTURES_PER_PLACE } from '../../../libs/distributed-lock/src/typeorm/guard/hooks/call-site.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { type Owner, Owners, seed } from '../../support/owners.js';
@@ -20,6 +19,9 @@ class Page {
 
 /** The write trigger of PostgreSQL recognises a guarded statement by this. */
 const GUARD_COMMENT = '\n/*guarded by nestjs-distributed-lock*/';
+
+/** The budget of stack captures for one place in the application. */
+const CAPTURES_PER_PLACE = 1_000;
 
 type Work = () => Promise<unknown>;
 

@@ -138,7 +138,6 @@ export class Ledger {
   ): Promise<unknown> {
     const { kind, row } = step;
     const { waitMs } = this.#timing;
-    const elsewhere = this.owner.dataSource.manager;
     const own = <T>(work: () => Promise<T>) =>
       this.#locked(work, waitMs, shows === 'option' ? manager : undefined);
     const addOwn = async () => {
