@@ -368,13 +368,18 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
   });
 
   describe('whose response does not arrive', () => {
-    const untilPaid = (): Promise<void> => until('it is paid', async () => (await load(outsider)).paid === 1);
+    // Another session can see the write before the server has sent its response.
+    const untilLost = (proxy: { readonly dropsReplies: boolean }): Promise<void> =>
+      until(
+        'the write is committed and its response lost',
+        async () => !proxy.dropsReplies && (await load(outsider)).paid === 1,
+      );
 
     it('does not block the successor of a frozen owner, which sees the write', async () => {
       const [frozen, proxy] = await behindProxy((path) => path.dropReplies(1));
       const lease = await owners.hold(frozen, `bill:${id}`);
       const paying = lease.run(() => pay(frozen)).catch(() => 'failed');
-      await untilPaid();
+      await untilLost(proxy);
       const next = await add({ idleLimitMs: false }); // it terminates no session
       const nextLease = await owners.takeOver(lease, next);
       await elsewhere(() => nextLease.run(() => pay(next)));
@@ -396,7 +401,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
           .runOnce(`pay:${id}`, { onCrash }, () => locked(() => pay(remote), remote).then(() => 'paid'))
           .catch((error: unknown) => error);
       const first = call();
-      await untilPaid();
+      await untilLost(proxy);
       await proxy.heal();
 
       expect(await first).toMatchObject({ outcome: 'unknown' });
