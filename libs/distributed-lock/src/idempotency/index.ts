@@ -79,3 +79,11 @@ export type {
   ReleaseAndSettleResponse,
 } from './records/paired-stores.js';
 export { PairedLock, pairStores } from './records/paired-lock.js';
+export {
+  entryAfter,
+  type JournalEntry,
+  type JournalPage,
+  type JournalPosition,
+  type JournalStore,
+  type JournalWrite,
+} from './records/journal-store.js';

@@ -1,6 +1,8 @@
 // The interface between `IdempotencyService` and every idempotency store, and a reference model of a record's states.
 // To write a store, implement `IdempotencyStore`, and see "Adding a store" in CONTRIBUTING.md.
 
+import type { JournalStore } from './journal-store.js';
+
 /**
  * The interface of an idempotency store. The core handles waiting, renewals, serialization and events.
  *
@@ -33,6 +35,8 @@ export interface IdempotencyStore {
   readonly claimsAtOnce?: number | undefined;
   /** Absent where records are not in the database that the work writes to. */
   readonly transactions?: RecordTransactions;
+  /** Absent where the store does not support steps. */
+  readonly journal?: JournalStore | undefined;
   /** An optional server check at boot. Its error explains what to change. */
   open?(): Promise<void>;
   /**
