@@ -16,6 +16,7 @@ import type {
   ClaimAnswer,
   FinalAnswer,
   IdempotencyStore,
+  JournalStore,
   RecordClaim,
   RecordEnding,
   RecordRenewal,
@@ -92,6 +93,15 @@ export class TestRecordStore implements IdempotencyStore {
   readonly kind = 'memory';
   readonly minLeaseMs = 1;
   readonly purgesItself = true;
+  readonly journal: JournalStore = {
+    open: () => Promise.resolve(),
+    get: async (...args) => this.#availableJournal.get(...args),
+    put: async (...args) => this.#availableJournal.put(...args),
+    takeDue: async (...args) => this.#availableJournal.takeDue(...args),
+    postpone: async (...args) => this.#availableJournal.postpone(...args),
+    list: async (...args) => this.#availableJournal.list(...args),
+    count: async (...args) => this.#availableJournal.count(...args),
+  };
   #store: IdempotencyStore;
   #outages = 0;
 
@@ -155,6 +165,10 @@ export class TestRecordStore implements IdempotencyStore {
   get #available(): IdempotencyStore {
     if (this.#outages > 0) throw outageError();
     return this.#store;
+  }
+
+  get #availableJournal(): JournalStore {
+    return this.#available.journal as JournalStore; // the memory store always has one
   }
 }
 

@@ -24,6 +24,7 @@ import {
   type StoredRecord,
   type StoredResult,
 } from '../../idempotency/index.js';
+import { MemoryJournal } from './memory-journal.js';
 
 /** Options of {@link memoryIdempotencyStore}. */
 export interface MemoryIdempotencyStoreOptions {
@@ -66,6 +67,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   readonly kind = 'memory';
   readonly minLeaseMs = 1;
   readonly purgesItself = true;
+  readonly journal: MemoryJournal;
   readonly #records = new Map<string, Entry>();
   readonly #clock: Clock;
   #characters = 0;
@@ -73,6 +75,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
 
   constructor(private readonly options: Settings<MemoryIdempotencyStoreOptions, typeof RULES>) {
     this.#clock = options.clock ?? systemClock;
+    this.journal = new MemoryJournal(this.#clock);
   }
 
   claim(claim: RecordClaim): Promise<ClaimAnswer> {
