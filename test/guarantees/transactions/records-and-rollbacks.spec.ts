@@ -33,7 +33,7 @@ describeOnEachDatabase('An idempotent call in a transaction that rolls back', (s
     owners = await Owners.on(await start());
     owner = await owners.add();
     for (const sql of ROUTINES[dialect]) await owner.dataSource.query(sql);
-    calls = new IdempotencyService({ store: memoryIdempotencyStore(), fences: owner.locks.fences });
+    calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks: owner.locks });
   });
   beforeEach(() => {
     [id, runs] = [`${++lastId}`, 0];

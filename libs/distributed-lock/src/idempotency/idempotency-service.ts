@@ -59,9 +59,12 @@ export interface IdempotencyServiceOptions extends KeySpaceOptions {
   readonly defaults?: IdempotencyDefaults;
   readonly encryption?: ResultEncryption;
   readonly clock?: Clock;
-  /** `locks.fences`. With it, a record is not done before the transactions that its work wrote in have committed. */
+  /** Default: the fences of {@link locks}. Pass `locks.fences` instead of `locks` to keep the two shutdowns apart. */
   readonly fences?: Partial<Pick<Fences, 'barOpenTransactions' | 'outerTransaction' | 'requireOutside'>>;
-  /** Both services then share one shutdown: closing either waits for the running work of both, in any nesting. */
+  /**
+   * Pass it if the application has one. A record is then not done before the transactions that its work wrote in have
+   * committed. Both services also share one shutdown: closing either waits for the running work of both.
+   */
   readonly locks?: LockService;
   /** Receives every event. Errors that it throws are ignored. */
   readonly onEvent?: IdempotencyListener;
@@ -100,6 +103,7 @@ export class IdempotencyService {
   readonly #keys: KeySpace;
   readonly #running = new LocalCalls();
   readonly #lifecycle: Lifecycle;
+  readonly #fences: IdempotencyServiceOptions['fences'];
   readonly #leases: RecordLeases;
   readonly #duplicates = { waiting: 0 };
   readonly #listeners = new IdempotencyListeners();
@@ -112,6 +116,7 @@ export class IdempotencyService {
     this.#clock = options.clock ?? systemClock;
     this.#keys = new KeySpace(options);
     this.#lifecycle = options.locks?.lifecycle ?? new Lifecycle(this.#clock);
+    this.#fences = options.fences ?? options.locks?.fences;
     this.#leases = new RecordLeases(this.#store, this.#clock);
     this.#lifecycle.afterGrace(() => this.#leases.stopRenewing());
     this.#purges = new Purges(this.#store, this.#clock, this.#listeners, this.#lifecycle.closing);
@@ -176,14 +181,14 @@ export class IdempotencyService {
     const startedAtMs = this.#clock.monotonicMs();
     const claimAndRun = (): Promise<T> => this.#claimAndRun(call, work);
     const run = (): Promise<T> =>
-      this.options.fences?.barOpenTransactions?.(call.identity.key, claimAndRun) ?? claimAndRun();
+      this.#fences?.barOpenTransactions?.(call.identity.key, claimAndRun) ?? claimAndRun();
     const untrack = this.#lifecycle.track();
     const onSettled = this.#lifecycle.notePending('idempotent');
     this.#running.add(call.local);
     try {
       if (this.#lifecycle.admission().aborted) throw notAdmitted(call);
       if (call.options.transactional) call.store.transactions?.requireReady(call.identity.key);
-      this.options.fences?.requireOutside?.(call.identity.key);
+      this.#fences?.requireOutside?.(call.identity.key);
       return await run();
     } catch (failure) {
       const untilMs = Math.max(
@@ -322,7 +327,7 @@ export class IdempotencyService {
       local: new LocalCall(identity),
       lifecycle: this.#lifecycle,
       graceOver: this.#lifecycle.graceOver,
-      fences: this.options.fences,
+      fences: this.#fences,
       emit: (details) => this.#listeners.emit(identity, details),
     };
   }

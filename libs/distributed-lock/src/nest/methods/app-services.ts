@@ -250,7 +250,6 @@ export function provideIdempotency(
   const storage = { store: storeOf(store), defaults, encryption, clock };
   const service = new IdempotencyService({
     ...storage,
-    fences: locks.fences,
     locks,
     onEvent,
     namespace,
