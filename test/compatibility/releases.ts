@@ -5,7 +5,7 @@ import { dirname, join } from 'node:path';
 
 import type { Commands } from './replica-process.js';
 
-const COMMITS = { '0.1': '0b14c72', '0.2': '6c55342', '0.3': 'a37ae7cb' };
+const COMMITS = { '0.1': '0b14c72', '0.2': '6c55342', '0.3': 'a37ae7cb', '0.4': '70c22d40' };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
 
