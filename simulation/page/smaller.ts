@@ -49,7 +49,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
   Fences:
     'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
-    'probe contextFor outerTransaction',
+    'probe outerTransaction',
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns',
   Lease: 'extend join resume tokenOf isInside release run',
@@ -68,6 +68,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Releases: 'close',
   StoreLocks: 'overview releaseAll acquireFree acquireAhead waitForTurn leaveToNext',
   Terminations: 'terminateIfForced',
+  TransactionTrackers: 'runIdempotent outerTransaction contextFor',
   TurnQueue: 'take',
   Waiters: 'watch',
   WaitQueues: 'leaveAll senderFor noteContention',

@@ -173,7 +173,12 @@ export {
 export { WarnOnce, warnOnce } from './runtime/warn-once.js';
 export { warnDeprecated } from './runtime/deprecation.js';
 export { connectionFailure, rootCauseMessage, sanitizedError } from './store/connection-errors.js';
-export type { CommitHook, OuterTransaction, TransactionOutcome } from './acquisition/fence.js';
+export type {
+  CommitHook,
+  OuterTransaction,
+  TransactionOutcome,
+  TransactionTracker,
+} from './acquisition/transaction-tracker.js';
 export type { LockRequest } from './acquisition/acquire-policy.js';
 export type { Hold } from './holds/lease.js';
 export {

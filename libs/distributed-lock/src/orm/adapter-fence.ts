@@ -9,8 +9,7 @@ import {
   type LockService,
   labelledKey,
   matchKey,
-  type OuterTransaction,
-  type ResumeRules,
+  type TransactionTracker,
 } from '../core/index.js';
 import {
   DatabaseFence,
@@ -60,11 +59,12 @@ function lockedWith(lease: Lease | undefined): readonly Lease['hold'][] {
 export class AdapterFence extends DatabaseFence {
   readonly staleSessions: StaleSessions;
   readonly sessions: SessionWatch;
+  readonly tracker: TransactionTracker;
   readonly #tenantKeys: TenantKeys;
   readonly #limits: { behindPooler: boolean };
 
   constructor(private readonly options: AdapterFenceOptions) {
-    const { database, locks, templates, tenant, idleLimitMs } = options;
+    const { database, locks, templates, tenant, idleLimitMs, nesting } = options;
     const limits = { behindPooler: false, limitMs: idleLimitMs };
     const staleSessions = new StaleSessions(database, limits, locks.events);
     const tenantKeys = new TenantKeys(locks, tenant);
@@ -72,20 +72,13 @@ export class AdapterFence extends DatabaseFence {
     super({ ...options, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
     this.staleSessions = staleSessions;
     this.sessions = new SessionWatch(locks.events);
+    this.tracker = {
+      runIdempotent: (key, work) => nesting.runIdempotent(key, work),
+      outerTransactions: () => nesting.outerOfCall(),
+      resumeRules: nesting,
+    };
     this.#tenantKeys = tenantKeys;
     this.#limits = limits;
-  }
-
-  barOpenTransactions<T>(key: string, work: () => Promise<T>): Promise<T> {
-    return this.options.nesting.runIdempotent(key, work);
-  }
-
-  outerTransactions(): readonly OuterTransaction[] {
-    return this.options.nesting.outerOfCall();
-  }
-
-  get resumeRules(): ResumeRules {
-    return this.options.nesting;
   }
 
   /** The locks and received tokens of the current call. The innermost lock counts even if it was released, so that late work fails. */

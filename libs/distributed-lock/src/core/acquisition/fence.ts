@@ -11,7 +11,12 @@ import { warnDeprecated } from '../runtime/deprecation.js';
 import { hasCode, isLockError, StoreUnavailableError } from '../runtime/errors.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
 import type { Claim, LockStore } from '../store/store.js';
-import type { ResumeRules, RetainedLocks, RunInContext } from './retained-locks.js';
+import type { RetainedLocks } from './retained-locks.js';
+import {
+  type OuterTransaction,
+  type TransactionTracker,
+  TransactionTrackers,
+} from './transaction-tracker.js';
 
 /**
  * A database that stores the highest token of each key, and rejects writes that come with a lower one.
@@ -67,6 +72,13 @@ export interface Fence {
    */
   accept?(token: TokenCheck, timeoutMs: number): Promise<void>;
   /**
+   * @internal As {@link accept}, and also ends the transactions of earlier owners. `blocked`: this process cannot end
+   * one of them.
+   */
+  evict?(token: TokenCheck, timeoutMs: number): Promise<'fenced' | 'blocked'>;
+  /** @internal Present if the library tracks the transactions of this database. It replaces {@link barOpenTransactions}. */
+  readonly tracker?: TransactionTracker;
+  /**
    * Runs an idempotent call, and tracks its writes in transactions that were already open. The record must not be
    * completed while those writes can still be rolled back. Omit it if the database has no transactions.
    */
@@ -75,32 +87,10 @@ export interface Fence {
   beforeAcquire?(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>): void;
   /** @deprecated Use {@link barOpenTransactions}. Called before each idempotent call, which it prevents by throwing. */
   requireOutside?(key: string): void;
-  /** @internal The transactions that were open before the current idempotent call, and in which it has written. */
+  /** @internal For programs of 0.3. See {@link TransactionTracker.outerTransactions}. */
   outerTransactions?(): readonly OuterTransaction[];
-  /** @internal For programs of 0.3. The library uses {@link resumeRules}, and does not call it. */
+  /** @internal For programs of 0.3. The library does not call it. */
   retainedLocks?(hint: unknown): readonly RetainedLocks[];
-  /** @internal Present if its transactions can retain locks. */
-  readonly resumeRules?: ResumeRules;
-  /**
-   * @internal As {@link accept}, and also ends the transactions of earlier owners. `blocked`: this process cannot end
-   * one of them.
-   */
-  evict?(token: TokenCheck, timeoutMs: number): Promise<'fenced' | 'blocked'>;
-}
-
-/** `unknown`: COMMIT was sent and not confirmed. */
-export type TransactionOutcome = 'committed' | 'rolled-back' | 'unknown';
-
-/** Callbacks for the end of a transaction. */
-export interface CommitHook {
-  /** Prevents the COMMIT by throwing. */
-  beforeCommit(): void;
-  /** Called with the outcome. The application's COMMIT or ROLLBACK returns only after this has resolved. */
-  settle(outcome: TransactionOutcome): Promise<void>;
-}
-
-export interface OuterTransaction {
-  defer(hook: CommitHook): void;
 }
 
 /** A received token that the fences have to check. */
@@ -137,6 +127,8 @@ const FENCE_SHARE = 0.9;
 export class Fences {
   /** @internal */
   readonly ambient = new AmbientTransactions();
+  /** @internal */
+  readonly transactions = new TransactionTrackers();
   readonly #fences = new Map<Fence, ConcurrencyLimit>();
 
   constructor(private readonly clock: Clock) {}
@@ -146,7 +138,11 @@ export class Fences {
     if (fence.beforeAcquire) warnDeprecated('Fence.beforeAcquire()', 'Check in raise().');
     if (fence.requireOutside) warnDeprecated('Fence.requireOutside()', 'Use barOpenTransactions().');
     this.#fences.set(fence, new ConcurrencyLimit(this.clock, fence.raisesAtOnce));
-    return () => void this.#fences.delete(fence);
+    this.transactions.set(fence, fence.tracker ?? trackerOfMembers(fence));
+    return () => {
+      this.#fences.delete(fence);
+      this.transactions.delete(fence);
+    };
   }
 
   get any(): boolean {
@@ -178,53 +174,19 @@ export class Fences {
 
   /** See {@link Fence.barOpenTransactions}. */
   barOpenTransactions<T>(key: string, work: () => Promise<T>): Promise<T> {
-    let barred = work;
-    for (const fence of this.#fences.keys()) {
-      const inner = barred;
-      const bar = fence.barOpenTransactions?.bind(fence);
-      if (bar) barred = () => bar(key, inner);
-    }
-    return this.ambient.watchRecord(key, barred());
+    return this.ambient.watchRecord(key, this.transactions.runIdempotent(key, work));
   }
 
-  /** @internal See {@link ResumeRules.contextFor}. */
-  contextFor(hint: unknown, keys: () => readonly string[]): RunInContext | undefined {
-    for (const fence of this.#fences.keys()) {
-      const runInContext = fence.resumeRules?.contextFor?.(hint, keys);
-      if (runInContext) return runInContext;
-    }
-    return undefined;
-  }
-
-  /** @internal See {@link Fence.resumeRules}. Undefined if no fence tracks transactions. */
-  get resumeRules(): readonly ResumeRules[] | undefined {
-    let all: ResumeRules[] | undefined;
-    for (const { resumeRules } of this.#fences.keys()) if (resumeRules) (all ??= []).push(resumeRules);
-    return all;
+  /** The transactions that were open before the current idempotent call, and in which it has written, as one. */
+  outerTransaction(): OuterTransaction | undefined {
+    return this.transactions.outerTransaction();
   }
 
   /** For programs of 0.3: the locks of the open transactions that a call with this `hint` may run in. */
   retainedLocks(hint: unknown): readonly RetainedLocks[] | undefined {
-    return this.resumeRules?.flatMap((rules) => rules.candidates(hint, 'library').map(({ locks }) => locks));
-  }
-
-  /**
-   * Combines all {@link Fence.outerTransactions} into one, which settles when the last has ended. Undefined if there is
-   * none.
-   */
-  outerTransaction(): OuterTransaction | undefined {
-    const all = [...this.#fences.keys()].flatMap((fence) => fence.outerTransactions?.() ?? []);
-    if (all.length < 2) return all[0];
-    return {
-      defer(hook) {
-        const outcomes: TransactionOutcome[] = [];
-        const settle = async (outcome: TransactionOutcome): Promise<void> => {
-          if (outcomes.push(outcome) < all.length) return;
-          await hook.settle(new Set(outcomes).size === 1 ? outcome : 'unknown');
-        };
-        for (const one of all) one.defer({ ...hook, settle });
-      },
-    };
+    return this.transactions.resumeRules?.flatMap((rules) =>
+      rules.candidates(hint, 'library').map(({ locks }) => locks),
+    );
   }
 
   /**
@@ -314,6 +276,14 @@ export class Fences {
       );
     }
   }
+}
+
+/** The tracker of an application's own fence, which delegates to the members that it has. */
+function trackerOfMembers(fence: Fence): TransactionTracker {
+  return {
+    runIdempotent: (key, work) => (fence.barOpenTransactions ? fence.barOpenTransactions(key, work) : work()),
+    outerTransactions: () => fence.outerTransactions?.() ?? [],
+  };
 }
 
 function notRaised({ key, store }: Lease, cause: unknown, consequence: string): Error {

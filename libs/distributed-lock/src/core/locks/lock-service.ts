@@ -452,7 +452,7 @@ export class LockService {
 
   #contextFor(key: KeysInput, { transaction }: WithLockOptions): RunInContext | undefined {
     if (transaction === undefined) return undefined;
-    return this.fences.contextFor(transaction, () =>
+    return this.fences.transactions.contextFor(transaction, () =>
       (isList(key) ? key : [key]).map((one) => labelledKey(one).key),
     );
   }
@@ -462,7 +462,7 @@ export class LockService {
     const locks = this.#locksOf(request.store);
     this.fences.beforeAcquire(request);
     const advice = this.#warnings.beforeTaking(request, locks.store);
-    const rules = this.fences.any && request.permits === undefined ? this.fences.resumeRules : undefined;
+    const rules = request.permits === undefined ? this.fences.transactions.resumeRules : undefined;
     if (!rules) return locks.acquire(request, advice);
     return acquireOrResume(rules, {
       clock: this.clock,
@@ -524,7 +524,9 @@ export class LockService {
     if (
       !locks.store.batchesAcquires ||
       permits !== undefined ||
-      this.fences.resumeRules?.some((rules) => rules.candidates(transaction, 'library').length > 0)
+      this.fences.transactions.resumeRules?.some(
+        (rules) => rules.candidates(transaction, 'library').length > 0,
+      )
     )
       return undefined;
     return (batch) => {

@@ -9,9 +9,9 @@ import {
   LockInsideTransactionError,
   type LockService,
   nextSequenceNumber,
-  type OuterTransaction,
   StoreUnavailableError,
   type TokenCheck,
+  type TransactionTracker,
 } from '../../../core/index.js';
 import {
   fenceTableSql,
@@ -59,6 +59,7 @@ interface DataSourceFenceOptions extends ResumeOptions {
 export class DataSourceFence extends DatabaseFence<FencedEntity> {
   readonly resumeRules: DataSourceResumeRules;
   readonly outer: OuterTransactions;
+  readonly tracker: TransactionTracker;
   readonly #selfTest: SelfTest;
 
   constructor(private readonly options: DataSourceFenceOptions) {
@@ -75,15 +76,12 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
       this.resumeRules.guesses,
       (lease) => this.upSince(lease),
     );
+    this.tracker = {
+      runIdempotent: (key, work) => options.transactions.barOpen(key, work),
+      outerTransactions: () => options.transactions.outerOfCall(),
+      resumeRules: this.resumeRules,
+    };
     this.#selfTest = new SelfTest({ ...options, rows: this.rows });
-  }
-
-  barOpenTransactions<T>(key: string, work: () => Promise<T>): Promise<T> {
-    return this.options.transactions.barOpen(key, work);
-  }
-
-  outerTransactions(): readonly OuterTransaction[] {
-    return this.options.transactions.outerOfCall();
   }
 
   /**
