@@ -17,7 +17,7 @@ ${table([
 
 const GUARDED = `## Guarded
 
-An insert (\\*) needs no lock while \`lock_fence\` has no row for its key: the key was never locked, or its row was [purged](adr/0018-old-rows-are-removed.md).
+An insert (\\*) needs no lock while \`lock_fence\` has no row for its key: the key was never locked, or its row was [purged](adr/0018-purging-lease-and-fence-rows.md).
 `;
 
 const REJECTED = `## Rejected

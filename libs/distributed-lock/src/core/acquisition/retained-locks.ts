@@ -1,5 +1,5 @@
 // A retained lock stays held after its call has returned, until the transaction that the call used has ended. `LockService` acquires
-// through `acquireOrResume()`, and each tracked transaction owns a `RetainedLocks`. See docs/adr/0028-transactions-outside-the-lock.md.
+// through `acquireOrResume()`, and each tracked transaction owns a `RetainedLocks`. See docs/adr/0028-transactions-that-begin-outside-the-lock.md.
 //
 // A later call resumes a retained lock, instead of waiting for it, when all of these are true (`RetainedLocks.take()`):
 //

@@ -2,7 +2,7 @@
 // timer fires, and at boot to recover unfinished ticks.
 //
 // Every replica has the same schedule. The tick's lock admits one of them, and the others stand by to take over.
-// Markers record that the tick is due, and that it is done. See docs/adr/0023-ticks-and-terms.md.
+// Markers record that the tick is due, and that it is done. See docs/adr/0023-scheduled-ticks-and-leader-terms.md.
 
 import type { Lease } from '../holds/lease.js';
 import { isLive } from '../leases/lease-monitor.js';

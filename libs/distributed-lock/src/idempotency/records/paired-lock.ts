@@ -22,7 +22,7 @@ export interface PendingCompletion extends RecordCompletion {
 /**
  * The lock of an idempotent call, when both use one server. The acquisition is sent with the claim, and the completion
  * with the release.
- * No user code may run between the record and the lock. See docs/adr/0035-paired-operations.md.
+ * No user code may run between the record and the lock. See docs/adr/0035-record-and-lock-share-their-round-trips.md.
  */
 export class PairedLock {
   /** Set while the work may complete its record with the release. */

@@ -10,7 +10,7 @@ export interface PairableStore extends IdempotencyStore {
 
 /**
  * A lock store and an idempotency store on one server. Each method does two operations in one round trip, the second only if the first
- * allows it. A store may always omit the second one, and the core then sends it separately. See docs/adr/0035-paired-operations.md.
+ * allows it. A store may always omit the second one, and the core then sends it separately. See docs/adr/0035-record-and-lock-share-their-round-trips.md.
  */
 export interface PairedStores {
   /** Tries the lock only if the record was claimed, and not taken over. A duplicate never touches the lock. */
