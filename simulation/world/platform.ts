@@ -49,7 +49,9 @@ export function requireFromApplication(): undefined {
   return undefined;
 }
 
-export function warn(): void {}
+export function emitProcessWarning(): void {}
+
+export const isSilenced = (): boolean => false;
 
 /** `keepContext()` is not simulated. */
 export class AsyncResource {}

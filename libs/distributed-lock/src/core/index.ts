@@ -170,7 +170,19 @@ export {
   type WaitEnd,
   type WaitLimit,
 } from './runtime/wait.js';
-export { WarnOnce, warnOnce } from './runtime/warn-once.js';
+export { WarnOnce } from './runtime/warn-once.js';
+export {
+  logWarningsWith,
+  onWarning,
+  raise,
+  warn,
+  warningOf,
+  warningText,
+  warnOnce,
+  type Warning,
+  type WarningCode,
+  type WarningValues,
+} from './runtime/warnings/index.js';
 export { warnDeprecated } from './runtime/deprecation.js';
 export { connectionFailure, rootCauseMessage, sanitizedError } from './store/connection-errors.js';
 export type {

@@ -32,6 +32,7 @@ import {
   type StaticLockOptions,
 } from './module-options.js';
 import { openLocks } from './open-stores.js';
+import { ApplicationWarnings } from './providers/application-warnings.js';
 import { LockLifecycle, SHUTDOWN_MODULES } from './shutdown.js';
 
 explainMissingModule();
@@ -57,7 +58,10 @@ export class DistributedLockModule {
   /** @throws {LockConfigInvalidError} at boot, when an option is invalid */
   static forRoot(options: DistributedLockOptions & StaticLockOptions): DynamicModule {
     // With useValue, Nest 10 would serialize the options to tell dynamic modules apart.
-    return registration([{ provide: LOCK_OPTIONS, useFactory: () => checkOptions(options) }], options);
+    return registration(
+      [{ provide: LOCK_OPTIONS, inject: [ApplicationWarnings], useFactory: () => checkOptions(options) }],
+      options,
+    );
   }
 
   /**
@@ -128,13 +132,13 @@ function asyncProviders({ useFactory, inject = [], useClass, useExisting }: Asyn
     const make = useFactory as (
       ...dependencies: unknown[]
     ) => DistributedLockOptions | Promise<DistributedLockOptions>;
-    const checked = async (...dependencies: unknown[]): Promise<DistributedLockOptions> =>
+    const checked = async (_warnings: unknown, ...dependencies: unknown[]): Promise<DistributedLockOptions> =>
       checkOptions(await make(...dependencies));
-    return [{ provide: LOCK_OPTIONS, inject: [...inject], useFactory: checked }];
+    return [{ provide: LOCK_OPTIONS, inject: [ApplicationWarnings, ...inject], useFactory: checked }];
   }
   const fromFactory = {
     provide: LOCK_OPTIONS,
-    inject: [useClass ?? useExisting ?? ''],
+    inject: [useClass ?? useExisting ?? '', ApplicationWarnings],
     useFactory: async (factory: DistributedLockOptionsFactory) =>
       checkOptions(await factory.createLockOptions()),
   };

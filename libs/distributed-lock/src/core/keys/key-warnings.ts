@@ -1,7 +1,7 @@
 // Warns when a hand-written key and a template would give one resource two different locks. keys.ts calls it.
 
-import { warn } from '../runtime/platform.js';
 import { WarnOnce } from '../runtime/warn-once.js';
+import { warn } from '../runtime/warnings/index.js';
 import { matchKey, type KeyTemplate } from './key-template.js';
 import { escapeValue } from './key-text.js';
 
@@ -31,7 +31,7 @@ export function warnOfTwoKeys(key: string): void {
     if (values && warned.isDue(template)) lookAlikes.set(template, values);
   }
   for (const [template, values] of lookAlikes) {
-    if (warned.isFirst(template)) warn(twoKeys(key, template, values), 'TwoKeys', 'LOCK_KEY_INVALID');
+    if (warned.isFirst(template)) warnOfLookAlike(key, template, values);
   }
 }
 
@@ -50,17 +50,14 @@ function rawValues({ literals }: KeyTemplate, key: string): readonly string[] | 
   return from === key.length && !values.includes('') ? values : null;
 }
 
-function twoKeys(
+function warnOfLookAlike(
   key: string,
   { text, literals, placeholders }: KeyTemplate,
   values: readonly string[],
-): string {
+): void {
   const rendered = literals.reduce(
     (made, literal, i) => made + escapeValue(values[i - 1] as string) + literal,
   );
   const names = [...new Set(placeholders.map(({ path }) => `${path[0]}: …`))].join(', ');
-  return (
-    `The lock key "${key}" was written by hand, and the template "${text}" makes "${rendered}" of the same values. These are two locks, so ` +
-    `two owners may run concurrently. Use lockKey('${text}')({ ${names} }). If you do mean another lock, give it a template of its own.`
-  );
+  warn('KEY_WRITTEN_BY_HAND', { key, template: text, rendered, names });
 }

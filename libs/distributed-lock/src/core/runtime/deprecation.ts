@@ -1,7 +1,7 @@
 // Emits deprecation warnings. Every deprecated function and option calls it.
 
-import { warn } from './platform.js';
 import { WarnOnce } from './warn-once.js';
+import { warn } from './warnings/index.js';
 
 const warned = new WarnOnce();
 
@@ -11,5 +11,5 @@ const warned = new WarnOnce();
  * @param advice whole sentences that name the replacement
  */
 export function warnDeprecated(name: string, advice: string): void {
-  if (warned.isFirst(name)) warn(`${name} is deprecated. ${advice}`, 'DeprecationWarning', 'LOCK_DEPRECATED');
+  if (warned.isFirst(name)) warn('DEPRECATED', { name, advice });
 }

@@ -7,8 +7,6 @@ import { hostname } from 'node:os';
 import { resolve } from 'node:path';
 import { performance } from 'node:perf_hooks';
 
-import { printable } from './printable.js';
-
 export { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 export { EventEmitter } from 'node:events';
 export { types } from 'node:util';
@@ -70,9 +68,16 @@ export function requireFromApplication(specifier: string, build: 'cjs' | 'esm'):
 /** Runs `run` in the next turn of the event loop. It is looked up at import, before a test can fake it. Browsers have only timers. */
 export const nextTurn: (run: () => void) => unknown = globalThis.setImmediate ?? globalThis.setTimeout;
 
-/** @param code as in the errors of this library */
-export function warn(message: string, type: string, code: string): void {
-  process.emitWarning(printable(message), { type, code });
+export function emitProcessWarning(
+  message: string,
+  options: { readonly type: string; readonly code?: string; readonly detail?: string },
+): void {
+  process.emitWarning(message, options);
+}
+
+/** Whether `--no-deprecation` applies to a warning of this type. */
+export function isSilenced(type: string): boolean {
+  return type === 'DeprecationWarning' && process.noDeprecation === true;
 }
 
 /** For how long the event loop has run code or been blocked, rather than waited for events. */

@@ -2,7 +2,8 @@
 // names nor types. Every public entry point calls `readOptions()` or `readSettings()` first. Defaults and ranges are in option-rules.ts.
 
 import { ValueRule, type OptionType } from './option-rules.js';
-import { WarnOnce, warnOnce } from './warn-once.js';
+import { WarnOnce } from './warn-once.js';
+import { warnOnce } from './warnings/index.js';
 
 /** A type alone, a rule that also has a default or a range, or the rules of nested options. */
 type OptionRule = OptionType | ValueRule<unknown> | Rules;
@@ -37,7 +38,7 @@ export function readOptions<Options extends object>(
   given: Options,
   rules: OptionRules<NoInfer<Options>>,
 ): Options {
-  for (const mistake of mistakesIn(given, rules, '')) warnOnce(`${owner}: ${mistake}`);
+  warnOfMistakes(owner, given, rules, '');
   return convertOptions(given, rules);
 }
 
@@ -88,8 +89,7 @@ export function convertOptions<Options extends object>(
   let copy: Values | undefined;
   for (const name in given) {
     const rule = rules[name];
-    if (rule === undefined && owner && unknownNames.isDue(name))
-      warnOnce(`${owner}: ${unknownName(name, rules, '')}`);
+    if (rule === undefined && owner && unknownNames.isDue(name)) warnOfUnknownName(owner, name, rules, '');
     const value = convert(given[name], rule);
     if (Object.is(value, given[name])) continue;
     copy ??= copyOf(given as Values, rules);
@@ -147,34 +147,46 @@ function parseDuration(text: string): number | false | undefined {
   return count && Math.round(count * UNIT_MS[unit as keyof typeof UNIT_MS]);
 }
 
-function mistakesIn(given: unknown, rules: Rules, prefix: string): readonly string[] {
-  if (!isRecord(given)) return [];
-  return Object.entries(given).flatMap(([name, value]) => {
+function warnOfMistakes(owner: string, given: unknown, rules: Rules, prefix: string): void {
+  if (!isRecord(given)) return;
+  for (const [name, value] of Object.entries(given)) {
     const rule = rules[name];
-    const path = prefix + name;
-    if (rule === undefined) return unknownName(name, rules, prefix);
-    if (isNested(rule)) return mistakesIn(value, rule, `${path}.`);
-    return wrongValue(path, value, rule instanceof ValueRule ? rule.type : rule) ?? [];
-  });
+    const option = prefix + name;
+    if (rule === undefined) warnOfUnknownName(owner, name, rules, prefix);
+    else if (isNested(rule)) warnOfMistakes(owner, value, rule, `${option}.`);
+    else {
+      const mistake = wrongValue(value, rule instanceof ValueRule ? rule.type : rule);
+      if (mistake) warnOnce('OPTION_VALUE_INVALID', { owner, option, ...mistake });
+    }
+  }
 }
 
 /** Names that have had their warning. A decorator passes its options on with each call. */
 const unknownNames = new WarnOnce(100);
 
-function unknownName(name: string, rules: Rules, prefix: string): string {
+function warnOfUnknownName(owner: string, name: string, rules: Rules, prefix: string): void {
   unknownNames.isFirst(name);
-  return `the option "${prefix}${name}" is unknown and has no effect.${suggestion(name, pathsIn(rules, prefix))}`;
+  warnOnce('OPTION_UNKNOWN', {
+    owner,
+    option: prefix + name,
+    suggestion: suggestion(name, pathsIn(rules, prefix)).trim(),
+  });
 }
 
 /** The value is never quoted: a misplaced one may be a secret. */
-function wrongValue(path: string, value: unknown, type: OptionType): string | undefined {
-  if (type === 'function' && value && typeof value !== 'function') return `"${path}" must be a function.`;
-  if (type === 'flag' && value === '') return `"${path}" is empty. Write true or false, or leave it out.`;
+function wrongValue(value: unknown, type: OptionType): { problem: string; advice: string } | undefined {
+  if (type === 'function' && value && typeof value !== 'function')
+    return { problem: 'must be a function', advice: '' };
+  if (type === 'flag' && value === '')
+    return { problem: 'is empty', advice: 'Write true or false, or leave it out.' };
   if (typeof value !== 'string' || unquoted(value) === '') return undefined;
   if (type === 'flag' && parseFlag(unquoted(value)) === undefined)
-    return `"${path}" is neither true nor false, so its default applies.`;
+    return { problem: 'is neither true nor false, so its default applies', advice: '' };
   if (typeof type === 'string' || type.includes(value)) return undefined;
-  return `"${path}" has an unknown value. Known values: ${type.join(', ')}.${suggestion(value, type)}`;
+  return {
+    problem: 'has an unknown value',
+    advice: `Known values: ${type.join(', ')}.${suggestion(value, type)}`,
+  };
 }
 
 function pathsIn(rules: Rules, prefix: string): readonly string[] {

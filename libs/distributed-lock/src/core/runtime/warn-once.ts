@@ -1,11 +1,9 @@
 // Prevents a warning from repeating. Every layer that warns on a hot path uses it.
 
-import { warn } from './platform.js';
-
 /**
  * Remembers the subjects of one kind of warning. An object is held weakly, so it can still be collected.
  *
- * Write `if (warned.isFirst(method)) logger.warn(…)`. Without a subject, there is one warning in all.
+ * Write `if (warned.isFirst(method)) warn(…)`. Without a subject, there is one warning in all.
  */
 export class WarnOnce {
   readonly #texts = new Set<string>();
@@ -27,15 +25,4 @@ export class WarnOnce {
     if (typeof subject !== 'string') return !this.#objects.has(subject);
     return this.#texts.size < this.maxTexts && !this.#texts.has(subject);
   }
-}
-
-const messages = new WarnOnce();
-
-/** Emits a process warning, unless this message has been emitted before. The message must not contain unbounded data. */
-export function warnOnce(
-  message: string,
-  type: string = 'LockOptions',
-  code: string = 'LOCK_CONFIG_INVALID',
-): void {
-  if (messages.isFirst(message)) warn(message, type, code);
 }

@@ -68,9 +68,6 @@ export interface RecordIdentity {
 const MAX_READABLE_LENGTH = 200;
 
 const MAX_ARGUMENTS_LENGTH = 10_000_000;
-const TOO_LARGE =
-  `Idempotent arguments have more than ${MAX_ARGUMENTS_LENGTH} characters as JSON. Hashing them blocks the event loop, and delays ` +
-  'renewals. Select what identifies the call with the option fingerprint.';
 
 /**
  * @throws {LockKeyInvalidError} the key is empty or too long, or a tenant is configured and unknown
@@ -144,7 +141,7 @@ export function fingerprintOf(
 ): string {
   try {
     const json = canonicalJson(markedJson(data, { ...(classes && { classes }), toCompare: true }));
-    if (json.length > MAX_ARGUMENTS_LENGTH) warnOnce(TOO_LARGE, 'LockLimit');
+    if (json.length > MAX_ARGUMENTS_LENGTH) warnOnce('ARGUMENTS_TOO_LARGE', { limit: MAX_ARGUMENTS_LENGTH });
     return OF_DATA + sha256(json);
   } catch (error) {
     if (!(error instanceof UnstorableError) && !(error instanceof RangeError)) throw error;

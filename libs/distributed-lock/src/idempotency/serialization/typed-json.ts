@@ -113,9 +113,6 @@ const NATIVE_DEPTH = 100;
 const WARNING_DEPTH = 1_000;
 /** Stops an infinite value, such as a `toJSON()` that returns a new instance of its own class. */
 const MAX_DEPTH = 50_000;
-const TOO_DEEP =
-  `Idempotent arguments or results are nested deeper than ${WARNING_DEPTH} levels. Beyond ${MAX_DEPTH} levels, arguments are ` +
-  'rejected and results are not stored.';
 
 type Marked = Json | Branch<unknown, Json>;
 
@@ -215,7 +212,7 @@ class Marking {
     names?: Enclosing['names'],
   ): Marked {
     const depth = this.#enclosing.size + 1;
-    if (depth === WARNING_DEPTH + 1) warnOnce(TOO_DEEP, 'LockLimit');
+    if (depth === WARNING_DEPTH + 1) warnOnce('VALUE_TOO_DEEP', { depth: WARNING_DEPTH, limit: MAX_DEPTH });
     if (depth > MAX_DEPTH) throw new UnstorableError(`it is nested deeper than ${MAX_DEPTH} levels.`);
     this.depth = Math.max(this.depth, depth);
     this.seen?.add(value);

@@ -6,10 +6,12 @@ import type { InjectionToken, Provider } from '@nestjs/common';
 import { LeaderElection, LockService } from '../../core/index.js';
 import { IdempotencyService } from '../../idempotency/index.js';
 import { idempotencyOf, LOCKS } from '../methods/app-services.js';
+import { ApplicationWarnings } from '../providers/application-warnings.js';
 import { LockContext } from '../providers/lock-context.js';
 import { LockEvents } from '../providers/lock-events.js';
 
 export const SERVICE_PROVIDERS: readonly (Provider & { readonly provide: InjectionToken })[] = [
+  { provide: ApplicationWarnings, useClass: ApplicationWarnings },
   { provide: LOCKS, useExisting: LockService },
   {
     // Null without the option `idempotency`. Nest instantiates every provider, so this one must not throw.
@@ -19,8 +21,9 @@ export const SERVICE_PROVIDERS: readonly (Provider & { readonly provide: Injecti
   },
   {
     provide: LockEvents,
-    inject: [LockService],
-    useFactory: (locks: LockService) => new LockEvents(locks.events, idempotencyOf(locks)?.service),
+    inject: [LockService, ApplicationWarnings],
+    useFactory: (locks: LockService, warnings: ApplicationWarnings) =>
+      new LockEvents(locks.events, idempotencyOf(locks)?.service, warnings),
   },
   {
     provide: LeaderElection,

@@ -9,6 +9,7 @@ import {
   type IdempotencyService,
   type IdempotentCallEvent,
 } from '../../idempotency/index.js';
+import type { ApplicationWarnings, WarningEvent } from './application-warnings.js';
 
 const logger = new Logger('LockEvents');
 
@@ -64,11 +65,11 @@ function fail(cause: unknown): never {
  * An event of `LockEvents`, identified by its `type`. For idempotent calls it begins with `idempotency-`.
  * Label metrics with `template` and `store`.
  */
-export type ApplicationEvent = LockEvent | IdempotentCallEvent;
+export type ApplicationEvent = LockEvent | IdempotentCallEvent | WarningEvent;
 
 /**
  * Emits the events of the locks and idempotent calls of the application: `acquired`, `skipped`,
- * `idempotency-replayed` and so on.
+ * `idempotency-replayed`, `warning` and so on.
  *
  * It is an Observable, which completes when the application has stopped. What a subscriber throws is logged,
  * and does no harm.
@@ -86,7 +87,11 @@ export type ApplicationEvent = LockEvent | IdempotentCallEvent;
 export class LockEvents extends SafeObservable<ApplicationEvent> {
   readonly #end: Subject<never>;
 
-  constructor(hub: LockEventHub, idempotency?: Pick<IdempotencyService, 'subscribe' | 'storeKind'>) {
+  constructor(
+    hub: LockEventHub,
+    idempotency?: Pick<IdempotencyService, 'subscribe' | 'storeKind'>,
+    warnings?: Pick<ApplicationWarnings, 'subscribe' | 'stop'>,
+  ) {
     const end = new Subject<never>();
     // Each subscriber has its own subscription to the hub. So without subscribers, locks create no events.
     super((subscriber) => {
@@ -95,8 +100,10 @@ export class LockEvents extends SafeObservable<ApplicationEvent> {
         const { storeKind } = idempotency;
         subscriber.add(idempotency.subscribe((event) => subscriber.next(besideLockEvents(event, storeKind))));
       }
+      subscriber.add(warnings?.subscribe((event) => subscriber.next(event)));
       subscriber.add(end.subscribe({ complete: () => subscriber.complete() }));
     });
+    end.subscribe({ complete: () => warnings?.stop() });
     this.#end = end;
   }
 

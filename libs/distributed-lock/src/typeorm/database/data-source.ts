@@ -3,7 +3,7 @@
 
 import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 
-import { LockConfigInvalidError } from '../../core/index.js';
+import { LockConfigInvalidError, warn } from '../../core/index.js';
 import type { Dialect, TablePlace } from '../../sql/index.js';
 
 /** TypeORM 0.3 calls this property `connection`. */
@@ -54,10 +54,7 @@ export function placeOf(dataSource: DataSource): TablePlace {
 export function requirePrimaryReads(dataSource: DataSource): void {
   const { replication } = dataSource.options as { readonly replication?: { readonly defaultMode?: string } };
   if (replication?.defaultMode === 'master' && !('defaultReplicationModeForReads' in dataSource))
-    process.emitWarning(
-      'This version of TypeORM ignores replication.defaultMode, so a new lock owner may read stale rows from a replica. Upgrade TypeORM.',
-      { type: 'LockOptions', code: 'LOCK_CONFIG_INVALID' },
-    );
+    warn('REPLICA_MODE_IGNORED');
   if (!replication || replication.defaultMode === 'master') return;
   throw new LockConfigInvalidError(
     "The DataSource reads from replicas, which may show a new owner stale rows. Write replication: { defaultMode: 'master' }, " +

@@ -3,6 +3,7 @@
 
 import type { DataSource } from 'typeorm';
 
+import { warn } from '../../../core/index.js';
 import type { Dialect } from '../../../sql/index.js';
 import { type FencedEntity, readTokenStorages, type TokenStorage } from '../../fence/index.js';
 
@@ -25,7 +26,7 @@ export async function unmetRequirements(
     if (!mode.includes('STRICT_')) unmet.push({ problem, isFatal: false });
   }
   for (const storage of await readTokenStorages(dataSource, dialect, entities)) {
-    if (storage.state === 'unknown') warnOfView(storage);
+    if (storage.state === 'unknown') warn('VIEW_UNCHECKED', { view: storage.table, column: storage.column });
     const problem = problemOf(storage);
     if (problem) unmet.push({ problem, isFatal: storage.state === 'missing' });
   }
@@ -44,13 +45,5 @@ function problemOf({ table, column, state, unsafeEngine }: TokenStorage): string
   return (
     `column ${column} of table ${table} takes NULL, so it cannot reject a stale write. Make it ` +
     'bigint NOT NULL DEFAULT 0, as addLockTokenColumn() does'
-  );
-}
-
-function warnOfView({ table, column }: TokenStorage): void {
-  process.emitWarning(
-    `The guard cannot see where the view ${table} stores its column ${column}. A stale write is rejected only if each write passes ` +
-      'that value on to a NOT NULL column. Check that, or map the entity to the table.',
-    { type: 'LockOptions', code: 'LOCK_CONFIG_INVALID' },
   );
 }

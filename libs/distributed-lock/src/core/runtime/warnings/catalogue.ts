@@ -1,0 +1,21 @@
+// The catalogue of all warnings. docs/warnings.md is generated from it. A released code never changes.
+
+import { DATABASE_WARNINGS } from './database.js';
+import { IDEMPOTENCY_WARNINGS } from './idempotency.js';
+import { LOCK_WARNINGS } from './locks.js';
+import { SETUP_WARNINGS } from './setup.js';
+
+export const WARNINGS = {
+  ...SETUP_WARNINGS,
+  ...LOCK_WARNINGS,
+  ...IDEMPOTENCY_WARNINGS,
+  ...DATABASE_WARNINGS,
+};
+
+/** The chapters of the reference page. */
+export const WARNING_GROUPS = {
+  'Options, stores and the boot': SETUP_WARNINGS,
+  Locks: LOCK_WARNINGS,
+  'Idempotent calls': IDEMPOTENCY_WARNINGS,
+  'Databases and transactions': DATABASE_WARNINGS,
+};

@@ -1,0 +1,91 @@
+// The one way in which the library warns. A warning goes to the application's logger and to the listeners. Without a
+// logger, it is a process warning.
+
+import { emitSafely } from '../events.js';
+import { emitProcessWarning, isSilenced } from '../platform.js';
+import { printable } from '../printable.js';
+import { WarnOnce } from '../warn-once.js';
+import { WARNINGS } from './catalogue.js';
+import type { WarningEntry, WarningText } from './entry.js';
+
+export type WarningCode = keyof typeof WARNINGS;
+
+type ValuesIn<Text> = Text extends (values: infer Given) => string ? Given : object;
+/** What the message and the fix of this warning insert. */
+export type WarningValues<Code extends WarningCode> = ValuesIn<(typeof WARNINGS)[Code]['message']> &
+  ValuesIn<(typeof WARNINGS)[Code]['fix']>;
+type Arguments<Code extends WarningCode> =
+  object extends WarningValues<Code>
+    ? [values?: object, cause?: unknown]
+    : [values: WarningValues<Code>, cause?: unknown];
+
+export interface Warning {
+  /** One of the codes in docs/warnings.md. It never changes, whereas the texts may. */
+  readonly code: string;
+  readonly level: 'warn' | 'error';
+  readonly message: string;
+  readonly fix: string;
+  /** The error behind the warning, if there is one. */
+  readonly cause?: unknown;
+}
+
+type WarningListener = (warning: Warning) => void;
+
+/** Decorators and store factories warn before an application exists. This many of their warnings wait for its logger. */
+const MAX_EARLY_WARNINGS = 100;
+const early: Warning[] = [];
+const listeners = new Set<WarningListener>();
+const warned = new WarnOnce(1_000);
+let log: WarningListener | undefined;
+
+/** Raises the warning that the catalogue has under `code`. */
+export function warn<Code extends WarningCode>(code: Code, ...rest: Arguments<Code>): void {
+  raise(warningOf(code, ...rest));
+}
+
+/** As {@link warn}, unless the same text has been raised before. The values must not be unbounded data. */
+export function warnOnce<Code extends WarningCode>(code: Code, ...rest: Arguments<Code>): void {
+  const warning = warningOf(code, ...rest);
+  if (warned.isFirst(warningText(warning))) raise(warning);
+}
+
+/** Builds a warning for code that collects warnings before it calls {@link raise}. */
+export function warningOf<Code extends WarningCode>(
+  code: Code,
+  ...[values, cause]: Arguments<Code>
+): Warning {
+  const { message, fix, level = 'warn' }: WarningEntry = WARNINGS[code];
+  const render = (text: WarningText): string =>
+    printable(typeof text === 'string' ? text : text(values as never));
+  return { code, level, message: render(message), fix: render(fix), ...(cause !== undefined && { cause }) };
+}
+
+export function warningText({ message, fix }: Warning): string {
+  return `${message} ${fix}`.trim();
+}
+
+export function raise(warning: Warning): void {
+  const { code } = warning;
+  const { process: released }: WarningEntry = WARNINGS[code as WarningCode];
+  if (released) emitProcessWarning(warningText(warning), { ...released, detail: `Warning code: ${code}` });
+  else if (!log) emitProcessWarning(warningText(warning), { type: 'LockWarning', code });
+  if (released && isSilenced(released.type)) return;
+  if (log) deliver(warning, log);
+  else if (early.length < MAX_EARLY_WARNINGS) early.push(warning);
+}
+
+function deliver(warning: Warning, logger: WarningListener): void {
+  for (const listener of [logger, ...listeners]) emitSafely(listener, warning);
+}
+
+/** Sets the logger of the process, and delivers the warnings that have waited for one. */
+export function logWarningsWith(logger: WarningListener): void {
+  log = logger;
+  for (const warning of early.splice(0)) deliver(warning, logger);
+}
+
+/** The listener gets each warning that is logged. Returns the function that ends the subscription. */
+export function onWarning(listener: WarningListener): () => void {
+  listeners.add(listener);
+  return () => void listeners.delete(listener);
+}

@@ -1,0 +1,30 @@
+// The shape of an entry of the warning catalogue.
+
+/** The values that a call site passes for the text of its warning. */
+export type Values<Name extends string> = Readonly<Record<Name, string | number>>;
+
+/** A function only inserts its values, because the reference page calls it with placeholders. */
+export type WarningText = string | ((values: never) => string);
+
+export interface WarningEntry {
+  /** The hazard in one short sentence, for the reference page. */
+  readonly title: string;
+  readonly message: WarningText;
+  readonly fix: WarningText;
+  /** The log level. Default `warn`. */
+  readonly level?: 'warn' | 'error';
+  /**
+   * Only for what a release up to 0.4 emitted as a process warning. Programs may listen for it, so it is still emitted
+   * with this type and code.
+   */
+  readonly process?: ProcessWarning;
+}
+
+export interface ProcessWarning {
+  readonly type: string;
+  readonly code?: string;
+}
+
+export type WarningEntries = Readonly<Record<string, WarningEntry>>;
+
+export const AS_INVALID_CONFIG: ProcessWarning = { type: 'LockOptions', code: 'LOCK_CONFIG_INVALID' };

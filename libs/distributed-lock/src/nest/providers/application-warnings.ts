@@ -1,0 +1,59 @@
+// Sends the library's warnings to the application's logger, and turns them into the `warning` events of `LockEvents`.
+
+import { Injectable, type OnApplicationBootstrap } from '@nestjs/common';
+
+import {
+  emitSafely,
+  logWarningsWith,
+  onWarning,
+  warningText,
+  type LockSubject,
+  type Warning,
+} from '../../core/index.js';
+import { logger } from '../framework/loggers.js';
+
+/** A warning. It belongs to no lock, so `key`, `template` and `store` are empty. */
+export interface WarningEvent extends Warning, LockSubject {
+  readonly type: 'warning';
+}
+
+/** Bounds the memory of an application that is created and never initialized. */
+const MAX_BOOT_WARNINGS = 1_000;
+
+/** The options of the module depend on it, so that it exists before the first warning of the boot. */
+@Injectable()
+export class ApplicationWarnings implements OnApplicationBootstrap {
+  readonly #listeners = new Set<(event: WarningEvent) => void>();
+  /** The warnings of the boot wait until the application's providers have subscribed. */
+  #waiting: Warning[] | undefined = [];
+  readonly stop: () => void = onWarning((warning) => this.#emit(warning));
+
+  constructor() {
+    logWarningsWith(log);
+  }
+
+  onApplicationBootstrap(): void {
+    const waiting = this.#waiting ?? [];
+    this.#waiting = undefined;
+    for (const warning of waiting) this.#emit(warning);
+  }
+
+  subscribe(listener: (event: WarningEvent) => void): () => void {
+    this.#listeners.add(listener);
+    return () => void this.#listeners.delete(listener);
+  }
+
+  #emit(warning: Warning): void {
+    if (this.#waiting) {
+      if (this.#waiting.length < MAX_BOOT_WARNINGS) this.#waiting.push(warning);
+      return;
+    }
+    const event: WarningEvent = { type: 'warning', ...warning, key: '', template: '', store: '' };
+    for (const listener of [...this.#listeners]) emitSafely(listener, event);
+  }
+}
+
+function log(warning: Warning): void {
+  const { level, code, cause } = warning;
+  logger[level](`[${code}] ${warningText(warning)}`, ...(cause === undefined ? [] : [cause]));
+}
