@@ -16,6 +16,8 @@ const DIRECTIONS = RELEASES.flatMap((release) => [
   [release, 'present'] as const,
   ['present', release] as const,
 ]);
+const BEFORE_0_4 = ['0.1', '0.2', '0.3'];
+const INSTANCES = ['entity', 'decimals', 'cycle'] as const;
 /** What 0.1 cannot be taught. docs/upgrading.md lists it. */
 const UNKNOWN_TO_0_1 = /registered class|capitals|accent/;
 const UNCOMPARED_BY_0_1 = /written key on a route|fingerprint of its own/;
@@ -47,7 +49,7 @@ describeOnEachStore('a rolling deploy', (store) => {
       const fresh = new Replica('present');
       try {
         await fresh.do('open', deployment.places);
-        for (const kind of ['entity', 'decimals', 'cycle'] as const) {
+        for (const kind of INSTANCES) {
           await replicas.present.do('instance', kind, 'fresh');
           expect(await fresh.do('instance', kind, 'fresh')).toEqual({ ran: false, hasClasses: true });
         }
@@ -84,18 +86,28 @@ describeOnEachStore('a rolling deploy', (store) => {
         expect(await first.do('resume', `slow-${id}`)).toEqual(await second.do('runOnce', `slow-${id}`));
       });
 
-      it.each(['entity', 'decimals', 'cycle'] as const)(
-        'treats a call as done whose result is: %s',
-        async (kind) => {
-          expect(await first.do('instance', kind, id)).toMatchObject({ ran: true });
-          // 0.1 stored an instance as a plain object.
-          if (from === '0.1' && kind !== 'cycle')
-            expect(await second.do('instance', kind, id)).toMatchObject({ ran: false });
-          else await expect(second.do('instance', kind, id)).rejects.toThrow('IDEMPOTENCY_RESULT_OMITTED');
-        },
-      );
+      // 0.4 is the first release that stores instances. 0.1 stored one without a cycle as a plain object.
+      const storesInstances = [from, to].every((version) => !BEFORE_0_4.includes(version));
+      const isReplayed = (kind: string) => storesInstances || (from === '0.1' && kind !== 'cycle');
 
-      if (from === 'present')
+      for (const kind of INSTANCES.filter(isReplayed))
+        it(`replays a call whose result is: ${kind}`, async () => {
+          expect(await first.do('instance', kind, id)).toMatchObject({ ran: true });
+          expect(await second.do('instance', kind, id)).toMatchObject({ ran: false });
+        });
+
+      for (const kind of INSTANCES.filter((kind) => !isReplayed(kind)))
+        it(`treats a call as done whose result is: ${kind}`, async () => {
+          expect(await first.do('instance', kind, id)).toMatchObject({ ran: true });
+          await expect(second.do('instance', kind, id)).rejects.toThrow('IDEMPOTENCY_RESULT_OMITTED');
+        });
+
+      if (storesInstances)
+        it('replays a request whose entity came after a timeout', async () => {
+          expect(await first.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 408 });
+          expect(await second.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 201 });
+        });
+      else if (from === 'present')
         it('treats a request as done whose entity came after a timeout', async () => {
           expect(await first.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 408 });
           await expect(second.do('post', 'late', `late-${id}`, 500)).rejects.toThrow(
