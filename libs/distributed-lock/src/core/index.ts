@@ -146,7 +146,7 @@ export type {
   WaitQueueChange,
   WaitQueueState,
 } from './store/store.js';
-export { ownStore, remakable } from './store/store-instances.js';
+export { ownStore, storeFromFactory } from './store/store-instances.js';
 export {
   keepListening,
   ReleaseSubscription,

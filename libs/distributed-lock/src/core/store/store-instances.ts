@@ -1,11 +1,11 @@
-// Gives each application in a process its own store instance. Store factories call `remakable()`, and the Nest module
+// Gives each application in a process its own store instance. Store factories call `storeFromFactory()`, and the Nest module
 // calls `ownStore()`.
 
 const factories = new WeakMap<object, () => object>();
 const inUse = new WeakSet<object>();
 
 /** Creates a store and remembers its factory, so that {@link ownStore} can create another instance. */
-export function remakable<Store extends object>(make: () => Store): Store {
+export function storeFromFactory<Store extends object>(make: () => Store): Store {
   const store = make();
   factories.set(store, make);
   return store;
@@ -17,7 +17,7 @@ export function remakable<Store extends object>(make: () => Store): Store {
  */
 export function ownStore<Store extends object>(store: Store): Store {
   const make = factories.get(store) as (() => Store) | undefined;
-  if (inUse.has(store) && make) return remakable(make);
+  if (inUse.has(store) && make) return storeFromFactory(make);
   inUse.add(store);
   return store;
 }

@@ -9,7 +9,7 @@ import {
   numberRules,
   type OptionRules,
   readSettings,
-  remakable,
+  storeFromFactory,
   connectionFailure,
   type Settings,
   TextRule,
@@ -121,7 +121,7 @@ const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
  */
 export function consulStore(given: ConsulStoreOptions): LockStore {
   const options = readSettings('consulStore()', given, RULES);
-  return remakable(() => new ConsulStore(settingsOf(options)));
+  return storeFromFactory(() => new ConsulStore(settingsOf(options)));
 }
 
 class ConsulStore implements LockStore {

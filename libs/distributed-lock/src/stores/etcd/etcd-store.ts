@@ -7,7 +7,7 @@ import {
   NativeTokens,
   type OptionRules,
   readSettings,
-  remakable,
+  storeFromFactory,
   connectionFailure,
   TextRule,
   TOKEN_OFFSET_RULE,
@@ -77,7 +77,7 @@ const RULES = {
 export function etcdStore(given: EtcdStoreOptions): LockStore {
   const { hosts, auth, tls, keyPrefix, tokenOffset } = readSettings('etcdStore()', given, RULES);
   const gateway = { hosts: hostsOf(hosts).map((host) => securedUrl(host, tls)), auth, tls };
-  return remakable(() => new EtcdStore(new Gateway(gateway), keyPrefix, tokenOffset));
+  return storeFromFactory(() => new EtcdStore(new Gateway(gateway), keyPrefix, tokenOffset));
 }
 
 class EtcdStore implements LockStore {

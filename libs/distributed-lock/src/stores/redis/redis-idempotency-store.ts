@@ -3,7 +3,13 @@
 
 import { inspect } from 'node:util';
 
-import { type OptionRules, readSettings, remakable, valueRule, type LockStore } from '../../core/index.js';
+import {
+  type OptionRules,
+  readSettings,
+  storeFromFactory,
+  valueRule,
+  type LockStore,
+} from '../../core/index.js';
 import {
   claimedFrom,
   type ClaimAnswer,
@@ -76,7 +82,7 @@ const MIN_LEASE_MS = 20;
 export function redisIdempotencyStore(given: RedisIdempotencyStoreOptions): IdempotencyStore {
   const options = readSettings('redisIdempotencyStore()', given, RULES);
   const { keyPrefix, allowEviction } = options;
-  return remakable(
+  return storeFromFactory(
     () =>
       new RedisIdempotencyStore(
         connectTo(options, 'redisIdempotencyStore'),

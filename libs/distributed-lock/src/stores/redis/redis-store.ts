@@ -10,7 +10,7 @@ import {
   type OptionRules,
   probeLock,
   readSettings,
-  remakable,
+  storeFromFactory,
   type ProcessRegistry,
   type Busy,
   type Claim,
@@ -104,7 +104,9 @@ export function redisStore(given: RedisStoreOptions): LockStore {
   if (minReplicas > 0 && client && typeof client.pipeline !== 'function')
     throw new LockConfigInvalidError('minReplicas needs a client with pipelines. Pass an ioredis instance.');
   const settings = { keyPrefix, allowEviction, minReplicas };
-  return remakable(() => new RedisStore(connectTo(options, 'redisStore'), settings, serverOf(options)));
+  return storeFromFactory(
+    () => new RedisStore(connectTo(options, 'redisStore'), settings, serverOf(options)),
+  );
 }
 
 /*

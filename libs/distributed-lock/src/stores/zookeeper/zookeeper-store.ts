@@ -9,7 +9,7 @@ import {
   numberRules,
   type OptionRules,
   readSettings,
-  remakable,
+  storeFromFactory,
   connectionFailure,
   probeLock,
   TextRule,
@@ -107,7 +107,7 @@ const UNKNOWN_LIMITS: SessionLimits = { minMs: 1, maxMs: 2 ** 31 - 1 };
  */
 export function zookeeperStore(given: ZooKeeperStoreOptions): LockStore {
   const settings = settingsOf(given);
-  return remakable(() => new ZooKeeperStore(settings));
+  return storeFromFactory(() => new ZooKeeperStore(settings));
 }
 
 class ZooKeeperStore implements LockStore {

@@ -7,7 +7,7 @@ import {
   StoreUnavailableError,
   systemClock,
   probeLock,
-  remakable,
+  storeFromFactory,
   type ProcessRegistry,
   type Busy,
   type Claim,
@@ -66,7 +66,7 @@ const CLOSE_TIMEOUT_MS = 500;
  */
 export function redlockStore(given: RedlockStoreOptions): LockStore {
   const options = readSettings('redlockStore()', given, REDLOCK_RULES);
-  return remakable(() => new RedlockStore(options));
+  return storeFromFactory(() => new RedlockStore(options));
 }
 
 class RedlockStore implements LockStore {

@@ -5,7 +5,7 @@ import {
   applyRules,
   LockConfigInvalidError,
   type LockStore,
-  remakable,
+  storeFromFactory,
   valueRule,
 } from '../../../core/index.js';
 import type {
@@ -66,7 +66,7 @@ interface RecordTableOptions {
 export function recordTableStore(database: SqlDatabase, options: RecordTableOptions = {}): IdempotencyStore {
   const { table, poolSize, transactions } = applyRules(options, RECORD_TABLE_RULES);
   const statements = recordStatements(database, table);
-  return remakable(
+  return storeFromFactory(
     () =>
       new RecordTableStore(
         database.dialect,

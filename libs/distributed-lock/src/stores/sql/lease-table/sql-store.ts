@@ -15,7 +15,7 @@ import {
   type LockStore,
   type ReleaseAnswer,
   type ReleaseRequest,
-  remakable,
+  storeFromFactory,
   valueRule,
   type RenewalAnswer,
   type WaitQueueChange,
@@ -56,7 +56,7 @@ export function leaseTableStore(
   options: { readonly table?: string; readonly poolSize?: number },
 ): LockStore {
   const { table, poolSize } = applyRules(options, LEASE_TABLE_RULES);
-  return remakable(() => new LeaseTableStore(database, table, poolSize));
+  return storeFromFactory(() => new LeaseTableStore(database, table, poolSize));
 }
 
 export class LeaseTableStore implements LockStore {

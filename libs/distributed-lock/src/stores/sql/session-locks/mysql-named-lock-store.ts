@@ -9,7 +9,7 @@ import {
   type KeyWatch,
   LockConfigInvalidError,
   type LockStore,
-  remakable,
+  storeFromFactory,
   Waiters,
 } from '../../../core/index.js';
 import {
@@ -27,7 +27,7 @@ import type { LockSession, Look, SessionLocks } from './pinned-session.js';
 import { SessionLockStore } from './session-lock-store.js';
 
 export function namedLockStore(database: SqlDatabase, table = DEFAULT_LEASE_TABLE): LockStore {
-  return remakable(
+  return storeFromFactory(
     () =>
       new SessionLockStore({
         kind: 'mysql-named-lock',

@@ -8,7 +8,7 @@ import {
   type KeyWatch,
   LockConfigInvalidError,
   type LockStore,
-  remakable,
+  storeFromFactory,
   Waiters,
 } from '../../../core/index.js';
 import { isBehindPooler, tableIn, type SqlDatabase } from '../../../sql/index.js';
@@ -17,7 +17,7 @@ import type { LockSession, Look, SessionLocks } from './pinned-session.js';
 import { SessionLockStore } from './session-lock-store.js';
 
 export function advisoryLockStore(database: SqlDatabase, table = DEFAULT_LEASE_TABLE): LockStore {
-  return remakable(
+  return storeFromFactory(
     () =>
       new SessionLockStore({
         kind: 'postgres-advisory',
