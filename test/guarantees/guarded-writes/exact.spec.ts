@@ -98,7 +98,7 @@ describeOnEachDatabase('A guarded write, exactly', (start) => {
   });
 
   for (const [name, write] of Object.entries(guardedWrites)) {
-    it(`dooms its transaction when it is rejected, also when user code catches it: ${name}`, async () => {
+    it(`makes its transaction roll back when it is rejected, also when user code catches it: ${name}`, async () => {
       const current = await owners.takeOver(lease, successor);
       const before = await contents(successor);
       const codes: unknown[] = [];

@@ -189,7 +189,7 @@ describeOnEachDatabase('A statement of fenced(repository)', (start, dialect) => 
     });
   });
 
-  it('is part of the transaction whose repository it was given, and dooms it', async () => {
+  it('is part of the transaction whose repository it was given, and makes it roll back', async () => {
     const inTransaction = (work: (rows: ReturnType<typeof invoices>) => Promise<unknown>) =>
       lease.run(() => owner.dataSource.transaction((m) => work(fenced(m.getRepository(Invoice)))));
     const before = await contents(owner);

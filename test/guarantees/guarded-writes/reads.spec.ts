@@ -94,7 +94,7 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     await none.release();
   });
 
-  it('is part of the transaction whose manager it is given, and dooms it when it is rejected', async () => {
+  it('is part of the transaction whose manager it is given, and makes it roll back when it is rejected', async () => {
     const before = await contents(owner);
     const thrown = new Error('undone');
     const undone = lease.run(() =>

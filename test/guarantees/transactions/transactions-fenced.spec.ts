@@ -158,7 +158,7 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
     expect((await read()).status).toBe('READY');
   });
 
-  it('dooms the transaction that a stale owner has it join, also when the rejection is swallowed', async () => {
+  it('makes the transaction of a stale owner roll back, also when the rejection is swallowed', async () => {
     const stale = await owners.hold(first, `invoice:${id}`);
     const current = await owners.takeOver(stale, second);
     const outer = stale.run(() =>

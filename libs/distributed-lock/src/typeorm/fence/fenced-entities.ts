@@ -70,7 +70,7 @@ export class FencedEntity {
    * True when the database generates the missing part of the key, and it is unique to this row. No call can have locked
    * such a key.
    */
-  getsItsKey(row: object): boolean {
+  hasGeneratedKey(row: object): boolean {
     const missing = this.keyColumns.filter((column) => column.getEntityValue(row) == null);
     const isMade = (column: ColumnMetadata): boolean =>
       column.isGenerated || typeof column.default === 'function';

@@ -122,7 +122,7 @@ export class RunnerGuard {
         transactions.ended(runner);
       transactions.failed(statement, error);
       const explained = this.#explained(statement, error);
-      if (explained instanceof FencedOutError) transactions.doom(runner, explained);
+      if (explained instanceof FencedOutError) transactions.markRollbackOnly(runner, explained);
       statement.passTurn();
       if (explained instanceof FencedOutError) await violations.staleWritesEmitted;
       throw explained;

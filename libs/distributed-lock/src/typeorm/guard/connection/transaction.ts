@@ -43,7 +43,7 @@ export class GuardedTransaction extends Transaction {
    * The rejection after which it must not commit, even if user code has caught the error. In contrast, `failure` means
    * that it has already rolled back.
    */
-  doom: FencedOutError | undefined;
+  rejection: FencedOutError | undefined;
   /** The guard's own rollback, after the loss of a lock. Never rejects. */
   aborting: Promise<unknown> | undefined;
 
@@ -98,7 +98,7 @@ export class GuardedTransaction extends Transaction {
 
   /** A write was fenced out. From now on it does not commit. */
   reject(error: FencedOutError): void {
-    this.doom ??= error;
+    this.rejection ??= error;
   }
 
   /** One of its statements has failed. After a rollback by the server, later ones would commit one by one, so they are rejected. */

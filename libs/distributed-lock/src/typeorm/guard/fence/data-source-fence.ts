@@ -100,7 +100,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     if (transaction) transaction.isPinned = true;
     const rejection = await this.tryPin(runner, lease);
     if (!rejection) return;
-    transactions.doom(runner, rejection);
+    transactions.markRollbackOnly(runner, rejection);
     throw rejection;
   }
 
@@ -124,7 +124,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
       if (isOwner && fence?.token === writeToken.token) continue;
       if (mayBeRolledBack && writeToken.lease && (fence?.token ?? 0) < writeToken.token) continue;
       const rejection = violations.stale(entity, writeToken);
-      transactions.doom(runner, rejection);
+      transactions.markRollbackOnly(runner, rejection);
       await violations.staleWritesEmitted;
       throw rejection;
     }

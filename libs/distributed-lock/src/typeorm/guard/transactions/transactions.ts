@@ -144,9 +144,9 @@ export class Transactions {
    */
   requireIntact(statement: Statement): void {
     const transaction = this.#belongsTo(statement);
-    if (!(transaction?.doom ?? transaction?.failure) || /^\s*(?:rollback|abort)\b/i.test(statement.sql))
+    if (!(transaction?.rejection ?? transaction?.failure) || /^\s*(?:rollback|abort)\b/i.test(statement.sql))
       return;
-    if (transaction.doom) throw doomed(transaction.doom);
+    if (transaction.rejection) throw errorAfterRejection(transaction.rejection);
     if (transaction.failure) this.#afterServerRollback(transaction, transaction.failure.error);
   }
 
@@ -333,7 +333,7 @@ export class Transactions {
   }
 
   /** From now on the transaction of `runner` does not commit. */
-  doom(runner: QueryRunner, rejection: FencedOutError): void {
+  markRollbackOnly(runner: QueryRunner, rejection: FencedOutError): void {
     this.of(runner)?.reject(rejection);
   }
 
@@ -481,7 +481,7 @@ function isLate(transaction: Transaction | undefined): boolean {
 
 const ISOLATION = /^\s*(?:begin|(?:start|set)\s+transaction)\b[^;]*?\bisolation\s+level\s+(\w+)/i;
 
-function doomed(rejection: FencedOutError): FencedOutError {
+function errorAfterRejection(rejection: FencedOutError): FencedOutError {
   return new FencedOutError(
     'A write of this transaction was rejected because a newer owner has the lock, so the whole transaction is void. ' +
       'This statement was not sent. Roll back.',

@@ -61,7 +61,7 @@ export class EntityManagers {
       const { queryRunner } = manager;
       if (!queryRunner) return result;
       return result.catch((error: unknown) => {
-        if (error instanceof FencedOutError) this.shared.transactions.doom(queryRunner, error);
+        if (error instanceof FencedOutError) this.shared.transactions.markRollbackOnly(queryRunner, error);
         throw error;
       });
     };

@@ -134,7 +134,7 @@ export class WriteAccess {
     const { writeTokens, expressions, policy, readings } = this.shared;
     const key = this.keyOf(entity, values);
     const unchecked = { sql: expressions.forGeneratedKey(), token: null };
-    if (key === null && entity.getsItsKey(values)) return unchecked;
+    if (key === null && entity.hasGeneratedKey(values)) return unchecked;
     const isUpsert = currentStatement()?.builder.expressionMap.onUpdate !== undefined;
     const write = { entity, path: isUpsert ? 'upsert()' : 'insert', key };
     const writeToken = key === null ? null : writeTokens.forKey(entity, key);
