@@ -70,7 +70,7 @@ export class StoreLocks {
   /** Calls that wait for a busy key. */
   readonly #waiting = new Set<AcquirePolicy>();
   /** The recent activity of this store's locks, for the dashboard and the CLI. */
-  readonly past: ActivityLog;
+  readonly activity: ActivityLog;
   readonly reporter: Reporter;
   readonly #concurrency: ConcurrencyLimit;
   readonly #queues: WaitQueues;
@@ -98,20 +98,20 @@ export class StoreLocks {
     this.#concurrency = new ConcurrencyLimit(clock, store.triesAtOnce);
     this.#queues = new WaitQueues(clock, store, this.#concurrency);
     this.#discarded = new DiscardedAttempts(clock, store, releases);
-    this.past = new ActivityLog(clock, () => this.reporter.begin());
-    const { past } = this;
+    this.activity = new ActivityLog(clock, () => this.reporter.begin());
+    const { activity } = this;
     const terminations = new Terminations(clock, store);
     const renewals = new Renewals(store, clock);
-    this.#dependencies = { store, events, fences, releases, past, renewals, lifecycle, terminations };
+    this.#dependencies = { store, events, fences, releases, activity, renewals, lifecycle, terminations };
     lifecycle.afterGrace(() => this.#releaseAll());
-    this.reporter = new Reporter(clock, store, shared, this.past, this);
+    this.reporter = new Reporter(clock, store, shared, this.activity, this);
   }
 
   /** The locks that this process holds, and its calls that wait for locks. */
   get overview(): LockOverview {
     const { ownerName: name } = this.shared;
     const held = this.holds.flatMap((hold) =>
-      hold.remainingMs ? heldLock(hold, name, this.past.usualMs(hold.template)) : [],
+      hold.remainingMs ? heldLock(hold, name, this.activity.usualMs(hold.template)) : [],
     );
     const waitingByKey = new Map<string, WaitingCalls>();
     for (const { request, waitedMs } of this.#waiting) {
@@ -519,7 +519,7 @@ export class StoreLocks {
     const hold = new Hold(request, grant, this.#dependencies, place);
     place.hold = hold;
     key.lastResponse = undefined;
-    if (this.#waiting.has(policy)) this.past.noteWait(request.key, policy.waitedMs);
+    if (this.#waiting.has(policy)) this.activity.noteWait(request.key, policy.waitedMs);
     this.shared.events.tellOften(request, () => ({
       type: 'acquired',
       token,

@@ -39,7 +39,7 @@ export class Reporter {
     private readonly clock: Clock,
     private readonly store: LockStore,
     private readonly process: { readonly processId: string; readonly space: string },
-    private readonly past: ActivityLog,
+    private readonly activity: ActivityLog,
     private readonly locks: { readonly overview: LockOverview; readonly busy: boolean },
   ) {}
 
@@ -67,17 +67,17 @@ export class Reporter {
     const last = this.#standby;
     const isCurrent =
       last && last.waits === standbyWaits(overview) && this.clock.monotonicMs() < last.dueAtMs;
-    if ((this.#isListed && !isCurrent) || this.past.isDirty) await this.#post(overview);
+    if ((this.#isListed && !isCurrent) || this.activity.isDirty) await this.#post(overview);
     this.#timer = undefined;
-    if (this.#isListed || this.locks.busy || this.past.isDirty) this.begin();
+    if (this.#isListed || this.locks.busy || this.activity.isDirty) this.begin();
   }
 
   /** Never rejects. After a failure, the next report includes the same data. */
   async #post(overview: Report): Promise<void> {
     const { processId: id, space } = this.process;
-    const past = this.past.recent;
-    const { isDirty } = this.past;
-    this.past.isDirty = false;
+    const past = this.activity.recent;
+    const { isDirty } = this.activity;
+    this.activity.isDirty = false;
     const longestMs = Math.max(0, ...overview.held.map(({ remainingMs }) => remainingMs));
     const waits = standbyWaits(overview);
     const validMs = waits === undefined ? undefined : STANDBY_REPORT_MS + MIN_RETENTION_MS;
@@ -92,7 +92,7 @@ export class Reporter {
       if (waits) this.#standby = { waits, dueAtMs: this.clock.monotonicMs() + STANDBY_REPORT_MS };
       this.#failures = 0;
     } catch (error) {
-      this.past.isDirty ||= isDirty;
+      this.activity.isDirty ||= isDirty;
       this.#failures = hasCode(error, 'LOCK_CONFIG_INVALID') ? this.#failures + 1 : 0;
     }
   }

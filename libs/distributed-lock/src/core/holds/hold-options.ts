@@ -40,7 +40,7 @@ export interface HoldDependencies {
   readonly lifecycle: Lifecycle;
   readonly fences: { readonly ambient: AmbientTransactions };
   readonly terminations: Terminations;
-  readonly past: Pick<ActivityLog, 'noteHold'>;
+  readonly activity: Pick<ActivityLog, 'noteHold'>;
 }
 
 /** The turn of a hold among the callers of this process that want the same key. */

@@ -299,7 +299,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     this.#passTurn();
     if (state.kind === 'lease-lost') return 'already-gone';
     if (response === 'released') {
-      this.dependencies.past.noteHold(this.template, heldMs);
+      this.dependencies.activity.noteHold(this.template, heldMs);
       this.dependencies.events.tellOften(this, () => ({ type: 'released', token, heldMs }));
       return 'released';
     }

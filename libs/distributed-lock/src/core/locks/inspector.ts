@@ -43,7 +43,7 @@ const COMMAND_TIMEOUT_MS = 5_000;
 interface InspectedStore {
   readonly name: string;
   readonly store: LockStore;
-  readonly past: ActivityLog;
+  readonly activity: ActivityLog;
   readonly reporter: Reporter;
   readonly holds: readonly { readonly ownerId: string; lose(reason: LossReason): void }[];
 }
@@ -115,7 +115,7 @@ export class Inspector {
    * @throws {StoreUnavailableError} the store did not respond
    */
   async snapshot(name?: StoreName): Promise<ClusterSnapshot | null> {
-    const { store, name: storeName, past } = this.service.locksOf(name);
+    const { store, name: storeName, activity } = this.service.locksOf(name);
     const snapshot = await this.#send({ key: '', store: storeName }, (timeoutMs) =>
       readReports(store, timeoutMs, this.service.namespace),
     );
@@ -123,7 +123,7 @@ export class Inspector {
     const isOurs = ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>): boolean =>
       this.service.keys.owns(qualifiedKey);
     // The holder of a force-released lock reports it until its next renewal.
-    const known = [...snapshot.past.taken, ...(past.recent?.taken ?? [])];
+    const known = [...snapshot.past.taken, ...(activity.recent?.taken ?? [])];
     const taken = new Set(known.map(grantName));
     const isTaken = ({ key, holder }: HeldLock): boolean =>
       taken.has(grantName({ key, token: holder.token }));
@@ -133,13 +133,13 @@ export class Inspector {
 
   /** The recent activity of this process. */
   localActivity(name?: StoreName): RecentActivity {
-    const { recent } = this.service.locksOf(name).past;
+    const { recent } = this.service.locksOf(name).activity;
     return mergeActivity(recent ? [recent] : []);
   }
 
   /** @internal Notes that the idempotency store has lost its records, for the dashboard. */
   noteRecordLoss(): void {
-    this.service.locksOf(undefined).past.noteRecordLoss();
+    this.service.locksOf(undefined).activity.noteRecordLoss();
   }
 
   async forceRelease(

@@ -161,7 +161,7 @@ export class LockService {
       this.#locks.set(name, new StoreLocks(name, store, shared));
     }
     const [main] = this.#locks.values();
-    events.subscribeToRare((event) => (this.#locks.get(event.store) ?? main)?.past.note(event));
+    events.subscribeToRare((event) => (this.#locks.get(event.store) ?? main)?.activity.note(event));
   }
 
   /**
@@ -379,7 +379,7 @@ export class LockService {
   /** @internal Counts a replay of an idempotent call, for the dashboard. */
   noteRepeat(label: string): void {
     const [main] = this.#locks.values();
-    main?.past.noteRepeat(label);
+    main?.activity.noteRepeat(label);
   }
 
   /**
