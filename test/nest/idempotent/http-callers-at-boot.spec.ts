@@ -66,7 +66,7 @@ describe.each(['Express', 'Fastify'] as const)('at boot on %s, a handler with @I
 
   it.each<[string, AppParts]>([
     ['no guard', { controllers: [Open] }],
-    ['a guard and a scope, or a written key', { controllers: [Scoped] }],
+    ['a guard and a scope, or a business key', { controllers: [Scoped] }],
     // These may be a throttler's. A request from an unidentified user is rejected at run time.
     ['a guard of the application', { controllers: [Open], providers: [guardOfAll] }],
     [

@@ -78,7 +78,7 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly onlyDelegates?: boolean;
   /**
    * The errors that are stored and replayed. After any other, a retry runs the work again. Default: on an
-   * HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. Under a written key, a 404
+   * HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. Under a business key, a 404
    * is stored only with `onCrash: 'reject'`.
    */
   readonly finalErrors?: FinalErrors;

@@ -44,7 +44,7 @@ export function assignStoredNames(providers: readonly NestProvider[]): void {
   for (const group of groups.values()) if (group.length > 1) separate(group);
 }
 
-/** Methods with the same value would share their records or ticks. Different methods may share a written key on purpose. */
+/** Methods with the same value would share their records or ticks. Different methods may share a business key on purpose. */
 function groupOf(method: DecoratedMethod): unknown {
   if (!isIdempotent(method) || !hasWrittenIdentity(method)) return method.label;
   return method.keyOf ? method : JSON.stringify([method.label, method.options.name]);

@@ -83,7 +83,7 @@ const warned = new WarnOnce();
 function warnOfStoredError(method: IdempotentMethod, status: number): void {
   if (!warned.isFirst(method)) return;
   escapingLogger.warn(
-    `${method.label} failed with status ${status}, which is stored under its written key. Every call with that key gets this error until ` +
+    `${method.label} failed with status ${status}, which is stored under its business key. Every call with that key gets this error until ` +
       'retentionMs has passed, even if its cause is gone. Set finalErrors to choose the errors that are stored, or throw a 503 for a ' +
       'failure that may pass.',
   );

@@ -111,7 +111,7 @@ const HEADER_NAME = /^[\w!#$%&'*+.^`|~-]+$/;
 function checkKeyOptions(hasKey: boolean, { required, header }: IdempotentOptions): void {
   if (hasKey && (required ?? header) !== undefined)
     throw new LockConfigInvalidError(
-      '@Idempotent: required and header apply only to a key that the client sends. Remove them, or the written key.',
+      '@Idempotent: required and header apply only to a key that the client sends. Remove them, or the business key.',
     );
   if (header !== undefined && (typeof header !== 'string' || !HEADER_NAME.test(header)))
     throw new LockConfigInvalidError(

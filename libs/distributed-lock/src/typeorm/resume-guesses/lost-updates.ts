@@ -1,10 +1,10 @@
-// A call that entered on a guess, a guest, shares one fencing token with the transaction. So the fence cannot stop one
+// A provisional call, which has resumed a lock on a guess, shares one fencing token with the transaction. So the fence cannot stop one
 // from overwriting the other. `WatchedTransaction` owns this check, which covers fenced rows:
 //
-// A guest must not overwrite a change of the transaction, if one of its reads may have missed that change.
+// A provisional call must not overwrite a change of the transaction, if one of its reads may have missed that change.
 //
-// The opposite order passes. A transaction that overwrites the change of a guest may have made that call itself, and a
-// correct program then sends the same statements. The guest gets the warning of `guess-warnings.ts`.
+// The opposite order passes. A transaction that overwrites the change of a provisional call may have made that call itself, and a
+// correct program then sends the same statements. The provisional call gets the warning of `guess-warnings.ts`.
 
 import type { Hold } from '../../core/index.js';
 import type { GuardPort, ObservedStatement, OpenTransaction } from './guard-port.js';
@@ -13,8 +13,8 @@ import { tablesNamedIn } from './table-names.js';
 
 type Resumption = NonNullable<Hold['resumption']>;
 
-/** What one guest has read on other connections. */
-interface GuestReads {
+/** What one provisional call has read on other connections. */
+interface ProvisionalReads {
   hasRead: boolean;
   /** True for a call of `acquire()`: the guard sees only the statements that it sends in `lease.run()`. */
   mayReadUnobserved: boolean;
@@ -27,7 +27,7 @@ const ANY_TABLE = '';
 
 export class LostUpdates {
   readonly #ownChanges: RowChange[] = [];
-  readonly #guestReads = new WeakMap<Resumption, GuestReads>();
+  readonly #provisionalReads = new WeakMap<Resumption, ProvisionalReads>();
   /** True once the transaction has called a function or a procedure, which may have written any table. */
   #mayHaveHiddenWrites = false;
 
@@ -46,8 +46,8 @@ export class LostUpdates {
     if (change) this.#ownChanges.push(change);
   }
 
-  /** Records a statement of a guest on another connection. True if it must be rejected. */
-  beforeGuest(hold: Hold, resumption: Resumption, statement: ObservedStatement): boolean {
+  /** Records a statement of a provisional call on another connection. True if it must be rejected. */
+  beforeProvisional(hold: Hold, resumption: Resumption, statement: ObservedStatement): boolean {
     const reads = this.#readsOf(resumption);
     if (statement.isRead) this.#noteRead(reads, statement);
     const { change, write, leases } = statement;
@@ -56,7 +56,10 @@ export class LostUpdates {
   }
 
   /** A read that names a table with uncommitted writes has waited for COMMIT, so it is not an early one. */
-  #mayHaveMissed({ hasRead, mayReadUnobserved, earlyTables }: GuestReads, { table }: RowChange): boolean {
+  #mayHaveMissed(
+    { hasRead, mayReadUnobserved, earlyTables }: ProvisionalReads,
+    { table }: RowChange,
+  ): boolean {
     if (this.transaction.rolledBack) return false;
     if (!hasRead) return mayReadUnobserved;
     return this.#mayHaveHiddenWrites
@@ -64,7 +67,7 @@ export class LostUpdates {
       : earlyTables.has(ANY_TABLE) || earlyTables.has(table);
   }
 
-  #noteRead(reads: GuestReads, { sql, callsRoutine }: ObservedStatement): void {
+  #noteRead(reads: ProvisionalReads, { sql, callsRoutine }: ObservedStatement): void {
     reads.hasRead = true;
     if (this.transaction.over) return;
     if (callsRoutine()) reads.earlyTables.add(ANY_TABLE);
@@ -72,13 +75,13 @@ export class LostUpdates {
       reads.earlyTables.add(this.guard.isEntityTable(name) ? name : ANY_TABLE);
   }
 
-  #readsOf(resumption: Resumption): GuestReads {
-    const reads = this.#guestReads.get(resumption) ?? {
+  #readsOf(resumption: Resumption): ProvisionalReads {
+    const reads = this.#provisionalReads.get(resumption) ?? {
       hasRead: false,
       mayReadUnobserved: false,
       earlyTables: new Set(),
     };
-    this.#guestReads.set(resumption, reads);
+    this.#provisionalReads.set(resumption, reads);
     return reads;
   }
 }

@@ -101,7 +101,10 @@ export class ResumedCalls {
       const isGuess = guesses !== undefined && resumption.unconfirmed.has(end.locks);
       if (mentionsAny(statement.sql, other.written) || (statement.write && other.isGuarded))
         await this.#awaitEnd(other, lease, statement, own, isGuess);
-      if (isGuess && guesses.lostUpdatesOf(other.transaction).beforeGuest(lease.hold, resumption, statement))
+      if (
+        isGuess &&
+        guesses.lostUpdatesOf(other.transaction).beforeProvisional(lease.hold, resumption, statement)
+      )
         this.#rejectOverwrite(statement);
       if (statement.write && !other.isGuarded)
         other.transaction.freshSince.set(lease.hold, nextSequenceNumber());
