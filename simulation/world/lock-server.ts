@@ -1,7 +1,7 @@
 import {
   nameIn,
   readInstant,
-  type Claim,
+  type LockClaim,
   type Clock,
   type Instant,
   type KeyWatch,
@@ -204,7 +204,7 @@ export class LockServer implements Server {
     this.witness.world.after(COPIED_AFTER_MS, copy, false);
   }
 
-  async #acquire(claim: Claim, delivery: Delivery) {
+  async #acquire(claim: LockClaim, delivery: Delivery) {
     const { key, ownerId, ttlMs } = claim;
     const response = await this.#store.tryAcquire(claim, 0);
     this.#copy((store) => store.tryAcquire(claim, 0));
@@ -234,7 +234,7 @@ export class LockServer implements Server {
     return response;
   }
 
-  async #renew(claims: readonly Claim[], delivery: Delivery) {
+  async #renew(claims: readonly LockClaim[], delivery: Delivery) {
     const responses = await this.#store.renew(claims, 0);
     this.#copy((store) => store.renew(claims, 0));
     claims.forEach(({ key, ownerId, ttlMs }, i) => {

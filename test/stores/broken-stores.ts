@@ -1,6 +1,6 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import type { Claim, LockStore, RenewalAnswer } from 'nestjs-distributed-lock/store';
+import type { LockClaim, LockStore, RenewalAnswer } from 'nestjs-distributed-lock/store';
 
 import { bound } from './memory/memory-harness.js';
 import { isFree, LISTEN_MS, Owners, withKeys, withTokens } from './spoiling.js';
@@ -119,7 +119,7 @@ export const brokenStores: readonly BrokenStore[] = [
     caughtBy: 'renews a grant for the ttl that the renewal asks for',
     spoil(honest) {
       const owners = new Owners(honest);
-      const renewOne = async (claim: Claim): Promise<RenewalAnswer> =>
+      const renewOne = async (claim: LockClaim): Promise<RenewalAnswer> =>
         owners.of(claim) === claim.ownerId && !(await isFree(honest, claim)) ? 'renewed' : 'lost';
       return { ...owners.store, renew: (claims) => Promise.all(claims.map(renewOne)) };
     },
@@ -296,7 +296,7 @@ export const brokenStores: readonly BrokenStore[] = [
   },
 ];
 
-function withClaims(honest: LockStore, change: (claim: Claim) => Partial<Claim>): LockStore {
+function withClaims(honest: LockStore, change: (claim: LockClaim) => Partial<LockClaim>): LockStore {
   return {
     ...bound(honest),
     tryAcquire: (claim) => honest.tryAcquire({ ...claim, ...change(claim) }, LISTEN_MS),

@@ -1,4 +1,4 @@
-import type { Claim, LockStore } from 'nestjs-distributed-lock';
+import type { LockClaim, LockStore } from 'nestjs-distributed-lock';
 
 import { bound } from './memory/memory-harness.js';
 
@@ -60,7 +60,7 @@ export function withKeys(honest: LockStore, change: (key: string) => string): Lo
 }
 
 /** Whether a new owner could acquire the key now. It holds the key only during the check. */
-export async function isFree(honest: LockStore, claim: Claim): Promise<boolean> {
+export async function isFree(honest: LockStore, claim: LockClaim): Promise<boolean> {
   const stranger = { ...claim, ownerId: `${claim.ownerId} looks` };
   const response = await honest.tryAcquire(stranger, LISTEN_MS);
   if (response.kind === 'granted') await honest.release({ ...stranger, keepForMs: 0 }, LISTEN_MS);

@@ -1,6 +1,6 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import type { Claim, LockStore } from 'nestjs-distributed-lock';
+import type { LockClaim, LockStore } from 'nestjs-distributed-lock';
 
 import { eventually } from './eventually.js';
 
@@ -11,7 +11,7 @@ const TIMEOUT_MS = 30_000;
 export async function expectWokenAtEveryRelease(
   listening: LockStore,
   other: LockStore,
-  claim: Claim,
+  claim: LockClaim,
 ): Promise<void> {
   let woken = 0;
   const watch = listening.watch?.(claim.key, () => (woken += 1));

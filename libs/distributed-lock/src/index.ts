@@ -173,12 +173,11 @@ export {
   type StoreUrlOptions,
 } from './addresses/index.js';
 export { currentAttempt, IdempotencyReentrantError, SelfDeadlockError } from './idempotency/index.js';
-export type { Doubt, LockBoard, LockHappening, LockPlace, TokenInQuestion } from './core/index.js';
+export type { Claim, Doubt, LockBoard, LockHappening, LockPlace, TokenInQuestion } from './core/index.js';
 export { storesAt } from './store-loader/index.js';
 /** @deprecated Import it from `nestjs-distributed-lock/store`. */
 export type {
   Busy,
-  Claim,
   ClaimAnswer,
   Claimed,
   FinalAnswer,

@@ -8,6 +8,7 @@ export {
   type Grant,
   type Holder,
   type KeyWatch,
+  type LockClaim,
   type LockStore,
   type PostedReport,
   type ProcessRegistry,

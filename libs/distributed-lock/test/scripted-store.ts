@@ -2,7 +2,7 @@
 
 import type {
   Busy,
-  Claim,
+  LockClaim,
   Clock,
   Grant,
   LockStore,
@@ -20,12 +20,12 @@ export class ScriptedStore implements LockStore {
   readonly kind = 'scripted';
   readonly minTtlMs = 1;
   readonly keepsReleasedKeys: boolean = true;
-  readonly acquires: Claim[] = [];
-  readonly renewals: { readonly claims: readonly Claim[]; readonly atMs: number }[] = [];
+  readonly acquires: LockClaim[] = [];
+  readonly renewals: { readonly claims: readonly LockClaim[]; readonly atMs: number }[] = [];
   readonly releases: ReleaseRequest[] = [];
   closed = 0;
-  onAcquire: Script<Claim, Grant | Busy> = (_, forward) => forward();
-  onRenew: Script<readonly Claim[], readonly RenewalAnswer[]> = (_, forward) => forward();
+  onAcquire: Script<LockClaim, Grant | Busy> = (_, forward) => forward();
+  onRenew: Script<readonly LockClaim[], readonly RenewalAnswer[]> = (_, forward) => forward();
   onRelease: Script<ReleaseRequest, ReleaseAnswer> = (_, forward) => forward();
   onClose: () => Promise<void> = () => Promise.resolve();
   readonly #healthy: LockStore;
@@ -35,12 +35,12 @@ export class ScriptedStore implements LockStore {
     this.#healthy = memoryStore({ clock });
   }
 
-  tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     this.acquires.push(claim);
     return this.onAcquire(claim, () => this.#acquire(claim, timeoutMs)) as Promise<Grant | Busy>;
   }
 
-  renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     this.renewals.push({ claims, atMs: this.clock.monotonicMs() });
     const forward = (): Promise<readonly RenewalAnswer[]> => this.#healthy.renew(claims, timeoutMs);
     return this.onRenew(claims, forward) as Promise<readonly RenewalAnswer[]>;
@@ -70,13 +70,13 @@ export class ScriptedStore implements LockStore {
 
   /** Whether a new caller would find the key busy now. */
   async taken(key: string): Promise<boolean> {
-    const claim: Claim = { key, ownerId: 'a passer-by', ttlMs: 1_000 };
+    const claim: LockClaim = { key, ownerId: 'a passer-by', ttlMs: 1_000 };
     if ((await this.#healthy.tryAcquire(claim, 1_000)).kind === 'busy') return true;
     await this.#healthy.release({ ...claim, keepForMs: 0 }, 1_000);
     return false;
   }
 
-  async #acquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  async #acquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     const response = await this.#healthy.tryAcquire(claim, timeoutMs);
     if (response.kind === 'granted') this.#owners.set(claim.key, claim.ownerId);
     return response;

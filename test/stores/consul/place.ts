@@ -1,6 +1,6 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import { LockService, type Claim, type Clock, type LockStore } from 'nestjs-distributed-lock';
+import { LockService, type LockClaim, type Clock, type LockStore } from 'nestjs-distributed-lock';
 import { consulStore, type ConsulStoreOptions } from 'nestjs-distributed-lock/consul';
 
 import {
@@ -11,7 +11,7 @@ import {
 } from '../../support/servers/index.js';
 
 export const TIMEOUT_MS = 30_000;
-export const claim: Claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
+export const claim: LockClaim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
 /** What that key is called in Consul. */
 export const NAME = 'lock/invoice.3A1';
 
@@ -93,7 +93,7 @@ export class ConsulPlace {
   }
 
   /** Releases {@link claim}, or another claim. */
-  release(store: LockStore, taken: Claim = claim): Promise<string> {
+  release(store: LockStore, taken: LockClaim = claim): Promise<string> {
     return store.release({ ...taken, keepForMs: 0 }, TIMEOUT_MS);
   }
 

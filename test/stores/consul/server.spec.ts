@@ -1,6 +1,6 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import type { Claim } from 'nestjs-distributed-lock';
+import type { LockClaim } from 'nestjs-distributed-lock';
 
 import { eventually } from '../../support/eventually.js';
 import { describeWithServers } from '../../support/servers/index.js';
@@ -19,9 +19,9 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
   it('sends three commands to acquire a lock, one to find it busy, two to release it, 102 to renew a hundred', async () => {
     const proxy = await place.proxied();
     const counted = place.storeAt({ url: proxy.url });
-    const held = Array.from({ length: 100 }, (_, i): Claim => ({ ...claim, key: `invoice:${i}` }));
+    const held = Array.from({ length: 100 }, (_, i): LockClaim => ({ ...claim, key: `invoice:${i}` }));
     for (const each of held.slice(1)) await place.store.tryAcquire(each, TIMEOUT_MS);
-    await counted.tryAcquire(held[0] as Claim, TIMEOUT_MS);
+    await counted.tryAcquire(held[0] as LockClaim, TIMEOUT_MS);
     await counted.tryAcquire({ ...claim, key: 'invoice:7', ownerId: 'b' }, TIMEOUT_MS);
     await counted.release({ ...claim, key: 'invoice:0', keepForMs: 0 }, TIMEOUT_MS);
     expect(proxy.commands.map(verbOf)).toEqual([

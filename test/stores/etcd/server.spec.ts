@@ -1,6 +1,6 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import { LockService, systemClock, type Claim, type LockStore } from 'nestjs-distributed-lock';
+import { LockService, systemClock, type LockClaim, type LockStore } from 'nestjs-distributed-lock';
 import { etcdStore } from 'nestjs-distributed-lock/etcd';
 
 import { eventually } from '../../support/eventually.js';
@@ -19,7 +19,7 @@ import { clockWithoutPolling } from '../../support/clocks.js';
 const TIMEOUT_MS = 30_000;
 /** Longer than a test may take. */
 const LONG_MS = 200_000;
-const claim: Claim = { key: 'invoice:1', ownerId: 'a', ttlMs: LONG_MS };
+const claim: LockClaim = { key: 'invoice:1', ownerId: 'a', ttlMs: LONG_MS };
 
 describeWithServers(['etcd'], 'the etcd store on its server', () => {
   let server: EtcdServer;
@@ -42,9 +42,9 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
   it('sends three commands to acquire a lock, two to renew a hundred, two to release one, two to find one busy', async () => {
     const proxy = await proxied();
     const counted = storeAt(proxy.url);
-    const held = Array.from({ length: 100 }, (_, i): Claim => ({ ...claim, key: `invoice:${i}` }));
+    const held = Array.from({ length: 100 }, (_, i): LockClaim => ({ ...claim, key: `invoice:${i}` }));
     for (const each of held.slice(1)) await store.tryAcquire(each, TIMEOUT_MS);
-    await counted.tryAcquire(held[0] as Claim, TIMEOUT_MS);
+    await counted.tryAcquire(held[0] as LockClaim, TIMEOUT_MS);
     expect(new Set(await counted.renew(held, TIMEOUT_MS))).toEqual(new Set(['renewed']));
     await counted.tryAcquire({ ...claim, key: 'invoice:7', ownerId: 'b' }, TIMEOUT_MS);
     await counted.release({ ...claim, key: 'invoice:0', keepForMs: 0 }, TIMEOUT_MS);

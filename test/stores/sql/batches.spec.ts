@@ -1,7 +1,7 @@
 import { randomUUID } from 'node:crypto';
 
 import {
-  type Claim,
+  type LockClaim,
   type IdempotencyStore,
   type Lease,
   LockService,
@@ -36,7 +36,7 @@ const newKeys = (): string[] => Array.from({ length: COUNT }, newKey);
 const all = <T>(value: T, count = COUNT): T[] => Array<T>(count).fill(value);
 const each = <T>(keys: string[], call: (key: string) => Promise<T>): Promise<T[]> =>
   Promise.all(keys.map((key) => call(key)));
-const lockOf = (key: string, ownerId = 'a'): Claim & { keepForMs: number } => ({
+const lockOf = (key: string, ownerId = 'a'): LockClaim & { keepForMs: number } => ({
   key,
   ownerId,
   ttlMs: LONG_MS,

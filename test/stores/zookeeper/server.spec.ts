@@ -1,6 +1,6 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import type { LockService, Claim, LockStore } from 'nestjs-distributed-lock';
+import type { LockService, LockClaim, LockStore } from 'nestjs-distributed-lock';
 import { zookeeperStore, type ZooKeeperStoreOptions } from 'nestjs-distributed-lock/zookeeper';
 
 import { eventually } from '../../support/eventually.js';
@@ -20,7 +20,7 @@ import { clockWithoutPolling } from '../../support/clocks.js';
 const TIMEOUT_MS = 30_000;
 /** Longer than a test may take. */
 const LONG_MS = 100_000;
-const claim: Claim = { key: 'invoice:1', ownerId: 'a', ttlMs: LONG_MS };
+const claim: LockClaim = { key: 'invoice:1', ownerId: 'a', ttlMs: LONG_MS };
 const PATH = '/locks/invoice%3A1';
 
 describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
@@ -132,7 +132,7 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
 
   it('needs no connection for each lock: 60 locks are held, renewed and released over three', async () => {
     const few = storeAt({ maxConnections: 3 });
-    const claims = Array.from({ length: 60 }, (_, i): Claim => ({ ...claim, key: `many:${i}` }));
+    const claims = Array.from({ length: 60 }, (_, i): LockClaim => ({ ...claim, key: `many:${i}` }));
     const taken = await Promise.all(claims.map((each) => few.tryAcquire(each, TIMEOUT_MS)));
     expect(taken.every(({ kind }) => kind === 'granted')).toBe(true);
     expect(await connections()).toBeLessThanOrEqual(3 + 1 + 2); // the reader's, and those of this check

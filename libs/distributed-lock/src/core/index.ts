@@ -132,7 +132,7 @@ export { heldSince, NativeTokens, TOKEN_OFFSET_RULE } from './store/native-token
 export { nameIn, ownerName } from './store/owner-name.js';
 export type {
   Busy,
-  Claim,
+  LockClaim,
   Grant,
   Holder,
   KeyWatch,
@@ -214,6 +214,7 @@ export { probeLock, tryEachMember } from './store/probe.js';
 export { openStore } from './store/open-store.js';
 export { fromPrintable, printable } from './runtime/printable.js';
 export type {
+  Claim,
   Doubt,
   LockBoard,
   LockHappening,

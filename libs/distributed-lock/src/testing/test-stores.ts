@@ -2,7 +2,7 @@
 
 import type {
   Busy,
-  Claim,
+  LockClaim,
   Clock,
   Grant,
   Holder,
@@ -56,13 +56,13 @@ export class TestStore implements LockStore {
     return () => void (this.#outages -= 1);
   }
 
-  async tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  async tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     const response = await this.#available.tryAcquire(claim, timeoutMs);
     if (response.kind === 'granted') this.#lastTokens.set(claim.key, response.token);
     return response;
   }
 
-  async renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     return this.#available.renew(claims, timeoutMs);
   }
 

@@ -38,7 +38,7 @@ import {
 import type { LockEventHub } from '../runtime/events.js';
 import { newOwnerId } from '../runtime/platform.js';
 import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
-import type { Busy, Claim, Grant, LockStore } from '../store/store.js';
+import type { Busy, LockClaim, Grant, LockStore } from '../store/store.js';
 import { requireAcquireResponse } from '../store/store-responses.js';
 import {
   isAborted,
@@ -51,7 +51,7 @@ import {
 } from './acquire-policy.js';
 import { DiscardedAttempts } from './discarded-attempts.js';
 import type { Fences } from './fence.js';
-import { LocalKey, type AcquireCommand, type PendingClaim } from './local-key.js';
+import { LocalKey, type AcquireCommand, type PendingAttempt } from './local-key.js';
 import { RESUMABLE } from './retained-locks.js';
 import { WaitQueues } from './wait-queue.js';
 
@@ -382,12 +382,12 @@ export class StoreLocks {
     policy: Pick<AcquirePolicy, 'attemptTimeoutMs'>,
     key: LocalKey,
     through?: AcquireCommand,
-  ): PendingClaim {
+  ): PendingAttempt {
     const { qualifiedKey, permits, timing } = request;
     const ownerId = newOwnerId() + this.shared.ownerName;
-    const claim: Claim = { key: qualifiedKey, ownerId, ttlMs: timing.ttlMs, permits };
+    const claim: LockClaim = { key: qualifiedKey, ownerId, ttlMs: timing.ttlMs, permits };
     this.shared.fences.beforeClaim(request, claim);
-    const pending: PendingClaim = {
+    const pending: PendingAttempt = {
       claim,
       sentAt: undefined,
       response: NEVER,
@@ -408,7 +408,7 @@ export class StoreLocks {
    * released.
    */
   #send(
-    pending: PendingClaim,
+    pending: PendingAttempt,
     timeoutMs: number,
     through?: AcquireCommand,
   ): Promise<Grant | Busy | FailedAttempt> {
@@ -450,7 +450,7 @@ export class StoreLocks {
    */
   #responseWithin(
     timeoutMs: number,
-    pending: PendingClaim,
+    pending: PendingAttempt,
     { signal }: LockRequest,
     key: LocalKey,
   ): Promise<Grant | Busy | FailedAttempt> {
@@ -465,7 +465,7 @@ export class StoreLocks {
   }
 
   /** Lets the next caller inherit a claim in flight. If none has arrived when the store responds, a grant is released. */
-  #leaveToNext(pending: PendingClaim, key: LocalKey): void {
+  #leaveToNext(pending: PendingAttempt, key: LocalKey): void {
     pending.isUnwanted = true;
     void pending.response.then(({ kind }) => {
       if (!pending.isUnwanted || key.pending !== pending) return;
@@ -479,7 +479,7 @@ export class StoreLocks {
    * @param underWay the claim's command, if it is still in flight and may yet take the key. The release is repeated
    * when it settles.
    */
-  #releaseUnused({ key, ownerId, ttlMs, permits }: Claim, underWay?: Promise<unknown>): void {
+  #releaseUnused({ key, ownerId, ttlMs, permits }: LockClaim, underWay?: Promise<unknown>): void {
     this.shared.releases.sendInBackground(this.store, { key, ownerId, keepForMs: 0, permits }, ttlMs, {
       underWay,
     });
@@ -493,7 +493,7 @@ export class StoreLocks {
    * - The call has been aborted.
    * - It is another replica's turn in the wait queue.
    */
-  #accept(pending: PendingClaim, grant: Grant, policy: AcquirePolicy, key: LocalKey): Hold | undefined {
+  #accept(pending: PendingAttempt, grant: Grant, policy: AcquirePolicy, key: LocalKey): Hold | undefined {
     const { request } = policy;
     const { claim, sentAt, isAhead } = pending;
     const isStale =
@@ -509,7 +509,7 @@ export class StoreLocks {
 
   #newHold(
     request: LockRequest,
-    { claim, sentAt }: PendingClaim,
+    { claim, sentAt }: PendingAttempt,
     { token }: Grant,
     policy: AcquirePolicy,
     key: LocalKey,
@@ -536,7 +536,7 @@ export class StoreLocks {
    * The holder of a permit blocks no other caller. It is tracked under its owner id, so the next caller can request
    * another permit.
    */
-  #keyForPermit({ ownerId, permits }: Claim): LocalKey {
+  #keyForPermit({ ownerId, permits }: LockClaim): LocalKey {
     const place = this.#newKey(ownerId, permits);
     place.turns.tryTake();
     return place;

@@ -10,7 +10,7 @@ import { ConcurrencyLimit } from '../runtime/concurrency-limit.js';
 import { warnDeprecated } from '../runtime/deprecation.js';
 import { hasCode, isLockError, StoreUnavailableError } from '../runtime/errors.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
-import type { Claim, LockStore } from '../store/store.js';
+import type { LockClaim, LockStore } from '../store/store.js';
 import type { RetainedLocks } from './retained-locks.js';
 import {
   type OuterTransaction,
@@ -44,7 +44,7 @@ export interface Fence {
    */
   raise(lease: Lease, timeoutMs: number): Promise<void>;
   /** @internal Lets a fence in the database of the lock store join the statement that grants `claim`. {@link raise} is still called. */
-  beforeClaim?(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: Claim): void;
+  beforeClaim?(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: LockClaim): void;
   /** For health checks: rejects if {@link raise} would fail now. It must change no token. */
   probe?(timeoutMs: number): Promise<void>;
   /** @internal One-time setup before the first {@link raise}, whose timeout is too short for it. Returns undefined once it is done. */
@@ -153,7 +153,7 @@ export class Fences {
     for (const fence of this.#fences.keys()) fence.beforeAcquire?.(lock);
   }
 
-  beforeClaim(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: Claim): void {
+  beforeClaim(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: LockClaim): void {
     for (const fence of this.#fences.keys()) fence.beforeClaim?.(lock, claim);
   }
 

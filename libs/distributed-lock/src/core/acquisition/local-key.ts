@@ -8,7 +8,7 @@ import type { Clock, Instant } from '../runtime/clock.js';
 import { TurnQueue } from '../runtime/concurrency-limit.js';
 import type { LockHolder } from '../runtime/errors.js';
 import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
-import type { Busy, Claim, Grant, Holder, LockStore } from '../store/store.js';
+import type { Busy, LockClaim, Grant, Holder, LockStore } from '../store/store.js';
 import type { FailedAttempt } from './acquire-policy.js';
 
 /** The timeout for looking up the holder of a key. */
@@ -18,8 +18,8 @@ const LOOKUP_TIMEOUT_MS = 250;
  * A claim that is in flight. It belongs to the key, not to the caller that sent it: if that caller gives up, the next
  * one inherits the response.
  */
-export interface PendingClaim {
-  readonly claim: Claim;
+export interface PendingAttempt {
+  readonly claim: LockClaim;
   /** Undefined while the claim is queued behind the store's concurrency limit. */
   sentAt: Instant | undefined;
   /** Never rejects. */
@@ -33,7 +33,7 @@ export interface PendingClaim {
 
 export class LocalKey implements LocalTurn {
   readonly turns = new TurnQueue();
-  pending: PendingClaim | undefined = undefined;
+  pending: PendingAttempt | undefined = undefined;
   hold: Hold | undefined = undefined;
   /** The last response of the store. Undefined after a grant. */
   lastResponse: Busy | FailedAttempt | undefined = undefined;
@@ -91,7 +91,7 @@ export class LocalKey implements LocalTurn {
  */
 export interface AcquireCommand {
   /** Replaces `tryAcquire` of the store. */
-  send(claim: Claim): Promise<Grant | Busy>;
+  send(claim: LockClaim): Promise<Grant | Busy>;
   /** An earlier call has sent its attempt ahead, and has not yet queued for the key. `response` never rejects. */
   queueBehind(response: Promise<unknown>): void;
 }

@@ -5,7 +5,7 @@ import type { TokenCheck } from '../acquisition/fence.js';
 import type { LockLocation } from '../activity/lock-views.js';
 import type { UncertaintyReason } from '../runtime/errors.js';
 import type { LockEventDetails } from '../runtime/events.js';
-import type { ProcessRegistry } from '../store/store.js';
+import type { LockClaim, ProcessRegistry } from '../store/store.js';
 
 /** @deprecated Use {@link UncertaintyReason}. */
 export type Doubt = UncertaintyReason;
@@ -21,3 +21,6 @@ export type LockPlace = LockLocation;
 
 /** @deprecated Use {@link ProcessRegistry}. */
 export type LockBoard = ProcessRegistry;
+
+/** @deprecated Use {@link LockClaim}. */
+export type Claim = LockClaim;

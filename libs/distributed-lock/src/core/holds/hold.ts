@@ -18,7 +18,7 @@ import {
   type LossReason,
 } from '../runtime/errors.js';
 import type { LockEventDetails, LockSubject } from '../runtime/events.js';
-import type { Claim, LockStore, ReleaseAnswer } from '../store/store.js';
+import type { LockClaim, LockStore, ReleaseAnswer } from '../store/store.js';
 import type {
   HoldDependencies,
   HoldGrant,
@@ -133,7 +133,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   }
 
   /** The claim of the next renewal. */
-  get claim(): Claim {
+  get claim(): LockClaim {
     return this.#monitor.claim;
   }
 
@@ -348,7 +348,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     turn?.pass();
   }
 
-  claimFor(ttlMs: number): Claim {
+  claimFor(ttlMs: number): LockClaim {
     return { key: this.qualifiedKey, ownerId: this.ownerId, ttlMs, permits: this.permits };
   }
 

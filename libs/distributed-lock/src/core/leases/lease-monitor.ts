@@ -37,7 +37,7 @@ import { jittered } from '../runtime/backoff.js';
 import { readInstant, type Instant, type Timer } from '../runtime/clock.js';
 import type { UncertaintyReason, LossReason } from '../runtime/errors.js';
 import { emitSafely } from '../runtime/events.js';
-import type { Claim, RenewalAnswer } from '../store/store.js';
+import type { LockClaim, RenewalAnswer } from '../store/store.js';
 import type { Renewable, Renewals } from './renewals.js';
 
 /** The state of a lease. From `deadline` on, the store may have granted the key to another owner. */
@@ -66,7 +66,7 @@ export interface LeaseTerms {
 /** The owner of a lease: a `Hold`, or the record of an idempotent call. */
 export interface LeaseOwner {
   /** The claim that a renewal sends to the store. */
-  claimFor(ttlMs: number): Claim;
+  claimFor(ttlMs: number): LockClaim;
   stateChanged(state: LeaseState): void;
   /** @param lateMs how long after its due time the renewal was sent */
   renewed?(lateMs: number): void;
@@ -181,7 +181,7 @@ export class LeaseMonitor implements Renewable {
     this.#setTimer();
   }
 
-  get claim(): Claim {
+  get claim(): LockClaim {
     return this.owner.claimFor(this.#ttlMs);
   }
 

@@ -4,13 +4,13 @@
 import { runOutside } from '../context/async-context.js';
 import { readInstant, type Clock, type Instant, type Timer } from '../runtime/clock.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
-import type { Claim, LockStore, RenewalAnswer } from '../store/store.js';
+import type { LockClaim, LockStore, RenewalAnswer } from '../store/store.js';
 import { requireRenewalResponses } from '../store/store-responses.js';
 
 /** A lease as {@link Renewals} sees it. `LeaseMonitor` implements it. */
 export interface Renewable {
   /** The claim that the next renewal sends. */
-  readonly claim: Claim;
+  readonly claim: LockClaim;
   /** Monotonic time at which the next renewal has to be sent. */
   readonly renewalDueAtMs: number;
   /** Called just before a renewal is sent. False when there is nothing left to renew. */
@@ -142,7 +142,7 @@ export class Renewals {
       const raw = await withinTime(this.clock, timeoutMs, command, { signals: [this.#unwanted.signal] });
       const responses = requireRenewalResponses(raw, claims.length);
       notify = (lease, i) =>
-        lease.onRenewalResponse(responses[i] as RenewalAnswer, sentAt, (claims[i] as Claim).ttlMs);
+        lease.onRenewalResponse(responses[i] as RenewalAnswer, sentAt, (claims[i] as LockClaim).ttlMs);
     } catch (cause) {
       // It is unknown whether the store has renewed them, so their deadlines do not move.
       notify = (lease) => lease.onRenewalFailure(cause);

@@ -6,15 +6,15 @@ import { contextLeases, currentLease } from '../holds/context.js';
 import { LockService } from '../locks/lock-service.js';
 import { systemClock } from '../runtime/clock.js';
 import type { LockEvent } from '../runtime/events.js';
-import type { Claim, LockStore } from '../store/store.js';
+import type { LockClaim, LockStore } from '../store/store.js';
 
 const KEY = 'tenant:7';
 const TWO = { permits: 2, ttlMs: 60_000 };
 
 /** Two processes that share a store. */
-function twoServices(): { one: LockService; other: LockService; claims: Claim[] } {
+function twoServices(): { one: LockService; other: LockService; claims: LockClaim[] } {
   const store: LockStore = memoryStore();
-  const claims: Claim[] = [];
+  const claims: LockClaim[] = [];
   const { tryAcquire } = store;
   store.tryAcquire = (claim, timeoutMs) => {
     claims.push(claim);

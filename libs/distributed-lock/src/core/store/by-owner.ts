@@ -1,9 +1,9 @@
 // A map for the state that a store needs for each grant, such as its session. The Consul and ZooKeeper stores use it.
 
-import type { Claim } from './store.js';
+import type { LockClaim } from './store.js';
 
 /** Identifies a grant by its key and owner id. */
-export type LockClaimer = Pick<Claim, 'key' | 'ownerId'>;
+export type LockClaimer = Pick<LockClaim, 'key' | 'ownerId'>;
 
 export function nameOfOwner({ key, ownerId }: LockClaimer): string {
   return JSON.stringify([key, ownerId]);

@@ -1,7 +1,7 @@
 // Checks that a store works. The stores call it in `open()`, and the lock inspector calls it on demand.
 
 import { newOwnerId } from '../runtime/platform.js';
-import type { Claim, LockStore } from './store.js';
+import type { LockClaim, LockStore } from './store.js';
 
 const PROBE_TTL_MS = 10_000;
 
@@ -14,7 +14,7 @@ const PROBE_TTL_MS = 10_000;
 export async function probeLock(store: LockStore, timeoutMs: number, key?: string): Promise<void> {
   const ownerId = newOwnerId();
   const ttlMs = Math.min(Math.max(PROBE_TTL_MS, store.minTtlMs), store.maxTtlMs ?? Infinity);
-  const claim: Claim = { key: key ?? `probe:${ownerId}`, ownerId, ttlMs };
+  const claim: LockClaim = { key: key ?? `probe:${ownerId}`, ownerId, ttlMs };
   const release = (): Promise<unknown> => store.release({ ...claim, keepForMs: 0 }, timeoutMs);
   try {
     if ((await store.tryAcquire(claim, timeoutMs)).kind === 'busy') return;

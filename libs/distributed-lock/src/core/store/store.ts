@@ -54,7 +54,7 @@ export interface LockStore {
   readonly renewsTogether?: number;
   /** True if every response arrives in the same event-loop tick. The core then sets no timeouts. */
   readonly answersAtOnce?: boolean;
-  /** True if the store supports semaphores: see {@link Claim.permits}. Otherwise permits are rejected. */
+  /** True if the store supports semaphores: see {@link LockClaim.permits}. Otherwise permits are rejected. */
   readonly offersPermits?: boolean;
   /**
    * The maximum of concurrent `tryAcquire` calls. The others wait, and their timeout starts when they are sent. Absent:
@@ -66,12 +66,12 @@ export interface LockStore {
   /** An optional server check at boot. Its error explains what to change. */
   open?(): Promise<void>;
   /** Makes one attempt to acquire the key for `claim.ttlMs`. Rejects if the result is unknown. */
-  tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy>;
+  tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy>;
   /**
    * Extends each lease to its `ttlMs` from now. Returns results in the order of `claims`. A rejection means that all of
    * them are unknown.
    */
-  renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]>;
+  renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]>;
   /** Ends the lease, if `request.ownerId` still owns it. */
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer>;
   /** Reads the current holder, or null if the key is free. Optional. */
@@ -95,7 +95,7 @@ export interface LockStore {
 }
 
 /** A request to acquire a lock. */
-export interface Claim {
+export interface LockClaim {
   /** The qualified key: namespace and tenant are part of it. */
   readonly key: string;
   /**
@@ -156,7 +156,7 @@ export interface Holder {
   readonly heldMs: number | null;
   /** When the key will be free if its holder does not renew. Null if unknown. */
   readonly remainingMs: number | null;
-  /** As in the {@link Claim} of the owner. */
+  /** As in the {@link LockClaim} of the owner. */
   readonly permits?: number | undefined;
   /** The other holders of permits. */
   readonly others?: readonly Holder[];
@@ -196,7 +196,7 @@ export interface ReleaseRequest {
    * delayed renewal or a second release with `ownerId` changes nothing.
    */
   readonly keepForMs: number;
-  /** As in the {@link Claim}. */
+  /** As in the {@link LockClaim}. */
   readonly permits?: number | undefined;
 }
 

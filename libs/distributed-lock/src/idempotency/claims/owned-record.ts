@@ -8,7 +8,7 @@ import {
   Renewals,
   runOutside,
   withinTime,
-  type Claim,
+  type LockClaim,
   type Clock,
   type Fences,
   type Instant,
@@ -286,7 +286,7 @@ export class RecordLeases {
   }
 }
 
-interface RecordLease extends Claim {
+interface RecordLease extends LockClaim {
   readonly keepMs: number;
 }
 

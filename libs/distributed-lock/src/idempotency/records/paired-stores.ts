@@ -1,6 +1,6 @@
 // The optional interface for stores that can combine a lock command and a record command. paired-lock.ts calls it.
 
-import type { Busy, Claim, Grant, LockStore, ReleaseAnswer, ReleaseRequest } from '../../core/index.js';
+import type { Busy, LockClaim, Grant, LockStore, ReleaseAnswer, ReleaseRequest } from '../../core/index.js';
 import type { ClaimAnswer, IdempotencyStore, RecordClaim, RecordEnding } from './idempotency-store.js';
 
 export interface PairableStore extends IdempotencyStore {
@@ -14,7 +14,7 @@ export interface PairableStore extends IdempotencyStore {
  */
 export interface PairedStores {
   /** Tries the lock only if the record was claimed, and not taken over. A duplicate never touches the lock. */
-  claimAndAcquire?(record: RecordClaim, lock: Claim, timeoutMs: number): Promise<ClaimAndAcquireResponse>;
+  claimAndAcquire?(record: RecordClaim, lock: LockClaim, timeoutMs: number): Promise<ClaimAndAcquireResponse>;
   /** Settles the record only if the lock was released. After a lost lock, the outcome is unknown. */
   releaseAndSettle?(
     lock: ReleaseRequest,

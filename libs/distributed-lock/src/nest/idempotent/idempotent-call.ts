@@ -17,7 +17,7 @@ import {
 import { escapingLogger } from '../framework/loggers.js';
 import { isGraphQlMethod } from '../framework/nest-internals.js';
 import { idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
-import type { Claim, MethodCall } from '../methods/method-plan.js';
+import type { BodyRunner, MethodCall } from '../methods/method-plan.js';
 import { readerOf } from '../requests/callers.js';
 import { inspectUploads, mayHaveUploads } from '../requests/http-payload.js';
 import { splitExchange, type HttpExchange } from '../requests/http-request.js';
@@ -115,7 +115,7 @@ export class IdempotentMethodCall {
   #proceed(work: () => Promise<unknown>, pairedLock: PairedLock | undefined): Promise<unknown> {
     this.#wasSkipped = true;
     const guardedWork = guardsRetries(this.call) ? untilOutcomeIsUnknown(work) : work;
-    const runBody: Claim['runBody'] = (runMethod) => {
+    const runBody: BodyRunner['runBody'] = (runMethod) => {
       this.#wasSkipped = false;
       this.#runMethod = runMethod;
       this.#unparsedBody?.requireUnread(); // it may have arrived while the call waited
@@ -158,7 +158,7 @@ function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
   return Boolean(method.options.transactional) || plan.keyParameters.length > 0;
 }
 
-const WITHOUT_RECORD: Claim = { runBody: (body) => body() };
+const WITHOUT_RECORD: BodyRunner = { runBody: (body) => body() };
 
 const warned = new WarnOnce();
 

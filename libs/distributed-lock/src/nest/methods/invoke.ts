@@ -2,7 +2,7 @@
 
 import { LockConfigInvalidError } from '../../core/index.js';
 import type { Attempt } from '../../idempotency/index.js';
-import type { Claim, MethodPlan, Step } from './method-plan.js';
+import type { BodyRunner, MethodPlan, Step } from './method-plan.js';
 import type { DecoratedMethod } from './method-source.js';
 import { ScheduledCall } from './scheduled-call.js';
 
@@ -14,7 +14,7 @@ import { ScheduledCall } from './scheduled-call.js';
 class Progress {
   constructor(
     readonly isTick: boolean,
-    readonly claim?: Claim,
+    readonly runner?: BodyRunner,
   ) {}
 }
 
@@ -30,7 +30,7 @@ export function enter(
 ): unknown {
   const position = plan.entries.get(method) as number;
   const start = (own: readonly unknown[], progress: Progress): unknown =>
-    plan.claim && position > plan.claim.position && !progress.claim
+    plan.claim && position > plan.claim.position && !progress.runner
       ? Promise.reject(claimWasDropped(method, plan.claim.at))
       : invoke(plan, position, self, own, progress);
   const last = args.at(-1);
@@ -48,23 +48,23 @@ function invoke(
   progress: Progress,
 ): unknown {
   const step = plan.steps[position] as Step;
-  const { isTick, claim } = progress;
-  const proceed = (nextArgs = args, newClaim?: Claim): unknown =>
-    invoke(plan, position + 1, self, nextArgs, newClaim ? new Progress(isTick, newClaim) : progress);
+  const { isTick, runner } = progress;
+  const proceed = (nextArgs = args, newRunner?: BodyRunner): unknown =>
+    invoke(plan, position + 1, self, nextArgs, newRunner ? new Progress(isTick, newRunner) : progress);
   // A foreign decorator has called the method again, with the hidden argument.
-  if (step.kind === 'claim' && claim) return proceed();
+  if (step.kind === 'claim' && runner) return proceed();
   switch (step.kind) {
     case 'token':
     case 'claim':
     case 'lock': {
       const { method } = step;
-      return method.run({ plan, method, self, args, isTick, pairedLock: claim?.pairedLock, proceed });
+      return method.run({ plan, method, self, args, isTick, pairedLock: runner?.pairedLock, proceed });
     }
     case 'foreign':
       return Reflect.apply(step.target, self, progress === DIRECT_CALL ? args : [...args, progress]);
     case 'body':
-      if (!claim) return Reflect.apply(step.target, self, args);
-      return claim.runBody((attempt) =>
+      if (!runner) return Reflect.apply(step.target, self, args);
+      return runner.runBody((attempt) =>
         Reflect.apply(step.target, self, attempt ? withFilledParameters(plan, args, attempt) : args),
       );
   }

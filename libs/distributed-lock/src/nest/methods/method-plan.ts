@@ -24,12 +24,12 @@ export interface MethodCall<M extends DecoratedMethod = DecoratedMethod> {
   /** Whether a schedule has made the call. Then it waits for its lock without a timeout. */
   readonly isTick: boolean;
   readonly pairedLock: PairedLock | undefined;
-  /** Runs the remaining steps. Only `@Idempotent` passes a claim. */
-  proceed(args?: readonly unknown[], claim?: Claim): unknown;
+  /** Runs the remaining steps. Only `@Idempotent` passes a runner. */
+  proceed(args?: readonly unknown[], runner?: BodyRunner): unknown;
 }
 
 /** What `@Idempotent` passes to the later steps of a call. */
-export interface Claim {
+export interface BodyRunner {
   /** Called with every lock held. It runs the body, as an attempt if the call has a record. */
   runBody(body: (attempt?: Attempt) => unknown): unknown;
   readonly pairedLock?: PairedLock | undefined;

@@ -1,7 +1,7 @@
 // Lets the fence and a PostgreSQL lease table share one statement without importing each other. `FenceRaises` adds the
 // steps, and the lease table's store runs them.
 
-import type { Claim, LockStore } from '../../core/index.js';
+import type { LockClaim, LockStore } from '../../core/index.js';
 import type { OwnConnections } from '../own-connections.js';
 import type { BatchCall } from './batch-call.js';
 
@@ -9,4 +9,4 @@ import type { BatchCall } from './batch-call.js';
 export const chainingStores = new WeakMap<LockStore, OwnConnections>();
 
 /** Steps to run in the statement that grants a claim. The store may skip them. */
-export const stepsAfterClaim = new WeakMap<Claim, Pick<BatchCall<unknown>, 'steps' | 'read'>>();
+export const stepsAfterClaim = new WeakMap<LockClaim, Pick<BatchCall<unknown>, 'steps' | 'read'>>();

@@ -2,7 +2,7 @@
 // it through the `Fence` interface.
 
 import {
-  type Claim,
+  type LockClaim,
   type Fence,
   FencedOutError,
   hasCode,
@@ -112,7 +112,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     });
   }
 
-  beforeClaim(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: Claim): void {
+  beforeClaim(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: LockClaim): void {
     if (this.#options.onAcquire && this.#raises.isReachedBy(lock.store) && this.concerns(lock))
       this.#raises.attachTo(claim, lock.store);
   }

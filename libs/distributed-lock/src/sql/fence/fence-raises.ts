@@ -1,7 +1,7 @@
 // Raises fences in batches, for `DatabaseFence`. If the lease table is in the same PostgreSQL database, the statement
 // that grants a lease also raises its fence.
 
-import { type Claim, type Lease, runOutside } from '../../core/index.js';
+import { type LockClaim, type Lease, runOutside } from '../../core/index.js';
 import {
   type BatchCall,
   Batcher,
@@ -73,7 +73,7 @@ export class FenceRaises {
   }
 
   /** Has the store raise the fence if it grants `claim`. Requires {@link isReachedBy}. */
-  attachTo(claim: Claim, store: string): void {
+  attachTo(claim: LockClaim, store: string): void {
     const known = this.#stores.get(store);
     const floor = known && this.rows.purge.knownFloor(known);
     if (!floor) return;

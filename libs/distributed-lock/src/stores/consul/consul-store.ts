@@ -16,7 +16,7 @@ import {
   TOKEN_OFFSET_RULE,
   withDeadline,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   type Holder,
   type KeyWatch,
@@ -158,7 +158,7 @@ class ConsulStore implements LockStore {
     this.#limits = await checkAgent(this.#commands, this.#client.address, this.settings.keyPrefix);
   }
 
-  tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     return this.#attempts.run(claim, timeoutMs, async (signal) => {
       const record = await this.#commands.read(this.#nameOf(claim), signal);
       if (record && !record.leftover) return this.#onExisting(claim, record, signal);
@@ -166,7 +166,7 @@ class ConsulStore implements LockStore {
     });
   }
 
-  renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     return withDeadline(timeoutMs, (signal) => this.#renew(claims, signal));
   }
 
@@ -207,7 +207,7 @@ class ConsulStore implements LockStore {
     return nameOf(this.settings.keyPrefix, key);
   }
 
-  async #create(claim: Claim, leftover: KeyRecord | null, signal: AbortSignal): Promise<Grant | Busy> {
+  async #create(claim: LockClaim, leftover: KeyRecord | null, signal: AbortSignal): Promise<Grant | Busy> {
     const newestBefore = this.#tokens.newest;
     const name = this.#nameOf(claim);
     const sessionId = await this.#sessions.begin(name, ttlOf(claim), signal);
@@ -220,7 +220,7 @@ class ConsulStore implements LockStore {
   }
 
   async #onRejected(
-    claim: Claim,
+    claim: LockClaim,
     { delayed, why }: LockRejection,
     signal: AbortSignal,
   ): Promise<Grant | Busy> {
@@ -243,7 +243,7 @@ class ConsulStore implements LockStore {
     this.#delayed.set(key, setTimeout(tryAgain, jittered(DELAYED_PAUSE_MS)).unref());
   }
 
-  async #onExisting(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant | Busy> {
+  async #onExisting(claim: LockClaim, record: KeyRecord, signal: AbortSignal): Promise<Grant | Busy> {
     if (record.sessionId === null) {
       throw new Error(
         `Consul key ${JSON.stringify(this.#nameOf(claim))} is not usable as a lock: it holds a value that no lock made and ` +
@@ -261,7 +261,7 @@ class ConsulStore implements LockStore {
    * Renews the sessions, then reads the keys. A partitioned server may still renew sessions that the others have ended.
    * But it cannot serve the read, which needs a majority.
    */
-  async #renew(claims: readonly Claim[], signal: AbortSignal): Promise<readonly RenewalAnswer[]> {
+  async #renew(claims: readonly LockClaim[], signal: AbortSignal): Promise<readonly RenewalAnswer[]> {
     const renewed = await Promise.all(claims.map((claim) => this.#keepAlive(claim, signal)));
     const keys = renewed.flatMap((each) => (each?.ttlMs == null ? [] : [each.key]));
     const held = await this.#commands.heldOf(keys, signal);
@@ -277,7 +277,7 @@ class ConsulStore implements LockStore {
 
   /** Renews the lock's session. Null if the lock is not this owner's. `ttlMs` is null if the session has ended. */
   async #keepAlive(
-    claim: Claim,
+    claim: LockClaim,
     signal: AbortSignal,
   ): Promise<{ readonly key: HeldKey; readonly ttlMs: number | null } | null> {
     const key = await this.#keyOf(claim, signal);
@@ -289,7 +289,7 @@ class ConsulStore implements LockStore {
   /**
    * Reads the key again. If the response to a move was lost, a session that this process does not know holds the lock.
    */
-  async #recheck(claim: Claim, { sessionId }: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
+  async #recheck(claim: LockClaim, { sessionId }: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
     const key = await this.#readKeyOf(claim, signal);
     if (key?.sessionId === sessionId)
       throw new Error('Consul reports that one session both holds the lock and has ended');
@@ -307,7 +307,7 @@ class ConsulStore implements LockStore {
    * A session's TTL cannot change, so the key moves to a new session. The key is not recreated, so its token stays the
    * same.
    */
-  async #moveToTtl(claim: Claim, key: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
+  async #moveToTtl(claim: LockClaim, key: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
     const sessionId = await this.#sessions.begin(key.name, ttlOf(claim), signal);
     const moved = await this.#commands.move(key, claim.ownerId, sessionId, signal);
     if (moved) this.#sessions.remember(claim, sessionId);
@@ -343,7 +343,7 @@ class ConsulStore implements LockStore {
 }
 
 /** In whole milliseconds. Rounded up: the store must not end a lease before its holder does. */
-const ttlOf = ({ ttlMs }: Claim): number => Math.ceil(ttlMs);
+const ttlOf = ({ ttlMs }: LockClaim): number => Math.ceil(ttlMs);
 
 /**
  * The name of a key in Consul. Each byte other than a letter, digit, `_` or `-` becomes a dot and two hexadecimal

@@ -6,7 +6,7 @@ import {
   systemClock,
   withDeadline,
   withinTime,
-  type Claim,
+  type LockClaim,
   type LockClaimer,
 } from '../../core/index.js';
 import type { ConsulCommands } from './consul-commands.js';
@@ -55,7 +55,7 @@ export class HoldSessions {
     await this.commands.destroySession(sessionId, signal).catch(() => undefined);
   }
 
-  remember(claim: Claim, sessionId: string): void {
+  remember(claim: LockClaim, sessionId: string): void {
     this.#known.remember(claim, {
       sessionId,
       outlivedAtMs: performance.now() + SESSION_TTL_FACTOR * claim.ttlMs,

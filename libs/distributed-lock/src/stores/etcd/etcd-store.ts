@@ -14,7 +14,7 @@ import {
   tryEachMember,
   withDeadline,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   type Holder,
   type KeyWatch,
@@ -108,14 +108,14 @@ class EtcdStore implements LockStore {
     this.#minSeconds = await checkCluster(this.#commands, this.gateway, this.keyPrefix);
   }
 
-  tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     return withDeadline(timeoutMs, async (signal) => {
       const [record = null] = await this.#commands.read([this.#keyOf(claim)], signal);
       return record ? this.#onExisting(claim, record, signal) : this.#create(claim, signal);
     });
   }
 
-  renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     return withDeadline(timeoutMs, (signal) => this.#renew(claims, signal));
   }
 
@@ -155,7 +155,7 @@ class EtcdStore implements LockStore {
     return this.keyPrefix + key;
   }
 
-  async #create(claim: Claim, signal: AbortSignal): Promise<Grant | Busy> {
+  async #create(claim: LockClaim, signal: AbortSignal): Promise<Grant | Busy> {
     const leaseId = leaseOf(claim);
     const grantedSeconds = await this.#commands.grantLease(leaseId, secondsOf(claim), signal);
     if (grantedSeconds < secondsOf(claim))
@@ -172,7 +172,7 @@ class EtcdStore implements LockStore {
     return record ? this.#onExisting(claim, record, signal) : { kind: 'busy', retryAfterMs: 0 };
   }
 
-  async #onExisting(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant | Busy> {
+  async #onExisting(claim: LockClaim, record: KeyRecord, signal: AbortSignal): Promise<Grant | Busy> {
     if (record.value === claim.ownerId) return this.#onRetriedAcquire(claim, record, signal);
     if (record.leaseId === '0') {
       const key = JSON.stringify(this.#keyOf(claim));
@@ -186,7 +186,7 @@ class EtcdStore implements LockStore {
     return { kind: 'busy', retryAfterMs: seconds === null ? null : (seconds + 1) * 1_000 }; // etcd rounds down
   }
 
-  async #onRetriedAcquire(claim: Claim, record: KeyRecord, signal: AbortSignal): Promise<Grant> {
+  async #onRetriedAcquire(claim: LockClaim, record: KeyRecord, signal: AbortSignal): Promise<Grant> {
     const [response] = await this.#renew([claim], signal);
     if (response !== 'renewed') throw new Error('the grant ended during a retry of the acquire');
     return this.#tokens.grant(record.createRevision, 0);
@@ -196,7 +196,7 @@ class EtcdStore implements LockStore {
    * Renews the leases, then reads the keys. A partitioned member may still renew leases that the others have ended. But
    * it cannot serve the read, which needs a majority.
    */
-  async #renew(claims: readonly Claim[], signal: AbortSignal): Promise<readonly RenewalAnswer[]> {
+  async #renew(claims: readonly LockClaim[], signal: AbortSignal): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
     const leases = claims.map((claim) => leaseOf(claim));
     const keys = claims.map((claim) => this.#keyOf(claim));
@@ -216,7 +216,7 @@ class EtcdStore implements LockStore {
   }
 
   /** A lease's TTL cannot change, so the key moves to a new lease. The old one is then empty, and expires. */
-  async #moveToLease(claim: Claim, signal: AbortSignal): Promise<RenewalAnswer> {
+  async #moveToLease(claim: LockClaim, signal: AbortSignal): Promise<RenewalAnswer> {
     const seconds = secondsOf(claim);
     const leaseId = leaseOf(claim, seconds);
     const grantedSeconds = await this.#commands.grantLease(leaseId, seconds, signal);
@@ -227,13 +227,13 @@ class EtcdStore implements LockStore {
     return 'lost';
   }
 
-  #effectiveSeconds(claim: Claim): number {
+  #effectiveSeconds(claim: LockClaim): number {
     return Math.max(secondsOf(claim), this.#minSeconds);
   }
 }
 
 /** In whole seconds. Rounded up: the store must not end a lease before its holder does. */
-function secondsOf({ ttlMs }: Claim): number {
+function secondsOf({ ttlMs }: LockClaim): number {
   return Math.ceil(ttlMs / 1_000);
 }
 

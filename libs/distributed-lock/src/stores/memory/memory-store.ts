@@ -6,7 +6,7 @@ import {
   Waiters,
   type ProcessRegistry,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Clock,
   type Grant,
   type Holder,
@@ -83,7 +83,7 @@ class MemoryStore implements LockStore {
 
   constructor(private readonly clock: Clock) {}
 
-  tryAcquire({ key, ownerId, ttlMs, permits }: Claim): Promise<Grant | Busy> {
+  tryAcquire({ key, ownerId, ttlMs, permits }: LockClaim): Promise<Grant | Busy> {
     const nowMs = this.clock.monotonicMs();
     const present = this.#currentHolders(key, nowMs);
     const own = present.find((held) => held.ownerId === ownerId);
@@ -104,7 +104,7 @@ class MemoryStore implements LockStore {
     return Promise.resolve({ kind: 'granted', token });
   }
 
-  renew(claims: readonly Claim[]): Promise<readonly RenewalAnswer[]> {
+  renew(claims: readonly LockClaim[]): Promise<readonly RenewalAnswer[]> {
     return Promise.resolve(claims.map((claim) => this.#renewOne(claim)));
   }
 
@@ -149,7 +149,7 @@ class MemoryStore implements LockStore {
     return Promise.resolve();
   }
 
-  #renewOne({ key, ownerId, ttlMs }: Claim): RenewalAnswer {
+  #renewOne({ key, ownerId, ttlMs }: LockClaim): RenewalAnswer {
     const nowMs = this.clock.monotonicMs();
     const own = this.#currentHolders(key, nowMs).find((held) => held.ownerId === ownerId);
     if (!own) return 'lost';

@@ -1,7 +1,7 @@
 // Claims a record and acquires a lock in one Redis command, and later releases and settles them in one. The Redis
 // idempotency store creates it in `pairWith()` if the lock store uses the same server.
 
-import type { Busy, Claim, Grant, LockStore, ReleaseRequest } from '../../core/index.js';
+import type { Busy, LockClaim, Grant, LockStore, ReleaseRequest } from '../../core/index.js';
 import type {
   ClaimAndAcquireResponse,
   ClaimAnswer,
@@ -139,7 +139,7 @@ export class RedisPairedStores implements PairedStores {
     });
   }
 
-  claimAndAcquire(record: RecordClaim, lock: Claim, timeoutMs: number): Promise<ClaimAndAcquireResponse> {
+  claimAndAcquire(record: RecordClaim, lock: LockClaim, timeoutMs: number): Promise<ClaimAndAcquireResponse> {
     const { locks, records } = this;
     const unpaired = async (): Promise<ClaimAndAcquireResponse> => ({
       record: await records.store.claim(record, timeoutMs),

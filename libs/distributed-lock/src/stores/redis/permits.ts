@@ -3,7 +3,7 @@
 import {
   heldSince,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   type Holder,
   type ReleaseAnswer,
@@ -105,7 +105,7 @@ export class RedisPermits {
 
   async tryAcquire(
     ownerKey: string,
-    { ownerId, ttlMs, permits }: Claim,
+    { ownerId, ttlMs, permits }: LockClaim,
     timeoutMs: number,
   ): Promise<Grant | Busy> {
     const args = [ownerId, wholeMs(ttlMs), String(permits)];
@@ -117,7 +117,7 @@ export class RedisPermits {
     return { kind: 'granted', token: Number(response) };
   }
 
-  async renew(ownerKey: string, { ownerId, ttlMs }: Claim, timeoutMs: number): Promise<RenewalAnswer> {
+  async renew(ownerKey: string, { ownerId, ttlMs }: LockClaim, timeoutMs: number): Promise<RenewalAnswer> {
     const reply = await this.confirmed(RENEW, [ownerKey], [ownerId, wholeMs(ttlMs)], timeoutMs);
     return responseIn(reply) === 'renewed' ? 'renewed' : 'lost';
   }

@@ -13,7 +13,7 @@ import {
   storeFromFactory,
   type ProcessRegistry,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   type Holder,
   type KeyWatch,
@@ -332,13 +332,13 @@ class RedisStore implements LockStore {
     await requireAccepted(link.address, settings.keyPrefix, (timeoutMs) => probeLock(this, timeoutMs), true);
   }
 
-  tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     const { key, ownerId, ttlMs, permits } = claim;
     if (permits !== undefined) return this.#permits.tryAcquire(this.#ownerKey(key), claim, timeoutMs);
     return this.#acquires.submit(this.#ownerKey(key), [ownerId, wholeMs(ttlMs)], timeoutMs, grantFrom);
   }
 
-  renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     const renewals = claims.map((claim) => {
       const { key, ownerId, ttlMs, permits } = claim;
       if (permits !== undefined) return this.#permits.renew(this.#ownerKey(key), claim, timeoutMs);

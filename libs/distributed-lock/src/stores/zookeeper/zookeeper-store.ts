@@ -17,7 +17,7 @@ import {
   tryEachMember,
   withDeadline,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   type Holder,
   type KeyWatch,
@@ -163,14 +163,14 @@ class ZooKeeperStore implements LockStore {
     await probeLock(this, BOOT_TIMEOUT_MS);
   }
 
-  tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     return withDeadline(timeoutMs, async (signal) => {
       const node = await this.#reader.read(this.#pathOf(claim), signal);
       return node ? this.#onExisting(claim, node, signal) : this.#create(claim, signal);
     });
   }
 
-  renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     return withDeadline(timeoutMs, (signal) =>
       Promise.all(claims.map((claim) => this.#renew(claim, signal))),
     );
@@ -245,7 +245,7 @@ class ZooKeeperStore implements LockStore {
     }
   }
 
-  async #create(claim: Claim, signal: AbortSignal): Promise<Grant | Busy> {
+  async #create(claim: LockClaim, signal: AbortSignal): Promise<Grant | Busy> {
     const newestBefore = this.#tokens.newest;
     const session = new HoldSession(this.#connect, this.#slots);
     this.#sessions.remember(claim, session);
@@ -255,7 +255,7 @@ class ZooKeeperStore implements LockStore {
     return { kind: 'busy', retryAfterMs: null };
   }
 
-  async #createIn(session: HoldSession, claim: Claim, signal: AbortSignal): Promise<ZkNode | null> {
+  async #createIn(session: HoldSession, claim: LockClaim, signal: AbortSignal): Promise<ZkNode | null> {
     try {
       return await session.use(timeoutOf(claim), signal, async (connection) => {
         const path = this.#pathOf(claim);
@@ -269,7 +269,7 @@ class ZooKeeperStore implements LockStore {
     }
   }
 
-  async #onExisting(claim: Claim, node: ZkNode, signal: AbortSignal): Promise<Grant | Busy> {
+  async #onExisting(claim: LockClaim, node: ZkNode, signal: AbortSignal): Promise<Grant | Busy> {
     const owner = ownerOf(node);
     if (!owner) {
       throw new Error(
@@ -282,7 +282,7 @@ class ZooKeeperStore implements LockStore {
     throw new Error('the grant ended during a retry of the acquire');
   }
 
-  async #renew(claim: Claim, signal: AbortSignal): Promise<RenewalAnswer> {
+  async #renew(claim: LockClaim, signal: AbortSignal): Promise<RenewalAnswer> {
     const session = await this.#sessionOf(claim, signal);
     if (!session) return 'lost';
     return (await this.#owns(session, claim, timeoutOf(claim), signal)) ? 'renewed' : 'lost';
@@ -326,7 +326,7 @@ class ZooKeeperStore implements LockStore {
 }
 
 /** In whole milliseconds. Rounded up: the store must not end a lease before its holder does. */
-const timeoutOf = ({ ttlMs }: Claim): number => Math.ceil(ttlMs);
+const timeoutOf = ({ ttlMs }: LockClaim): number => Math.ceil(ttlMs);
 
 const BOOT_TIMEOUT_MS = 5_000;
 /** The largest timeout that the protocol can encode. */

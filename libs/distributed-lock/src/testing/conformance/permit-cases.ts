@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import type { Claim, LockStore } from '../../core/index.js';
+import type { LockClaim, LockStore } from '../../core/index.js';
 import type { ConformanceCase, LockStoreHarness } from './conformance-case.js';
 import {
   claimOn,
@@ -86,7 +86,7 @@ export const permitCases: readonly ConformanceCase[] = [
       withPermits(harness, async (one, other) => {
         const key = newKey();
         const [lock, permit] = [claimOn(key), permitOn(key, 5)];
-        const reportedLimit = async (claim: Claim): Promise<unknown> => {
+        const reportedLimit = async (claim: LockClaim): Promise<unknown> => {
           const response = await tryFor(other, claim);
           return response.kind === 'busy' ? response.permits : response.kind;
         };
@@ -106,7 +106,7 @@ export const permitCases: readonly ConformanceCase[] = [
     run: (harness) =>
       withPermits(harness, async (one, other) => {
         const claims = [permitOn(newKey(), 3)];
-        claims.push({ ...(claims[0] as Claim), ownerId: claimOn('').ownerId });
+        claims.push({ ...(claims[0] as LockClaim), ownerId: claimOn('').ownerId });
         const tokens: number[] = [];
         for (const claim of claims) tokens.push(await take(one, claim));
         const found = await other.look?.(claims[0]?.key ?? '', TIMEOUT_MS);
@@ -119,7 +119,7 @@ export const permitCases: readonly ConformanceCase[] = [
   },
 ];
 
-function permitOn(key: string, permits: number, ttlMs?: number): Claim {
+function permitOn(key: string, permits: number, ttlMs?: number): LockClaim {
   return { ...claimOn(key, ttlMs), permits };
 }
 

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 
-import type { Claim, LockStore } from '../../core/index.js';
+import type { LockClaim, LockStore } from '../../core/index.js';
 import type { ConformanceCase } from './conformance-case.js';
 import {
   assertRemaining,
@@ -138,7 +138,7 @@ export const renewalCases: readonly ConformanceCase[] = [
 ];
 
 /** Takes a key for a short TTL, and renews it for a long one. If the renewal came after that TTL, it tries again with twice the TTL. */
-async function takeAndLengthen(store: LockStore, ttlMs = shortTtlMs(store)): Promise<Claim> {
+async function takeAndLengthen(store: LockStore, ttlMs = shortTtlMs(store)): Promise<LockClaim> {
   const claim = claimOn(newKey(), ttlMs);
   const sentAtMs = performance.now();
   await take(store, claim);

@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 
-import type { Busy, Claim, Grant, LockStore } from '../../core/index.js';
+import type { Busy, LockClaim, Grant, LockStore } from '../../core/index.js';
 import { pollUntilDue } from '../poll.js';
 import type { LockStoreHarness } from './conformance-case.js';
 
@@ -19,7 +19,7 @@ export function newKey(): string {
 }
 
 /** A claim with a new, unique owner id. The id includes an owner name of the maximum length. */
-export function claimOn(key: string, ttlMs = LONG_MS): Claim {
+export function claimOn(key: string, ttlMs = LONG_MS): LockClaim {
   return { key, ttlMs, ownerId: `${randomBytes(16).toString('hex')}conformance {"1"} 'billing'/1234` };
 }
 
@@ -48,12 +48,12 @@ interface Stores {
   4: [LockStore, LockStore, LockStore, LockStore];
 }
 
-export function tryFor(store: LockStore, claim: Claim): Promise<Grant | Busy> {
+export function tryFor(store: LockStore, claim: LockClaim): Promise<Grant | Busy> {
   return store.tryAcquire(claim, TIMEOUT_MS);
 }
 
 /** Acquires the key, which must be free, and returns the token. */
-export async function take(store: LockStore, claim: Claim): Promise<number> {
+export async function take(store: LockStore, claim: LockClaim): Promise<number> {
   const response = await tryFor(store, claim);
   assert.equal(response.kind, 'granted', `"${claim.key}" should be free`);
   return response.token;
@@ -75,11 +75,15 @@ export async function findFree(harness: LockStoreHarness, store: LockStore, key:
   assert.equal(await release(store, claim), 'released');
 }
 
-export function release(store: LockStore, { key, ownerId, permits }: Claim, keepForMs = 0): Promise<string> {
+export function release(
+  store: LockStore,
+  { key, ownerId, permits }: LockClaim,
+  keepForMs = 0,
+): Promise<string> {
   return store.release({ key, ownerId, keepForMs, permits }, TIMEOUT_MS);
 }
 
-export async function renewOne(store: LockStore, claim: Claim): Promise<string | undefined> {
+export async function renewOne(store: LockStore, claim: LockClaim): Promise<string | undefined> {
   const responses = await store.renew([claim], TIMEOUT_MS);
   assert.equal(responses.length, 1);
   return responses[0];
@@ -90,7 +94,7 @@ export function takeWithin(
   store: LockStore,
   key: string,
   limitMs: number,
-): Promise<{ claim: Claim; token: number }> {
+): Promise<{ claim: LockClaim; token: number }> {
   return pollUntilDue(limitMs, `"${key}" is still taken after ${limitMs} ms`, async () => {
     const claim = claimOn(key);
     const response = await tryFor(store, claim);
@@ -99,7 +103,7 @@ export function takeWithin(
 }
 
 /** Waits for the TTL of a grant, plus the delay with which the store may expire it. */
-export function pauseBeyond(harness: LockStoreHarness, { ttlMs }: Claim): Promise<void> {
+export function pauseBeyond(harness: LockStoreHarness, { ttlMs }: LockClaim): Promise<void> {
   return pause(ttlMs + 50 + (harness.endsLateByMs ?? 0));
 }
 
@@ -107,7 +111,7 @@ export function pauseBeyond(harness: LockStoreHarness, { ttlMs }: Claim): Promis
  * Waits until an unrenewed grant has expired. If the harness has `peek()`, it also waits until the server shows the key
  * as free.
  */
-export async function outlive(harness: LockStoreHarness, claim: Claim): Promise<void> {
+export async function outlive(harness: LockStoreHarness, claim: LockClaim): Promise<void> {
   await pauseBeyond(harness, claim);
   const giveUpAtMs = performance.now() + TIMEOUT_MS;
   while (harness.peek && (await harness.peek(claim.key)) === 'taken') {

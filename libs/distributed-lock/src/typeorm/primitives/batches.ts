@@ -217,7 +217,7 @@ class Batch<E extends ObjectLiteral> {
 
 type Changes<E extends ObjectLiteral> = Parameters<Repository<E>['update']>[1];
 
-interface Claim {
+interface RowClaim {
   readonly ownerId: string;
   readonly token: number;
   readonly ttlMs: number;
@@ -233,13 +233,13 @@ interface Claim {
  */
 export class LeasedRow<E extends ObjectLiteral> {
   readonly #repository: Repository<E>;
-  readonly #claim: Claim;
+  readonly #claim: RowClaim;
 
   constructor(
     /** As it was when it was claimed. */
     readonly row: E,
     repository: Repository<E>,
-    claim: Claim,
+    claim: RowClaim,
   ) {
     this.#repository = repository;
     this.#claim = claim;

@@ -7,7 +7,7 @@ import {
   reliableMs,
   systemClock,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   type BackoffPolicy,
 } from '../../../core/index.js';
@@ -48,7 +48,7 @@ export class Acquisition {
 
   constructor(
     private readonly nodes: readonly RedlockNode[],
-    private readonly claim: Claim,
+    private readonly claim: LockClaim,
     timeoutMs: number,
   ) {
     this.#ballot = new Ballot(nodes.length);

@@ -7,7 +7,7 @@ import {
   Releases,
   systemClock,
   withinTime,
-  type Claim,
+  type LockClaim,
   type KeyWatch,
   type ReleaseRequest,
 } from '../../../core/index.js';
@@ -103,7 +103,7 @@ export class RedlockNode {
     this.#watch = new ReleaseWatch(link);
   }
 
-  grant({ key, ownerId, ttlMs }: Claim, timeoutMs: number): Promise<GrantResponse> {
+  grant({ key, ownerId, ttlMs }: LockClaim, timeoutMs: number): Promise<GrantResponse> {
     const { owner, fence } = redisKeys(this.keyPrefix, key);
     const times = [ttlMs, ttlMs + FENCE_RETENTION_MS].map(wholeMs);
     return this.#send(
@@ -121,7 +121,7 @@ export class RedlockNode {
     );
   }
 
-  raise({ key, ownerId, ttlMs }: Claim, token: number, timeoutMs: number): Promise<RaiseResponse> {
+  raise({ key, ownerId, ttlMs }: LockClaim, token: number, timeoutMs: number): Promise<RaiseResponse> {
     const { owner, fence } = redisKeys(this.keyPrefix, key);
     const args = [this.#size, ownerId, String(token), wholeMs(ttlMs + FENCE_RETENTION_MS)];
     return this.#send(RAISE, [this.#serverKey, owner, fence], args, timeoutMs, ([word]) => ({
@@ -129,7 +129,7 @@ export class RedlockNode {
     }));
   }
 
-  renew(claims: readonly Claim[], timeoutMs: number): Promise<RenewResponse> {
+  renew(claims: readonly LockClaim[], timeoutMs: number): Promise<RenewResponse> {
     const owners = claims.map(({ key }) => redisKeys(this.keyPrefix, key).owner);
     const grants = claims.flatMap(({ ownerId, ttlMs }) => [ownerId, wholeMs(ttlMs)]);
     return this.#send(RENEW, [this.#serverKey, ...owners], [this.#size, ...grants], timeoutMs, (reply) => ({
@@ -167,7 +167,7 @@ export class RedlockNode {
    * Withdraws a grant that did not reach a majority. It notifies no waiters: they would request the same grant,
    * withdraw it in turn, and wake each other endlessly.
    */
-  withdraw({ key, ownerId }: Claim, timeoutMs: number): Promise<ReleaseVote> {
+  withdraw({ key, ownerId }: LockClaim, timeoutMs: number): Promise<ReleaseVote> {
     return this.#release(redisKeys(this.keyPrefix, key).owner, [ownerId, '0', ''], timeoutMs);
   }
 

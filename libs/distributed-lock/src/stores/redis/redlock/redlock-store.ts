@@ -10,7 +10,7 @@ import {
   storeFromFactory,
   type ProcessRegistry,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   type Holder,
   type KeyWatch,
@@ -117,7 +117,7 @@ class RedlockStore implements LockStore {
     );
   }
 
-  async tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  async tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     const sentAtMs = systemClock.monotonicMs();
     await this.#ensureEstablished();
     const leftMs = timeoutMs - (systemClock.monotonicMs() - sentAtMs);
@@ -128,7 +128,7 @@ class RedlockStore implements LockStore {
    * If a majority of servers responds, a lease that no majority has renewed is lost. The other servers' votes are
    * ignored.
    */
-  async renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
     const votes = await this.#poll(
       (node) => node.renew(claims, timeoutMs),

@@ -3,7 +3,7 @@
 
 import {
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   heldSince,
   type Holder,
@@ -26,9 +26,9 @@ export interface LeaseStatements {
    * or null.
    */
   check(session: Session): Promise<string | null>;
-  tryAcquire(session: Session, claim: Claim): Promise<Grant | Busy>;
+  tryAcquire(session: Session, claim: LockClaim): Promise<Grant | Busy>;
   /** The claims that were renewed, as {@link grantName}. */
-  renew(session: Session, claims: readonly Claim[]): Promise<ReadonlySet<string>>;
+  renew(session: Session, claims: readonly LockClaim[]): Promise<ReadonlySet<string>>;
   /** True if the grant existed and is now released. */
   release(session: Session, request: ReleaseRequest): Promise<boolean>;
   look(session: Session, key: string): Promise<Holder | null>;
@@ -41,7 +41,7 @@ export interface LeaseStatements {
 /** The frequent statements as parts of a batch. */
 export interface BatchedLeases {
   /** Its result row is for {@link acquireResponseOf}. */
-  acquire(claim: Claim): readonly Step[];
+  acquire(claim: LockClaim): readonly Step[];
   /** Its result row has `ok`. */
   release(request: ReleaseRequest): readonly Step[];
 }

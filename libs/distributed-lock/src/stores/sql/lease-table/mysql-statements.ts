@@ -1,6 +1,6 @@
 // The statements of the lease table on MySQL and MariaDB. The lease table store and the named lock store run them.
 
-import type { Claim, ReleaseRequest } from '../../../core/index.js';
+import type { LockClaim, ReleaseRequest } from '../../../core/index.js';
 import { affectedRows, type MysqlOperation, NOW_MICROS, stepsOf } from '../../../sql/index.js';
 import {
   acquireResponseOf,
@@ -74,7 +74,7 @@ export function mysqlStatements(name: string): LeaseStatements {
 
 function batchedLeases(table: string): BatchedLeases {
   const base = { table, keyColumn: '`key`' };
-  const acquire: MysqlOperation<Claim> = {
+  const acquire: MysqlOperation<LockClaim> = {
     ...base,
     async run(batch, claims) {
       // Not RETURNING: inside a write, the subquery for the waiters would be a locking read.
@@ -147,12 +147,12 @@ function renewStatement(table: string, count: number): string {
     SET held.expires_at_us = ${NOW} + claim.ttl_us WHERE held.expires_at_us > ${NOW}`;
 }
 
-function parametersOf(claim: Claim): unknown[] {
+function parametersOf(claim: LockClaim): unknown[] {
   return [...namesOf(claim), microsOf(claim.ttlMs)];
 }
 
 /** As bytes, which the driver writes in hexadecimal, so that neither a character set nor escaping affects them. */
-function namesOf({ key, ownerId }: Pick<Claim, 'key' | 'ownerId'>): Buffer[] {
+function namesOf({ key, ownerId }: Pick<LockClaim, 'key' | 'ownerId'>): Buffer[] {
   return [Buffer.from(key), Buffer.from(ownerId)];
 }
 

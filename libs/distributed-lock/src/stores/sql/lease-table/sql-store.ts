@@ -7,7 +7,7 @@ import {
   probeLock,
   type ProcessRegistry,
   type Busy,
-  type Claim,
+  type LockClaim,
   type Grant,
   type Holder,
   type KeyWatch,
@@ -98,11 +98,11 @@ export class LeaseTableStore implements LockStore {
     return openLeaseTable(this, this.database, this.table, this.#pool);
   }
 
-  tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     return this.batcher.run(this.acquireCall(claim), timeoutMs);
   }
 
-  acquireCall(claim: Claim): BatchCall<Grant | Busy> {
+  acquireCall(claim: LockClaim): BatchCall<Grant | Busy> {
     const stored = { ...claim, key: storedKey(claim.key) };
     const after = stepsAfterClaim.get(claim);
     const counted = (response: Grant | Busy): Grant | Busy => {
@@ -119,7 +119,7 @@ export class LeaseTableStore implements LockStore {
     };
   }
 
-  async renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
     const stored = claims.map((claim) => ({ ...claim, key: storedKey(claim.key) }));
     const renewed = await this.#pool.run(timeoutMs, (session) => this.#statements.renew(session, stored));

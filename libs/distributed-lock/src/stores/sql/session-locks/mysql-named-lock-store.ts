@@ -4,7 +4,7 @@
 import { createHash } from 'node:crypto';
 
 import {
-  type Claim,
+  type LockClaim,
   jittered,
   type KeyWatch,
   LockConfigInvalidError,
@@ -74,7 +74,7 @@ class NamedLocks implements SessionLocks {
     await session.query(`SET SESSION wait_timeout = ${LONGEST_IDLE_SECONDS}`);
   }
 
-  async look(session: LockSession, name: string, { key, ownerId }: Claim): Promise<Look> {
+  async look(session: LockSession, name: string, { key, ownerId }: LockClaim): Promise<Look> {
     const parameters = [Buffer.from(ownerId), name, Buffer.from(key)];
     const [row = {}] = await rowsOf(session, lookStatement(this.table), parameters);
     return {

@@ -1,6 +1,6 @@
 // Manages the one connection that holds the advisory or named locks of this process, for `SessionLockStore`.
 
-import { type Claim, type KeyWatch, onResponseTimeout } from '../../../core/index.js';
+import { type LockClaim, type KeyWatch, onResponseTimeout } from '../../../core/index.js';
 import {
   countdown,
   cut,
@@ -44,7 +44,7 @@ export interface SessionLocks {
   /**
    * Reads the lease row, and tries the lock unless another owner has the lease. Keys are passed in their stored form.
    */
-  look(session: LockSession, name: string, claim: Claim): Promise<Look>;
+  look(session: LockSession, name: string, claim: LockClaim): Promise<Look>;
   /**
    * Ensures that these locks are held, and resolves with their names, except those that a client outside this library
    * holds. If another session of this library holds one, it can only be this process's previous session, whose end the

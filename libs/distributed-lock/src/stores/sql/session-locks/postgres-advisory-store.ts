@@ -4,7 +4,7 @@
 import { createHash } from 'node:crypto';
 
 import {
-  type Claim,
+  type LockClaim,
   type KeyWatch,
   LockConfigInvalidError,
   type LockStore,
@@ -66,7 +66,7 @@ export class AdvisoryLocks implements SessionLocks {
     this.#waiters.wakeAll();
   }
 
-  async look(session: LockSession, name: string, { key, ownerId }: Claim): Promise<Look> {
+  async look(session: LockSession, name: string, { key, ownerId }: LockClaim): Promise<Look> {
     const [row = {}] = await rowsOf(session, lookStatement(this.#table), [key, ownerId, name]);
     return {
       readOnly: row['read_only'] === 'on',

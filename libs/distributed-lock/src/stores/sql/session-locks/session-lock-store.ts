@@ -4,7 +4,7 @@
 import type {
   ProcessRegistry,
   Busy,
-  Claim,
+  LockClaim,
   Grant,
   Holder,
   KeyWatch,
@@ -83,7 +83,7 @@ export class SessionLockStore implements LockStore {
     return openLeaseTable(this, this.setup.database, this.setup.table, this.#pin);
   }
 
-  tryAcquire(claim: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     const name = this.#locks.nameOf(claim.key);
     const stored = { ...claim, key: storedKey(claim.key) };
     return this.#pin.run(timeoutMs, async (session, remainingMs) => {
@@ -100,7 +100,7 @@ export class SessionLockStore implements LockStore {
     });
   }
 
-  async renew(claims: readonly Claim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+  async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
     const stored = claims.map((claim) => ({ ...claim, key: storedKey(claim.key) }));
     const names = claims.map(({ key }) => this.#locks.nameOf(key));
@@ -146,7 +146,7 @@ export class SessionLockStore implements LockStore {
   async #leaseUnderLock(
     session: PinnedSession,
     name: string,
-    stored: Claim,
+    stored: LockClaim,
     timeoutMs: number,
   ): Promise<Grant | Busy> {
     const response = await this.#lease(session, name, stored, timeoutMs);
@@ -157,7 +157,7 @@ export class SessionLockStore implements LockStore {
   async #lease(
     session: PinnedSession,
     name: string,
-    stored: Claim,
+    stored: LockClaim,
     timeoutMs: number,
   ): Promise<Grant | Busy> {
     const response = await this.#row(session, stored, timeoutMs);
@@ -168,14 +168,14 @@ export class SessionLockStore implements LockStore {
     return response;
   }
 
-  #row(session: PinnedSession, stored: Claim, timeoutMs: number): Promise<Grant | Busy> {
+  #row(session: PinnedSession, stored: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     return retryTransient(timeoutMs, () => this.#leases.tryAcquire(session, stored));
   }
 
   /** A lease without its session lock no longer gives this store's guarantee, so it counts as lost. */
   async #settle(
     session: PinnedSession,
-    stored: readonly Claim[],
+    stored: readonly LockClaim[],
     names: readonly string[],
     isHeld: (i: number) => boolean,
   ): Promise<readonly RenewalAnswer[]> {
