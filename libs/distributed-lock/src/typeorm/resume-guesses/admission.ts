@@ -83,18 +83,20 @@ async function takeByContext(call: PendingCall): Promise<Hold> {
 function delayOf({ candidates, local, request }: PendingCall): number {
   const retaining = candidates.filter(({ locks }) => local?.hold?.retainedBy?.has(locks));
   const [owner] = watchedOf(retaining);
-  if (!owner || owner.hasConfirmedGuess || retaining.some(({ evidence }) => evidence === 'passed')) return 0;
+  if (!owner || owner.guess === 'confirmed' || retaining.some(({ evidence }) => evidence === 'passed'))
+    return 0;
   // Code that was started in the same tick as the transaction knows it only from `connect()`.
-  if (owner.isInContext && !owner.guard.enclosing().includes(owner.transaction)) return doubtMs(request);
+  if (owner.identification === 'by-context' && !owner.guard.enclosing().includes(owner.transaction))
+    return doubtMs(request);
   return owner.transaction.isPassed ? Math.min(STALLED_MS, doubtMs(request)) : 0;
 }
 
 /** For a call that shows no transaction. It waits like any other, but resumes the lock if an unidentified transaction has stalled with it. */
 async function takeAfterStall(call: PendingCall): Promise<Hold> {
   const { clock, request, local } = call;
-  const isDue = ({ transaction, hasConfirmedGuess }: WatchedTransaction): boolean =>
+  const isDue = ({ transaction, guess }: WatchedTransaction): boolean =>
     !transaction.isPassed ||
-    hasConfirmedGuess ||
+    guess === 'confirmed' ||
     request.timing.waitMs < 3 * STALLED_MS ||
     clock.monotonicMs() - request.requestedAtMs >= doubtMs(request);
   const resumable = (): Hold | undefined =>
@@ -159,5 +161,5 @@ function retainersOf(hold: Hold | undefined): readonly WatchedTransaction[] {
 }
 
 function unidentified({ local }: PendingCall): readonly WatchedTransaction[] {
-  return retainersOf(local?.hold).filter(({ isUnidentified }) => isUnidentified);
+  return retainersOf(local?.hold).filter(({ identification }) => identification === 'unidentified');
 }

@@ -37,14 +37,15 @@ export class ResumeGuesses {
 
   /** `transaction` retains a lock of the current call. @param isGuarded true if it has guarded writes */
   noteRetaining(transaction: OpenTransaction, isGuarded: boolean): void {
+    const isFound = this.context.noteRetaining(transaction) || (isGuarded && transaction.isPassed);
     const watched = watch(transaction, this.guard);
-    watched.isInContext = this.guard.enclosing().includes(transaction);
-    watched.isUnidentified = !this.context.noteRetaining(transaction) && !(isGuarded && transaction.isPassed);
+    if (this.guard.enclosing().includes(transaction)) watched.identification = 'by-context';
+    else watched.identification = isFound ? 'indirectly' : 'unidentified';
   }
 
   /** A provisional call has sent a statement in `transaction`. */
   noteConfirmed(transaction: OpenTransaction): void {
-    watch(transaction, this.guard).hasConfirmedGuess = true;
+    watch(transaction, this.guard).guess = 'confirmed';
   }
 
   /** True if the text of `sql` shows that it uses one of `tables`. */

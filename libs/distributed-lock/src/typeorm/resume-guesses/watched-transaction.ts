@@ -20,13 +20,19 @@ export function watch(transaction: OpenTransaction, guard: GuardPort): WatchedTr
   return known;
 }
 
+/**
+ * How later calls can tell that they belong to the transaction, judged by its latest locked call:
+ *
+ * - `by-context`: that call ran in the async context of its BEGIN.
+ * - `indirectly`: by a connected query runner, the HTTP request, or a manager that is passed on.
+ * - `unidentified`: nothing shows which calls belong to it.
+ */
+export type Identification = 'by-context' | 'indirectly' | 'unidentified';
+
 export class WatchedTransaction {
-  /** True if nothing shows which calls belong to it. */
-  isUnidentified = false;
-  /** True if its latest locked call ran in the async context of its BEGIN. */
-  isInContext = false;
-  /** True once a call without its manager has turned out to be its own. */
-  hasConfirmedGuess = false;
+  identification: Identification = 'indirectly';
+  /** `confirmed` once a call without its manager has turned out to be its own. It never changes back. */
+  guess: 'unconfirmed' | 'confirmed' = 'unconfirmed';
   readonly lostUpdates: LostUpdates;
   /** The calls that cannot wait any longer for a lock. */
   readonly #demands = new Set<{ readonly qualifiedKey: string }>();
