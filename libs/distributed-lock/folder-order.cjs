@@ -36,6 +36,7 @@ module.exports = {
   ],
   'typeorm/guard': [
     'hooks',
+    'expression',
     'presumed-rows',
     'calls',
     'connection',

@@ -150,7 +150,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard accepts a stale token',
-    file: 'typeorm/guard/hooks/guard-expression.ts',
+    file: 'typeorm/guard/expression/guard-expression.ts',
     instead: "const isToken = `${this.#name('token')} = ",
     write: "const isToken = `${this.#name('token')} >= ",
     spec: 'test/guarantees/write-paths/write-paths.spec.ts',
@@ -159,7 +159,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard of an UPDATE ignores the fence',
-    file: 'typeorm/guard/hooks/guard-expression.ts',
+    file: 'typeorm/guard/expression/guard-expression.ts',
     instead: ' AND ${this.#fenceIs(one, values)} THEN',
     write: ' THEN',
     spec: 'test/guarantees/write-paths/write-paths.spec.ts',
@@ -168,7 +168,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard of an INSERT ignores the fence',
-    file: 'typeorm/guard/hooks/guard-expression.ts',
+    file: 'typeorm/guard/expression/guard-expression.ts',
     instead: '`WHEN ${this.#fenceIs(writeToken, values)} THEN',
     write: '`WHEN 1 = 1 THEN',
     spec: 'test/guarantees/write-paths/write-paths.spec.ts',
@@ -177,7 +177,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard accepts the lock of another row',
-    file: 'typeorm/guard/hooks/guard-expression.ts',
+    file: 'typeorm/guard/expression/guard-expression.ts',
     instead: 'WHEN ${hasKey(one)} AND',
     write: 'WHEN',
     spec: 'test/guarantees/guarded-writes/guarded-writes.spec.ts',
@@ -186,7 +186,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard lets an unlocked INSERT restore a deleted row',
-    file: 'typeorm/guard/hooks/guard-expression.ts',
+    file: 'typeorm/guard/expression/guard-expression.ts',
     instead: 'IN (${keys})) THEN 0',
     write: 'IN (${keys})) OR 1 = 1 THEN 0',
     spec: 'test/guarantees/guarded-writes/guarded-writes.spec.ts',
@@ -213,7 +213,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard checks only one of several keys',
-    file: 'typeorm/guard/hooks/guard-expression.ts',
+    file: 'typeorm/guard/expression/guard-expression.ts',
     instead: 'if (beside.length === 0) return [];',
     write: 'return [];',
     spec: 'test/guarantees/fences/several-keys.spec.ts',
@@ -222,7 +222,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard takes no share lock on PostgreSQL',
-    file: 'typeorm/guard/hooks/guard-expression.ts',
+    file: 'typeorm/guard/expression/guard-expression.ts',
     instead: "postgres: ' FOR SHARE'",
     write: "postgres: ''",
     spec: 'test/guarantees/races/interleavings-isolation.spec.ts',
@@ -231,7 +231,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the guard ignores a non-strict sql_mode',
-    file: 'typeorm/guard/hooks/guard-expression.ts',
+    file: 'typeorm/guard/expression/guard-expression.ts',
     instead: "'STRICT_') = 0",
     write: "'STRICT_') < 0",
     spec: 'test/guarantees/fences/mysql.spec.ts',

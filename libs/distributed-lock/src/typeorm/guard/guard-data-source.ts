@@ -3,7 +3,7 @@
 //
 // Where to read on:
 //
-// - hooks/guard-expression.ts explains why a stale write fails, and builds the SQL that makes it fail.
+// - expression/guard-expression.ts explains why a stale write fails, and builds the SQL that makes it fail.
 // - guarded-runner.ts intercepts every statement, and lists the steps of guarding one.
 // - resume/resume-rules.ts explains when a retained lock is resumed.
 // - fence/data-source-fence.ts stores the token of each new owner in the table `lock_fence`.
@@ -60,7 +60,7 @@ import { bypassQueryCacheUnderLocks } from './calls/query-cache.js';
 import { trackHttpRequests, trackQuery } from './calls/request-reads.js';
 import { DataSourceFence } from './fence/data-source-fence.js';
 import { RunnerGuard } from './guarded-runner.js';
-import { GuardExpressions } from './hooks/guard-expression.js';
+import { GuardExpressions } from './expression/guard-expression.js';
 import { keepsItsValues, PreparedStatements } from './hooks/prepared-statements.js';
 import { installOnEachInitialize } from './hooks/reinitialize.js';
 import { interceptBuilders } from './hooks/typeorm-hooks.js';

@@ -25,7 +25,7 @@ import type { StaleSessions } from '../../sql/fence/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
 import { Statement } from './connection/statement.js';
 import { bypassesQueue, bypassQueue } from './connection/statement-queue.js';
-import { isAboutToken, isLaxSession, isNotNullViolation } from './hooks/guard-expression.js';
+import { isAboutToken, isLaxSession, isNotNullViolation } from './expression/guard-expression.js';
 import type { PreparedStatements } from './hooks/prepared-statements.js';
 import type { GuardedWrite } from './resume/outer-transactions.js';
 import { IdempotentWrites } from './transactions/idempotent-writes.js';

@@ -17,7 +17,7 @@ import {
 } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { ContextSlot } from '../hooks/context-slot.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import type { PresumedRow } from '../presumed-rows/presumed-row.js';
 
 /** The locks and received tokens around a call of `unfenced()`. */

@@ -5,7 +5,7 @@ import type { QueryRunner } from 'typeorm';
 
 import { CallSite } from '../hooks/call-site.js';
 import { ContextSlot } from '../hooks/context-slot.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import type { StatementBuilder } from '../hooks/typeorm-hooks.js';
 
 /** One write as the application made it, such as `save()` or `update()`. It may take several statements. */

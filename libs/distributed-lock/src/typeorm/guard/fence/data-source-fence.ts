@@ -25,7 +25,7 @@ import { LOCK_FIRST } from '../../../sql/transaction/index.js';
 import { databaseOf } from '../../database/index.js';
 import { type FencedEntity } from '../../fence/index.js';
 import { unguarded } from '../connection/driver-query.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import type { Violations } from '../policy/violations.js';
 import { OuterTransactions } from '../resume/outer-transactions.js';
 import { DataSourceResumeRules, PASS_MANAGER, type ResumeOptions } from '../resume/resume-rules.js';

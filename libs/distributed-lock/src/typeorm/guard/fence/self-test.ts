@@ -9,7 +9,7 @@ import { LockConfigInvalidError, lockKey } from '../../../core/index.js';
 import type { FenceRows } from '../../../sql/fence/index.js';
 import { type Dialect, quoteName, rowsMatched } from '../../../sql/index.js';
 import type { FencedEntity } from '../../fence/index.js';
-import { type GuardedRow, GuardExpressions, type WriteToken } from '../hooks/guard-expression.js';
+import { type GuardedRow, GuardExpressions, type WriteToken } from '../expression/guard-expression.js';
 import type { IdleLimits } from '../transactions/idle-transactions.js';
 import type { Transactions } from '../transactions/transactions.js';
 import { unmetRequirements } from './table-requirements.js';

@@ -12,7 +12,7 @@ import {
 import { MOST_MARKED_KEYS } from '../../../sql/fence/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentWriteCall } from '../calls/write-call.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 
 /** A transaction, or a write that commits by itself. */
 interface AtomicUnit {

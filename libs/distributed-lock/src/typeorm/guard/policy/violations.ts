@@ -11,7 +11,7 @@ import {
 import { type FenceRow, staleWriteEvent, type TenantKeys } from '../../../sql/fence/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import type { CallSite } from '../hooks/call-site.js';
-import { type WriteToken, writeTokenOf } from '../hooks/guard-expression.js';
+import { type WriteToken, writeTokenOf } from '../expression/guard-expression.js';
 import { type GuardPolicy, NO_STORE, type Violation } from './guard-policy.js';
 import { lockedFor, missingLockAdvice } from './lock-advice.js';
 

@@ -16,7 +16,7 @@ import {
 import { type TenantKeys } from '../../../sql/fence/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, demandsToken, isUnfenced } from '../calls/call-context.js';
-import { type WriteToken, writeTokenOf } from '../hooks/guard-expression.js';
+import { type WriteToken, writeTokenOf } from '../expression/guard-expression.js';
 import type { GuardPolicy } from './guard-policy.js';
 import { assertedWith, assertWritable, neededWith } from './multi-key-writes.js';
 

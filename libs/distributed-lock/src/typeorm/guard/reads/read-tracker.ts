@@ -17,7 +17,7 @@ import {
 import type { ReadPoint } from '../connection/connection-state.js';
 import type { Statement } from '../connection/statement.js';
 import type { DataSourceFence } from '../fence/data-source-fence.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import { columnValue, rowIdOf } from '../hooks/row-identity.js';
 import type { AttemptedWrite, Violations } from '../policy/violations.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';

@@ -2,7 +2,7 @@
 // fences that it reads, so none can be raised before its transaction ends, and later writes need to check only the
 // fence of their own row.
 
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import { manyKeysOf } from '../policy/multi-key-writes.js';
 import type { Transaction } from './transactions.js';
 

@@ -22,7 +22,7 @@ import { currentPersistCall } from '../calls/call-context.js';
 import { ConnectionState } from '../connection/connection-state.js';
 import type { Statement } from '../connection/statement.js';
 import { GuardedTransaction as Transaction, type Isolation } from '../connection/transaction.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 import { assertWritable, neededWith, noteMultiKeyWrite, SPLIT_TRANSFER } from '../policy/multi-key-writes.js';
 

@@ -8,7 +8,7 @@ import { type Turns, MethodLayer, override } from '../../database/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { type PersistCall, runPersistCall } from '../calls/call-context.js';
 import { WriteCall } from '../calls/write-call.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import type { PresumedRow } from '../presumed-rows/presumed-row.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import type { SaveArguments, SingleSaves } from './single-saves.js';

@@ -6,7 +6,7 @@ import { type TenantKeys } from '../../../sql/fence/index.js';
 import type { Dialect } from '../../../sql/index.js';
 import type { FencedEntity, FencedJunction } from '../../fence/index.js';
 import type { DataSourceFence } from '../fence/data-source-fence.js';
-import type { GuardExpressions } from '../hooks/guard-expression.js';
+import type { GuardExpressions } from '../expression/guard-expression.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 import type { Violations } from '../policy/violations.js';
 import type { WriteTokens } from '../policy/write-tokens.js';

@@ -8,7 +8,7 @@ import { rowsMatched } from '../../../sql/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import type { Stamp } from '../calls/call-context.js';
 import { currentStatement } from '../calls/write-call.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import { positional } from '../hooks/typeorm-hooks.js';
 import type { AttemptedWrite } from '../policy/violations.js';
 import { notePassed, unlessPassed } from '../transactions/checked-fences.js';

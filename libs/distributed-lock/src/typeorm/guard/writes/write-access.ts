@@ -6,7 +6,7 @@ import type { QueryRunner } from 'typeorm';
 import type { FencedEntity } from '../../fence/index.js';
 import { isUnfenced } from '../calls/call-context.js';
 import { currentStatement, currentWriteCall, type WriteStatement } from '../calls/write-call.js';
-import type { RowList, WriteToken } from '../hooks/guard-expression.js';
+import type { RowList, WriteToken } from '../expression/guard-expression.js';
 import { rowsNamedBy } from '../hooks/row-identity.js';
 import { type AttemptedWrite, missingLock } from '../policy/violations.js';
 import { notePassed, unlessPassed } from '../transactions/checked-fences.js';

@@ -7,7 +7,7 @@ import type { Fence } from '../../../core/index.js';
 import { override } from '../../database/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import type { DataSourceFence } from '../fence/data-source-fence.js';
-import type { WriteToken } from '../hooks/guard-expression.js';
+import type { WriteToken } from '../expression/guard-expression.js';
 import { positional, type StatementBuilder } from '../hooks/typeorm-hooks.js';
 import { missingLock } from '../policy/violations.js';
 import { isReliable } from '../policy/write-tokens.js';

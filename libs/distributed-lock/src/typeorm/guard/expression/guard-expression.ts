@@ -39,7 +39,7 @@ import {
   textLiteral,
 } from '../../../sql/index.js';
 import { type ColumnMetadata, type FencedEntity, tokenStorageOf } from '../../fence/index.js';
-import type { PreparedStatements } from './prepared-statements.js';
+import type { PreparedStatements } from '../hooks/prepared-statements.js';
 
 /** The token that a write carries, and whose it is. */
 export interface WriteToken {

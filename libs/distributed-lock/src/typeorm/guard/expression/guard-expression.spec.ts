@@ -1,5 +1,5 @@
 import { GuardExpressions, type WriteToken } from './guard-expression.js';
-import { PreparedStatements } from './prepared-statements.js';
+import { PreparedStatements } from '../hooks/prepared-statements.js';
 
 const writeToken: WriteToken = {
   key: 'invoice:1',
