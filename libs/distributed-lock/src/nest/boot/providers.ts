@@ -11,7 +11,7 @@ import { checkOwner, checkTransactional, requireSamePermits } from '../diagnosti
 import { dataSourcesOf } from '../diagnostics/data-sources.js';
 import { rejectNestedCalls } from '../diagnostics/nested-calls.js';
 import { queuedFunctions } from '../diagnostics/queued-functions.js';
-import { assignStoredNames } from '../diagnostics/stored-names.js';
+import { assignStoredNames } from './stored-names.js';
 import {
   callsGuardDataSource,
   unguardedEntitiesIn,
