@@ -45,4 +45,4 @@ export {
   type StoreSource,
 } from './module-options.js';
 export { DistributedLockModule } from './module.js';
-export { RmqAckInterceptor } from './errors/rabbitmq.js';
+export { RmqAckInterceptor } from './transports/rabbitmq.js';

@@ -6,7 +6,7 @@ import type { ArgumentsHost } from '@nestjs/common';
 import { WarnOnce, type LockError } from '../../core/index.js';
 import { escapingLogger } from '../framework/loggers.js';
 import { retryDelayMs, statusOf } from './lock-problem.js';
-import { expectsReply, rmqContextOf } from './rabbitmq.js';
+import { expectsReply, rmqContextOf } from '../framework/rabbitmq-context.js';
 
 /**
  * Logs an error that may not be the caller's fault, or the holder of a lock that seems to be stuck. Returns whether it

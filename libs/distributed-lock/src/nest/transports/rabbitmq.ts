@@ -1,21 +1,21 @@
 // Defines `RmqAckInterceptor`, which applications put on RabbitMQ handlers to acknowledge, requeue or dead-letter each
-// message by its outcome. error-log.ts uses it to recognize RabbitMQ messages.
+// message by its outcome.
 
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
-import {
-  Injectable,
-  type ArgumentsHost,
-  type CallHandler,
-  type ExecutionContext,
-  type NestInterceptor,
-} from '@nestjs/common';
+import { Injectable, type CallHandler, type ExecutionContext, type NestInterceptor } from '@nestjs/common';
 import { from, lastValueFrom, type Observable } from 'rxjs';
 import { finalize } from 'rxjs/operators';
 
 import { isCoveredByRecord, isLockError, type LockError } from '../../core/index.js';
+import { retryDelayMs } from '../errors/lock-problem.js';
 import { escapingLogger } from '../framework/loggers.js';
-import { retryDelayMs } from './lock-problem.js';
+import {
+  expectsReply,
+  type RmqChannel,
+  type RmqContext,
+  rmqContextOf,
+} from '../framework/rabbitmq-context.js';
 
 /**
  * Acknowledges a message of RabbitMQ when its handler has ended, so that no message is lost while a lock is busy.
@@ -147,37 +147,3 @@ function explainDoubleAck(channel: RmqChannel): void {
 const ACKNOWLEDGED_TWICE =
   'A message was acknowledged twice. Set noAck: false in the options of the transport, since Nest acknowledges by default, and leave ack() ' +
   'and nack() to RmqAckInterceptor.';
-
-/** The part of `RmqContext` of `@nestjs/microservices` that is used here. */
-interface RmqContext {
-  getChannelRef(): RmqChannel;
-  getMessage(): { readonly content: Buffer; readonly properties: { readonly replyTo?: string } };
-}
-
-interface RmqChannel {
-  ack(message: object): void;
-  nack(message: object, allUpTo: boolean, requeue: boolean): void;
-  once(event: 'error', listener: (error: Error) => void): void;
-}
-
-/** Undefined for every other transport. */
-export function rmqContextOf(host: ArgumentsHost): RmqContext | undefined {
-  if (host.getType() !== 'rpc') return undefined;
-  const context = host.switchToRpc().getContext<Partial<RmqContext> | undefined>();
-  return context?.getChannelRef && context.getMessage ? (context as RmqContext) : undefined;
-}
-
-/** Whether the sender waits for a reply. Then it decides itself whether to send the message again. */
-export function expectsReply(context: RmqContext): boolean {
-  const { content, properties } = context.getMessage();
-  return properties.replyTo !== undefined && hasId(content);
-}
-
-/** Nest replies only to messages with an id. Other senders may name a reply queue and expect no reply. */
-function hasId(content: Buffer): boolean {
-  try {
-    return (JSON.parse(content.toString()) as { readonly id?: unknown } | null)?.id !== undefined;
-  } catch {
-    return true; // The application has a serializer of its own.
-  }
-}
