@@ -22,7 +22,7 @@ export const MISTAKES: readonly Mistake[] = [
   // When a lease ends
   {
     rule: 'the deadline of a lock counts from the request, not from the response',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: "this.#state = { kind: 'acquired', deadline: deadlineOf(sentAt, ttlMs) };",
     write: "this.#state = { kind: 'acquired', deadline: deadlineOf(readInstant(renewals.clock), ttlMs) };",
     among: {
@@ -35,7 +35,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'the deadline of a renewal counts from the request, not from the response',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: "this.#apply({ type: 'renewed', deadline: deadlineOf(sentAt, ttlMs) });",
     write: "this.#apply({ type: 'renewed', deadline: deadlineOf(readInstant(this.renewals.clock), ttlMs) });",
     among: {
@@ -48,20 +48,20 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a renewal without a response moves no deadline',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: "this.#apply({ type: 'renewal-unanswered' });",
     write:
       "this.#apply({ type: 'renewed', deadline: deadlineOf(readInstant(this.renewals.clock), this.#ttlMs) });",
   },
   {
     rule: 'the clock of the store may run faster than ours',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: 'const DRIFT_SHARE = 0.01;',
     write: 'const DRIFT_SHARE = 0;',
   },
   {
     rule: 'a shorter ttl counts as soon as it is sent',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: 'const sooner = deadline.monotonicMs < state.deadline.monotonicMs;',
     write: 'const sooner = false;',
     among: {
@@ -76,13 +76,13 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a machine that has slept looks at the wall clock',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: 'else if (state.deadline.wallMs <= clock.wallMs() && !isClockDoubt(state)) {',
     write: 'else if (false) {',
   },
   {
     rule: 'a shorter ttl does not make a machine forget that it has slept',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: 'const wallMs = Math.min(deadline.wallMs, state.deadline.wallMs);',
     write: 'const { wallMs } = deadline;',
     among: {
@@ -96,26 +96,26 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'no lock is held for longer than maxHoldMs',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: 'return Math.min(state.deadline.monotonicMs, this.#heldSinceMs + this.maxHoldMs);',
     write: 'return state.deadline.monotonicMs;',
   },
   {
     rule: 'an owner whose renewal is rejected has lost its lock',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: "if (response === 'lost') return this.lose('taken-over');",
     write: "if (response === 'lost') return;",
     among: { payments: 0, keys: 1, workShare: 2, faults: { 'clock-jumps': 0.02 } },
   },
   {
     rule: 'a lease is renewed before it ends',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: 'this.renewalDueAtMs = sentAt.monotonicMs + ttlMs / 3;\n    this.maxHoldMs',
     write: 'this.renewalDueAtMs = sentAt.monotonicMs + ttlMs * 3;\n    this.maxHoldMs',
   },
   {
     rule: 'a lock that was released is not renewed any more',
-    file: 'core/leases/lease-monitor.ts',
+    file: 'core/renewal/lease-monitor.ts',
     instead: "this.#apply({ type: 'release-started' });",
     write: '',
   },
@@ -168,7 +168,7 @@ export const MISTAKES: readonly Mistake[] = [
   // How a lock ends
   {
     rule: 'a lock is released at the end of its work',
-    file: 'core/leases/releases.ts',
+    file: 'core/renewal/releases.ts',
     instead: 'return withinTime(this.clock, timeoutMs, send, { read, recover });',
     write: "return Promise.resolve(read('released' as never));",
   },
@@ -201,7 +201,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a release without a response is sent again',
-    file: 'core/leases/releases.ts',
+    file: 'core/renewal/releases.ts',
     instead: 'this.sendInBackground(store, request, ttlMs);\n      return onFailure(cause);',
     write: 'return onFailure(cause);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-lost': 0.1 } },

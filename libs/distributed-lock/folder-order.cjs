@@ -10,7 +10,7 @@ module.exports = {
     'context',
     'store',
     'options',
-    'leases',
+    'renewal',
     'activity',
     'holds',
     'acquisition',

@@ -90,7 +90,7 @@ export {
   reliableMs,
   type LeaseOwner,
   type LeaseState,
-} from './leases/lease-monitor.js';
+} from './renewal/lease-monitor.js';
 export type { ReleaseResult } from './holds/hold.js';
 export { Lease, type LocksTogether } from './holds/lease.js';
 export {
@@ -124,8 +124,8 @@ export {
   type OptionRules,
   type Settings,
 } from './runtime/read-options.js';
-export { Releases } from './leases/releases.js';
-export { Renewals } from './leases/renewals.js';
+export { Releases } from './renewal/releases.js';
+export { Renewals } from './renewal/renewals.js';
 export { leasesOn, MANY_KEYS, oncePerList } from './holds/lease-lists.js';
 export { ByOwner, nameOfOwner, type LockClaimer } from './store/by-owner.js';
 export { heldSince, NativeTokens, TOKEN_OFFSET_RULE } from './store/native-tokens.js';

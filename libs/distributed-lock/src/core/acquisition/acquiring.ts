@@ -7,7 +7,7 @@
 // 4. If the attempt failed or timed out, release it in the background, because the store may have granted it.
 // 5. Without a grant, pause until a release notification or the next poll, and go back to step 2. After `waitMs`, throw
 //    `LOCK_TIMEOUT` if the key was busy, or `STORE_UNAVAILABLE` if the last attempt failed (acquire-policy.ts).
-// 6. With a grant, create the `Hold`. From now on its lease is renewed (../leases/lease-monitor.ts).
+// 6. With a grant, create the `Hold`. From now on its lease is renewed (../renewal/lease-monitor.ts).
 // 7. Raise the fences to the new token, so that the databases reject writes of all earlier owners (fence.ts).
 // 8. Check that the lease is still held. Only then may the work begin.
 //
@@ -21,9 +21,9 @@ import type { Lifecycle } from '../context/lifecycle.js';
 import type { HoldDependencies } from '../holds/hold-options.js';
 import { Hold } from '../holds/lease.js';
 import { Terminations } from '../holds/termination.js';
-import { reliableMs } from '../leases/lease-monitor.js';
-import type { Releases } from '../leases/releases.js';
-import { Renewals } from '../leases/renewals.js';
+import { reliableMs } from '../renewal/lease-monitor.js';
+import type { Releases } from '../renewal/releases.js';
+import { Renewals } from '../renewal/renewals.js';
 import { permitsDiffer } from '../options/permits.js';
 import { readInstant, type Clock, type Instant } from '../runtime/clock.js';
 import { ConcurrencyLimit, type EventLoopPacer } from '../runtime/concurrency-limit.js';

@@ -1,7 +1,7 @@
 // Tracks the keys whose attempt was sent ahead of its call, could not be used, and is now being released. `StoreLocks`
 // (acquiring.ts) checks it when a key is reported as busy.
 
-import type { Releases } from '../leases/releases.js';
+import type { Releases } from '../renewal/releases.js';
 import type { Clock } from '../runtime/clock.js';
 import { withinTime } from '../runtime/wait.js';
 import type { LockStore } from '../store/store.js';

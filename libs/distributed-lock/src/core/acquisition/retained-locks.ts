@@ -9,7 +9,7 @@
 //
 // Otherwise it waits like any other caller, and is woken if the lock becomes resumable.
 import type { Hold } from '../holds/lease.js';
-import { isLive } from '../leases/lease-monitor.js';
+import { isLive } from '../renewal/lease-monitor.js';
 import { type Clock, nextSequenceNumber } from '../runtime/clock.js';
 import type { LockRequest, TimeoutAdvice } from './acquire-policy.js';
 

@@ -4,8 +4,8 @@
 import type { ActivityLog } from '../activity/recent-activity.js';
 import type { AmbientTransactions } from '../context/ambient-transactions.js';
 import type { Lifecycle } from '../context/lifecycle.js';
-import type { Releases } from '../leases/releases.js';
-import type { Renewals } from '../leases/renewals.js';
+import type { Releases } from '../renewal/releases.js';
+import type { Renewals } from '../renewal/renewals.js';
 import type { LockTiming } from '../options/options.js';
 import type { Instant } from '../runtime/clock.js';
 import type { LockEventHub, LockSubject } from '../runtime/events.js';

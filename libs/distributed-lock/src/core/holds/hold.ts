@@ -5,7 +5,7 @@ import { runOutside } from '../context/async-context.js';
 import { currentExecution, Execution } from '../context/execution.js';
 import { resultUnderLock, type WorkResult } from '../context/outcomes.js';
 import { callingRequest } from '../context/request-scope.js';
-import { isLive, LeaseMonitor, type LeaseOwner, type LeaseState } from '../leases/lease-monitor.js';
+import { isLive, LeaseMonitor, type LeaseOwner, type LeaseState } from '../renewal/lease-monitor.js';
 import { TTL_RULE } from '../options/options.js';
 import { nextSequenceNumber, type Clock } from '../runtime/clock.js';
 import {

@@ -2,12 +2,12 @@
 //
 // - `Lease` is what the application gets. Each reentrant call gets one of its own.
 // - `Hold` (hold.ts) is what those leases share: one grant of the store, with the work that runs under it.
-// - `LeaseMonitor` (../leases/lease-monitor.ts) renews the grant, and decides when it is lost.
+// - `LeaseMonitor` (../renewal/lease-monitor.ts) renews the grant, and decides when it is lost.
 
 import { contextChain, type Frame } from '../context/async-context.js';
 import type { Execution } from '../context/execution.js';
 import { canonicalText } from '../keys/key-text.js';
-import type { LeaseState } from '../leases/lease-monitor.js';
+import type { LeaseState } from '../renewal/lease-monitor.js';
 import { hasNoToken } from '../options/permits.js';
 import { TurnQueue } from '../runtime/concurrency-limit.js';
 import { warnDeprecated } from '../runtime/deprecation.js';

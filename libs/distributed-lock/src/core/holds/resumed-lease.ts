@@ -1,7 +1,7 @@
 // Builds the lease that `LockService.acquire()` returns. If the lock was resumed, releasing that lease leaves the lock
 // with the transaction that retains it.
 
-import { isLive } from '../leases/lease-monitor.js';
+import { isLive } from '../renewal/lease-monitor.js';
 import type { ReleaseResult } from './hold.js';
 import { Lease, type Hold } from './lease.js';
 import { leaseOf } from './several-keys.js';

@@ -4,7 +4,7 @@
 // Each key has a hold of its own, with its own token, renewals and fence row.
 
 import { contextChain } from '../context/async-context.js';
-import { isLive, type LeaseState } from '../leases/lease-monitor.js';
+import { isLive, type LeaseState } from '../renewal/lease-monitor.js';
 import {
   LockKeyInvalidError,
   LockConfigInvalidError,

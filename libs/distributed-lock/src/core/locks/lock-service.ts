@@ -28,7 +28,7 @@ import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../h
 import { KeySpace, type KeySpaceOptions } from '../keys/key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys.js';
 import { namedTenant } from '../keys/scope.js';
-import { Releases } from '../leases/releases.js';
+import { Releases } from '../renewal/releases.js';
 import {
   DEFAULT_STORE,
   LOCK_DEFAULT_RULES,

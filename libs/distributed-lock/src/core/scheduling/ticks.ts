@@ -5,7 +5,7 @@
 // Markers record that the tick is due, and that it is done. See docs/adr/0023-scheduled-ticks-and-leader-terms.md.
 
 import type { Lease } from '../holds/lease.js';
-import { isLive } from '../leases/lease-monitor.js';
+import { isLive } from '../renewal/lease-monitor.js';
 import type { LockService } from '../locks/lock-service.js';
 import { DEFAULT_STORE } from '../options/options.js';
 import { Backoff, type BackoffPolicy } from '../runtime/backoff.js';
