@@ -161,7 +161,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'calls that were passed one lease take turns',
-    file: 'core/holds/lease.ts',
+    file: 'core/leases/lease.ts',
     instead: 'const end = await turns.take(this.hold.clock, limit);',
     write: "const end = await Promise.resolve('woken' as WaitEnd);",
   },
@@ -174,14 +174,14 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'an owner that loses the lock before its work ends gets an error',
-    file: 'core/holds/hold.ts',
+    file: 'core/leases/hold.ts',
     instead: 'const loss = this.lossError(result) ?? (late && leaseLost(this, late, result));',
     write: 'const loss = undefined as LeaseLostError | undefined;',
     among: { payments: 0, keys: 1, faults: { 'machine-stops': 0.1, 'answer-lost': 0.1 } },
   },
   {
     rule: 'an owner that may have slept too long, and gets no response, gets an error',
-    file: 'core/holds/hold.ts',
+    file: 'core/leases/hold.ts',
     instead:
       "if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';",
     write: '',
@@ -195,7 +195,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a key stays taken for minHoldMs',
-    file: 'core/holds/hold.ts',
+    file: 'core/leases/hold.ts',
     instead: 'const keepForMs = this.#minHoldMs && Math.max(0, Math.ceil(this.#minHoldMs - this.heldMs));',
     write: 'const keepForMs = 0;',
   },

@@ -12,7 +12,7 @@ module.exports = {
     'options',
     'renewal',
     'activity',
-    'holds',
+    'leases',
     'acquisition',
     'locks',
     'scheduling',

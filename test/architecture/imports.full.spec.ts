@@ -58,7 +58,7 @@ const PLANTS: readonly Plant[] = [
     `${SRC}/stores/etcd/planted-http.ts`,
     `import '../../http-client/http-client.js';`,
   ),
-  plant('through-the-index', `${SRC}/idempotency/planted-lease.ts`, `import '../core/holds/lease.js';`),
+  plant('through-the-index', `${SRC}/idempotency/planted-lease.ts`, `import '../core/leases/lease.js';`),
   plant(
     'through-the-index',
     `${SRC}/stores/memory/planted-state.ts`,
@@ -88,13 +88,13 @@ const PLANTS: readonly Plant[] = [
     `${SRC}/nest/planted.spec.ts`,
     `import '../stores/redis/index.js';`,
   ),
-  plant('through-the-index', `${SRC}/nest/planted-lease.ts`, `import '../core/holds/lease.js';`),
+  plant('through-the-index', `${SRC}/nest/planted-lease.ts`, `import '../core/leases/lease.js';`),
   plant(
     'inner-folders-through-their-index',
     `${SRC}/typeorm/planted-table.ts`,
     `import './guard/writes/write-guard.js';`,
   ),
-  plant('root-through-the-index', `${SRC}/planted-root.ts`, `import './core/holds/lease.js';`),
+  plant('root-through-the-index', `${SRC}/planted-root.ts`, `import './core/leases/lease.js';`),
   plant('nest-stays-in-its-folder', `${SRC}/stores/memory/planted-nest.ts`, `import '@nestjs/common';`),
   plant(
     'source-does-not-know-tests',
@@ -121,7 +121,7 @@ const PLANTS: readonly Plant[] = [
   plant(
     'customers-use-entry-points',
     'test/planted.ts',
-    `import '../libs/distributed-lock/src/core/holds/lease.js';`,
+    `import '../libs/distributed-lock/src/core/leases/lease.js';`,
   ),
   plant('runtime-imports-are-declared', `${SRC}/typeorm/planted-libsql.ts`, `import 'libsql';`),
   plant('stores-load-on-demand', `${SRC}/store-loader/planted.ts`, `import '../stores/redis/index.js';`),

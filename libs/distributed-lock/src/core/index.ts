@@ -21,7 +21,7 @@ export {
   withReceivedTokens,
   type HandedOverToken,
   type OpenReceivedTokens,
-} from './holds/context.js';
+} from './leases/context.js';
 export {
   didNotRun,
   FencedOutError,
@@ -91,8 +91,8 @@ export {
   type LeaseOwner,
   type LeaseState,
 } from './renewal/lease-monitor.js';
-export type { ReleaseResult } from './holds/hold.js';
-export { Lease, type LocksTogether } from './holds/lease.js';
+export type { ReleaseResult } from './leases/hold.js';
+export { Lease, type LocksTogether } from './leases/lease.js';
 export {
   LEADER_RULES,
   LeaderElection,
@@ -126,7 +126,7 @@ export {
 } from './runtime/read-options.js';
 export { Releases } from './renewal/releases.js';
 export { Renewals } from './renewal/renewals.js';
-export { leasesOn, MANY_KEYS, oncePerList } from './holds/lease-lists.js';
+export { leasesOn, MANY_KEYS, oncePerList } from './leases/lease-lists.js';
 export { ByOwner, nameOfOwner, type LockClaimer } from './store/by-owner.js';
 export { heldSince, NativeTokens, TOKEN_OFFSET_RULE } from './store/native-tokens.js';
 export { nameIn, ownerName } from './store/owner-name.js';
@@ -192,7 +192,7 @@ export type {
   TransactionTracker,
 } from './acquisition/transaction-tracker.js';
 export type { LockRequest } from './acquisition/acquire-policy.js';
-export type { Hold } from './holds/lease.js';
+export type { Hold } from './leases/lease.js';
 export {
   type Candidate,
   isIdle,

@@ -4,7 +4,7 @@
 import { describeDuration, describeHolder, shellCommand } from '../activity/format.js';
 import { longHoldMs } from '../activity/holders.js';
 import { shuttingDown } from '../context/lifecycle.js';
-import type { HoldOptions } from '../holds/hold-options.js';
+import type { HoldOptions } from '../leases/hold-options.js';
 import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import type { Clock } from '../runtime/clock.js';
 import { LockTimeoutError, StoreUnavailableError, type LockHolder } from '../runtime/errors.js';

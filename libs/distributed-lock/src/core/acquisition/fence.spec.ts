@@ -1,6 +1,6 @@
 import { lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
 import { after, noResponse } from '../../../test/scripted-store.js';
-import { type Lease } from '../holds/lease.js';
+import { type Lease } from '../leases/lease.js';
 import { FencedOutError } from '../runtime/errors.js';
 import { type Fence } from './fence.js';
 

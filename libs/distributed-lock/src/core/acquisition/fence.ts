@@ -3,7 +3,7 @@
 // releases.
 
 import { AmbientTransactions } from '../context/ambient-transactions.js';
-import type { Lease } from '../holds/lease.js';
+import type { Lease } from '../leases/lease.js';
 import type { StoreName } from '../options/options.js';
 import type { Clock } from '../runtime/clock.js';
 import { ConcurrencyLimit } from '../runtime/concurrency-limit.js';

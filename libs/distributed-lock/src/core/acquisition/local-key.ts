@@ -2,8 +2,8 @@
 // (acquiring.ts) keeps one for each key in use.
 
 import { holderFrom } from '../activity/holders.js';
-import type { LocalTurn } from '../holds/hold-options.js';
-import type { Hold } from '../holds/lease.js';
+import type { LocalTurn } from '../leases/hold-options.js';
+import type { Hold } from '../leases/lease.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { TurnQueue } from '../runtime/concurrency-limit.js';
 import type { LockHolder } from '../runtime/errors.js';

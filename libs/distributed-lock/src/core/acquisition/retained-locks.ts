@@ -8,7 +8,7 @@
 // 3. The lease is neither lost nor released.
 //
 // Otherwise it waits like any other caller, and is woken if the lock becomes resumable.
-import type { Hold } from '../holds/lease.js';
+import type { Hold } from '../leases/lease.js';
 import { isLive } from '../renewal/lease-monitor.js';
 import { type Clock, nextSequenceNumber } from '../runtime/clock.js';
 import type { LockRequest, TimeoutAdvice } from './acquire-policy.js';

@@ -82,7 +82,7 @@ function withoutEnded<Part extends { readonly over: boolean }>(
 
 /**
  * The leases that code runs under, and the fencing tokens that it has received. There is one chain for the process,
- * even with two copies of the package. `../holds/context.ts` reads it.
+ * even with two copies of the package. `../leases/context.ts` reads it.
  */
 export const contextChain = new AsyncContext<{ readonly over: boolean }>('context');
 

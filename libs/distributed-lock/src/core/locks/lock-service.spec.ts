@@ -1,5 +1,5 @@
 import { memoryStore } from '../../stores/memory/index.js';
-import { currentLease } from '../holds/context.js';
+import { currentLease } from '../leases/context.js';
 import { LockService } from './lock-service.js';
 
 describe('LockService', () => {

@@ -19,12 +19,12 @@ import type {
 import type { RecentActivity } from '../activity/recent-activity.js';
 import { currentExecution } from '../context/execution.js';
 import { Lifecycle } from '../context/lifecycle.js';
-import { ChainWarnings, type HandedOverToken } from '../holds/context.js';
-import type { HoldOptions } from '../holds/hold-options.js';
-import type { Hold, Lease } from '../holds/lease.js';
-import { requireLeaseOf, whyEnded } from '../holds/passed-leases.js';
-import { leaseFor, leaseForAll } from '../holds/resumed-lease.js';
-import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../holds/several-keys.js';
+import { ChainWarnings, type HandedOverToken } from '../leases/context.js';
+import type { HoldOptions } from '../leases/hold-options.js';
+import type { Hold, Lease } from '../leases/lease.js';
+import { requireLeaseOf, whyEnded } from '../leases/passed-leases.js';
+import { leaseFor, leaseForAll } from '../leases/resumed-lease.js';
+import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../leases/several-keys.js';
 import { KeySpace, type KeySpaceOptions } from '../keys/key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys.js';
 import { namedTenant } from '../keys/scope.js';

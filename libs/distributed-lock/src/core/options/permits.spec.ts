@@ -2,7 +2,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 
 import { ScriptedStore } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { contextLeases, currentLease } from '../holds/context.js';
+import { contextLeases, currentLease } from '../leases/context.js';
 import { LockService } from '../locks/lock-service.js';
 import { systemClock } from '../runtime/clock.js';
 import type { LockEvent } from '../runtime/events.js';

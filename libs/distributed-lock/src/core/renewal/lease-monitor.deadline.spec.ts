@@ -1,7 +1,7 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
-import { currentLease } from '../holds/context.js';
-import { type Lease } from '../holds/lease.js';
+import { currentLease } from '../leases/context.js';
+import { type Lease } from '../leases/lease.js';
 
 const TTL = { ttlMs: 3_000 };
 /** 1% and 2 ms are the margin for clock drift. */

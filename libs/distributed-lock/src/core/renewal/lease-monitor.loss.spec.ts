@@ -2,8 +2,8 @@ import { AsyncResource } from 'node:async_hooks';
 
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { connectionRefused } from '../../../test/scripted-store.js';
-import { currentLease } from '../holds/context.js';
-import { type Lease } from '../holds/lease.js';
+import { currentLease } from '../leases/context.js';
+import { type Lease } from '../leases/lease.js';
 import { FencedOutError, LeaseLostError } from '../runtime/errors.js';
 
 const TTL = { ttlMs: 3_000 };

@@ -22,7 +22,7 @@
 // - `session-ended`: the shutdown grace period ends, or the database ends the session of a transaction that the work uses.
 //
 // The monitor detects the first four itself. Other code reports the last two through `lose()`. When a call is terminated
-// (../holds/termination.ts), its other leases are lost too, with the same reason.
+// (../leases/termination.ts), its other leases are lost too, with the same reason.
 //
 // A failed renewal alone is never a loss. A loss is final, even if a confirmation arrives later.
 //

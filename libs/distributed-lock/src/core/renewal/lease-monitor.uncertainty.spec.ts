@@ -1,6 +1,6 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
-import { currentLease } from '../holds/context.js';
+import { currentLease } from '../leases/context.js';
 
 const TTL = { ttlMs: 3_000 };
 const UNCERTAIN = expect.objectContaining({ code: 'LEASE_UNCERTAIN', outcome: 'unknown' });

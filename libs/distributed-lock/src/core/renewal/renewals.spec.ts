@@ -1,6 +1,6 @@
 import { lockBench, outcomeOf } from '../../../test/lock-bench.js';
 import { after, noResponse } from '../../../test/scripted-store.js';
-import type { Lease } from '../holds/lease.js';
+import type { Lease } from '../leases/lease.js';
 
 async function many(
   count: number,

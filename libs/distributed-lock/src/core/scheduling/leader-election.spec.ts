@@ -1,6 +1,6 @@
 import { ManualClock } from '../../../test/lock-bench.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import type { Lease } from '../holds/lease.js';
+import type { Lease } from '../leases/lease.js';
 import { LockService } from '../locks/lock-service.js';
 import type { LockEvent } from '../runtime/events.js';
 import { LeaderElection, type LeaderStatus, type LeaderWork } from './leader-election.js';

@@ -5,7 +5,7 @@
 // callbacks, one of which could be missed.
 
 import { runOutside } from '../context/async-context.js';
-import type { Lease } from '../holds/lease.js';
+import type { Lease } from '../leases/lease.js';
 import { labelledKey } from '../keys/keys.js';
 import type { LockService } from '../locks/lock-service.js';
 import { DEFAULT_STORE, LOCK_RULES, type LockOptions } from '../options/options.js';

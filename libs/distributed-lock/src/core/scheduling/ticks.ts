@@ -4,7 +4,7 @@
 // Every replica has the same schedule. The tick's lock admits one of them, and the others stand by to take over.
 // Markers record that the tick is due, and that it is done. See docs/adr/0023-scheduled-ticks-and-leader-terms.md.
 
-import type { Lease } from '../holds/lease.js';
+import type { Lease } from '../leases/lease.js';
 import { isLive } from '../renewal/lease-monitor.js';
 import type { LockService } from '../locks/lock-service.js';
 import { DEFAULT_STORE } from '../options/options.js';
