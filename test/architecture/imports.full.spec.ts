@@ -29,7 +29,7 @@ const PLANTS: readonly Plant[] = [
     `${SRC}/core/planted-a.ts`,
     `import type { B } from './planted-b.js';\nexport type A = B;`,
   ),
-  plant('folders-keep-their-order', `${SRC}/core/keys/planted-lease.ts`, `import '../holds/lease.js';`),
+  plant('folders-keep-their-order', `${SRC}/core/keys/planted-lease.ts`, `import '../leases/lease.js';`),
   plant('folders-keep-their-order', `${SRC}/nest/methods/planted-module.ts`, `import '../module.js';`),
   plant('nothing-unresolved', `${SRC}/core/planted-nowhere.ts`, `import './nowhere.js';`),
   plant('the-core-stands-alone', `${SRC}/core/planted-nest.ts`, `import '@nestjs/common';`),

@@ -217,7 +217,7 @@ class Batch<E extends ObjectLiteral> {
 
 type Changes<E extends ObjectLiteral> = Parameters<Repository<E>['update']>[1];
 
-interface RowClaim {
+interface RowOwnership {
   readonly ownerId: string;
   readonly token: number;
   readonly ttlMs: number;
@@ -233,13 +233,13 @@ interface RowClaim {
  */
 export class LeasedRow<E extends ObjectLiteral> {
   readonly #repository: Repository<E>;
-  readonly #claim: RowClaim;
+  readonly #claim: RowOwnership;
 
   constructor(
     /** As it was when it was claimed. */
     readonly row: E,
     repository: Repository<E>,
-    claim: RowClaim,
+    claim: RowOwnership,
   ) {
     this.#repository = repository;
     this.#claim = claim;
