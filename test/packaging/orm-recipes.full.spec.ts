@@ -113,7 +113,7 @@ const mainOf = (name: string, isTransactional: boolean) => `
 /** The two steps under "Transactional idempotency" in the guide. */
 function withIdempotency(code: string): string {
   return code
-    .replace('LOCK_STORE }', 'LOCK_STORE, idempotency: { store: process.env.DATABASE_URL } }')
+    .replace('env.LOCK_STORE', 'env.LOCK_STORE, idempotency: { store: process.env.DATABASE_URL }')
     .replace('import { LockService }', 'import { IdempotencyService, LockService }')
     .replace('locks: LockService', 'locks: LockService, idempotency: IdempotencyService')
     .replace(/^ +locks,$/m, 'locks, idempotency,');
