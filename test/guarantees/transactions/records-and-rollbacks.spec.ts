@@ -76,6 +76,37 @@ describeOnEachDatabase('An idempotent call in a transaction that rolls back', (s
     expect([await commit(read, 'rerun'), runs]).toEqual(['posted', 1]);
   });
 
+  const UNDOING = [
+    ['/* undo */ ROLLBACK TO SAVEPOINT a'],
+    ['-- undo\nrollback /* all of it */ to\ta;'],
+    ['SAVEPOINT b', 'RELEASE SAVEPOINT b', 'ROLLBACK TO a'],
+    ...(dialect === 'mysql' ? [['# undo\nROLLBACK']] : [['SAVEPOINT a', 'RELEASE a', 'ROLLBACK TO a']]),
+    ...(dialect === 'postgres'
+      ? [['SELECT 1; ROLLBACK TO a'], ['SELECT 1; ROLLBACK'], ['SAVEPOINT "A"', 'ROLLBACK TO A']]
+      : []),
+  ];
+
+  it.each(UNDOING.map((statements) => [statements]))('runs again after %j', async (statements) => {
+    await owner.dataSource.transaction(async (manager) => {
+      await manager.query('/* first */ SAVEPOINT a');
+      await call(manager, insert, 'reject');
+      for (const sql of statements) await manager.query(sql);
+    });
+    expect([await commit(insert), runs, await rows()]).toEqual(['posted', 2, 1]);
+  });
+
+  if (dialect === 'postgres')
+    it('has an unknown outcome if a text with a rollback fails', async () => {
+      await owner.dataSource.transaction(async (manager) => {
+        await call(manager, insert, 'reject');
+        await manager.query('SAVEPOINT a');
+        await expect(manager.query('SELECT 1 / 0; ROLLBACK')).rejects.toThrow('division by zero');
+        await manager.query('ROLLBACK TO a');
+      });
+      await expect(commit(insert)).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+      expect([runs, await rows()]).toEqual([1, 1]);
+    });
+
   if (dialect === 'sqlite') return; // it has no stored routines
 
   describe.each(['SELECT post', 'CALL book'])('after %s()', (routine) => {

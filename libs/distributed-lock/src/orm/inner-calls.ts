@@ -10,14 +10,12 @@ import {
   type WarnOnce,
 } from '../core/index.js';
 import { type PinOwner, RolledBackAtCommitError } from '../sql/fence/index.js';
-import type { SqlSession } from '../sql/index.js';
+import type { ClassifiedSql, SqlSession } from '../sql/index.js';
 import {
   type Effect,
-  effectOf,
   type Hazard,
   OLD_SNAPSHOT,
   RELEASED_EARLY,
-  takesNoSnapshot,
   tieRecords,
   unsafeWrite,
 } from '../sql/transaction/index.js';
@@ -60,8 +58,8 @@ export class InnerCalls {
    * @throws {OutsideTransactionError} another open transaction retains one of the locks
    * @throws {LockInsideTransactionError} a transactional idempotent call writes here
    */
-  beforeStatement(sql: string | undefined, given: Effect | undefined): Promise<void> | undefined {
-    if (sql !== undefined && takesNoSnapshot(sql)) return undefined;
+  beforeStatement(sql: ClassifiedSql | undefined, given: Effect | undefined): Promise<void> | undefined {
+    if (sql?.usesData === false) return undefined;
     const { scope } = this;
     const { fence, nesting, warned, owners } = this.dependencies;
     scope.noteRead();
@@ -70,7 +68,7 @@ export class InnerCalls {
     const leases = contextLeases().filter((lease) => scope.isOuterOf(lease));
     const calls = nesting.callsInside(scope);
     if (leases.length === 0 && calls.length === 0) return undefined;
-    const effect = given ?? (sql === undefined ? 'unknown' : effectOf(scope.dialect, sql));
+    const effect = given ?? sql?.effect ?? 'unknown';
     for (const lease of leases)
       if (nesting.retainersOf(lease).some((other) => other !== scope)) throw retainedElsewhere(lease);
     tieRecords(scope, { effect, calls, enclosing: nesting.enclosing() }, warned);

@@ -9,6 +9,7 @@ import {
   RolledBackAtCommitError,
 } from '../sql/fence/index.js';
 import {
+  classify,
   type Dialect,
   driverCode,
   mysqlIdleLimit,
@@ -96,7 +97,7 @@ export const MYSQL: SessionProtocol = {
   session: (query) => ({
     async query(sql, parameters = []): Promise<unknown> {
       const { rows, affectedRows } = await query(sql, parameters);
-      if (/^(?:SELECT|SHOW)/.test(sql)) return rows.map(withBuffers);
+      if (classify('mysql', sql).returnsRows) return rows.map(withBuffers);
       if (!sql.includes('LAST_INSERT_ID(')) return { affectedRows };
       // Not every library reports the insert id.
       const [last] = (await query('SELECT CAST(LAST_INSERT_ID() AS CHAR) AS id', [])).rows as {

@@ -4,11 +4,14 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { OutsideTransactionError } from '../core/index.js';
-import { type Dialect, endsTransaction } from '../sql/index.js';
+import { type ClassifiedSql, classify, type Dialect } from '../sql/index.js';
 import { type Effect, Transaction } from '../sql/transaction/index.js';
 
 /** Undefined if there is nothing to wait for. Otherwise the result of the statement waits for it. */
-type StatementCheck = (sql: string | undefined, effect: Effect | undefined) => Promise<void> | undefined;
+type StatementCheck = (
+  sql: ClassifiedSql | undefined,
+  effect: Effect | undefined,
+) => Promise<void> | undefined;
 
 /**
  * Rejects statements once the transaction is ending. A statement that followed COMMIT or ROLLBACK on the same
@@ -31,9 +34,10 @@ export class TransactionScope extends Transaction {
     return this.#statements.size > 0;
   }
 
-  readonly guard = <T>(send: () => T, sql?: string, effect?: Effect): T => {
+  readonly guard = <T>(send: () => T, text?: string, effect?: Effect): T => {
     if (this.isClosed) throw this.#lateError();
-    if (sql !== undefined && endsTransaction(this.dialect, sql)) {
+    const sql = text === undefined ? undefined : classify(this.dialect, text);
+    if (sql?.endsTransaction) {
       const error = new OutsideTransactionError(
         'A statement was not sent, because it would end its fenced transaction early. Nothing was written. Do not send COMMIT or ' +
           'ROLLBACK, nor BEGIN or DDL on MySQL. Return to commit, and throw to roll back.',
@@ -43,13 +47,17 @@ export class TransactionScope extends Transaction {
     }
     const checked = this.beforeStatement?.(sql, effect);
     if (checked) this.track(checked).catch((error: unknown) => this.fail(error));
-    const result = this.sendOwn(send, sql);
+    const result = this.#send(send, sql);
     if (!checked || !isPromise(result)) return result;
     return Promise.allSettled([result]).then(() => checked.then(() => result)) as T;
   };
 
   /** Like `guard`, for our own statements, which no lock or record depends on. */
-  sendOwn<T>(send: () => T, sql?: string): T {
+  sendOwn<T>(send: () => T, sql: string): T {
+    return this.#send(send, classify(this.dialect, sql));
+  }
+
+  #send<T>(send: () => T, sql: ClassifiedSql | undefined): T {
     if (this.isClosed) throw this.#lateError();
     this.#noteUse();
     const result = send();
@@ -57,10 +65,16 @@ export class TransactionScope extends Transaction {
       if (sql !== undefined) this.end.afterStatement(sql);
       return result;
     }
-    const confirmed = result.then(async (value) => {
-      if (sql !== undefined && this.end.afterStatement(sql)) await this.end.settling;
-      return value;
-    });
+    const confirmed = result.then(
+      async (value) => {
+        if (sql !== undefined && this.end.afterStatement(sql)) await this.end.settling;
+        return value;
+      },
+      (error: unknown) => {
+        if (sql !== undefined) this.end.afterFailure(sql);
+        throw error;
+      },
+    );
     return this.track(confirmed.finally(() => this.#noteUse())) as T;
   }
 

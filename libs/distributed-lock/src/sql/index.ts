@@ -44,10 +44,10 @@ export {
 export { type OldRows, removeOldRows } from './old-rows.js';
 export { createOnce, openOwnConnection, OwnConnections, POOL_SIZE_RULE } from './own-connections.js';
 export { cut, isBehindPooler, type ServerConnection } from './server-connection.js';
-export { mayHideWrite } from './sql-effects.js';
-export { type SqlWrite, writesOf, type WriteVerb } from './sql-writes.js';
+export { type ClassifiedSql, classify, type Control, type Effect } from './sql-classification.js';
+export { isSign, type Token, wordOf } from './sql-scanner.js';
+export type { SqlWrite, WriteVerb } from './sql-writes.js';
 export { isMissingOrDenied, requireUsableTable } from './table-check.js';
-export { type Control, controlOf, endsTransaction, outlivesSession } from './transaction-control.js';
 export {
   countdown,
   driverCode,

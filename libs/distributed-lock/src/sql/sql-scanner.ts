@@ -1,5 +1,4 @@
-// Splits SQL into tokens, by the quoting and comment rules of each dialect. `writesOf()` and `mayHideWrite()` read
-// them.
+// Splits SQL into tokens, by the quoting and comment rules of each dialect. `classify()` reads them.
 
 import type { Dialect } from './dialect.js';
 
@@ -17,7 +16,9 @@ export interface Token {
 /** MySQL has a scanner of its own. */
 type ScannedDialect = Exclude<Dialect, 'mysql'>;
 
-const SPACE = /\s+/y;
+/** The most common signs. They mean the same in every dialect. */
+const PUNCTUATION = '(),.=';
+const COMMENT_MARK = /\/\*|\*\//g;
 const WORD = /[\p{L}_][\p{L}\p{N}_$]*/uy;
 const DOLLAR_QUOTE = /\$(?:[\p{L}_][\p{L}\p{N}_]*)?\$/uy;
 /** A carriage return ends it on PostgreSQL only. */
@@ -25,54 +26,78 @@ const LINE_COMMENT: Readonly<Record<ScannedDialect, RegExp>> = {
   postgres: /--[^\r\n]*/y,
   sqlite: /--[^\n]*/y,
 };
-const NAME_QUOTES: Readonly<Record<ScannedDialect, Readonly<Record<string, string>>>> = {
-  postgres: { '"': '"' },
-  sqlite: { '"': '"', '`': '`', '[': ']' },
+const NAME_QUOTES: Readonly<Record<ScannedDialect, ReadonlyMap<string, string>>> = {
+  postgres: new Map([['"', '"']]),
+  sqlite: new Map(Object.entries({ '"': '"', '`': '`', '[': ']' })),
 };
 
-/** Tokenizes SQL in one pass. An unclosed quote or comment extends to the end of the text. */
-export function* scan(dialect: ScannedDialect, sql: string): Generator<Token> {
+/** Tokenizes SQL in one pass, on MySQL under the default sql_mode. An unclosed quote or comment extends to the end of the text. */
+export function scan(dialect: Dialect, sql: string): Generator<Token> {
+  return dialect === 'mysql' ? scanMysql(sql, USUAL) : scanStandard(dialect, sql);
+}
+
+/**
+ * The tokens of `sql` under each possible sql_mode, since that of a MySQL session is unknown here. They differ only if
+ * it has backslashes. The default comes first.
+ */
+export function readingsOf(dialect: Dialect, sql: string): readonly (readonly Token[])[] {
+  const otherModes = dialect === 'mysql' && sql.includes('\\') ? UNDER_OTHER_MODES : [];
+  return [[...scan(dialect, sql)], ...otherModes.map((mode) => [...scanMysql(sql, mode)])];
+}
+
+/** The word in lower case. Empty for a quoted token or a sign. */
+export function wordOf(token: Token | undefined): string {
+  return token?.kind === 'word' ? token.text.toLowerCase() : '';
+}
+
+export function isSign(token: Token | undefined, sign: string): boolean {
+  return token?.kind === 'sign' && token.text === sign;
+}
+
+function* scanStandard(dialect: ScannedDialect, sql: string): Generator<Token> {
   let at = 0;
   const through = (end: number): string => {
     const start = at;
     at = end;
     return sql.slice(start, end);
   };
+  const isPostgres = dialect === 'postgres';
+  const nameQuotes = NAME_QUOTES[dialect];
   while (at < sql.length) {
     const sign = sql[at] as string;
-    const nameQuote = NAME_QUOTES[dialect][sign];
-    const word = matchAt(WORD, sql, at);
-    const dollar = dialect === 'postgres' && sign === '$' ? matchAt(DOLLAR_QUOTE, sql, at) : '';
-    if (/\s/.test(sign)) through(at + matchAt(SPACE, sql, at).length);
-    else if (sql.startsWith('--', at)) through(at + matchAt(LINE_COMMENT[dialect], sql, at).length);
-    else if (sql.startsWith('/*', at)) through(endOfComment(sql, at, dialect === 'postgres'));
+    const next = sql[at + 1];
+    if (sign <= ' ') at += 1;
+    else if (PUNCTUATION.includes(sign)) yield { kind: 'sign', text: through(at + 1) };
+    else if (sign === '-' && next === '-') at = endOf(LINE_COMMENT[dialect], sql, at);
+    else if (sign === '/' && next === '*') at = isPostgres ? endOfNested(sql, at) : after(sql, '*/', at + 2);
     else if (sign === "'") yield { kind: 'text', text: unquoted(through(endOfQuoted(sql, at, "'")), "'") };
-    else if (nameQuote)
-      yield { kind: 'name', text: unquoted(through(endOfQuoted(sql, at, nameQuote)), nameQuote) };
-    else if (dialect === 'postgres' && /^e$/i.test(word) && sql[at + 1] === "'")
+    else if (nameQuotes.has(sign)) {
+      const quote = nameQuotes.get(sign) as string;
+      yield { kind: 'name', text: unquoted(through(endOfQuoted(sql, at, quote)), quote) };
+    } else if (isPostgres && next === "'" && 'eE'.includes(sign))
       yield { kind: 'text', text: unquoted(through(endOfEscaped(sql, at + 1, "'")).slice(1), "'") };
-    else if (dialect === 'postgres' && /^u$/i.test(word) && sql.startsWith('&"', at + 1)) through(at + 2);
-    else if (word) yield { kind: 'word', text: through(at + word.length) };
-    else if (dollar) {
-      const body = through(after(sql, dollar, at + dollar.length));
-      yield { kind: 'text', text: body.slice(dollar.length).replace(dollar, '') };
-    } else yield { kind: 'sign', text: through(at + 1) };
+    else if (isPostgres && next === '&' && sql[at + 2] === '"' && 'uU'.includes(sign)) at += 2;
+    else if (isPostgres && sign === '$' && endOf(DOLLAR_QUOTE, sql, at) > at) {
+      const quote = through(endOf(DOLLAR_QUOTE, sql, at));
+      yield { kind: 'text', text: through(after(sql, quote, at)).replace(quote, '') };
+    } else {
+      const end = endOf(WORD, sql, at);
+      if (end > at) yield { kind: 'word', text: through(end) };
+      else if (/\s/.test(sign)) at += 1;
+      else yield { kind: 'sign', text: through(at + 1) };
+    }
   }
 }
 
-/** PostgreSQL nests comments, SQLite does not. */
-function endOfComment(sql: string, start: number, nests: boolean): number {
-  let end = after(sql, '*/', start + 2);
-  if (!nests) return end;
-  for (
-    let inner = sql.indexOf('/*', start + 2);
-    inner >= 0 && inner < end;
-    inner = sql.indexOf('/*', inner)
-  ) {
-    inner = endOfComment(sql, inner, true);
-    end = after(sql, '*/', inner);
+/** PostgreSQL nests comments. */
+function endOfNested(sql: string, start: number): number {
+  let depth = 0;
+  COMMENT_MARK.lastIndex = start;
+  for (let mark = COMMENT_MARK.exec(sql); mark; mark = COMMENT_MARK.exec(sql)) {
+    depth += mark[0] === '/*' ? 1 : -1;
+    if (depth === 0) return COMMENT_MARK.lastIndex;
   }
-  return end;
+  return sql.length;
 }
 
 /** The quotes inside which a backslash escapes the next character. The sql_mode of each session decides. */
@@ -94,15 +119,6 @@ const MYSQL_LINE_COMMENT = /#|--(?=[\s\p{Cc}]|$)/uy;
 /** The start of an executable comment, whose content MySQL or MariaDB runs as SQL. */
 const CODE_COMMENT = /\/\*M?!\d*/y;
 
-/**
- * The tokens of `sql` under each possible sql_mode, since that of the session is unknown here. They differ only if it
- * has backslashes.
- */
-export function mysqlReadings(sql: string): readonly (readonly Token[])[] {
-  const modes = sql.includes('\\') ? [USUAL, ...UNDER_OTHER_MODES] : [USUAL];
-  return modes.map((mode) => [...scanMysql(sql, mode)]);
-}
-
 function* scanMysql(sql: string, { escapes }: Backslashes): Generator<Token> {
   let at = 0;
   let inCodeComment = false;
@@ -113,33 +129,33 @@ function* scanMysql(sql: string, { escapes }: Backslashes): Generator<Token> {
   };
   while (at < sql.length) {
     const sign = sql[at] as string;
-    const skipped = matchAt(SPACE, sql, at);
-    const code = matchAt(CODE_COMMENT, sql, at);
-    const word = matchAt(MYSQL_WORD, sql, at);
-    if (skipped) through(at + skipped.length);
-    else if (code) {
-      inCodeComment = true;
-      through(at + code.length);
+    if (sign <= ' ' || (sign > '~' && /\s/.test(sign))) at += 1;
+    else if (PUNCTUATION.includes(sign)) yield { kind: 'sign', text: through(at + 1) };
+    else if (sign === '/' && sql[at + 1] === '*') {
+      const end = endOf(CODE_COMMENT, sql, at);
+      inCodeComment ||= end > at;
+      at = end > at ? end : after(sql, '*/', at + 2);
     } else if (inCodeComment && sql.startsWith('*/', at)) {
       inCodeComment = false;
-      through(at + 2);
-    } else if (sql.startsWith('/*', at)) through(after(sql, '*/', at + 2));
-    else if (matchAt(MYSQL_LINE_COMMENT, sql, at)) through(after(sql, '\n', at));
+      at += 2;
+    } else if ('#-'.includes(sign) && endOf(MYSQL_LINE_COMMENT, sql, at) > at) at = after(sql, '\n', at);
     else if (sign === '`') yield { kind: 'name', text: unquoted(through(endOfQuoted(sql, at, sign)), sign) };
     else if (sign === "'" || sign === '"') {
       const end = (escapes.includes(sign) ? endOfEscaped : endOfQuoted)(sql, at, sign);
       // Under ANSI_QUOTES, double quotes enclose an identifier. Where the syntax requires one, they can mean nothing
       // else.
       yield { kind: sign === '"' ? 'name' : 'text', text: unquoted(through(end), sign) };
-    } else if (word) yield { kind: 'word', text: through(at + word.length) };
-    else yield { kind: 'sign', text: through(at + 1) };
+    } else {
+      const end = endOf(MYSQL_WORD, sql, at);
+      yield end > at ? { kind: 'word', text: through(end) } : { kind: 'sign', text: through(at + 1) };
+    }
   }
 }
 
-/** The match of the sticky `pattern` at this position, or an empty string. */
-function matchAt(pattern: RegExp, sql: string, at: number): string {
+/** The position after the match of the sticky `pattern`, or `at` if it does not match there. */
+function endOf(pattern: RegExp, sql: string, at: number): number {
   pattern.lastIndex = at;
-  return pattern.exec(sql)?.[0] ?? '';
+  return pattern.test(sql) ? pattern.lastIndex : at;
 }
 
 /** The position after the next `end`, or the length of the text if there is none. */
@@ -166,5 +182,6 @@ function endOfEscaped(sql: string, start: number, quote: string): number {
 }
 
 function unquoted(quoted: string, quote: string): string {
-  return quoted.slice(1, quoted.endsWith(quote) ? -1 : undefined).replaceAll(quote + quote, quote);
+  const text = quoted.slice(1, quoted.endsWith(quote) ? -1 : undefined);
+  return text.includes(quote) ? text.replaceAll(quote + quote, quote) : text;
 }

@@ -1,8 +1,7 @@
-// Finds the tables that raw SQL writes. The TypeORM guard uses it to check raw statements, and `effectOf()` to classify
-// them.
+// Finds the tables that SQL writes, for `classify()`.
 
 import type { Dialect } from './dialect.js';
-import { mysqlReadings, scan, type Token } from './sql-scanner.js';
+import { readingsOf, scan, type Token } from './sql-scanner.js';
 
 export type WriteVerb = 'INSERT' | 'UPDATE' | 'DELETE' | 'REPLACE' | 'MERGE' | 'TRUNCATE' | 'COPY' | 'LOAD';
 
@@ -34,10 +33,20 @@ const VERBS: Readonly<Record<string, { verb: WriteVerb; then?: string }>> = {
 /** A word that begins a write, or executes a text that may hide one. It also matches some names, which costs only time. */
 const MAY_WRITE = /(?:insert|update|delete|replace|merge|truncate|copy|load|prepare|execute|do)(?![a-z_])/i;
 
-/** Finds the tables that `sql` writes, in all its statements, WITH clauses and DO bodies. */
-export function writesOf(dialect: Dialect, sql: string): readonly SqlWrite[] {
+/**
+ * Finds the tables that `sql` writes, in all its statements, WITH clauses and DO bodies.
+ *
+ * @param readings returns the tokens of `sql`, for a caller that keeps them
+ */
+export function writesOf(
+  dialect: Dialect,
+  sql: string,
+  readings = (): readonly (readonly Token[])[] => readingsOf(dialect, sql),
+): readonly SqlWrite[] {
   if (!MAY_WRITE.test(sql)) return [];
-  return dialect === 'mysql' ? mysqlWritesOf(sql) : new WriteReader(dialect, [...scan(dialect, sql)]).read();
+  return dialect === 'mysql'
+    ? mysqlWritesOf(readings())
+    : new WriteReader(dialect, readings()[0] ?? []).read();
 }
 
 class WriteReader {
@@ -51,8 +60,11 @@ class WriteReader {
   read(): readonly SqlWrite[] {
     const writes: SqlWrite[] = [];
     for (this.#at = 0; this.#at < this.tokens.length; this.#at += 1) {
-      const body = this.tokens[this.#at + (this.#isWord(1, 'LANGUAGE') ? 3 : 1)];
-      if (this.#isWord(0, 'DO') && body?.kind === 'text') {
+      if (this.tokens[this.#at]?.kind !== 'word') continue;
+      const body = this.#isWord(0, 'DO')
+        ? this.tokens[this.#at + (this.#isWord(1, 'LANGUAGE') ? 3 : 1)]
+        : undefined;
+      if (body?.kind === 'text') {
         writes.push(...this.#writesOfBody(body.text));
         continue;
       }
@@ -78,7 +90,8 @@ class WriteReader {
     if (this.#isWord(next, 'SET')) return []; // ON CONFLICT DO UPDATE SET, WHEN MATCHED THEN UPDATE SET
     if (rule.verb === 'TRUNCATE' && this.#isWord(next, 'TABLE')) next += 1;
     const tables = this.#tablesAt(next, rule.verb === 'TRUNCATE');
-    if (rule.verb === 'COPY' && !this.#comesBefore('FROM', 'TO')) return [];
+    const isName = this.#isWord(1, 'FROM') || this.#isWord(1, 'AS'); // SELECT copy FROM …
+    if (rule.verb === 'COPY' && (isName || !this.#comesBefore('FROM', 'TO'))) return [];
     const onConflict = orElse || (rule.verb === 'INSERT' && this.#comesBefore('CONFLICT', ';'));
     return tables.map((table) => ({ verb: rule.verb, table, onConflict }));
   }
@@ -150,12 +163,12 @@ const LISTS: Readonly<Record<string, RegExp>> = {
 };
 
 /**
- * Finds the tables that `sql` may write on MySQL or MariaDB. For a multi-table statement it returns all of them,
- * because only the database knows which table a column belongs to. If the sql_mode affects how `sql` is parsed, it
+ * Finds the tables that a text may write on MySQL or MariaDB. For a multi-table statement it returns all of them,
+ * because only the database knows which table a column belongs to. If the sql_mode affects how it is parsed, it
  * returns the tables of every mode.
  */
-function mysqlWritesOf(sql: string): readonly SqlWrite[] {
-  const [usual = [], ...others] = mysqlReadings(sql).map((tokens) => new MysqlWriteReader(tokens).read());
+function mysqlWritesOf(readings: readonly (readonly Token[])[]): readonly SqlWrite[] {
+  const [usual = [], ...others] = readings.map((tokens) => new MysqlWriteReader(tokens).read());
   return [usual, ...others.filter((writes) => JSON.stringify(writes) !== JSON.stringify(usual))].flat();
 }
 
@@ -172,7 +185,7 @@ class MysqlWriteReader {
 
   #writesHere(): readonly SqlWrite[] {
     const verb = this.#word(0);
-    if (BEFORE_NO_WRITE.test(this.#word(-1)) && !this.#endsSettings()) return [];
+    if (!verb || (BEFORE_NO_WRITE.test(this.#word(-1)) && !this.#endsSettings())) return [];
     switch (verb) {
       case 'INSERT':
       case 'REPLACE':
@@ -227,7 +240,7 @@ class MysqlWriteReader {
 
   #inText(offset: number): readonly SqlWrite[] {
     const statement = this.#token(offset);
-    return statement && statement.kind !== 'word' ? mysqlWritesOf(statement.text) : [];
+    return statement && statement.kind !== 'word' ? writesOf('mysql', statement.text) : [];
   }
 
   #modifiers(): { readonly next: number; readonly ignores: boolean } {

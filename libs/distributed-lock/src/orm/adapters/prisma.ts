@@ -1,6 +1,7 @@
 // The Prisma adapter. Applications pass it to `FencedDatabase`.
 
 import type { IsolationLevel } from '../../idempotency/index.js';
+import { classify } from '../../sql/index.js';
 import { type AdapterResult, type TransactionAdapter, wrongClient } from '../adapter.js';
 import { PrismaRequests, type RawStatements } from './prisma-requests.js';
 
@@ -79,7 +80,8 @@ function serverCode(error: unknown): string {
 
 async function sendRaw(raw: RawStatements, sql: string, parameters: unknown[]): Promise<AdapterResult> {
   try {
-    if (/^\s*(?:SELECT|WITH|SHOW)\b/.test(sql)) return { rows: await raw.query(sql, parameters) };
+    // The first word of our own statements reads the same in every dialect.
+    if (classify('postgres', sql).returnsRows) return { rows: await raw.query(sql, parameters) };
     return { rows: [], affectedRows: await raw.execute(sql, parameters) };
   } catch (cause) {
     const code = originalCode(cause);

@@ -14,5 +14,5 @@ export {
   type SqlDatabaseOptions,
   type SqlSource,
 } from './sql-database.js';
-export { ENDS, READS, settleStatements, type SqliteHandle } from './sqlite-handle.js';
+export { settleStatements, type SqliteHandle } from './sqlite-handle.js';
 export { openSqlite, requireSqliteFile, type SqliteDriver } from './sqlite.js';

@@ -1,10 +1,7 @@
 // The interface of a SQLite connection, and a workaround for statements that libsql leaves open. Our SQLite pool and
 // the TypeORM guard use it.
 
-const BLANK = String.raw`^(?:\s|--[^\n]*\n|/\*[\s\S]*?\*/)*`;
-const BEGINS = new RegExp(`${BLANK}begin\\b`, 'i');
-export const ENDS = new RegExp(`${BLANK}(?:commit|end|rollback)\\b(?!.*\\bto\\b)`, 'is');
-export const READS = new RegExp(`${BLANK}(?:select|pragma|explain|values)\\b`, 'i');
+import { classify } from '../sql-classification.js';
 
 /** What better-sqlite3 and libsql have in common, as far as we use it. */
 export interface SqliteHandle {
@@ -41,14 +38,15 @@ export function settleStatements(handle: SqliteHandle): void {
   if (settled.has(handle) || 'busy' in prepare('SELECT 1')) return; // better-sqlite3 shows whether a statement is open
   settled.add(handle);
   handle.prepare = (sql) => {
-    if (BEGINS.test(sql)) return control(handle, 'BEGIN IMMEDIATE');
-    if (ENDS.test(sql)) return control(handle, sql);
+    const classified = classify('sqlite', sql);
+    const control = classified.control(handle.inTransaction);
+    if (control) return executed(handle, control === 'begin' ? 'BEGIN IMMEDIATE' : sql);
     const statement = prepare(sql);
-    return READS.test(sql) ? statement : inItsOwnTransaction(handle, statement);
+    return classified.isQuery ? statement : inItsOwnTransaction(handle, statement);
   };
 }
 
-function control(handle: SqliteHandle, sql: string): SqliteStatement {
+function executed(handle: SqliteHandle, sql: string): SqliteStatement {
   const run = (): unknown => {
     handle.exec(sql);
     return { changes: 0, lastInsertRowid: 0 };

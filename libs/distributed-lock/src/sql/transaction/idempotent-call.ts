@@ -2,18 +2,10 @@
 // adapters use it.
 
 import { nextSequenceNumber, type OuterTransaction, type WarnOnce } from '../../core/index.js';
-import { type Dialect, mayHideWrite, writesOf } from '../index.js';
+import type { Effect } from '../index.js';
 import { KEEPS_RECORD, writeInOlderTransaction } from './errors.js';
 import type { Transaction } from './transaction.js';
 import type { Participant } from './transaction-end.js';
-
-/** What a statement does. `unknown`: it may write, as a function can. */
-export type Effect = 'read' | 'write' | 'unknown';
-
-export function effectOf(dialect: Dialect, sql: string): Effect {
-  if (writesOf(dialect, sql).length > 0) return 'write';
-  return mayHideWrite(dialect, sql) ? 'unknown' : 'read';
-}
 
 export class IdempotentCall {
   readonly begunAt = nextSequenceNumber();

@@ -8,6 +8,7 @@ export {
   SessionEndedError,
   unsafeWrite,
 } from './errors.js';
-export { type Effect, effectOf, IdempotentCall, tieRecords } from './idempotent-call.js';
+export type { Effect } from '../index.js';
+export { IdempotentCall, tieRecords } from './idempotent-call.js';
 export { SessionWatch, type WatchedConnection } from './session-watch.js';
-export { type Server, takesNoSnapshot, Transaction } from './transaction.js';
+export { type Server, Transaction } from './transaction.js';

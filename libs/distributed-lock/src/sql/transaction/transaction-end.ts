@@ -8,9 +8,7 @@ import {
   RetainedLocks,
   type TransactionOutcome,
 } from '../../core/index.js';
-
-const SAVEPOINT =
-  /^\s*(savepoint|rollback(?:\s+work|\s+transaction)?\s+to(?:\s+savepoint)?)\s+["`]?([^\s"`;]+)/i;
+import type { ClassifiedSql } from '../index.js';
 
 /** Work inside a transaction. Its outcome may be known before it registers its hook. */
 export class Participant implements OuterTransaction {
@@ -52,7 +50,8 @@ export class TransactionEnd {
   /** The sequence number at which the transaction ended. Infinity until then. */
   at = Infinity;
   readonly #participants = new Set<Participant>();
-  readonly #savepoints = new Map<string, number>();
+  /** The oldest first. A name may occur twice, and then means the newer one. */
+  readonly #savepoints: { readonly name: string; readonly since: number }[] = [];
 
   /**
    * @param since when the work began: a rollback to an earlier savepoint undoes it
@@ -72,13 +71,24 @@ export class TransactionEnd {
     for (const { hook } of this.#participants) hook?.beforeCommit();
   }
 
-  /** Tracks savepoints. True if `sql` has rolled back to one. */
-  afterStatement(sql: string): boolean {
-    const [, verb, name] = SAVEPOINT.exec(sql)?.map((part) => part.toLowerCase()) ?? [];
-    if (!name) return false;
-    if (verb === 'savepoint') this.#savepoints.set(name, nextSequenceNumber());
-    else this.#rolledBackTo(this.#savepoints.get(name));
-    return verb !== 'savepoint';
+  /** Tracks savepoints. True if the statement has rolled back to one. */
+  afterStatement({ savepoints }: ClassifiedSql): boolean {
+    for (const { action, name } of savepoints) {
+      if (action === 'set') {
+        this.#savepoints.push({ name, since: nextSequenceNumber() });
+        continue;
+      }
+      const index = this.#savepoints.findLastIndex((savepoint) => savepoint.name === name);
+      if (action === 'rollback') this.#rolledBackTo(this.#savepoints[index]?.since);
+      // Both end the later savepoints. A rollback keeps its own.
+      if (index >= 0) this.#savepoints.length = action === 'rollback' ? index + 1 : index;
+    }
+    return savepoints.some(({ action }) => action === 'rollback');
+  }
+
+  /** A text of several statements has failed at one of them, and the error does not say at which. */
+  afterFailure({ mayRollBackPartly }: ClassifiedSql): void {
+    if (mayRollBackPartly) this.#rolledBackTo(undefined);
   }
 
   /** Records come first, so that the next owner of a lock finds them settled. Only the first call counts. */
@@ -93,7 +103,8 @@ export class TransactionEnd {
   /** @param since undefined if the savepoint was not seen. Then nothing proves which work the rollback has undone */
   #rolledBackTo(since: number | undefined): void {
     for (const listener of this.savepointListeners) listener(since ?? 0);
-    this.settling = this.#settleSince(since ?? 0, since === undefined ? 'unknown' : 'rolled-back');
+    const settled = this.#settleSince(since ?? 0, since === undefined ? 'unknown' : 'rolled-back');
+    this.settling = Promise.all([this.settling, settled]).then(() => undefined);
   }
 
   #settleSince(sequenceNumber: number, outcome: TransactionOutcome): Promise<unknown> {

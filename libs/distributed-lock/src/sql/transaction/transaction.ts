@@ -29,10 +29,6 @@ export interface Activity {
 /** After its session has ended, work whose statement has failed gets this long to return by itself. */
 const UNWIND_MS = 250;
 
-/** For one statement. MariaDB's `SET STATEMENT … FOR` is a prefix of another one. */
-const TAKES_NO_SNAPSHOT =
-  /^\s*(?:set(?!\s+statement\b)|show|savepoint|release|rollback)\b(?![^]*\b(?:select|snapshot)\b)/i;
-
 export class Transaction {
   /** Compared with `takenAt` of a lock, to tell which came first. All such points in time come from `nextSequenceNumber()`. */
   begunAt = nextSequenceNumber();
@@ -222,10 +218,4 @@ export class Transaction {
 export interface Server {
   readonly dialect: Dialect;
   readonly query: (sql: string) => Promise<unknown>;
-}
-
-export function takesNoSnapshot(sql: string): boolean {
-  if (!TAKES_NO_SNAPSHOT.test(sql)) return false;
-  // A semicolon in a string only makes the text count as a statement that reads.
-  return sql.split(';').every((statement) => statement.trim() === '' || TAKES_NO_SNAPSHOT.test(statement));
 }

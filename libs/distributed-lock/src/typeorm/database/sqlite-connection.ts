@@ -5,8 +5,8 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 
 import type { DataSource } from 'typeorm';
 
-import { driverCode, isTransient, retryTransient } from '../../sql/index.js';
-import { ENDS, READS, settleStatements, type SqliteHandle } from '../../sql/drivers/index.js';
+import { type ClassifiedSql, driverCode, isTransient, retryTransient } from '../../sql/index.js';
+import { settleStatements, type SqliteHandle } from '../../sql/drivers/index.js';
 
 /** The default busy timeout of better-sqlite3 and libsql. */
 const DRIVER_TIMEOUT_MS = 5_000;
@@ -50,10 +50,10 @@ export class SqliteConnection {
    *
    * @param isUrgent true for a read that blocks other statements. It does not wait for earlier writes, which may be waiting for those
    */
-  send<T>(sql: string, statement: () => Promise<T>, isUrgent = false): Promise<T> {
+  send<T>(sql: ClassifiedSql, statement: () => Promise<T>, isUrgent = false): Promise<T> {
     const sendWithRetries = (): Promise<T> =>
       retryTransient(this.#timeoutMs, () => this.#sendInOrder(sql, statement), isBusy);
-    if (!READS.test(sql)) return this.turns.takeForStatement(sendWithRetries);
+    if (!sql.isQuery) return this.turns.takeForStatement(sendWithRetries);
     const earlier = isUrgent ? undefined : this.turns.earlierWritesSent();
     return earlier?.then(sendWithRetries) ?? sendWithRetries();
   }
@@ -62,8 +62,9 @@ export class SqliteConnection {
    * TypeORM passes a ROLLBACK to the driver faster than a write. It could overtake the write, which would then
    * autocommit.
    */
-  #sendInOrder<T>(sql: string, statement: () => Promise<T>): Promise<T> {
-    if (this.#inFlight.size > 0 && ENDS.test(sql)) return Promise.allSettled(this.#inFlight).then(statement);
+  #sendInOrder<T>(sql: ClassifiedSql, statement: () => Promise<T>): Promise<T> {
+    if (this.#inFlight.size > 0 && sql.endsTransaction)
+      return Promise.allSettled(this.#inFlight).then(statement);
     const response = statement();
     this.#inFlight.add(response);
     const onSettled = (): unknown => this.#inFlight.delete(response);

@@ -97,7 +97,7 @@ export class RunnerGuard {
   /** Runs steps 2 to 8 of the list at the top of this file. */
   async #query(statement: Statement, send: Query): Promise<unknown> {
     const { transactions, violations } = this.shared;
-    const { runner, control, connection } = statement;
+    const { runner, classified, control, connection } = statement;
     const open = connection.transaction;
     this.#admit(statement);
     const rollback = this.#rollbacks.begin(statement);
@@ -117,9 +117,10 @@ export class RunnerGuard {
       if (renaming) await renaming;
       return result;
     } catch (error) {
+      connection.transaction?.end.afterFailure(classified);
       // A ROLLBACK fails on a broken connection, and then the server has rolled back.
-      if ((control === 'begin' && !open) || (control === 'rollback' && !this.options.sqlite))
-        transactions.ended(runner);
+      const hasRolledBack = control === 'rollback' && !this.options.sqlite && !classified.mayRollBackPartly;
+      if ((control === 'begin' && !open) || hasRolledBack) transactions.ended(runner);
       transactions.failed(statement, error);
       const explained = this.#explained(statement, error);
       if (explained instanceof FencedOutError) transactions.markRollbackOnly(runner, explained);
@@ -187,14 +188,14 @@ export class RunnerGuard {
   /** Ties the statement's transaction to its locks. */
   #prepare(statement: Statement): Promise<unknown> | undefined {
     const { fence, readings } = this.shared;
-    const { runner, sql, control, transaction, leases } = statement;
+    const { classified, control, transaction, leases } = statement;
     readings.beforeStatement(statement);
     if (!transaction && leases.length === 0) return undefined;
     const steps = [transaction?.aborting];
     if (control === null) {
       steps.push(
-        this.options.idleLimits.beforeStatement(runner, sql),
-        transaction && this.#owners.beforeStatement(transaction, sql, leases),
+        this.options.idleLimits.beforeStatement(statement),
+        transaction && this.#owners.beforeStatement(transaction, classified, leases),
         fence.outer.beforeStatement(statement, () => this.#guardedWrite(statement)),
       );
     } else if (transaction && control !== 'begin') {
@@ -213,7 +214,8 @@ export class RunnerGuard {
   #send(statement: Statement, send: Query): Promise<unknown> {
     const { sqlite, idleLimits, staleSessions } = this.options;
     const { runner, sql, control, transaction } = statement;
-    if (sqlite) return sqlite.send(sql, () => send(sqlite.immediate(sql)), statement.isAuxiliary);
+    if (sqlite)
+      return sqlite.send(statement.classified, () => send(sqlite.immediate(sql)), statement.isAuxiliary);
     if (transaction && control === 'begin')
       return send(this.#owners.beginning(transaction, idleLimits.beginning(sql), statement.leases));
     const leases = transaction?.owners ?? statement.leases;

@@ -4,7 +4,7 @@
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import { escapePattern } from '../../core/index.js';
-import { type Dialect } from '../../sql/index.js';
+import { classify, type Dialect } from '../../sql/index.js';
 import { dialectOf, MethodLayer, dataSourceOf } from '../database/index.js';
 import { WRITE_TRIGGER } from '../fence/index.js';
 import { derivedName, quoteName, runStatements, tableName, type TableName, tableOf } from './token-column.js';
@@ -202,7 +202,7 @@ type SendKnown = (runner: QueryRunner, sql: string, send: Send) => Promise<unkno
 export function markGuardedWrites(dataSource: DataSource, options: KnownWritesOptions): void {
   if (options.tables.length === 0) return;
   if (options.dialect === 'sqlite') return attachMark(dataSource);
-  const mayWrite = writesOf(options);
+  const mayWrite = mayWriteCheck(options);
   const sendKnown = options.dialect === 'postgres' ? markStatement : markConnection();
   const { driver } = dataSource;
   const create = driver.createQueryRunner.bind(driver);
@@ -251,10 +251,7 @@ function markingLayer(mayWrite: (sql: string) => boolean, sendKnown: SendKnown):
   return new MethodLayer<QueryRunner>({ query: send, stream: send });
 }
 
-const TRANSACTION_CONTROL =
-  /^\s*(?:begin|start|commit|end|rollback|abort|savepoint|release|set|show|reset)\b/i;
-
-function writesOf({ tables, isUnfenced }: KnownWritesOptions): (sql: string) => boolean {
+function mayWriteCheck({ dialect, tables, isUnfenced }: KnownWritesOptions): (sql: string) => boolean {
   const mention = new RegExp(tables.map(escapePattern).join('|'), 'i');
-  return (sql) => mention.test(sql) || (isUnfenced() && !TRANSACTION_CONTROL.test(sql));
+  return (sql) => mention.test(sql) || (isUnfenced() && classify(dialect, sql).usesData);
 }

@@ -3,6 +3,7 @@
 import type { QueryRunner } from 'typeorm';
 
 import type { Lease, RetainedLocks } from '../../core/index.js';
+import type { ClassifiedSql } from '../../sql/index.js';
 import type { FencedEntity } from '../fence/index.js';
 import type { RowChange } from './row-changes.js';
 
@@ -32,7 +33,7 @@ export interface GuardPort {
 
 /** A statement that is about to be sent. */
 export interface ObservedStatement {
-  readonly sql: string;
+  readonly sql: ClassifiedSql;
   readonly leases: readonly Lease[];
   /** True if the application receives rows from it. What `save()` loads for itself does not count. */
   readonly isRead: boolean;

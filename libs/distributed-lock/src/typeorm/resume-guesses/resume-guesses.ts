@@ -2,6 +2,7 @@
 // statements to it.
 
 import type { Candidate, Hold } from '../../core/index.js';
+import type { ClassifiedSql } from '../../sql/index.js';
 import { takeOnGuess } from './admission.js';
 import { ContextTransactions } from './context-transactions.js';
 import type { GuardPort, OpenTransaction } from './guard-port.js';
@@ -49,7 +50,7 @@ export class ResumeGuesses {
   }
 
   /** True if the text of `sql` shows that it uses one of `tables`. */
-  namesAny(sql: string, tables: ReadonlySet<string>): boolean {
+  namesAny(sql: ClassifiedSql, tables: ReadonlySet<string>): boolean {
     return [...tablesNamedIn(sql)].some((table) => tables.has(table));
   }
 

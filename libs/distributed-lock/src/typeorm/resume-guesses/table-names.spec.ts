@@ -1,3 +1,4 @@
+import { classify } from '../../sql/index.js';
 import { tablesNamedIn } from './table-names.js';
 
 describe('tablesNamedIn()', () => {
@@ -9,7 +10,8 @@ describe('tablesNamedIn()', () => {
     ['insert into a (n) values (1) on conflict (n) do update set n = 2', ['a']],
     ['delete from a using b where true', ['a', 'b']],
     ['select total()', []],
+    ["select 'from b' from /* join c */ a -- , d", ['a']],
   ])('finds the tables of %s', (sql, tables) => {
-    expect([...tablesNamedIn(sql)]).toEqual(tables);
+    expect([...tablesNamedIn(classify('mysql', sql))]).toEqual(tables);
   });
 });

@@ -1,23 +1,40 @@
-// Finds the tables that a statement names, from its text alone. It does not see what a view, a function or a trigger
+// Finds the tables that a statement names, from its tokens alone. It does not see what a view, a function or a trigger
 // reads. `ResumeGuesses` and `LostUpdates` call it.
 
-const NAME = String.raw`(?:"[^"]+"|\x60[^\x60]+\x60|[\p{L}_][\p{L}\p{N}_$]*)`;
-const TABLE = String.raw`(?:only\s+)?(?:${NAME}\.)*(?<table>${NAME})`;
-/** A keyword that a table follows. `FOR UPDATE` and the `UPDATE` of an upsert are not. */
-const AFTER_KEYWORD = new RegExp(
-  String.raw`\b(?:from|join|using|into|table|(?<!\b(?:for|do|key)\s+)update)\b[\s(]*(?!select\b)${TABLE}`,
-  'giu',
-);
-/** The next table of `FROM a, b AS c, d`. */
-const AFTER_COMMA = new RegExp(String.raw`(?:\s+(?:as\s+)?${NAME})?\s*,\s*${TABLE}`, 'iuy');
+import { type ClassifiedSql, isSign, type Token, wordOf } from '../../sql/index.js';
+
+const BEFORE_TABLE = new Set(['from', 'join', 'using', 'into', 'table', 'update']);
+/** No table follows `FOR UPDATE`, or the `UPDATE` of an upsert. */
+const BEFORE_OTHER_UPDATE = new Set(['for', 'do', 'key']);
 
 /** In lower case, without schema and quotes. */
-export function tablesNamedIn(sql: string): ReadonlySet<string> {
+export function tablesNamedIn({ tokens }: ClassifiedSql): ReadonlySet<string> {
   const tables = new Set<string>();
-  for (const first of sql.matchAll(AFTER_KEYWORD)) {
-    AFTER_COMMA.lastIndex = first.index + first[0].length;
-    for (let match: RegExpExecArray | null = first; match; match = AFTER_COMMA.exec(sql))
-      tables.add((match.groups?.['table'] ?? '').replace(/["`]/g, '').toLowerCase());
+  for (const [at, token] of tokens.entries()) {
+    const word = wordOf(token);
+    if (!BEFORE_TABLE.has(word)) continue;
+    if (word === 'update' && BEFORE_OTHER_UPDATE.has(wordOf(tokens[at - 1]))) continue;
+    for (const table of listAt(tokens, at + 1)) tables.add(table);
   }
   return tables;
+}
+
+/** The tables of `a, s.b AS c, d`. */
+function* listAt(tokens: readonly Token[], start: number): Generator<string> {
+  let at = start;
+  while (isSign(tokens[at], '(')) at += 1;
+  if (wordOf(tokens[at]) === 'select') return;
+  do {
+    if (wordOf(tokens[at]) === 'only') at += 1;
+    while (isSign(tokens[at + 1], '.')) at += 2;
+    const table = tokens[at++];
+    if (!isName(table)) return;
+    yield table.text.toLowerCase();
+    if (wordOf(tokens[at]) === 'as') at += 1;
+    if (isName(tokens[at])) at += 1;
+  } while (isSign(tokens[at++], ','));
+}
+
+function isName(token: Token | undefined): token is Token {
+  return token?.kind === 'word' || token?.kind === 'name';
 }

@@ -3,7 +3,13 @@
 import type { QueryRunner } from 'typeorm';
 
 import { contextLeases, type Lease } from '../../../core/index.js';
-import { type Control, controlOf, type Dialect, type SqlWrite, writesOf } from '../../../sql/index.js';
+import {
+  type ClassifiedSql,
+  classify,
+  type Control,
+  type Dialect,
+  type SqlWrite,
+} from '../../../sql/index.js';
 import { isUnfenced } from '../calls/call-context.js';
 import type { ConnectionState } from './connection-state.js';
 import { bypassesQueue } from './statement-queue.js';
@@ -17,6 +23,7 @@ interface Connections {
 
 export class Statement {
   readonly connection: ConnectionState;
+  readonly classified: ClassifiedSql;
   /** Null unless it begins or ends a transaction. */
   readonly control: Control;
   /** True for a stamp or probe of the guard, and for what a query subscriber sends meanwhile. */
@@ -25,7 +32,6 @@ export class Statement {
   transaction: Transaction | undefined;
   /** The locks of the code that issued it. */
   leases: readonly Lease[] = [];
-  #writes: readonly SqlWrite[] | undefined;
   #isUnfenced: boolean | undefined;
   #hasTurn = false;
 
@@ -36,14 +42,15 @@ export class Statement {
     private readonly transactions: Connections,
   ) {
     this.connection = transactions.connectionOf(runner);
-    this.control = controlOf(sql);
+    this.classified = classify(dialect, sql);
+    this.control = this.classified.control(this.connection.transaction !== undefined);
     this.isAuxiliary = bypassesQueue(runner);
     this.refresh();
   }
 
   /** The writes that its text shows. */
   get writes(): readonly SqlWrite[] {
-    return (this.#writes ??= writesOf(this.dialect, this.sql));
+    return this.classified.writes;
   }
 
   get isUnfenced(): boolean {

@@ -3,26 +3,23 @@
 
 import type { EntityMetadata, ObjectLiteral } from 'typeorm';
 
-import { mayHideWrite } from '../../../sql/index.js';
+import { isSign, type Token, wordOf } from '../../../sql/index.js';
 import type { ObservedStatement, RowChange } from '../../resume-guesses/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
 import { currentStatement } from '../calls/write-call.js';
 import type { Statement } from '../connection/statement.js';
 import { columnValue, operatorOf, primaryKeyOf, rowsNamedBy } from '../hooks/row-identity.js';
 
-/** `SET "paid" = …`. The second group is set for `"paid" = "paid" + 1`, which cannot lose an update. */
-const ASSIGNMENT = /(?:\bset|\bupdate|,)\s*["`]?([^\s"`,=()]+)["`]?\s*=\s*(["`]?\1["`]?\s*[-+])?/gi;
-
 export function observe(statement: Statement, write: ObservedStatement['write']): ObservedStatement {
-  const { sql, dialect, leases, writes, isAuxiliary } = statement;
+  const { classified, leases, writes, isAuxiliary } = statement;
   const isQuery = writes.length === 0 && !isAuxiliary && !currentPersistCall();
   return {
-    sql,
+    sql: classified,
     leases,
     write,
     change: changeOf(statement, write),
     isRead: isQuery,
-    callsRoutine: () => isQuery && mayHideWrite(dialect, sql),
+    callsRoutine: () => isQuery && classified.effect === 'unknown',
   };
 }
 
@@ -36,7 +33,8 @@ function changeOf(statement: Statement, write: ObservedStatement['write']): RowC
   const verb = writes.at(-1)?.verb; // the earlier ones are in its WITH clause
   const { valuesSet = [], onUpdate } = built.builder.expressionMap;
   const named = verb === 'INSERT' ? undefined : rowsNamedBy({ metadata }, built.builder);
-  const assignments = verb === 'UPDATE' || onUpdate ? assignmentsOf(sql, metadata, write) : [];
+  const assignments =
+    verb === 'UPDATE' || onUpdate ? assignmentsOf(statement.classified.tokens, metadata, write) : [];
   const columns = {
     assigned: assignments.map(({ column }) => column.databaseName),
     replaced: assignments
@@ -57,14 +55,21 @@ type Column = EntityMetadata['columns'][number];
 
 /** The data columns that an UPDATE or an upsert assigns. Every write sets the token, the version and the update date, so those do not count. */
 function assignmentsOf(
-  sql: string,
+  tokens: readonly Token[],
   { columns }: EntityMetadata,
   write: ObservedStatement['write'],
 ): readonly { column: Column; isRelative: boolean }[] {
-  return [...sql.matchAll(ASSIGNMENT)].flatMap(([, name = '', self]) => {
+  return tokens.flatMap(({ text: name }, at) => {
+    const before = tokens[at - 1];
+    if (!isSign(tokens[at + 1], '=') || !(isSign(before, ',') || ['set', 'update'].includes(wordOf(before))))
+      return [];
+    // `"paid" = "paid" + 1` cannot lose an update.
+    const [operand, operator] = tokens.slice(at + 2, at + 4);
+    const isRelative =
+      operand?.text.toLowerCase() === name.toLowerCase() && (isSign(operator, '+') || isSign(operator, '-'));
     const column = columns.find(({ databaseName }) => databaseName.toLowerCase() === name.toLowerCase());
     if (!column || column.databaseName === write?.entity.tokenColumn.databaseName) return [];
-    return column.isUpdateDate || column.isVersion ? [] : { column, isRelative: self !== undefined };
+    return column.isUpdateDate || column.isVersion ? [] : { column, isRelative };
   });
 }
 

@@ -12,7 +12,6 @@ import {
   OLD_SNAPSHOT,
   RELEASED_EARLY,
   type Server,
-  takesNoSnapshot,
   unsafeWrite,
 } from '../../../sql/transaction/index.js';
 import type { FencedEntity } from '../../fence/index.js';
@@ -70,7 +69,7 @@ export class OuterTransactions {
    * @throws {OutsideTransactionError} the statement bypasses a transaction whose lock its call has resumed
    */
   beforeStatement(statement: Statement, guarded: () => GuardedWrite | undefined): Promise<void> | undefined {
-    if (takesNoSnapshot(statement.sql)) return undefined;
+    if (!statement.classified.usesData) return undefined;
     return statement.leases.some(({ hold }) => hold.resumption)
       ? this.#beforeResumedStatement(statement, guarded())
       : this.#track(statement, guarded);

@@ -11,6 +11,7 @@ import {
   OutsideTransactionError,
   withinTime,
 } from '../../../core/index.js';
+import { type ClassifiedSql, wordOf } from '../../../sql/index.js';
 import type { Hazard } from '../../../sql/transaction/index.js';
 import type { ObservedStatement, ResumeGuesses } from '../../resume-guesses/index.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
@@ -37,8 +38,6 @@ const OVERWRITES: Hazard = {
 
 /** A call that waits for its own transaction must not wait forever. */
 const LONGEST_WAIT_MS = 60_000;
-
-const PLAIN_INSERT = /^\s*insert\b(?![^]*\b(?:select|conflict|duplicate)\b)/i;
 
 /** A transaction that retains locks. */
 export interface Retaining {
@@ -184,9 +183,16 @@ export class ResumedCalls {
 }
 
 /** Errs towards true: a column or an alias may have the name of a table. */
-function mentionsAny(sql: string, tables: ReadonlySet<string>): boolean {
-  if (tables.size === 0 || PLAIN_INSERT.test(sql)) return false;
+function mentionsAny(sql: ClassifiedSql, tables: ReadonlySet<string>): boolean {
+  if (tables.size === 0 || isPlainInsert(sql)) return false;
   const words = (text: string): string => ` ${text.replace(/[^\p{L}\p{N}_$]+/gu, ' ').trim()} `;
-  const statement = words(sql.toLowerCase());
+  const statement = words(sql.tokens.map(({ text }) => text.toLowerCase()).join(' '));
   return [...tables].some((table) => statement.includes(words(table)));
+}
+
+/** It reads no row. */
+function isPlainInsert({ verb, writes: [write, another], tokens }: ClassifiedSql): boolean {
+  return (
+    verb === 'insert' && !write?.onConflict && !another && tokens.every((token) => wordOf(token) !== 'select')
+  );
 }

@@ -2,8 +2,7 @@
 // `RunnerGuard` calls it for each statement.
 
 import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce } from '../../../core/index.js';
-import { endsTransaction } from '../../../sql/index.js';
-import { effectOf, tieRecords } from '../../../sql/transaction/index.js';
+import { tieRecords } from '../../../sql/transaction/index.js';
 import type { Statement } from '../connection/statement.js';
 import type { Transactions } from './transactions.js';
 
@@ -22,7 +21,7 @@ export class IdempotentWrites {
    * @throws {OutsideTransactionError} it bypasses the transaction of the call, comes after its end, or would end it too early
    */
   requireInside(statement: Statement): void {
-    const { runner, dialect, sql } = statement;
+    const { runner, sql } = statement;
     // Most statements have nothing to do with an idempotent call.
     if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
     this.#trackOuter(statement);
@@ -49,7 +48,7 @@ export class IdempotentWrites {
             {},
           ),
       );
-    if (this.transactions.mustStayOpen(runner) && endsTransaction(dialect, sql))
+    if (this.transactions.mustStayOpen(runner) && statement.classified.endsTransaction)
       throw new OutsideTransactionError(
         `"${sql.trim().slice(0, 60)}" was not sent, because it would end the transaction of an idempotent call too early. ` +
           'Remove it: the library commits when the method returns, and rolls back when it throws.',
@@ -58,11 +57,11 @@ export class IdempotentWrites {
   }
 
   /** Ties the record to the end of an older transaction that the call may write in. */
-  #trackOuter({ transaction, dialect, sql, isUnfenced }: Statement): void {
+  #trackOuter({ transaction, classified, isUnfenced }: Statement): void {
     const calls = transaction ? this.transactions.callsInside(transaction) : [];
     if (!transaction || calls.length === 0) return;
     const enclosing = this.transactions.enclosing();
-    const effect = effectOf(dialect, sql);
+    const { effect } = classified;
     tieRecords(transaction, { effect, calls, enclosing, mayRepeat: isUnfenced }, this.#warned);
   }
 

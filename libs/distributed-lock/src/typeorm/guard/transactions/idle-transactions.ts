@@ -12,16 +12,15 @@ import {
 } from '../../../core/index.js';
 import { IDLE_LIMIT_RULE, idleLimitFor, maxIdleMs, USUAL_IDLE_LIMIT_MS } from '../../../sql/fence/index.js';
 import {
-  controlOf,
   type Dialect,
   isBehindPooler,
   limitMysqlIdling,
   type MysqlConnection,
-  outlivesSession,
   postgresIdleLimit,
 } from '../../../sql/index.js';
 import type { SessionWatch, WatchedConnection } from '../../../sql/transaction/index.js';
 import { driverQuery } from '../connection/driver-query.js';
+import type { Statement } from '../connection/statement.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
 import type { Transaction, Transactions } from './transactions.js';
@@ -89,9 +88,9 @@ export class IdleLimits {
 
   /** Adds the limits to a BEGIN behind a pooler: `BEGIN; SET LOCAL …`. Such a limit ends with its transaction. */
   beginning(sql: string): string {
-    if (!this.behindPooler || controlOf(sql) !== 'begin') return sql;
+    if (!this.behindPooler) return sql;
     const limitMs = this.#limitOf(undefined);
-    return limitMs === undefined ? sql : `${sql}; ${this.#pooledLimits(limitMs)}`;
+    return limitMs === undefined ? sql : `${sql}\n; ${this.#pooledLimits(limitMs)}`;
   }
 
   #pooledLimits(limitMs: number): string {
@@ -107,9 +106,9 @@ export class IdleLimits {
    *
    * @throws {LockConfigInvalidError} the statement makes a prepared transaction under a lock, which no limit would end
    */
-  beforeStatement(runner: QueryRunner, sql: string): Promise<unknown> | undefined {
+  beforeStatement({ runner, sql, classified }: Statement): Promise<unknown> | undefined {
     const transaction = this.transactions.of(runner);
-    if (outlivesSession(sql)) requireNoLock(this.transactions.policy, leasesOf(transaction), sql);
+    if (classified.outlivesSession) requireNoLock(this.transactions.policy, leasesOf(transaction), sql);
     if (!transaction || (this.dialect !== 'mysql' && !this.behindPooler)) return undefined;
     const limitMs = this.#limitOf(transaction);
     if (limitMs === undefined) return undefined;

@@ -3,7 +3,7 @@
 
 import { isLive, type Lease, type LossReason } from '../../../core/index.js';
 import { advisoryMarks, MOST_MARKED_KEYS, nameMark, type StaleSessions } from '../../../sql/fence/index.js';
-import type { Dialect } from '../../../sql/index.js';
+import type { ClassifiedSql, Dialect } from '../../../sql/index.js';
 import { dataSourceOf } from '../../database/index.js';
 import { driverQuery } from '../connection/driver-query.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
@@ -11,8 +11,6 @@ import type { Transaction } from './transactions.js';
 
 /** A forced release in another process is seen here as `taken-over`. */
 const ENDS_WORK: readonly LossReason[] = ['max-hold', 'released-by-hand', 'taken-over'];
-/** Marks wait for a statement that can lock rows: a SELECT before `SET TRANSACTION` would make that fail. */
-const LOCKS_NOTHING = /^\s*(?:set|show|savepoint|release|rollback)\b/i;
 
 export class TransactionOwners {
   constructor(
@@ -45,11 +43,12 @@ export class TransactionOwners {
   /** Undefined when there is nothing to wait for. */
   beforeStatement(
     transaction: Transaction,
-    sql: string,
+    { usesData, verb }: ClassifiedSql,
     leases: readonly Lease[],
   ): Promise<unknown> | undefined {
     this.#track(transaction, leases);
-    return transaction.mark.isCurrent || LOCKS_NOTHING.test(sql) ? undefined : this.#mark(transaction);
+    // Marks wait for a statement that can lock rows: a SELECT before `SET TRANSACTION` would make that fail.
+    return transaction.mark.isCurrent || !usesData || verb === 'set' ? undefined : this.#mark(transaction);
   }
 
   #mark(transaction: Transaction): Promise<unknown> | undefined {

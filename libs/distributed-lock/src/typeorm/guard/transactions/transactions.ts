@@ -16,7 +16,7 @@ import {
   type TransactionOutcome,
 } from '../../../core/index.js';
 import { RolledBackAtCommitError } from '../../../sql/fence/index.js';
-import { effectOf, IdempotentCall, isServerRejection } from '../../../sql/transaction/index.js';
+import { IdempotentCall, isServerRejection } from '../../../sql/transaction/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
 import { ConnectionState } from '../connection/connection-state.js';
@@ -144,8 +144,9 @@ export class Transactions {
    */
   requireIntact(statement: Statement): void {
     const transaction = this.#belongsTo(statement);
-    if (!(transaction?.rejection ?? transaction?.failure) || /^\s*(?:rollback|abort)\b/i.test(statement.sql))
-      return;
+    if (!(transaction?.rejection ?? transaction?.failure)) return;
+    const { verb } = statement.classified;
+    if (statement.control !== 'commit' && (verb === 'rollback' || verb === 'abort')) return;
     if (transaction.rejection) throw errorAfterRejection(transaction.rejection);
     if (transaction.failure) this.#afterServerRollback(transaction, transaction.failure.error);
   }
@@ -181,13 +182,13 @@ export class Transactions {
 
   /** Called after each statement that succeeded. @throws {RolledBackAtCommitError} COMMIT has rolled back */
   afterStatement(statement: Statement): void {
-    const { runner, connection, control, sql } = statement;
+    const { runner, connection, control, classified } = statement;
     const { transaction } = connection;
     this.#noteIsolation(statement);
     if (!transaction) return;
     if (control === 'begin') transaction.confirmBegin();
     // A rollback to a savepoint also undoes the marks that were set since.
-    if (transaction.end.afterStatement(sql) && transaction.owners.size > 0)
+    if (transaction.end.afterStatement(classified) && transaction.owners.size > 0)
       transaction.mark.isCurrent = false;
     if (control !== 'commit' && control !== 'rollback') return;
     const rolledBack = control === 'rollback' || connection.commitTag === 'ROLLBACK';
@@ -200,19 +201,19 @@ export class Transactions {
       throw new RolledBackAtCommitError();
   }
 
-  #noteIsolation({ connection, dialect, control, sql }: Statement): void {
+  #noteIsolation({ connection, dialect, control, classified }: Statement): void {
     const { transaction } = connection;
-    if (transaction && control === 'begin' && /\b(?:snapshot|select)\b/i.test(sql))
+    if (transaction && control === 'begin' && classified.usesData)
       transaction.snapshotAt ??= transaction.begunAt;
-    const level = ISOLATION.exec(sql)?.[1];
+    const level = classified.isolation;
     if (!level) return;
-    const oneSnapshot = level.toUpperCase() !== 'READ';
+    const oneSnapshot = !level.startsWith('read');
     if (transaction) transaction.oneSnapshot = oneSnapshot;
     else if (oneSnapshot || dialect === 'mysql') connection.nextHasOneSnapshot = oneSnapshot;
   }
 
   /** Called after each statement that failed. Outside a transaction, a write is its own COMMIT. */
-  failed({ connection, control, dialect, sql, leases }: Statement, error: unknown): void {
+  failed({ connection, control, classified, leases }: Statement, error: unknown): void {
     const { transaction } = connection;
     transaction?.noteFailure(error);
     // An error that no lock or record depends on is left unchanged.
@@ -220,7 +221,7 @@ export class Transactions {
     if (control === 'commit') {
       if (isOurs || isServerRejection(error)) transaction?.commitFailed(error);
     } else if (isOurs && !transaction && wasSent(error) && !isServerRejection(error)) {
-      if (effectOf(dialect, sql) !== 'read') markOutcomeUnknown(error);
+      if (classified.effect !== 'read') markOutcomeUnknown(error);
     }
   }
 
@@ -478,8 +479,6 @@ function hasLockSince(sequenceNumber: number): boolean {
 function isLate(transaction: Transaction | undefined): boolean {
   return transaction?.recordStage === 'ending' || transaction?.recordStage === 'rolled back';
 }
-
-const ISOLATION = /^\s*(?:begin|(?:start|set)\s+transaction)\b[^;]*?\bisolation\s+level\s+(\w+)/i;
 
 function errorAfterRejection(rejection: FencedOutError): FencedOutError {
   return new FencedOutError(

@@ -63,7 +63,6 @@ export class StatementCheck {
     const probes = (built?.probes ?? []).map((probe): Step => ({
       run: (runner) => probe(runner).catch(() => undefined),
     }));
-    if (this.#isPlainlyGuarded(sql)) return probes;
     const writes = this.#fencedWrites(statement);
     if (writes.length === 0 || this.#isGuarded(sql, writes)) return probes;
     const stamps = this.#takeStamps(writes);
@@ -82,11 +81,6 @@ export class StatementCheck {
     return this.shared.expressions.markIn(statement.sql) === null
       ? undefined
       : this.#fencedWrites(statement)[0]?.entity;
-  }
-
-  /** A fast path that avoids parsing: the statement has a guard, and cannot write a second table. */
-  #isPlainlyGuarded(sql: string): boolean {
-    return ONE_WRITE.test(sql) && this.shared.expressions.markIn(sql) !== null;
   }
 
   /** One guard covers one write. An upsert needs a second guard for the existing rows. */
@@ -144,10 +138,6 @@ export class StatementCheck {
     };
   }
 }
-
-/** Begins like a statement of TypeORM's, and has no later word that could lead to another write or replace a row. */
-const ONE_WRITE =
-  /^(?:UPDATE [\w.$"`-]+ SET |INSERT INTO [\w.$"`-]+\()(?![^]*\b(?:insert|replace|merge|delete|update|truncate|copy|do|load|call|prepare|execute|ignore|conflict|duplicate)\b)/i;
 
 /** `invoice` and `billing.invoice` may be the same table: the session decides where a name without schema leads. */
 function endsAlike(written: readonly string[], fenced: readonly string[]): boolean {

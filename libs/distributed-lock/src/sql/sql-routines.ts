@@ -1,13 +1,7 @@
-// Finds out whether a statement can change data without showing a write in its text, as a function or procedure can.
-// The TypeORM guard and the adapters use it to tie an idempotency record to a transaction.
+// Finds out whether a statement calls a function, which can change data without showing a write in its text.
+// `classify()` uses it.
 
-import type { Dialect } from './dialect.js';
-import { mysqlReadings, scan, type Token } from './sql-scanner.js';
-
-/** Statements that change no rows by themselves. Their expressions may still call a function. */
-const READS_OR_CONTROLS = wordsOf(`
-  select with values table show describe desc explain pragma set reset lock
-  begin start commit end rollback abort savepoint release`);
+import { isSign, type Token, wordOf } from './sql-scanner.js';
 
 /** Keywords that may stand before a parenthesis. */
 const KEYWORDS = `
@@ -37,46 +31,13 @@ const HARMLESS_BEFORE_PARENTHESIS = wordsOf(`${KEYWORDS} ${TYPES} ${FUNCTIONS}`)
 /** After these, `name(…)` declares columns or names a type. */
 const DECLARES = wordsOf('as with recursive');
 
-/**
- * False for a plain SELECT and for transaction control. It does not look into views, and does not replace `writesOf()`: a SELECT may have
- * a write in its WITH clause.
- */
-export function mayHideWrite(dialect: Dialect, sql: string): boolean {
-  const readings = dialect === 'mysql' ? mysqlReadings(sql) : [[...scan(dialect, sql)]];
-  // A function of SQLite runs in the application, not in the transaction.
-  return readings.some(
-    (tokens) => hasOtherStatement(tokens) || (dialect !== 'sqlite' && callsRoutine(tokens)),
-  );
-}
-
-function hasOtherStatement(tokens: readonly Token[]): boolean {
-  let isFirst = true;
-  for (const token of tokens) {
-    const word = wordOf(token);
-    if (token.kind === 'sign') isFirst ||= token.text === ';';
-    // SELECT … INTO creates a table, and EXPLAIN ANALYZE EXECUTE runs a prepared statement.
-    else if (isFirst ? !READS_OR_CONTROLS.has(word) : word === 'into' || word === 'execute') return true;
-    else isFirst = false;
-  }
-  return false;
-}
-
-function callsRoutine(tokens: readonly Token[]): boolean {
+export function callsRoutine(tokens: readonly Token[]): boolean {
   return tokens.some((token, at) => {
     if (!isSign(tokens[at + 1], '(') || token.kind === 'sign' || token.kind === 'text') return false;
     if (DECLARES.has(wordOf(tokens[at - 1]))) return false;
     const isInOtherSchema = isSign(tokens[at - 1], '.') && wordOf(tokens[at - 2]) !== 'pg_catalog';
     return isInOtherSchema || !HARMLESS_BEFORE_PARENTHESIS.has(wordOf(token));
   });
-}
-
-/** The word in lower case. Empty for a quoted token or a sign. */
-function wordOf(token: Token | undefined): string {
-  return token?.kind === 'word' ? token.text.toLowerCase() : '';
-}
-
-function isSign(token: Token | undefined, sign: string): boolean {
-  return token?.kind === 'sign' && token.text === sign;
 }
 
 function wordsOf(list: string): ReadonlySet<string> {
