@@ -158,7 +158,7 @@ export interface Polling {
 
 /** The pauses between the attempts of one call. A release notification from the store ends a pause early. */
 export class AttemptPauses {
-  readonly #watch: KeyWatch | undefined;
+  #watch: KeyWatch | undefined;
   #wait: Wait | undefined;
   #pauses = 0;
   /** True if a notification arrived during an attempt. The response may be outdated, so the next pause is skipped. */
@@ -166,15 +166,9 @@ export class AttemptPauses {
 
   constructor(
     private readonly clock: Clock,
-    store: LockStore,
-    key: string,
-  ) {
-    try {
-      this.#watch = store.watch?.(key, () => this.#wake());
-    } catch {
-      // Fall back to polling.
-    }
-  }
+    private readonly store: LockStore,
+    private readonly key: string,
+  ) {}
 
   /** Resolves when the next attempt is due, at the latest when the holder's lease expires. */
   async after(
@@ -182,6 +176,7 @@ export class AttemptPauses {
     { timeoutMs, signals }: WaitLimit,
     polling?: Polling,
   ): Promise<void> {
+    if (this.#pauses === 0) this.#subscribe();
     const isWatched = response.kind === 'busy' && this.#watch?.hears && polling?.awaitsRelease !== false;
     const watchedMs = timeoutMs === Infinity ? STANDBY_PAUSE_MS : WATCHED_PAUSE_MS;
     const nextMs = backoffMs(POLLS, this.#pauses++);
@@ -200,6 +195,15 @@ export class AttemptPauses {
 
   stop(): void {
     this.#watch?.stop();
+  }
+
+  /** Only a call that has to pause subscribes to release notifications. */
+  #subscribe(): void {
+    try {
+      this.#watch = this.store.watch?.(this.key, () => this.#wake());
+    } catch {
+      // Fall back to polling.
+    }
   }
 
   #wake(): void {

@@ -5,9 +5,9 @@
 // 2. If other replicas want the key too, wait for this replica's turn in the store's wait queue (wait-queue.ts).
 // 3. Send an attempt with a new owner id, or inherit the attempt that an earlier caller has left in flight.
 // 4. If the attempt failed or timed out, release it in the background, because the store may have granted it.
-// 5. Without a grant, pause until a release notification or the next poll, and go back to step 2. After `waitMs`, throw
+// 5. With a grant, create the `Hold`. From now on its lease is renewed (../renewal/lease-monitor.ts).
+// 6. Without one, pause until a release notification or the next poll, and go back to step 2. After `waitMs`, throw
 //    `LOCK_TIMEOUT` if the key was busy, or `STORE_UNAVAILABLE` if the last attempt failed (acquire-policy.ts).
-// 6. With a grant, create the `Hold`. From now on its lease is renewed (../renewal/lease-monitor.ts).
 // 7. Raise the fences to the new token, so that the databases reject writes of all earlier owners (fence.ts).
 // 8. Check that the lease is still held. Only then may the work begin.
 //
@@ -149,58 +149,24 @@ export class StoreLocks {
   async acquire(request: LockRequest, advice?: TimeoutAdvice): Promise<Hold> {
     const policy = new AcquirePolicy(this.shared.clock, request, advice);
     const key = this.#keys.get(request.qualifiedKey) ?? this.#newKey(request.qualifiedKey, request.permits);
-    let pauses: AttemptPauses | undefined;
+    const pauses = new AttemptPauses(this.shared.clock, this.store, request.qualifiedKey);
     let hold: Hold | undefined;
     let hasTurn = key.turns.tryTake();
     try {
       if (key.permits !== request.permits) throw permitsDiffer(request, key.permits);
-      if (!hasTurn) {
-        throwIfAborted(request);
-        this.#beginWait(policy, key);
-        await this.#waitForTurn(request, key, policy);
-        hasTurn = true;
-      }
+      if (!hasTurn) await this.#waitForTurn(policy, key); // step 1
+      hasTurn = true;
       while (!hold) {
         throwIfAborted(request);
         policy.tries += 1;
         const place = key.pending ? undefined : this.#queues.placeFor(policy);
-        let lastResponse: Busy | FailedAttempt | undefined =
-          place?.isDue === false ? await place.checkTurn(policy) : undefined;
-        if (!lastResponse) {
-          throwIfAborted(request);
-          // The previous caller may have given up with its claim still in flight. This call inherits that claim instead
-          // of sending one.
-          const inherited = key.pending;
-          const mayMeetOwnGrant = this.#discarded.has(key.name);
-          const pending = inherited ?? this.#startAttempt(request, policy, key);
-          const isReady = pending.hasResponse && !pending.isUnwanted;
-          const response = await ((inherited && !isReady) || request.signal
-            ? this.#responseWithin(inherited ? policy.attemptTimeoutMs : Infinity, pending, request, key)
-            : pending.response);
-          if (!pending.isUnwanted) key.pending = undefined;
-          if (response.kind === 'granted') {
-            hold = this.#accept(pending, response, policy, key);
-            continue;
-          }
-          if (inherited && !pending.isUnwanted) continue; // an inherited response may be outdated, so retry at once
-          lastResponse =
-            mayMeetOwnGrant && response.kind === 'busy' ? await this.#discarded.released(policy) : response;
-          if (!lastResponse) continue;
-        }
-        throwIfAborted(request); // an abort also ends an attempt, and must not be reported as a store failure
-        if (lastResponse.kind === 'failed')
-          this.shared.events.tell(request, () => ({ type: 'acquire-unanswered', cause: lastResponse.cause }));
-        key.lastResponse = lastResponse;
-        if (lastResponse.kind === 'busy' && lastResponse.permits !== undefined)
-          throw permitsDiffer(request, lastResponse.permits);
-        if (policy.remainingMs === 0) throw await this.#timeoutError(lastResponse, key, policy);
-        this.#beginWait(policy, key);
-        pauses ??= new AttemptPauses(this.shared.clock, this.store, request.qualifiedKey);
-        const polling = lastResponse.kind === 'busy' ? this.#queues.stay(policy)?.polling : undefined;
-        await pauses.after(lastResponse, policy.limit, polling);
+        const notDue = place?.isDue === false ? await place.checkTurn(policy) : undefined; // step 2
+        const outcome = notDue ?? (await this.#attempt(policy, key)); // steps 3 to 5
+        if (outcome instanceof Hold) hold = outcome;
+        else if (outcome !== 'retry') await this.#pauseAfter(outcome, policy, key, pauses); // step 6
       }
-      if (this.shared.fences.any && request.permits === undefined) await this.#raiseFences(hold, request);
-      hold.assertHeld();
+      if (this.shared.fences.any && request.permits === undefined) await this.#raiseFences(hold, request); // step 7
+      hold.assertHeld(); // step 8
       return hold;
     } catch (cause) {
       this.#endWait(policy, key);
@@ -208,7 +174,7 @@ export class StoreLocks {
       else if (hasTurn) key.pass();
       throw this.#reportFailure(request, cause, hold);
     } finally {
-      pauses?.stop();
+      pauses.stop();
     }
   }
 
@@ -365,7 +331,10 @@ export class StoreLocks {
     key.untrack();
   };
 
-  async #waitForTurn(request: LockRequest, key: LocalKey, policy: AcquirePolicy): Promise<void> {
+  async #waitForTurn(policy: AcquirePolicy, key: LocalKey): Promise<void> {
+    const { request } = policy;
+    throwIfAborted(request);
+    this.#beginWait(policy, key);
     const end = await key.turns.take(this.shared.clock, policy.limit);
     await this.shared.pace.step(WAIT_ENDED); // thousands of waits may end at once
     if (end === 'timed-out')
@@ -375,6 +344,59 @@ export class StoreLocks {
         policy,
       );
     if (end === 'aborted') throwIfAborted(request);
+  }
+
+  /**
+   * Sends an attempt, or inherits the one that an earlier caller has left in flight. `retry`: the response says nothing
+   * about the key's present state, so the next attempt follows without a pause.
+   */
+  async #attempt(policy: AcquirePolicy, key: LocalKey): Promise<Hold | Busy | FailedAttempt | 'retry'> {
+    const { request } = policy;
+    throwIfAborted(request);
+    const isInherited = key.pending !== undefined;
+    const mayMeetOwnGrant = this.#discarded.has(key.name);
+    const pending = key.pending ?? this.#startAttempt(request, policy, key);
+    const response = await this.#responseTo(pending, isInherited, policy, key);
+    if (!pending.isUnwanted) key.pending = undefined;
+    if (response.kind === 'granted') return this.#accept(pending, response, policy, key) ?? 'retry';
+    if (isInherited && !pending.isUnwanted) return 'retry'; // an inherited response may be outdated
+    if (mayMeetOwnGrant && response.kind === 'busy')
+      return (await this.#discarded.released(policy)) ?? 'retry';
+    return response;
+  }
+
+  /** An attempt has the timeout of the call that sent it. A call that inherits it applies its own timeout too. */
+  #responseTo(
+    pending: PendingAttempt,
+    isInherited: boolean,
+    policy: AcquirePolicy,
+    key: LocalKey,
+  ): Promise<Grant | Busy | FailedAttempt> {
+    const { request } = policy;
+    const isReady = pending.hasResponse && !pending.isUnwanted;
+    const needsNoLimit = !request.signal && (isReady || !isInherited);
+    if (needsNoLimit) return pending.response;
+    return this.#responseWithin(isInherited ? policy.attemptTimeoutMs : Infinity, pending, request, key);
+  }
+
+  /** Pauses before the next attempt. Throws if the call must not make another one. */
+  async #pauseAfter(
+    response: Busy | FailedAttempt,
+    policy: AcquirePolicy,
+    key: LocalKey,
+    pauses: AttemptPauses,
+  ): Promise<void> {
+    const { request } = policy;
+    throwIfAborted(request); // an abort also ends an attempt, and must not be reported as a store failure
+    if (response.kind === 'failed')
+      this.shared.events.tell(request, () => ({ type: 'acquire-unanswered', cause: response.cause }));
+    key.lastResponse = response;
+    if (response.kind === 'busy' && response.permits !== undefined)
+      throw permitsDiffer(request, response.permits);
+    if (policy.remainingMs === 0) throw await this.#timeoutError(response, key, policy);
+    this.#beginWait(policy, key);
+    const polling = response.kind === 'busy' ? this.#queues.stay(policy)?.polling : undefined;
+    await pauses.after(response, policy.limit, polling);
   }
 
   #startAttempt(
