@@ -21,77 +21,14 @@ const { SIGNALS, prometheusName } = list;
 
 export const METRIC_NAMES = SIGNALS.map(prometheusName);
 
-const HEAD = `# Metrics, alerts and health
+const HEAD = `# Metrics
 
-One module reports wait times, stuck locks and rejected stale writes:
-
-\`\`\`ts
-import { Module } from '@nestjs/common';
-import { DistributedLockModule } from 'nestjs-distributed-lock';
-import { LockMetricsModule } from 'nestjs-distributed-lock/metrics';
-
-@Module({
-  imports: [
-    DistributedLockModule.forRoot({ store: process.env.LOCK_STORE }),
-    LockMetricsModule.forRoot(),
-  ],
-})
-export class AppModule {}
-\`\`\`
-
-**Prometheus:** metrics go to the default \`prom-client\` registry, or to \`forRoot({ registry })\`. Your application serves \`/metrics\`.
-
-**OpenTelemetry:** use \`forRoot({ meter: 'global' })\`, and start the SDK before Nest. Add \`tracer: 'global'\` for traces of waits, holds and stale writes.
-
-These files work with both:
-
-- [Dashboard for Grafana](public/grafana-dashboard.json): import the file, and choose your Prometheus.
-- [Alerts for Prometheus](public/alerts.yml): add the file to \`rule_files\`.
-
-## All metrics
+[Monitoring](monitoring.md#metrics-and-alerts) shows how to turn the metrics on, and has the alerts and a Grafana dashboard.
 
 These are the names in Prometheus. In OpenTelemetry, they have dots, and no \`_seconds\` or \`_total\`: \`distributed_lock.acquire.duration\`.
 
 The label \`template\` is the key as you write it in the code, such as \`invoice:<id>\`. There are at most 200 different ones, and all others are
 counted as \`other\`. Methods with \`@Locked\` are in the metrics from the start, with 0.
-`;
-
-const TAIL = `
-## Health
-
-With \`@nestjs/terminus\`, the health indicator acquires, renews and releases a test lock. It also checks that guarded databases are
-writable, except those with \`tenant\`, \`fenceOnAcquire: false\` or observing mode:
-
-\`\`\`ts
-import { Controller, Get, Module } from '@nestjs/common';
-import { HealthCheck, HealthCheckService, TerminusModule } from '@nestjs/terminus';
-import { LockHealthIndicator } from 'nestjs-distributed-lock/health';
-
-@Controller('health')
-export class HealthController {
-  constructor(
-    private readonly health: HealthCheckService,
-    private readonly locks: LockHealthIndicator,
-  ) {}
-
-  @Get()
-  @HealthCheck()
-  check() {
-    return this.health.check([() => this.locks.check('locks')]);
-  }
-}
-
-@Module({
-  imports: [TerminusModule],
-  controllers: [HealthController],
-  providers: [LockHealthIndicator],
-})
-export class HealthModule {}
-\`\`\`
-
-- \`down\`: the test lock failed or timed out. \`doctor\` names the cause. Use it for readiness, not liveness.
-- \`degraded\`: a renewal failed (\`uncertainLeases\`), or a former leader's work is still running (\`overdueRoles\`). The HTTP status stays 200.
-  Terminus 11 reports \`up\` with the same details.
 `;
 
 /** @returns {string} */
@@ -100,7 +37,7 @@ export function metricsPage() {
     const labels = signal.labels.map((label) => `\`${label}\``).join(', ');
     return `- **\`${prometheusName(signal)}\`** (${signal.kind}; ${labels}): ${signal.help}`;
   });
-  return `${HEAD}\n${entries.join('\n')}\n${TAIL}`;
+  return `${HEAD}\n${entries.join('\n')}\n`;
 }
 
 /** @returns {string} one panel for each signal, in the order of the list */

@@ -4,7 +4,6 @@ import { defineConfig, type MarkdownRenderer } from 'vitepress';
 const SOURCE_URL = process.env.DOCS_SOURCE_URL?.replace(/\/$/, '');
 const SOURCE_FILE =
   /^(?:(?:apps|libs|test|scripts|simulation|bench)\/|(?:CONTRIBUTING|CHANGELOG)\.md|LICENSE|\.dependency|docs\/[\w-]+\.txt$)/;
-const FIRST_RECIPE = '/recipes/configuration';
 
 function linkSourceFiles(md: MarkdownRenderer): void {
   md.core.ruler.push('source_files', ({ tokens }) => {
@@ -29,7 +28,6 @@ function followLinks(md: MarkdownRenderer): void {
     link
       .replace(/^(?:\.\.\/)+README\.md/, '/start')
       .replace(/^(?:docs\/)?public\//, '/')
-      .replace(/^docs\/recipes\/?$/, FIRST_RECIPE)
       .replace(/^docs\//, './');
   md.core.ruler.push('links_of_the_repository', ({ tokens }) => {
     for (const token of tokens.flatMap(({ children }) => children ?? []))
@@ -87,16 +85,18 @@ function breakCode(md: MarkdownRenderer): void {
 }
 
 const page = (text: string, link: string) => ({ text, link });
+const FOR_CONTRIBUTORS = /^(?:adr\/|(?:how-it-works|hooks|formats|simulation)\.md$)/;
 const BREAK_IT = '/break-it-yourself/index.html';
 
 export default defineConfig({
   title: 'nestjs-distributed-lock',
   description: 'Distributed locks, fencing tokens and idempotency for NestJS',
   cleanUrls: true,
-  /** The menu does not have each decision. So their pages lead back to the list, and not on to the first page of the site. */
+  /** The menu has no pages for contributors, so they would all lead on to the first page of the site. A decision leads back to its list. */
   transformPageData({ relativePath, frontmatter }) {
-    if (/^adr\/\d/.test(relativePath))
-      Object.assign(frontmatter, { prev: page('Design decisions', '/adr/'), next: false });
+    if (!FOR_CONTRIBUTORS.test(relativePath)) return;
+    const prev = /^adr\/\d/.test(relativePath) && page('Design decisions', '/adr/');
+    Object.assign(frontmatter, { prev, next: false });
   },
   head: [['link', { rel: 'icon', href: '/icon.svg', type: 'image/svg+xml' }]],
   themeConfig: {
@@ -110,67 +110,45 @@ export default defineConfig({
     },
     nav: [
       page('Guide', '/guide'),
-      page('Recipes', FIRST_RECIPE),
+      page('Recipes', '/recipes/'),
       page('Reference', '/options'),
       { ...page('Break it yourself', BREAK_IT), target: '_self' },
     ],
     sidebar: [
       {
-        text: 'Getting started',
-        items: [
-          page('Quick start', '/start'),
-          page('Guide', '/guide'),
-          page('Choosing a tool', '/choose'),
-          page('Adopting in an existing application', '/adopting'),
-          page('Comparison', '/comparison'),
-          page('Upgrading', '/upgrading'),
-        ],
+        text: 'Start',
+        items: [page('Quick start', '/start'), page('Guide', '/guide'), page('Choosing a tool', '/choose')],
       },
       {
-        text: 'Concepts',
+        text: 'Use',
         items: [
           page('Locking', '/locking'),
-          page('Fencing tokens', '/fencing-tokens'),
-          page('Fencing without TypeORM', '/fenced-transactions'),
           page('Idempotency', '/idempotency'),
+          page('HTTP', '/http'),
+          page('Fencing with TypeORM', '/fencing-tokens'),
+          page('Fencing with other ORMs', '/fenced-transactions'),
           page('Transactions', '/transactions'),
-          page('Idle transactions', '/idle-transactions'),
-          page('Scheduled jobs', '/scheduled-jobs'),
-          page('Leader election', '/leader-election'),
-          page('Semaphores', '/semaphores'),
-          page('Fencing across services', '/across-services'),
-          page('Database primitives', '/primitives'),
+          page('Schedules and leaders', '/scheduled-jobs'),
+          page('Testing', '/recipes/testing'),
         ],
       },
       {
-        text: 'Stores',
+        text: 'Run',
         items: [
-          page('Overview and TLS', '/stores'),
-          page('Redis and Valkey', '/store/redis'),
-          page('PostgreSQL', '/store/postgresql'),
-          page('MySQL and MariaDB', '/store/mysql'),
-          page('SQLite', '/store/sqlite'),
-          page('etcd', '/store/etcd'),
-          page('ZooKeeper', '/store/zookeeper'),
-          page('Consul', '/store/consul'),
-        ],
-      },
-      {
-        text: 'Production',
-        items: [
-          page('Migrations', '/migrations'),
+          page('Production checklist', '/checklist'),
+          page('Stores', '/stores'),
+          page('Migrations and adoption', '/migrations'),
           page('Graceful shutdown', '/graceful-shutdown'),
-          page('Operations', '/operations'),
-          page('Dashboard', '/dashboard'),
-          page('Metrics and health', '/metrics'),
+          page('Monitoring', '/monitoring'),
+          page('Runbook', '/operations'),
         ],
       },
       {
         text: 'Recipes',
         collapsed: true,
         items: [
+          page('Overview', '/recipes/'),
           page('Configuration', '/recipes/configuration'),
-          page('Testing', '/recipes/testing'),
           page('Prisma', '/recipes/prisma'),
           page('Drizzle', '/recipes/drizzle'),
           page('Kysely', '/recipes/kysely'),
@@ -188,31 +166,67 @@ export default defineConfig({
           page('RabbitMQ', '/recipes/rabbitmq'),
           page('CQRS', '/recipes/cqrs'),
           page('Vendure', '/recipes/vendure'),
+          page('Fencing across services', '/across-services'),
+          page('Moving from another library', '/recipes/other-libraries'),
         ],
       },
       {
         text: 'Reference',
+        collapsed: true,
         items: [
           page('Options', '/options'),
           page('Errors', '/errors'),
+          page('Warnings', '/warnings'),
           page('Command line', '/command-line'),
+          page('Dashboard', '/dashboard'),
+          page('Metrics', '/metrics'),
+          page('Database primitives', '/primitives'),
           page('Guarantees', '/guarantees'),
           page('Limits', '/limits'),
-          page('Write paths', '/write-paths'),
+          {
+            text: 'Stores',
+            collapsed: true,
+            items: [
+              page('All stores', '/store/common'),
+              page('Redis and Valkey', '/store/redis'),
+              page('SQL stores', '/store/sql'),
+              page('PostgreSQL', '/store/postgresql'),
+              page('MySQL and MariaDB', '/store/mysql'),
+              page('SQLite', '/store/sqlite'),
+              page('etcd', '/store/etcd'),
+              page('ZooKeeper', '/store/zookeeper'),
+              page('Consul', '/store/consul'),
+            ],
+          },
+          {
+            text: 'The TypeORM guard',
+            collapsed: true,
+            items: [
+              page('Write paths', '/write-paths'),
+              page('Observing mode', '/observing-mode'),
+              page('Reject external writes', '/write-trigger'),
+            ],
+          },
+          {
+            text: 'Edge cases',
+            collapsed: true,
+            items: [
+              page('Locks', '/edge-cases/locks'),
+              page('Idempotency', '/edge-cases/idempotency'),
+              page('HTTP', '/edge-cases/http'),
+              page('Fencing', '/edge-cases/fencing'),
+              page('Other ORMs', '/edge-cases/other-orms'),
+              page('Transactions', '/edge-cases/transactions'),
+              page('Idle transactions', '/idle-transactions'),
+              page('Schedules and leaders', '/edge-cases/schedules'),
+              page('Testing', '/edge-cases/testing'),
+              page('Operations', '/edge-cases/operations'),
+            ],
+          },
           page('Without strict', '/without-strict'),
-          page('Stored formats', '/formats'),
+          page('Upgrading', '/upgrading'),
           page('Benchmarks', '/benchmarks'),
           page('Glossary', '/glossary'),
-        ],
-      },
-      {
-        text: 'Internals',
-        collapsed: true,
-        items: [
-          page('Architecture', '/how-it-works'),
-          page('Hooks in TypeORM and Nest', '/hooks'),
-          page('Simulation', '/simulation'),
-          page('Design decisions', '/adr/'),
         ],
       },
     ],

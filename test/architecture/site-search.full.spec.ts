@@ -39,7 +39,7 @@ describe('the search of the site', () => {
     ['fencing token', '/fencing-tokens'],
     ['reentrant', '/locking'],
     ['mutex', '/locking'],
-    ['semaphore', '/semaphores'],
+    ['semaphore', '/locking'],
     ['deadlock', '/locking'],
     ['retry', '/errors'],
     ['timeout', '/locking'],

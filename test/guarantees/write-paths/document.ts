@@ -34,7 +34,7 @@ const NOTES = `## Special cases
 - **Many-to-many** changes need the lock of the side with \`@JoinTable()\`, or of the other side if only that is fenced.
 - **Database cascades** (\`ON DELETE\`, \`ON UPDATE\`) into a fenced table fail the boot, unless parent and child share a lock or you write
   \`@FencedBy(key, { acceptCascades: 'why' })\`. Cascades into junction tables are not checked.
-- **Database functions, triggers, views and other connections** bypass the guard. A [write trigger](migrations.md) helps.
+- **Database functions, triggers, views and other connections** bypass the guard. A [write trigger](write-trigger.md) helps.
 `;
 
 const SINGLE_SAVES = `## Single-statement saves

@@ -25,7 +25,7 @@ export interface WriteTriggerOptions {
  * `unfenced()`. It does not help to name the right token. To install it twice does no harm.
  *
  * It stops accidents, not intent: any user who may write the table can also imitate the mark of the guards,
- * or drop the trigger. docs/migrations.md says what the trigger of each database cannot see.
+ * or drop the trigger. docs/write-trigger.md says what the trigger of each database cannot see.
  *
  * @example
  * await installWriteTrigger(runner, 'invoice');
