@@ -37,7 +37,6 @@ module.exports = {
   'typeorm/guard': [
     'hooks',
     'expression',
-    'presumed-rows',
     'calls',
     'connection',
     'policy',

@@ -30,24 +30,16 @@ function awaitedConnectionMark(verb: string): SourceChange {
   };
 }
 
-const SAVED_COLUMNS = { spec: 'test/guarantees/differential/saved-columns.spec.ts', on: 'postgres' };
+const SINGLE_SAVES = { spec: 'test/guarantees/guarded-writes/single-saves.spec.ts', on: 'mariadb' };
 
 export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
-    name: 'a single-statement save does not verify its presumed values',
-    file: 'typeorm/guard/presumed-rows/presumed-row.ts',
-    instead: 'conditions.push(presumption.condition);',
-    write: 'if (column.isKey) conditions.push(presumption.condition);',
-    test: 'write for int',
-    ...SAVED_COLUMNS,
-  },
-  {
-    name: 'a single-statement save compares text by its type',
-    file: 'typeorm/guard/presumed-rows/column-comparisons.ts',
-    instead: 'CONCAT(${column}) COLLATE "C" =',
-    write: '${column} =',
-    test: 'write for citext',
-    ...SAVED_COLUMNS,
+    name: 'save() omits its transaction in a session without autocommit',
+    file: 'typeorm/guard/writes/single-saves.ts',
+    instead: 'Number(loaded.raw[0]?.[AUTOCOMMIT]) === 1',
+    write: 'loaded.raw.length > 0',
+    test: 'if the session has no autocommit',
+    ...SINGLE_SAVES,
   },
   {
     name: 'an ORM transaction ignores a newer owner',

@@ -5,6 +5,5 @@ jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 describeWithTypeOrm03(
   '../guarantees/guarded-writes/single-saves',
   '../guarantees/guarded-writes/single-saves-changed-arguments',
-  '../guarantees/differential/saved-columns',
-  '../guarantees/differential/saved-columns-mysql.full',
+  '../guarantees/differential/second-writer',
 );

@@ -126,7 +126,7 @@ export class Comparison {
   }
 }
 
-/** A single-statement save omits statements on purpose. */
+/** A single-statement save omits BEGIN and COMMIT on purpose. */
 function isCompared(part: keyof Trace, mode: GuardMode): boolean {
   return part !== 'statements' || mode !== 'single-statement saves';
 }

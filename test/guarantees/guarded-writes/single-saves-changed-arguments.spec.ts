@@ -44,7 +44,6 @@ class Posting {
 type Change = (posting: Partial<Posting>, list: Partial<Posting>[]) => unknown;
 
 const CHANGES: Record<string, Change> = {
-  'the primary key to that of another row': (posting) => (posting.id = 2),
   'the primary key to a new one': (posting) => (posting.id = 3),
   'the primary key to undefined': (posting) => delete posting.id,
   'the primary key to undefined, and a relation': (posting) =>
@@ -92,6 +91,12 @@ describeOnDatabases(['postgres', 'mariadb'], 'save() of one fenced row', (start)
       firstStep: 'UPDATE',
       lastStep: 'UPDATE',
     });
+  });
+
+  it('updates another row without a transaction if the caller changes the primary key to that row', async () => {
+    const change: Change = (posting) => (posting.id = 2);
+    const steps = { firstStep: 'UPDATE', lastStep: 'UPDATE' };
+    expect(await outcomeOf(guarded, change)).toEqual({ ...(await outcomeOf(plain, change)), ...steps });
   });
 
   it.each(Object.entries(CHANGES))(

@@ -1,4 +1,4 @@
-// Which calls of save() are one statement, and that they reject stale owners. The differential tests compare their results with TypeORM's.
+// Which calls of save() omit their transaction, and that they reject stale owners. The differential tests compare their results with TypeORM's.
 import type { EntitySubscriberInterface, SaveOptions } from 'typeorm';
 
 import { IdempotencyService, type Lease, memoryIdempotencyStore } from 'nestjs-distributed-lock';
@@ -18,7 +18,7 @@ import { startProxy, type TcpProxy } from '../../support/servers/tcp-proxy.js';
 import { untilSessionsWait } from '../../support/waiting-sessions.js';
 import { type Base, Bill, ENTITIES, Versioned, WithAccessor, WithListener } from './single-saves-model.js';
 
-const ONE = ['UPDATE'];
+const ONE = ['SELECT', 'UPDATE'];
 const USUAL = ['SELECT', 'BEGIN', 'UPDATE', 'COMMIT'];
 const INSERTED = ['SELECT', 'BEGIN', 'INSERT'];
 
@@ -102,7 +102,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
     return [remote, proxy];
   }
 
-  describe('is one statement', () => {
+  describe('omits BEGIN and COMMIT', () => {
     it('for a row that was loaded under the lock, each time it is saved', () =>
       locked(async ({ token }) => {
         const bill = await load();
@@ -152,7 +152,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
     });
   });
 
-  describe('keeps its SELECT and its transaction', () => {
+  describe('keeps its transaction', () => {
     it.each<GuardOptions>([{ singleStatementSave: false }, { mode: 'observe' }])(
       'with %j',
       async (options) => {
@@ -183,38 +183,18 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
     });
 
     if (dialect === 'mysql')
-      it('if the driver counts changed rows, and not matched ones', async () => {
-        const other = await add({}, { flags: ['-FOUND_ROWS'] });
-        expect(await locked(() => pay(other), other)).toEqual(USUAL);
+      it('if the session has no autocommit', async () => {
+        const manual = await add({}, { poolSize: 1 });
+        opened.atEnd(() => manual.stop());
+        await manual.dataSource.query('SET autocommit = 0');
+        expect(await locked(() => pay(manual), manual)).toEqual(USUAL);
+        expect(await load(outsider)).toMatchObject({ paid: 1 });
       });
 
-    if (dialect === 'postgres')
-      it.each([
-        ['trigger', 'CREATE TRIGGER divert BEFORE UPDATE ON bill FOR EACH ROW EXECUTE FUNCTION divert()'],
-        [
-          'trigger of a child table',
-          `CREATE TABLE old_bill () INHERITS (bill);
-          WITH moved AS (DELETE FROM bill RETURNING *) INSERT INTO old_bill SELECT * FROM moved;
-          CREATE TRIGGER divert BEFORE UPDATE ON old_bill FOR EACH ROW EXECUTE FUNCTION divert()`,
-        ],
-        ['rule', 'CREATE RULE divert AS ON UPDATE TO bill DO INSTEAD INSERT INTO approval VALUES (NEW.paid)'],
-      ])('if a %s writes elsewhere, so that the UPDATE counts no row', async (_name, setUp) => {
-        await outsider.dataSource.query(`
-          CREATE TABLE approval (paid int);
-          CREATE FUNCTION divert() RETURNS trigger LANGUAGE plpgsql AS $$
-            BEGIN INSERT INTO approval VALUES (NEW.paid); RETURN NULL; END $$;
-          ${setUp}`);
-        opened.atEnd(() =>
-          outsider.dataSource.query(
-            'DROP FUNCTION divert CASCADE; DROP TABLE IF EXISTS approval, old_bill CASCADE',
-          ),
-        );
-        const other = await add();
-        const verbs = await locked(() => pay(other), other);
-
-        expect(await outsider.dataSource.query('SELECT paid FROM approval')).toEqual([{ paid: 1 }]);
-        expect(verbs).toEqual(USUAL);
-      });
+    it('for a frozen object, so that the failure of TypeORM rolls back', async () => {
+      await expect(locked(() => save(Object.freeze({ id, paid: 1 })))).rejects.toThrow(/not extensible/);
+      expect(await load(outsider)).toMatchObject({ paid: 0 });
+    });
 
     it('with a relation', async () => {
       const label = await outsider.repository(Label).save({ name: id });
@@ -232,79 +212,39 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
     });
   });
 
-  describe('starts again the usual way', () => {
-    it('if the value is stored already, and then writes nothing', async () => {
-      const verbs = await locked(() => verbsOf(() => save({ id, status: 'READY' })));
-      expect(verbs).toEqual(['UPDATE', 'SELECT']);
-      expect(await storedToken()).toBe(0);
+  it('only reads if the value is stored already', async () => {
+    expect(await locked(() => verbsOf(() => save({ id, status: 'READY' })))).toEqual(['SELECT']);
+    expect(await storedToken()).toBe(0);
+  });
+
+  it('sends only the changed column', async () => {
+    await outsider.repository(Bill).update({ id }, { status: 'unchanged text' });
+    await locked(async () => {
+      await save(Object.assign(await load(), { paid: 1 }));
+      const updates = sent.take().filter((sql) => /^UPDATE .bill/.test(sql));
+      expect(updates.at(-1)).not.toContain('status');
     });
+  });
 
-    it('if the id differs in letter case from the stored one', async () => {
-      const stored = id;
-      id = id.toUpperCase();
-      const outcome = await locked(() => save({ id, paid: 1 })).then(
-        () => 'inserted',
-        (error: { code: string }) => error.code,
-      );
-      expect(outcome).toBe(dialect === 'postgres' ? 'inserted' : 'ER_DUP_ENTRY');
-      expect(await outsider.repository(Bill).findOneBy({ id: stored })).toMatchObject({ paid: 0 });
+  it('calls no getter for a column that was not selected', async () => {
+    await outsider.repository(WithAccessor).insert({ id });
+    const getter = jest.spyOn(WithAccessor.prototype, 'code', 'get');
+    opened.atEnd(() => Promise.resolve(getter.mockRestore()));
+    const find = () =>
+      owner.repository(WithAccessor).find({ where: { id }, select: { id: true, paid: true } });
+
+    expect([...(await find()), ...(await locked(find))]).toHaveLength(2);
+    expect(getter).not.toHaveBeenCalled();
+  });
+
+  it('still rejects a copy of an accessor that was read before the lock', async () => {
+    await outsider.repository(WithAccessor).insert({ id });
+    const strict = await add({ readBeforeLock: 'refuse' });
+    const rows = strict.repository(WithAccessor);
+    const { code } = await rows.findOneByOrFail({ id });
+    await expect(locked(() => rows.update({ id }, { code: `${code}1` }), strict)).rejects.toMatchObject({
+      code: 'UNFENCED_WRITE',
     });
-
-    it('if the application changes the object before it awaits the call', () =>
-      locked(async () => {
-        const values: Partial<Bill> = { id, paid: 1 };
-        const verbs = await verbsOf(() => {
-          const saving = save(values);
-          values.paid = 0;
-          return saving;
-        });
-        expect(verbs).toEqual(['SELECT']);
-      }));
-
-    it('if another transaction changes the row while the UPDATE waits for it', async () => {
-      const runner = outsider.dataSource.createQueryRunner();
-      opened.atEnd(() => runner.release());
-      await runner.startTransaction();
-      await runner.query(`UPDATE bill SET status = 'VOID' WHERE id = '${id}'`);
-      const paying = locked(() => pay());
-      await untilSessionsWait(dialect, outsider.dataSource, 1);
-      await runner.commitTransaction();
-
-      expect(await paying).toEqual(['UPDATE', ...USUAL]);
-      expect(await load(outsider)).toMatchObject({ status: 'READY', paid: 1 });
-    });
-
-    it('and soon stops presuming for code that always inserts', async () => {
-      const inserter = await add();
-      const firstVerbs = [];
-      for (let i = 0; i < 10; i++) {
-        id = `inserted-${i}`;
-        firstVerbs.push(
-          (await locked(() => verbsOf(() => save({ id, paid: 1 }, {}, inserter)), inserter))[0],
-        );
-      }
-      expect(firstVerbs).toEqual([...Array<string>(8).fill('UPDATE'), 'SELECT', 'SELECT']);
-      expect(await outsider.repository(Bill).countBy({ id, paid: 1 })).toBe(1);
-    });
-
-    if (dialect === 'postgres')
-      it('if a statement trigger rejects each UPDATE, and then inserts', async () => {
-        await outsider.dataSource.query(`
-          CREATE FUNCTION append_only() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'append only'; END $$;
-          CREATE TRIGGER append_only BEFORE UPDATE ON bill EXECUTE FUNCTION append_only()`);
-        opened.atEnd(() => outsider.dataSource.query('DROP FUNCTION append_only CASCADE'));
-        id = `new-${id}`;
-        const verbs = await locked(() => verbsOf(() => save({ id, status: 'NEW' })));
-        expect(verbs).toEqual(['UPDATE', ...INSERTED, 'COMMIT']);
-      });
-    else
-      it('if the session has no autocommit', async () => {
-        const manual = await add({}, { poolSize: 1 });
-        opened.atEnd(() => manual.stop());
-        await manual.dataSource.query('SET autocommit = 0');
-        expect(await locked(() => pay(manual), manual)).toEqual(['UPDATE', ...USUAL]);
-        expect(await load(outsider)).toMatchObject({ paid: 1 });
-      });
   });
 
   it('does not report a row that was read before its lock, if it is unchanged', async () => {

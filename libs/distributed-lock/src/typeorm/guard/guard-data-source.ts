@@ -11,7 +11,7 @@
 // - writes/write-guard.ts guards `save()` and `remove()`, and writes/builder-guards.ts guards query builders.
 // - writes/write-access.ts decides what entitles a write. writes/statement-check.ts rejects writes without a guard.
 // - writes/row-stamps.ts guards writes without values, such as DELETE, with an UPDATE that sets only the token.
-// - writes/single-saves.ts sends `save()` of one row as one UPDATE, where the result is the same.
+// - writes/single-saves.ts omits BEGIN and COMMIT from a `save()` that sends only one UPDATE.
 // - transactions/transactions.ts tracks which transaction a write goes into, and rejects it in the wrong one.
 
 import type { DataSource, EntityManager, EntityMetadata, QueryRunner } from 'typeorm';
@@ -135,8 +135,8 @@ export interface GuardOptions {
    */
   readonly preparedStatements?: boolean;
   /**
-   * Sends `save()` of one row as one UPDATE where the result is the same, on PostgreSQL, MariaDB and MySQL. The write then has the
-   * guarantees of `update()`. `false` keeps TypeORM's SELECT, BEGIN and COMMIT. Default true.
+   * Omits BEGIN and COMMIT when `save()` sends one guarded UPDATE and nothing else needs the transaction, on PostgreSQL, MariaDB and
+   * MySQL. The write then has the guarantees of `update()`. `false` keeps the transaction. Default true.
    */
   readonly singleStatementSave?: boolean;
   /**
@@ -333,10 +333,10 @@ function install(
     policy,
     violations,
   };
-  const singleSaves = new SingleSaves(shared, singleStatementSave);
+  const singleSaves = new SingleSaves(shared, singleStatementSave, () => idleLimits.isDirect);
   const foreignSubscribers = dataSource.subscribers.length;
   if (policy.observing) tolerateFailedRaises(fence);
-  const { stamps, builders, check } = putGuardsIntoWrites(shared, singleSaves);
+  const { stamps, builders, check } = putGuardsIntoWrites(shared);
   new EntityManagers(shared, sqlite?.turns ?? noTurns, singleSaves).intercept();
   guardStatements(
     shared,
@@ -369,10 +369,7 @@ function install(
  * Before TypeORM writes, it notifies its subscribers, and builds the statement with a query builder. The guard hooks
  * into both.
  */
-function putGuardsIntoWrites(
-  shared: GuardDependencies,
-  singleSaves: SingleSaves,
-): {
+function putGuardsIntoWrites(shared: GuardDependencies): {
   stamps: RowStamps;
   builders: BuilderGuards;
   check: StatementCheck;
@@ -381,19 +378,20 @@ function putGuardsIntoWrites(
   const tokenValues = new TokenValues();
   const access = new WriteAccess(shared);
   const stamps = new RowStamps(shared, access.probes);
-  const writeGuards = entities.map(
-    (entity) => new WriteGuard(entity, shared, tokenValues, stamps, access, singleSaves),
-  );
+  const writeGuards = entities.map((entity) => new WriteGuard(entity, shared, tokenValues, stamps, access));
   const junctions = new JunctionGuard(shared, stamps, access);
   const builders = new BuilderGuards(shared, access, tokenValues, junctions);
   dataSource.subscribers.push(...writeGuards, junctions);
   interceptBuilders(dataSource, {
     write: (builder, method) => builders.intercept(builder, method),
-    read: (loaded, query) => {
-      const fenced = loaded.find(entityOf);
-      return fenced && !currentPersistCall() ? trackQuery(fenced.name, query) : query();
+    read: (builder, query) => {
+      const fenced = builder.expressionMap.aliases.find(
+        (alias) => alias.hasMetadata && entityOf(alias.metadata),
+      );
+      if (!fenced) return query();
+      const call = currentPersistCall();
+      return call ? (call.single?.read(builder, query) ?? query()) : trackQuery(fenced.metadata.name, query);
     },
-    knownRows: (metadata) => currentPersistCall()?.presumed?.load(metadata),
     relation: (...change) => junctions.changeRelation(...change),
   });
   return { stamps, builders, check: new StatementCheck(shared, builders, access.probes) };

@@ -18,7 +18,7 @@ import {
 import type { FencedEntity } from '../../fence/index.js';
 import { ContextSlot } from '../hooks/context-slot.js';
 import type { WriteToken } from '../expression/guard-expression.js';
-import type { PresumedRow } from '../presumed-rows/presumed-row.js';
+import type { LoadedRows, ReadBuilder } from '../hooks/typeorm-hooks.js';
 
 /** The locks and received tokens around a call of `unfenced()`. */
 type HeldAround = ReadonlySet<Lease | HandedOverToken>;
@@ -107,8 +107,9 @@ export interface PersistCall {
   readonly stamps: Stamp[];
   /** The rows whose writes have a guard. */
   readonly guardedRows: Set<object>;
-  /** Set if this is the attempt to save one row with one statement. */
-  readonly presumed?: PresumedRow | undefined;
+  /** Set if the call may need no transaction. It runs the SELECT that decides this. */
+  readonly single?:
+    { read(builder: ReadBuilder, query: () => Promise<LoadedRows>): Promise<LoadedRows> } | undefined;
 }
 
 /**

@@ -26,7 +26,6 @@ export interface StatementBuilder {
   /** Our own property: the criteria of the last `where()`. */
   lockCriteria?: unknown;
   where(criteria: unknown, parameters?: unknown): this;
-  andWhere(condition: string, parameters: ObjectLiteral): this;
   execute(): Promise<unknown>;
   obtainQueryRunner(): QueryRunner;
   getQuery(): string;
@@ -54,15 +53,21 @@ export interface RelationBuilder {
   setQueryRunner(runner: QueryRunner): this;
 }
 
+/** A query builder that loads entities. */
+export type ReadBuilder = Pick<AnyBuilder, 'expressionMap' | 'addSelect'>;
+
+export interface LoadedRows {
+  readonly entities: readonly ObjectLiteral[];
+  readonly raw: readonly ObjectLiteral[];
+}
+
 export type WriteMethod = 'update' | 'delete' | 'softDelete' | 'restore' | 'insert';
 
 interface BuilderInterceptors {
   /** Gets a builder that writes, before user code or TypeORM does. */
   write(builder: StatementBuilder, method: WriteMethod): void;
   /** Runs a query that loads entities. */
-  read(entities: readonly EntityMetadata[], query: () => Promise<unknown>): Promise<unknown>;
-  /** The result of `getMany()`, if it needs no query. */
-  knownRows(entity: EntityMetadata): Promise<ObjectLiteral[]> | undefined;
+  read(builder: ReadBuilder, query: () => Promise<LoadedRows>): Promise<LoadedRows>;
   /** Runs `add()` or `remove()`: `change` does it on the builder that it is given. */
   relation(
     builder: RelationBuilder,
@@ -74,9 +79,7 @@ interface BuilderInterceptors {
 
 type AnyBuilder = SelectQueryBuilder<ObjectLiteral>;
 type Method<Result> = (...args: unknown[]) => Result;
-type Reader = Pick<AnyBuilder, 'expressionMap' | 'getMany'> & {
-  executeEntitiesAndRawResults: Method<Promise<unknown>>;
-};
+type Reader = ReadBuilder & { executeEntitiesAndRawResults: Method<Promise<LoadedRows>> };
 
 /**
  * Passes each query builder of a DataSource to `interceptors`. TypeORM uses one for every read and write, also in
@@ -109,13 +112,8 @@ export function interceptBuilders(dataSource: DataSource, interceptors: BuilderI
   });
   const relations = new MethodLayer<RelationBuilder>({ add: change('add'), remove: change('remove') });
   const readers = new MethodLayer<Reader>({
-    getMany: ({ expressionMap: { mainAlias } }, query: Method<Promise<unknown>>) =>
-      (mainAlias?.hasMetadata ? interceptors.knownRows(mainAlias.metadata) : undefined) ?? query(),
-    executeEntitiesAndRawResults: ({ expressionMap }, query: Method<Promise<unknown>>, ...args: unknown[]) =>
-      interceptors.read(
-        expressionMap.aliases.filter((alias) => alias.hasMetadata).map((alias) => alias.metadata),
-        () => query(...args),
-      ),
+    executeEntitiesAndRawResults: (builder, query: Method<Promise<LoadedRows>>, ...args: unknown[]) =>
+      interceptors.read(builder, () => query(...args)),
   });
   function intercept(builder: AnyBuilder): AnyBuilder {
     if (Object.hasOwn(builder, 'relation')) return builder; // relation() on a relation builder returns itself

@@ -18,7 +18,8 @@ import type { ReadPoint } from '../connection/connection-state.js';
 import type { Statement } from '../connection/statement.js';
 import type { DataSourceFence } from '../fence/data-source-fence.js';
 import type { WriteToken } from '../expression/guard-expression.js';
-import { columnValue, rowIdOf } from '../hooks/row-identity.js';
+import { loadedValue } from '../hooks/accessors.js';
+import { rowIdOf } from '../hooks/row-identity.js';
 import type { AttemptedWrite, Violations } from '../policy/violations.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
 import { WrittenValues } from './stale-values.js';
@@ -83,20 +84,21 @@ export class ReadTracker {
   /** As {@link read}, and remembers the values for the rest of the request. What `save()` loads for itself is not the application's read. */
   loaded(entity: FencedEntity, row: object, runner: QueryRunner): void {
     this.read(row, runner);
-    const id = currentPersistCall() ? undefined : this.#idOf(entity, row);
-    if (!id) return;
-    const values = entity.metadata.columns.map((column) => columnValue(column, row));
-    rememberRead(id, { reading: this.#latest.reading, values });
+    if (!currentPersistCall()) this.#remember(entity, row, { reading: this.#latest.reading });
   }
 
   /** A replayed result is as old as the first call, so it counts as read before any lock. */
   replayed(entity: FencedEntity, row: object): void {
     readings.set(row, BEFORE_ANY_LOCK);
-    const id = this.#idOf(entity, row);
-    if (!id) return;
-    const values = entity.metadata.columns.map((column) => columnValue(column, row));
     // The first call has already used this read. Only a write that copies its values depends on it.
-    rememberRead(id, { reading: BEFORE_ANY_LOCK, values, consumed: true });
+    this.#remember(entity, row, { reading: BEFORE_ANY_LOCK, consumed: true });
+  }
+
+  #remember(entity: FencedEntity, row: object, read: Pick<RowSnapshot, 'reading' | 'consumed'>): void {
+    const { columns, primaryColumns } = entity.metadata;
+    const id =
+      primaryColumns.every((column) => loadedValue(column, row) !== undefined) && this.#idOf(entity, row);
+    if (id) rememberRead(id, { ...read, values: columns.map((column) => loadedValue(column, row)) });
   }
 
   /**
@@ -130,13 +132,6 @@ export class ReadTracker {
     const { reads, fresh, source, mayBeForeign } = this.#traceValues(write.entity, criteria, values, leases);
     if (source) return this.violations.readBeforeLock(write, source.reading.site, mayBeForeign);
     if (fresh) for (const read of reads) read.consumed = true;
-  }
-
-  /** True if saving `row` under `lease` passes {@link requireFresh} and {@link requireFreshValues}. It reports nothing. */
-  isFreshUnder(lease: Lease, entity: FencedEntity, row: object): boolean {
-    const reading = readings.get(row);
-    if (reading && !this.#isFresh(reading, [lease])) return false;
-    return !this.#traceValues(entity, entity.metadata.getEntityIdMap(row) ?? {}, row, [lease]).source;
   }
 
   #traceValues(entity: FencedEntity, criteria: object, values: object, leases: readonly Lease[]): ValueTrace {

@@ -69,7 +69,7 @@ export class IdleLimits {
     return this.#pooled.length > 0;
   }
 
-  /** True when there is no pooler. False until {@link detectSupport} has looked for one. */
+  /** True when there is no pooler, so each connection knows its session on the server. False until {@link detectSupport} has looked for one. */
   get isDirect(): boolean {
     return this.#isDirect;
   }
@@ -80,7 +80,7 @@ export class IdleLimits {
     const runner = dataSource.createQueryRunner('master');
     try {
       if (this.dialect === 'postgres') await this.#lookForPooler(runner);
-      else if (this.limitMs !== false) await tryMysqlLimit(runner);
+      else await this.#lookAtMysql(runner);
     } finally {
       await runner.release();
     }
@@ -182,6 +182,13 @@ export class IdleLimits {
     const restore = limitMysqlIdling((await runner.connect()) as MysqlConnection, limitMs);
     if (transaction.over) restore?.();
     else if (restore) transaction.end.cleanups.unshift(restore);
+  }
+
+  async #lookAtMysql(runner: QueryRunner): Promise<void> {
+    const { threadId } = (await runner.connect()) as { readonly threadId?: number };
+    const [session] = (await runner.query('SELECT 0 + CONNECTION_ID() AS id')) as readonly { id: unknown }[];
+    this.#isDirect = Number(session?.id) === threadId;
+    if (this.limitMs !== false) await tryMysqlLimit(runner);
   }
 
   async #lookForPooler(runner: QueryRunner): Promise<void> {

@@ -98,8 +98,6 @@ export class BuilderGuards {
     execute: () => Promise<unknown>,
   ): Promise<unknown> {
     const { mainAlias, callListeners, onUpdate } = builder.expressionMap;
-    const presumed = currentPersistCall()?.presumed;
-    const isPresumed = presumed?.restrict(builder, method);
     const entity = this.#entityOf(builder);
     if (!entity && !(mainAlias?.hasMetadata && this.junctions.protects(mainAlias.metadata))) return execute();
     const statement: WriteStatement = { builder, probes: [] };
@@ -112,7 +110,6 @@ export class BuilderGuards {
     const work = async (): Promise<unknown> => {
       const result = (await send()) as DeleteResult;
       for (const stamp of statement.lateStamps ?? []) await stamp();
-      if (isPresumed) presumed?.confirm(result);
       if (method === 'insert' ? !builder.expressionMap.onIgnore : result.affected)
         statement.onGuardPassed?.();
       return result;

@@ -9,7 +9,6 @@ import type { FencedEntity } from '../../fence/index.js';
 import { type PersistCall, runPersistCall } from '../calls/call-context.js';
 import { WriteCall } from '../calls/write-call.js';
 import type { WriteToken } from '../expression/guard-expression.js';
-import type { PresumedRow } from '../presumed-rows/presumed-row.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import type { SaveArguments, SingleSaves } from './single-saves.js';
 
@@ -44,19 +43,15 @@ export class EntityManagers {
       const parsed = argumentsOf(args);
       const { target, rows, options } = parsed;
       const result = new WriteCall(`${method}()`, nameOf(target ?? rows[0]?.constructor)).run(() => {
-        const call = newPersistCall(rows, expectedLockToken(options));
+        const single = method === 'save' ? this.singleSaves.begin(manager, parsed) : undefined;
+        const call = { ...newPersistCall(rows, expectedLockToken(options)), single };
         const persist = async (): Promise<unknown> => {
-          const persisted = await original(...args);
+          const persisted = await original(...(single?.arguments ?? args));
           if (method === 'save' && !this.shared.policy.observing)
             await this.#checkUnchanged(manager, target, call);
           return persisted;
         };
-        const usualWay = (): Promise<unknown> => this.turns.take(() => runPersistCall(call, persist));
-        if (method !== 'save') return usualWay();
-        return this.singleSaves.save(manager, parsed, {
-          usualWay,
-          presuming: (presumed) => saveWithoutTransaction(original, parsed, call, presumed),
-        });
+        return this.turns.take(() => runPersistCall(call, persist));
       });
       const { queryRunner } = manager;
       if (!queryRunner) return result;
@@ -123,19 +118,6 @@ export class EntityManagers {
     const writeToken = entity && key !== null ? writeTokens.forKey(entity, key) : null;
     return entity && writeToken ? { entity, writeToken } : undefined;
   }
-}
-
-/** Runs as a separate persist call, so that it leaves no state behind if `save()` falls back to the usual way. */
-function saveWithoutTransaction(
-  save: AnyMethod,
-  { target, given, options }: Arguments,
-  { rows, expectedLockToken }: PersistCall,
-  presumed: PresumedRow,
-): Promise<unknown> {
-  const own = { ...(options as object | undefined), transaction: false };
-  return runPersistCall({ ...newPersistCall(rows, expectedLockToken), presumed }, () =>
-    target ? save(target, given, own) : save(given, own),
-  );
 }
 
 export function newPersistCall(rows: readonly object[], expectedLockToken: number | undefined): PersistCall {

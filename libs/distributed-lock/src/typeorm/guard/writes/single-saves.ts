@@ -1,18 +1,23 @@
-// Sends `save()` of one fenced row as one UPDATE, without SELECT, BEGIN and COMMIT. `EntityManagers` calls it for each
-// `save()`.
+// Omits BEGIN and COMMIT from a `save()` that sends one guarded UPDATE and nothing else. `EntityManagers` asks it for
+// each `save()`. TypeORM still reads the row, compares it and builds the UPDATE.
 //
-// It has the allow-list of calls. entity-plan.ts has that of databases and entities, and column-comparisons.ts that of
-// column types. Every other call, and each whose UPDATE matches no row, takes TypeORM's usual way.
+// One statement is atomic by itself. The transaction stays wherever something else may need it: a second statement, or
+// code of the application that runs after the UPDATE and may throw.
 
-import type { EntityManager, EntityMetadata, EntitySubscriberInterface, EntityTarget } from 'typeorm';
+import type {
+  EntityManager,
+  EntityMetadata,
+  EntitySubscriberInterface,
+  EntityTarget,
+  ObjectLiteral,
+} from 'typeorm';
 
 import { contextLeases } from '../../../core/index.js';
-import { type FencedEntity, tokenStorageOf } from '../../fence/index.js';
+import type { Dialect } from '../../../sql/index.js';
+import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
 import { isUnfenced } from '../calls/call-context.js';
-import { isReliable } from '../policy/write-tokens.js';
-import { type EntityPlan, planOf } from '../presumed-rows/entity-plan.js';
-import { Mismatches } from '../presumed-rows/mismatches.js';
-import { MISMATCH, PresumedRow, valuesOf } from '../presumed-rows/presumed-row.js';
+import { hasAccessor } from '../hooks/accessors.js';
+import type { LoadedRows, ReadBuilder } from '../hooks/typeorm-hooks.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 
 /** The arguments of `save()`. */
@@ -21,14 +26,6 @@ export interface SaveArguments {
   /** A row or a list of rows. */
   readonly given: unknown;
   readonly options: unknown;
-}
-
-/** Each calls TypeORM's `save()`. */
-interface WaysToSave {
-  /** With its SELECT and its transaction. */
-  usualWay(): Promise<unknown>;
-  /** Without both. */
-  presuming(presumed: PresumedRow): Promise<unknown>;
 }
 
 /** TypeORM calls these hooks of a subscriber whatever its `listenTo()` returns. */
@@ -43,34 +40,24 @@ const GLOBAL_HOOKS = [
   'afterTransactionRollback',
 ] as const;
 
-/**
- * The SQLSTATEs with which a server may reject an UPDATE that matches no row: a missing privilege, a statement trigger, an invalid value.
- * Nothing was written then, and TypeORM might have sent an INSERT or nothing at all.
- */
-const REJECTED_STATEMENT = /^(?:(?:0A|22|42|45|P0)\w{3}|55000)$/;
+const AUTOCOMMIT = 'lock_autocommit';
 
 export class SingleSaves {
-  readonly #plans = new Map<EntityMetadata, EntityPlan>();
-  /** By row: its values when it was last loaded or saved under a lock. They are only a presumption, so they may be out of date. */
-  readonly #earlier = new WeakMap<
-    object,
-    { readonly plan: EntityPlan; readonly values: readonly unknown[] }
-  >();
-  readonly #mismatches = new Map<EntityPlan, Mismatches>();
+  /** The entities whose rows are updated with one statement. */
+  readonly #entities = new Map<EntityMetadata, FencedEntity>();
   readonly #ownSubscribers = new Set<EntitySubscriberInterface>();
 
+  /** @param canCancel whether a statement that outlasts its lock can be cancelled. If not, only the check before COMMIT stops it */
   constructor(
     private readonly shared: GuardDependencies,
     isEnabled: boolean,
+    private readonly canCancel: () => boolean,
   ) {
     const { dataSource, dialect, entities, policy } = shared;
-    if (!isEnabled || policy.observing) return;
-    for (const entity of entities) {
-      const plan = planOf(dataSource, dialect, entity);
-      if (!plan) continue;
-      this.#plans.set(entity.metadata, plan);
-      this.#mismatches.set(plan, new Mismatches());
-    }
+    // The transaction would have the isolation level of the DataSource, and a lone statement has that of its session.
+    if (!isEnabled || policy.observing || dialect === 'sqlite' || dataSource.options.isolationLevel) return;
+    for (const entity of entities)
+      if (hasPlainUpdates(dialect, entity.metadata)) this.#entities.set(entity.metadata, entity);
   }
 
   /** These belong to the guard, and need no transaction. */
@@ -78,70 +65,26 @@ export class SingleSaves {
     for (const subscriber of subscribers) this.#ownSubscribers.add(subscriber);
   }
 
-  /** Called when `row` has been loaded or saved. */
-  remember({ metadata }: FencedEntity, row: object): void {
-    const plan = this.#plans.get(metadata);
-    if (plan && contextLeases().length > 0) this.#earlier.set(row, { plan, values: valuesOf(plan, row) });
+  /** Undefined if the call keeps its transaction, whatever its SELECT finds. */
+  begin(manager: EntityManager, args: SaveArguments): SingleSave | undefined {
+    if (this.#entities.size === 0 || manager.queryRunner || contextLeases().length !== 1) return undefined;
+    const row = onlyRowOf(args.given);
+    const entity = row && this.#entityOf(args.target ?? row.constructor);
+    if (!row || !entity || !hasOnlyData(args.options) || !this.canCancel()) return undefined;
+    if (this.#hasSubscriber(entity.metadata) || !this.#hasOwnLock(entity, row)) return undefined;
+    const save = new SingleSave(this.shared.dialect, entity.metadata, row, args);
+    return save.isOnlyRow ? save : undefined;
   }
 
-  /** Resolves with the result of TypeORM's `save()`. */
-  save(
-    manager: EntityManager,
-    { target, given, options }: SaveArguments,
-    ways: WaysToSave,
-  ): Promise<unknown> {
-    const row = onlyRowOf(given);
-    const plan = row && !manager.queryRunner ? this.#planFor(target ?? row.constructor) : undefined;
-    if (!row || !plan || !allowsOneStatement(options)) return ways.usualWay();
-    const presumed = this.#presume(plan, row, given);
-    const mismatches = this.#mismatches.get(plan) as Mismatches;
-    if (!presumed || mismatches.shouldSkip(presumed.condition)) return ways.usualWay();
-    return ways.presuming(presumed).then(
-      (result) => {
-        // If TypeORM has found no change, no statement has verified that.
-        if (presumed.stage !== 'written') return ways.usualWay();
-        mismatches.reset(presumed.condition);
-        return result;
-      },
-      (error: unknown) => {
-        // After any other error, such as a lost response, the UPDATE may have committed.
-        if (error !== MISMATCH && !REJECTED_STATEMENT.test(sqlStateOf(error))) throw error;
-        mismatches.add(presumed.condition);
-        return ways.usualWay();
-      },
-    );
-  }
-
-  #planFor(target: unknown): EntityPlan | undefined {
-    if (this.#plans.size === 0 || contextLeases().length !== 1) return undefined;
+  #entityOf(target: unknown): FencedEntity | undefined {
     const { dataSource } = this.shared;
     const known = target as EntityTarget<object>;
     return target && dataSource.hasMetadata(known)
-      ? this.#plans.get(dataSource.getMetadata(known))
+      ? this.#entities.get(dataSource.getMetadata(known))
       : undefined;
   }
 
-  #presume(plan: EntityPlan, row: object, given: unknown): PresumedRow | undefined {
-    const { metadata } = plan.entity;
-    const isOnlyRow = (): boolean =>
-      onlyRowOf(given) === row &&
-      metadata.relations.every((relation) => relation.getEntityValue(row) === undefined);
-    if (!isOnlyRow() || this.#hasSubscriber(metadata)) return undefined;
-    // Only without such rules and triggers does a count of 0 prove that nothing was written.
-    if (tokenStorageOf(plan.entity)?.mayReplaceUpdates) return undefined;
-    const earlier = this.#earlier.get(row);
-    // An instance that was never loaded is most likely a new row.
-    if (!earlier && row.constructor?.name !== 'Object') return undefined;
-    const presumed = PresumedRow.of(
-      plan,
-      row,
-      earlier?.plan === plan ? earlier.values : undefined,
-      isOnlyRow,
-    );
-    return presumed && this.#breaksNoRule(plan.entity, row) ? presumed : undefined;
-  }
-
-  /** A subscriber may read `databaseEntity`, write in the transaction, or throw in order to roll back. */
+  /** A subscriber may write in the transaction, or throw in order to roll back. */
   #hasSubscriber({ target }: EntityMetadata): boolean {
     return this.shared.dataSource.subscribers.some((subscriber) => {
       if (this.#ownSubscribers.has(subscriber)) return false;
@@ -154,14 +97,90 @@ export class SingleSaves {
     });
   }
 
-  /** The guard must not reject or report a presumed UPDATE, because TypeORM might not have sent one. */
-  #breaksNoRule(entity: FencedEntity, row: object): boolean {
-    const { transactions, tenantKeys, readings } = this.shared;
+  /** The rules for multi-key locks, resumed locks and open transactions count the transaction of `save()`. */
+  #hasOwnLock(entity: FencedEntity, row: object): boolean {
+    const { transactions, tenantKeys } = this.shared;
     const [lease] = contextLeases();
     if (!lease || lease.hold.together || lease.hold.resumption || transactions.current()) return false;
-    if (isUnfenced() || lease.key !== keyOf(entity, row) || !tenantKeys.protect(lease)) return false;
-    return isReliable(lease) && readings.isFreshUnder(lease, entity, row);
+    return !isUnfenced() && lease.key === keyOf(entity, row) && tenantKeys.protect(lease);
   }
+}
+
+/** One call of `save()` that needs no transaction if its row exists. */
+export class SingleSave {
+  #stored: ObjectLiteral | undefined;
+
+  constructor(
+    private readonly dialect: Dialect,
+    private readonly metadata: EntityMetadata,
+    private readonly row: object,
+    private readonly args: SaveArguments,
+  ) {}
+
+  /**
+   * The arguments for TypeORM. It reads the option `transaction` after its SELECT, when it is about to begin. If a release reads it
+   * earlier, the row has not been found yet, and the transaction stays.
+   */
+  get arguments(): unknown[] {
+    const { target, given, options } = this.args;
+    const own = Object.defineProperty({ ...(options as object | undefined) }, 'transaction', {
+      get: () => !this.#isOneUpdate(),
+    });
+    return target ? [target, given, own] : [given, own];
+  }
+
+  /** The application may change the arguments before it awaits `save()`, so this is asked twice. */
+  get isOnlyRow(): boolean {
+    const { metadata, row } = this;
+    return (
+      onlyRowOf(this.args.given) === row &&
+      metadata.relations.every((relation) => relation.getEntityValue(row) === undefined)
+    );
+  }
+
+  /** Runs a SELECT of the call. */
+  async read(builder: ReadBuilder, query: () => Promise<LoadedRows>): Promise<LoadedRows> {
+    if (builder.expressionMap.mainAlias?.metadata !== this.metadata) return query();
+    // Without autocommit, the write would wait for a COMMIT that is never sent.
+    if (this.dialect === 'mysql') builder.addSelect('@@autocommit', AUTOCOMMIT);
+    const loaded = await query();
+    if (this.dialect !== 'mysql' || Number(loaded.raw[0]?.[AUTOCOMMIT]) === 1)
+      [this.#stored] = loaded.entities;
+    return loaded;
+  }
+
+  #isOneUpdate(): boolean {
+    const { metadata, row } = this;
+    if (!this.#stored || !this.isOnlyRow || !metadata.compareEntities(row, this.#stored)) return false;
+    // After the UPDATE, TypeORM assigns generated values and nulls. That fails on a frozen object.
+    return isAssignable(row, metadata);
+  }
+}
+
+/** False if the update of a row may take a second statement, or run code of the application after the first. */
+function hasPlainUpdates(dialect: Dialect, metadata: EntityMetadata): boolean {
+  const { tableType, treeType, discriminatorColumn, listeners, columns } = metadata;
+  if (tableType !== 'regular' || treeType || discriminatorColumn || listeners.length > 0) return false;
+  return columns.every((column) => {
+    // Reading the column of a lazy relation sends a query.
+    if (column.relationMetadata?.isLazy || hasAccessor(metadata, column)) return false;
+    // MySQL has no RETURNING. TypeORM reads these columns with a SELECT, which needs the row lock of the transaction.
+    return !isSetByUpdate(column) || (dialect === 'postgres' && !column.transformer);
+  });
+}
+
+function isSetByUpdate({ isVersion, isUpdateDate, asExpression }: ColumnMetadata): boolean {
+  return isVersion || isUpdateDate || asExpression !== undefined;
+}
+
+function isAssignable(object: ObjectLiteral, { embeddeds }: Pick<EntityMetadata, 'embeddeds'>): boolean {
+  return (
+    Object.isExtensible(object) &&
+    embeddeds.every((embedded) => {
+      const inner = object[embedded.propertyName] as ObjectLiteral | null | undefined;
+      return !inner || isAssignable(inner, embedded);
+    })
+  );
 }
 
 function onlyRowOf(given: unknown): object | undefined {
@@ -169,23 +188,18 @@ function onlyRowOf(given: unknown): object | undefined {
   return typeof row === 'object' && row !== null && !Array.isArray(row) ? row : undefined;
 }
 
-/** `transaction: true` keeps the transaction for one call. */
-function allowsOneStatement(options: unknown): boolean {
+/** `transaction: true` keeps the transaction for one call, and `false` omits it anyway. */
+function hasOnlyData(options: unknown): boolean {
   if (options === undefined) return true;
   if (typeof options !== 'object' || options === null) return false;
   const { transaction, listeners, reload, chunk } = options as Record<string, unknown>;
-  return transaction !== true && listeners === undefined && reload === undefined && chunk === undefined;
+  return [transaction, listeners, reload, chunk].every((option) => option === undefined);
 }
 
 function keyOf(entity: FencedEntity, row: object): string | null {
   try {
     return entity.keyOf(row);
   } catch {
-    return null; // the usual way reports the invalid key
+    return null; // the guard reports the invalid key when the row is written
   }
-}
-
-function sqlStateOf(error: unknown): string {
-  const { driverError } = (error ?? {}) as { readonly driverError?: { sqlState?: string; code?: string } };
-  return driverError?.sqlState ?? driverError?.code ?? '';
 }

@@ -16,11 +16,11 @@ import type {
 
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, isUnfenced, type Stamp } from '../calls/call-context.js';
+import { watchAccessors } from '../hooks/accessors.js';
 import { type StatementBuilder } from '../hooks/typeorm-hooks.js';
 import { interceptReload } from '../reads/read-tracker.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import type { RowStamps } from './row-stamps.js';
-import type { SingleSaves } from './single-saves.js';
 import type { TokenValue, WriteAccess } from './write-access.js';
 
 /**
@@ -33,10 +33,10 @@ export class WriteGuard implements EntitySubscriberInterface {
     private readonly tokenValues: TokenValues,
     private readonly stamps: RowStamps,
     private readonly access: WriteAccess,
-    private readonly singleSaves: SingleSaves,
   ) {
     tokenValues.attach(entity);
     interceptReload(entity);
+    watchAccessors(entity.metadata);
   }
 
   listenTo(): FencedEntity['target'] {
@@ -44,14 +44,11 @@ export class WriteGuard implements EntitySubscriberInterface {
   }
 
   afterLoad(row: ObjectLiteral, event?: LoadEvent<ObjectLiteral>): void {
-    if (!event) return;
-    this.shared.readings.loaded(this.entity, row, event.queryRunner);
-    if (!currentPersistCall()) this.singleSaves.remember(this.entity, row);
+    if (event) this.shared.readings.loaded(this.entity, row, event.queryRunner);
   }
 
   beforeInsert({ entity: row, metadata }: InsertEvent<ObjectLiteral>): void {
     if (metadata !== this.entity.metadata || !row) return;
-    currentPersistCall()?.presumed?.requireAsGiven();
     this.tokenValues.forget(row);
     if (isUnfenced()) return;
     this.tokenValues.set(row, (values) => this.access.forInsert(this.entity, values));
@@ -66,7 +63,6 @@ export class WriteGuard implements EntitySubscriberInterface {
     queryRunner,
   }: UpdateEvent<ObjectLiteral>): void {
     if (metadata !== this.entity.metadata || !values || !row) return;
-    currentPersistCall()?.presumed?.requireAsGiven();
     this.tokenValues.forget(values);
     const write = { entity: this.entity, path: 'save()', key: this.access.keyOf(this.entity, row) };
     const tokens = this.access.toRow(write, row, values, queryRunner);
@@ -100,7 +96,6 @@ export class WriteGuard implements EntitySubscriberInterface {
   #written(row: object, runner: QueryRunner): void {
     this.tokenValues.showToken(this.entity, row);
     this.shared.readings.read(row, runner);
-    this.singleSaves.remember(this.entity, row);
   }
 
   /** Without a row, as for `delete()` and orphans, or without a transaction, the statement gets a guard of its own instead. */

@@ -1,0 +1,44 @@
+// Finds the columns whose properties are accessors, and reads a loaded row without calling them. `ReadTracker` and
+// `SingleSaves` use it: a getter is code of the application, and may throw for a column that was not selected.
+
+import type { EntityMetadata } from 'typeorm';
+
+import type { ColumnMetadata } from '../../fence/index.js';
+import { columnValue } from './row-identity.js';
+
+/** By column with an accessor, and by row: the value that TypeORM has assigned. */
+const assigned = new WeakMap<ColumnMetadata, WeakMap<object, unknown>>();
+
+/** True if the property of `column`, or that of an embedded object around it, is an accessor of its class. */
+export function hasAccessor({ target }: EntityMetadata, column: ColumnMetadata): boolean {
+  let { propertyName, embeddedMetadata: embedded } = column;
+  while (embedded) {
+    if (isOfPrototype(embedded.type, propertyName)) return true;
+    ({ propertyName, parentEmbeddedMetadata: embedded } = embedded);
+  }
+  return isOfPrototype(target, propertyName);
+}
+
+/** From now on, {@link loadedValue} calls no getter of this entity. */
+export function watchAccessors(metadata: EntityMetadata): void {
+  for (const column of metadata.columns) {
+    if (assigned.has(column) || !hasAccessor(metadata, column)) continue;
+    const values = new WeakMap<object, unknown>();
+    const assign = column.setEntityValue.bind(column);
+    column.setEntityValue = (row, value): void => {
+      assign(row, value);
+      values.set(row, value);
+    };
+    assigned.set(column, values);
+  }
+}
+
+/** The value with which `row` has just been loaded. Undefined if the column was not selected. */
+export function loadedValue(column: ColumnMetadata, row: object): unknown {
+  const values = assigned.get(column);
+  return values ? values.get(row) : columnValue(column, row);
+}
+
+function isOfPrototype(type: unknown, property: string): boolean {
+  return typeof type === 'function' && property in (type.prototype as object);
+}

@@ -1,3 +1,0 @@
-import { describeSavedColumns } from './saved-columns-suite.js';
-
-describeSavedColumns('mariadb', 'mysql');
