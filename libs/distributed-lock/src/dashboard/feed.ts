@@ -1,11 +1,11 @@
 // Polls the store for a snapshot of all locks while a dashboard is open. The `live` route in `routes.ts` subscribes to
 // it.
 
-import { Inject, Injectable, Logger } from '@nestjs/common';
+import { Inject, Injectable } from '@nestjs/common';
 import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
-import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot } from '../core/index.js';
+import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot, warn } from '../core/index.js';
 import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 
 /** The state of all locks at one point in time. */
@@ -21,8 +21,6 @@ export interface Snapshot extends ClusterSnapshot {
   /** The age of the data. It is above 0 only while the store is unavailable. */
   readonly ageMs: number;
 }
-
-const logger = new Logger('LockPage');
 
 const POLL_INTERVAL_MS = 1_000;
 /** The store counts as unavailable after this time without a response. */
@@ -87,7 +85,7 @@ export class LockFeed {
     const { store } = this.options;
     const snapshot = await this.locks.inspector.snapshot(store).catch((error: unknown) => {
       if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
-      if (this.#warned.isFirst()) logger.warn((error as Error).message); // the table for reports is missing
+      if (this.#warned.isFirst()) warn('DASHBOARD_LOCAL_ONLY', { advice: (error as Error).message }); // the table for reports is missing
       return null;
     });
     if (snapshot) return { ...snapshot, only: null };

@@ -3,18 +3,11 @@
 
 import type { ServerResponse } from 'node:http';
 
-import { Body, Get, Inject, Logger, Post, Query, Req, Res } from '@nestjs/common';
+import { Body, Get, Inject, Post, Query, Req, Res } from '@nestjs/common';
 import { timer } from 'rxjs';
 import { map, takeUntil } from 'rxjs/operators';
 
-import {
-  findHeld,
-  printable,
-  isLockError,
-  LockService,
-  type HeldLock,
-  type LockLocation,
-} from '../core/index.js';
+import { findHeld, isLockError, LockService, type HeldLock, type LockLocation, warn } from '../core/index.js';
 import { DecoratedProviders } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { LockFeed } from './feed.js';
@@ -42,8 +35,6 @@ const CONTENT_SECURITY_POLICY =
   "form-action 'none'; frame-ancestors 'self'";
 /** The stream ends after this time. The browser then reconnects, so the guards authorize it again. */
 const MAX_STREAM_MS = 600_000;
-
-const logger = new Logger('LockPage');
 
 /** The routes write their responses directly, so that the application's interceptors cannot change them. */
 export class DashboardRoutes {
@@ -122,7 +113,7 @@ export class DashboardRoutes {
       const { key, ...place } = this.#parseLockName(id);
       const result = await this.locks.forceRelease(key, { ...place, token, reason: reason.trim() });
       if (result.released)
-        logger.warn(printable(`"${key}" was force-released from ${result.holder?.name}: ${reason.trim()}`));
+        warn('LOCK_FORCE_RELEASED', { key, holder: String(result.holder?.name), reason: reason.trim() });
       return result;
     });
   }

@@ -1,9 +1,7 @@
 // Turns events and the current lock state into the metrics of `signals.ts`, for either backend. `LockMetricsModule`
 // passes each event to it.
 
-import { Logger } from '@nestjs/common';
-
-import { WarnOnce } from '../core/index.js';
+import { WarnOnce, warn } from '../core/index.js';
 import type { ApplicationEvent, KnownLock } from '../nest/index.js';
 import {
   SIGNALS,
@@ -43,8 +41,6 @@ interface Series {
   readonly own: Labels;
   readonly add: Add;
 }
-
-const logger = new Logger('LockMetrics');
 
 /** If the backend throws, the first error is logged, and locks are not affected. */
 export class SignalRecorder {
@@ -161,7 +157,7 @@ export class SignalRecorder {
   }
 
   #warn(error: unknown): void {
-    if (this.#warned.isFirst()) logger.error('Metrics are incomplete; locks are not affected.', error);
+    if (this.#warned.isFirst()) warn('METRICS_INCOMPLETE', {}, error);
   }
 }
 

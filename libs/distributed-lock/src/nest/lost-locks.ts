@@ -1,9 +1,14 @@
 // Logs a warning, with the reason, when this process loses a lock or a database session is terminated. `LockLifecycle`
 // subscribes it at boot.
 
-import { describeDuration, type LockEvent, type LockService, type ForceReleasedLock } from '../core/index.js';
+import {
+  describeDuration,
+  type LockEvent,
+  type LockService,
+  type ForceReleasedLock,
+  warn,
+} from '../core/index.js';
 import { SHORTEST_LIKELY_TTL_MS } from './diagnostics/likely-mistakes.js';
-import { escapingLogger } from './framework/loggers.js';
 
 type Loss = Extract<LockEvent, { type: 'lease-lost' }>;
 
@@ -23,23 +28,18 @@ const TOO_SHORT =
 export function warnOfLostLocks(locks: LockService): void {
   const reasons = new ForceReleaseReasons(locks);
   locks.events.subscribeToRare((event) => {
-    if (event.type === 'lease-lost') void warn(event, reasons);
-    if (event.type === 'session-terminated')
-      escapingLogger.warn(
-        event.idleLimitMs !== undefined
-          ? `The database ended session ${event.pid}: its transaction under lock ${JSON.stringify(event.key)} was idle for ${event.idleLimitMs} ms.`
-          : `Terminated database session ${event.pid}, a stale owner of lock ${JSON.stringify(event.key)} with token ${event.token}.`,
-      );
+    if (event.type === 'lease-lost') void warnOfLoss(event, reasons);
+    if (event.type !== 'session-terminated') return;
+    const { idleLimitMs } = event;
+    if (idleLimitMs === undefined) warn('SESSION_TERMINATED', event);
+    else warn('SESSION_IDLE', { ...event, idleLimitMs });
   });
 }
 
-async function warn(loss: Loss, reasons: ForceReleaseReasons): Promise<void> {
+async function warnOfLoss(loss: Loss, reasons: ForceReleaseReasons): Promise<void> {
   const wasTooShort = loss.reason === 'expired' && loss.heldMs < SHORTEST_LIKELY_TTL_MS;
   const why = wasTooShort ? TOO_SHORT : (WHY[loss.reason] ?? (await reasons.of(loss)));
-  escapingLogger.warn(
-    `Lock "${loss.key}" was lost after ${describeDuration(loss.heldMs)}. ${why} ` +
-      'Work under it is notified through lease.signal, and is not stopped. If it hangs, restart this process.',
-  );
+  warn('LOCK_LOST', { key: loss.key, duration: describeDuration(loss.heldMs), reason: why });
 }
 
 /**

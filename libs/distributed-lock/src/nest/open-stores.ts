@@ -2,9 +2,8 @@
 // in module.ts calls it at boot.
 
 import type { StoresAt, StoreUrl } from '../addresses/index.js';
-import { LockService, ownStore, readOptions, type LockStore, type OptionRules } from '../core/index.js';
+import { LockService, ownStore, readOptions, type LockStore, type OptionRules, warn } from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
-import { logger } from './framework/loggers.js';
 import { openIdempotency, type IdempotencyModuleOptions } from './methods/app-services.js';
 import { invalidOption, type DistributedLockOptions, type StoreSource } from './module-options.js';
 
@@ -41,10 +40,7 @@ function storeWithoutAddress(): string {
       'store is undefined, and NODE_ENV is "production". In memory, replicas would not see the locks of each other. Write where to keep ' +
         "them, e.g. 'redis://localhost:6379'. If one process runs everything, write 'memory:'",
     );
-  if (process.env['NODE_ENV'] !== 'test')
-    logger.warn(
-      'No store is set, so the locks are in memory, and no other process sees them. Set one before you have replicas.',
-    );
+  if (process.env['NODE_ENV'] !== 'test') warn('STORE_MISSING');
   return 'memory:';
 }
 

@@ -23,9 +23,8 @@ import {
 } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
-import { LeaderElection, LockService, systemClock } from '../core/index.js';
+import { LeaderElection, LockService, systemClock, warn } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
-import { escapingLogger } from './framework/loggers.js';
 import { isUnderTest } from './framework/nest-internals.js';
 import { admitDisconnects } from './gateway-disconnects.js';
 import { warnOfLostLocks } from './lost-locks.js';
@@ -61,7 +60,7 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
     admitDisconnects(modules, locks.lifecycle);
     campaigns.isEnabled = options.campaign ?? MODULE_RULES.campaign.default;
     locks.events.subscribeToRare((event) => {
-      if (event.type === 'own-chain-wait') escapingLogger.warn(`"${event.key}" waits. ${event.advice}`);
+      if (event.type === 'own-chain-wait') warn('NESTED_CALL_WAITS', event);
     });
     warnOfLostLocks(locks);
   }
@@ -83,10 +82,7 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
       if (type !== 'acquired' || clock.monotonicMs() - bootedAtMs < ENABLE_HOOKS_WITHIN_MS) return;
       stop();
       if (SIGNALS.some((signal) => process.listenerCount(signal) > 0)) return;
-      escapingLogger.warn(
-        `Nothing closes this application when it gets ${SIGNALS[0]}, so a deploy cuts off running work, and its keys ` +
-          `("${template}") stay taken until their ttl expires. Call app.enableShutdownHooks() in main.ts.`,
-      );
+      warn('SHUTDOWN_HOOKS_OFF', { template });
     });
   }
 

@@ -9,11 +9,11 @@ import {
   contextLeases,
   currentExecution,
   isLive,
-  KEEP_CONTEXT_ADVICE,
   Lease,
   nextSequenceNumber,
   WarnOnce,
   withinTime,
+  warn,
 } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
 import {
@@ -217,12 +217,7 @@ export class AdapterTransactions<Tx> {
 
   #warnOfBypass(operation: string): void {
     if (!this.#warned.isFirst(operation)) return;
-    process.emitWarning(
-      `${operation} went past the transaction of its idempotent call. If the call fails, the write stays, and the next attempt does it ` +
-        'again. Write through the parameter `@CurrentManager() tx`. ' +
-        KEEP_CONTEXT_ADVICE,
-      { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
-    );
+    warn('WRITE_BYPASSED_TRANSACTION', { operation });
   }
 
   #open(tx: Tx, scope: TransactionScope, query: AdapterQuery, needsProbe: boolean): OpenTransaction<Tx> {

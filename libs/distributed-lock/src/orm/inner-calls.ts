@@ -6,8 +6,8 @@ import {
   KEEP_CONTEXT_ADVICE,
   type Lease,
   OutsideTransactionError,
-  printable,
   type WarnOnce,
+  warn,
 } from '../core/index.js';
 import { type PinOwner, RolledBackAtCommitError } from '../sql/fence/index.js';
 import type { ClassifiedSql, SqlSession } from '../sql/index.js';
@@ -131,9 +131,8 @@ export class InnerCalls {
   }
 
   #warn({ template }: Lease, { problem, fix }: Hazard): void {
-    const message = printable(`A write under "${template}" ${problem}. It was not rejected. Fix: ${fix}`);
-    if (this.dependencies.warned.isFirst(message))
-      process.emitWarning(message, { type: 'UnfencedWrite', code: 'UNFENCED_WRITE' });
+    if (this.dependencies.warned.isFirst(`${template} ${problem}`))
+      warn('WRITE_IN_OUTER_TRANSACTION', { template, problem, fix });
   }
 }
 

@@ -13,6 +13,7 @@ import {
   SHORT_TERM_MS,
   type Lease,
   type LockEvent,
+  warn,
 } from '../../core/index.js';
 import { EscapingLogger } from '../framework/loggers.js';
 import { providersOf, type NestProvider } from '../framework/nest-internals.js';
@@ -66,21 +67,14 @@ function logTerms(event: LockEvent): void {
   const { key: role } = event;
   if (event.type === 'term-began') logger.log(`This process leads "${role}" now, in term ${event.token}.`);
   if (event.type === 'term-overdue') {
-    logger.error(
-      `The term of this process as leader of "${role}" has ended, and its work is still running. Others lead now. This process does not campaign ` +
-        'before the work has ended. Let the work end when lease.signal aborts.',
-    );
+    warn('LEADER_OVERDUE', { role });
   }
   if (event.type !== 'term-ended') return;
   const { ledMs, pauseMs, cause, requested } = event;
-  const next = `The next campaign begins in ${describeDuration(pauseMs)}.`;
-  if (hasCode(cause, 'LEASE_LOST'))
-    logger.warn(`This process has lost the role "${role}" after ${describeDuration(ledMs)}. ${next}`);
-  else if (cause !== undefined)
-    logger.error(`The leader of "${role}" has failed after ${describeDuration(ledMs)}. ${next}`, cause);
+  const term = { role, duration: describeDuration(ledMs), pause: describeDuration(pauseMs) };
+  if (hasCode(cause, 'LEASE_LOST')) warn('LEADER_LOST_ROLE', term);
+  else if (cause !== undefined) warn('LEADER_FAILED', term, cause);
   else if (!requested && ledMs < SHORT_TERM_MS) {
-    logger.warn(
-      `The work of the leader of "${role}" ended after ${describeDuration(ledMs)}. It should run until lease.signal aborts. ${next}`,
-    );
+    warn('LEADER_ENDED_EARLY', term);
   } else logger.log(`This process no longer leads "${role}".`);
 }

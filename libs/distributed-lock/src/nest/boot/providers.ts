@@ -4,7 +4,16 @@
 import { Inject, Injectable, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
 import { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
-import { contextWasKept, DEFAULT_STORE, isContextKept, LockService } from '../../core/index.js';
+import {
+  contextWasKept,
+  DEFAULT_STORE,
+  isContextKept,
+  LockService,
+  warn,
+  raise,
+  warningText,
+  type Warning,
+} from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
 import { auditOf, type AuditedMethod } from '../diagnostics/audit.js';
 import { checkOwner, checkTransactional, requireSamePermits } from '../diagnostics/checks.js';
@@ -15,9 +24,8 @@ import { assignStoredNames } from './stored-names.js';
 import {
   callsGuardDataSource,
   unguardedEntitiesIn,
-  unguardedMessage,
+  missingGuard,
 } from '../diagnostics/unguarded-entities.js';
-import { logger } from '../framework/loggers.js';
 import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { bindLocks, idempotencyOf } from '../methods/app-services.js';
@@ -63,9 +71,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     knownClassesOf(this.locks).add({ dataSources: () => dataSourcesOf(modules) });
     for (const provider of providersOf(this.modules)) this.#watchFactory(provider);
     if (!changeScheduled(this.modules, oncePerTick)) {
-      logger.error(
-        'This version of @nestjs/schedule is not known, so each process runs all @Cron() methods, one after the other. Use version 3 to 12.',
-      );
+      warn('SCHEDULER_UNKNOWN');
     }
     this.#visitAll();
   }
@@ -81,7 +87,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     for (const { instance } of providersOf(this.modules)) this.#warnOfQueues(instance);
     // Audit warnings are for developers, so they are not logged in production or in tests.
     if (process.env['NODE_ENV'] !== 'production' && !isUnderTest(this.modules))
-      for (const warning of this.audit.flatMap(({ warnings }) => warnings)) logger.warn(warning);
+      for (const warning of this.#audit().flatMap(({ warnings }) => warnings)) raise(warning);
   }
 
   /** By now GraphQL schemas are built. */
@@ -102,19 +108,25 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
 
   /** The locked methods of the application, with their audit warnings. */
   get audit(): readonly AuditedMethod[] {
-    return auditOf(this.#checked, this.locks, unguardedEntitiesIn(this.modules));
+    return this.#audit().map((method) => ({ ...method, warnings: method.warnings.map(warningText) }));
   }
 
   /** Only for the `audit` command. A running application has `UnguardedEntities`. */
   get applicationWarnings(): readonly string[] {
     const unguarded = unguardedEntitiesIn(this.modules);
-    return unguarded.length === 0 || callsGuardDataSource(this.modules) ? [] : [unguardedMessage(unguarded)];
+    return unguarded.length === 0 || callsGuardDataSource(this.modules)
+      ? []
+      : [warningText(missingGuard(unguarded))];
+  }
+
+  #audit(): readonly AuditedMethod<Warning>[] {
+    return auditOf(this.#checked, this.locks, unguardedEntitiesIn(this.modules));
   }
 
   /** Queues are instance properties, so this check needs the constructed instance. */
   #warnOfQueues(instance: unknown): void {
     if (typeof instance !== 'object' || instance === null) return;
-    for (const warning of queuedFunctions(instance, { isContextKept, contextWasKept })) logger.warn(warning);
+    for (const warning of queuedFunctions(instance, { isContextKept, contextWasKept })) raise(warning);
   }
 
   #visitAll(): void {

@@ -14,14 +14,15 @@ import {
   LockConfigInvalidError,
   LockService,
   NumberRule,
-  printable,
   readOptions,
   runOutside,
   type LockEvent,
   type LockOptions,
   type LockTimeoutError,
   type OptionRules,
+  warn,
 } from '../../core/index.js';
+import { withCode } from '../errors/error-log.js';
 import { logger } from '../framework/loggers.js';
 import { activeCronJobs } from '../framework/nest-internals.js';
 import { Job, type CronJob } from './job.js';
@@ -114,7 +115,9 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     };
     // A timer keeps the async context of the call that created it, which may hold locks.
     const logged = (start: () => Promise<void>): Promise<void> =>
-      runOutside(start).catch((error: unknown) => logger.error(error));
+      runOutside(start).catch((error: unknown) =>
+        isLockError(error) ? logger.error(withCode(error), error.stack) : logger.error(error),
+      );
     this.recovery.plan();
     return new Job(locks, {
       everyMs,
@@ -159,7 +162,7 @@ class Recovery {
       if (hasCode(error, 'LOCK_KEY_INVALID')) return;
       const retryMs = backoff.nextMs();
       if (retryMs < MAX_RECOVERY_DELAY_MS) this.#after(retryMs, () => this.#recover(job, cronJob, backoff));
-      else logger.warn(`Could not look for unfinished scheduled runs: ${String(error)}`);
+      else warn('RUN_RECOVERY_FAILED', { reason: String(error) });
     });
   }
 
@@ -178,14 +181,9 @@ const WHY_MISSED = {
 
 function logTick(event: LockEvent): void {
   if (!('plannedAt' in event)) return;
-  const run = `The run of "${printable(event.key)}" planned for ${event.plannedAt.toISOString()}`;
+  const run = { job: event.key, plannedAt: event.plannedAt.toISOString() };
   const cause = 'cause' in event && event.cause instanceof Error ? ` ${event.cause.message}` : '';
-  if (event.type === 'tick-missed') logger.error(`${run} was missed. ${WHY_MISSED[event.reason]}${cause}`);
-  else if (event.type === 'tick-interrupted')
-    logger.warn(`${run} was interrupted, and is left to another replica.${cause}`);
-  else
-    logger.warn(
-      `${run} was done by a method of another name. That is expected while a rename is deployed. If these are two jobs, name them: ` +
-        '@Cron(time, { name }).',
-    );
+  if (event.type === 'tick-missed') warn('RUN_MISSED', { ...run, reason: WHY_MISSED[event.reason] + cause });
+  else if (event.type === 'tick-interrupted') warn('RUN_INTERRUPTED', { ...run, reason: cause });
+  else warn('RUN_SHARED', run);
 }

@@ -1,9 +1,8 @@
 // Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick, and warns of jobs that only seem to.
 // providers.ts installs it at boot. For the names of ticks, see docs/adr/0027-stored-identities.md.
 
-import { labelledKey, type LockService } from '../../core/index.js';
+import { labelledKey, type LockService, warn } from '../../core/index.js';
 import { fieldOf, nodesIn, pathOf, unlessItThrows } from '../diagnostics/method-syntax.js';
-import { logger } from '../framework/loggers.js';
 import { intervalMsOf, scheduleOf, type ScheduledFunction } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { locksFor } from '../methods/app-services.js';
@@ -53,10 +52,7 @@ export function oncePerTick(
       );
       await scheduled(...args, call);
       if (call.hasArrived) return;
-      logger.error(
-        `${method.label} has run in every process. A decorator above @Locked does not pass on all arguments. Let it call ` +
-          'original.apply(this, args), or write it below @Locked.',
-      );
+      warn('JOB_ARGUMENTS_DROPPED', { method: method.label });
     },
   }).onTick;
 }
@@ -138,10 +134,7 @@ function warnIfOnlyCallsLocked(place: Place, instance: object): void {
     });
   const first = callees[0]?.[0];
   if (!first || !callees.every((decorators) => decorators.length > 0 && decorators.every(isLocked))) return;
-  logger.warn(
-    `${labelOf(place.owner, place.name)} is scheduled and only calls ${first.label}, so it runs on every replica, one after another. ` +
-      'To run it once per tick, add @Locked with a key of its own to the scheduled method.',
-  );
+  warn('JOB_NOT_LOCKED', { method: labelOf(place.owner, place.name), callee: first.label });
 }
 
 /** Matches method calls, except for logging, provider lookups and error handling. */
@@ -158,8 +151,5 @@ export function warnOfDynamicJob(callback: object, locked: readonly LockedMethod
     locked.find(({ owner, name }) => name === called && decoratedMethodsOf(owner, name).every(isLocked)),
   );
   if (!callees[0] || callees.includes(undefined)) return;
-  logger.warn(
-    `A dynamic cron job seems to only call ${callees[0].label}, so it runs on every replica, one after another. ` +
-      'To run it once per tick, create its callback with ScheduledJobs.oncePerTick().',
-  );
+  warn('DYNAMIC_JOB_NOT_LOCKED', { callee: callees[0].label });
 }

@@ -1,8 +1,7 @@
 // Gives each provider a distinct name for its records and ticks where `Class.method` is not unique.
 // `DecoratedProviders` calls it at boot. See docs/adr/0027-stored-identities.md.
 
-import { LockConfigInvalidError } from '../../core/index.js';
-import { logger } from '../framework/loggers.js';
+import { LockConfigInvalidError, warn } from '../../core/index.js';
 import { isHttpHandler, scheduleOf, type NestProvider } from '../framework/nest-internals.js';
 import { isLocked } from '../locked/locked-call.js';
 import { chainOf, type DecoratedMethod } from '../methods/method-source.js';
@@ -164,7 +163,5 @@ function warnOfSharing(method: DecoratedMethod, uses: readonly Use[]): void {
     ? 'records: a call on one replays the result of another'
     : 'ticks: only one of them runs each time';
   const advice = hasWrittenIdentity(method) ? 'its own key or name' : 'its own class and provider token';
-  logger.warn(
-    `${method.label} belongs to several providers (${listOf(uses)}), which share its ${effect}. If they do different work, give each ${advice}.`,
-  );
+  warn('METHOD_IN_SEVERAL_PROVIDERS', { method: method.label, providers: listOf(uses), effect, advice });
 }

@@ -6,10 +6,9 @@ import { resolve } from 'node:path';
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import type { AmbientSource } from '../../core/index.js';
+import { type AmbientSource, warn } from '../../core/index.js';
 import { dataSourcesOf } from '../diagnostics/data-sources.js';
 import { hasGuard } from '../diagnostics/unguarded-entities.js';
-import { logger } from '../framework/loggers.js';
 import { providersOf } from '../framework/nest-internals.js';
 
 interface TransactionHost {
@@ -45,7 +44,8 @@ function nestjsCls(host: TransactionHost): AmbientSource {
   return {
     host,
     current: () => (host.isTransactionActive() && !isGuarded(host.tx) ? host.tx : undefined),
-    warn: (subject, tx) => warn(subject, 'nestjs-cls', isManager(tx) ? IMPORT_GUARD : USE_ADAPTER),
+    warn: (subject, tx) =>
+      warnOfOpenTransaction(subject, 'nestjs-cls', isManager(tx) ? IMPORT_GUARD : USE_ADAPTER),
   };
 }
 
@@ -58,15 +58,13 @@ function typeOrmTransactional(modules: ModulesContainer): readonly AmbientSource
     [...provided, library?.getDataSourceByName('default')]
       .map((dataSource) => dataSource?.manager)
       .find((manager) => manager?.queryRunner?.isTransactionActive && !isGuarded(manager));
-  return [{ current, warn: (subject) => warn(subject, 'typeorm-transactional', IMPORT_GUARD) }];
+  return [
+    { current, warn: (subject) => warnOfOpenTransaction(subject, 'typeorm-transactional', IMPORT_GUARD) },
+  ];
 }
 
-function warn(subject: string, library: string, fix: string): void {
-  logger.warn(
-    `${subject} ended inside a transaction of ${library} that is still open. So the next owner of a lock can read old rows, and a ` +
-      `retry can replay a call that was rolled back. ${fix}: locks and records then last until COMMIT. Or begin the transaction ` +
-      'inside @Locked and @Idempotent. This is reported once.',
-  );
+function warnOfOpenTransaction(subject: string, library: string, advice: string): void {
+  warn('TRANSACTION_UNPROTECTED', { subject, library, advice });
 }
 
 /** Inspects the prototype, because a proxy provider may throw when a property is read outside its request. */

@@ -3,7 +3,14 @@
 
 import type { AnyNode } from 'acorn';
 
-import { DEFAULT_STORE, matchKey, renderKey, type LockService } from '../../core/index.js';
+import {
+  DEFAULT_STORE,
+  matchKey,
+  renderKey,
+  type LockService,
+  warningOf,
+  type Warning,
+} from '../../core/index.js';
 import { missedPlaceholder } from '../diagnostics/likely-mistakes.js';
 import { changesData, isCronJob, isHttpHandler } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
@@ -27,7 +34,7 @@ export interface LockAudit {
 }
 
 /** One method with `@Locked`, and what protects its data. */
-export interface AuditedMethod {
+export interface AuditedMethod<Finding = string> {
   /** E.g. `Billing.settle`. */
   readonly method: string;
   /** The templates of its keys. Empty if a function computes them. */
@@ -39,18 +46,15 @@ export interface AuditedMethod {
   readonly unguarded: readonly string[];
   readonly isIdempotent: boolean;
   /** Each describes a likely mistake and its fix. */
-  readonly warnings: readonly string[];
+  readonly warnings: readonly Finding[];
 }
-
-/** The page that explains each warning. */
-const EXPLAINED = 'See docs/choose.md';
 
 /** Audits the locked methods of `owners`, each a prototype or a class, without calling them. */
 export function auditOf(
   owners: Iterable<object>,
   locks: LockService,
   unguardedEntities: readonly UnguardedEntity[],
-): readonly AuditedMethod[] {
+): readonly AuditedMethod<Warning>[] {
   const methods = [...owners].flatMap((owner) => decoratedMethodsOf(owner)).filter(isLocked);
   return methods.map((method) => audited(method, locks, unguardedEntities));
 }
@@ -59,7 +63,7 @@ function audited(
   method: LockedMethod,
   locks: LockService,
   unguardedEntities: readonly UnguardedEntity[],
-): AuditedMethod {
+): AuditedMethod<Warning> {
   const { label, templates, options } = method;
   const keys = templates.map(({ text }) => text);
   const samples = templates.map((template) => renderKey(template, () => 1));
@@ -78,7 +82,7 @@ function audited(
     nodes: bodyOf(method),
     filled: filledParametersOf(method.owner).get(method.name) ?? [],
   };
-  const warnings = RULES.flatMap((rule) => rule(facts) ?? []).map((text) => `${label}: ${text}`);
+  const warnings = RULES.flatMap((rule) => rule(facts) ?? []);
   return {
     method: label,
     keys,
@@ -101,12 +105,12 @@ interface Facts {
   readonly filled: readonly { readonly index: number; readonly filling: string }[];
 }
 
-type Rule = (facts: Facts) => string | undefined;
+type Rule = (facts: Facts) => Warning | undefined;
 
 /** Each rule detects one mistake. It warns only of what is visible in the source, and not when it is unsure. */
 const RULES: readonly Rule[] = [oneLockForAll, fetchWithoutTimeout, noFence, permitsForRows, notIdempotent];
 
-function oneLockForAll({ method, filled }: Facts): string | undefined {
+function oneLockForAll({ method, filled }: Facts): Warning | undefined {
   const { templates } = method;
   const own = (readMethodSource(method)?.parameters.length ?? 0) - filled.length;
   const { permits } = method.options;
@@ -117,14 +121,11 @@ function oneLockForAll({ method, filled }: Facts): string | undefined {
   if (!isSame || own <= 0 || isCronJob(method)) return undefined;
   // A missed placeholder has its own warning, with better advice.
   if (templates.some((template) => missedPlaceholder(template, method))) return undefined;
-  return (
-    `all calls wait for each other, because the key "${templates[0]?.text}" is the same for all of them. Put into the key what the call is ` +
-    `about: '${templates[0]?.text}:<id>'. ${EXPLAINED}#one-lock-for-everything`
-  );
+  return warningOf('ONE_LOCK_FOR_ALL', { method: method.label, key: templates[0]?.text ?? '' });
 }
 
 /** Without a signal, `fetch()` waits for minutes on an unresponsive server. */
-function fetchWithoutTimeout({ nodes }: Facts): string | undefined {
+function fetchWithoutTimeout({ method, nodes }: Facts): Warning | undefined {
   const endless = nodes.some((node) => {
     if (node.type !== 'CallExpression' || pathOf(node.callee)?.join('.') !== 'fetch') return false;
     const [, init] = node.arguments;
@@ -132,7 +133,7 @@ function fetchWithoutTimeout({ nodes }: Facts): string | undefined {
     return init.type === 'ObjectExpression' && !init.properties.some(isSignalOrSpread);
   });
   if (!endless) return undefined;
-  return `it calls fetch() without a timeout, so one unresponsive server keeps the lock for an hour. Write fetch(url, { signal: lease.signal }). ${EXPLAINED}#a-lock-without-an-end`;
+  return warningOf('FETCH_WITHOUT_TIMEOUT', { method: method.label });
 }
 
 function isSignalOrSpread(property: AnyNode): boolean {
@@ -147,7 +148,7 @@ const FENCED_CALLS = new Set(['fencingHeaders', 'fencedTransaction', 'tokenFor',
  * Detects a method that writes through a repository without any guard or fencing token. An idempotency key is not a
  * fence.
  */
-function noFence({ guards, unguarded, filled, nodes, method }: Facts): string | undefined {
+function noFence({ guards, unguarded, filled, nodes, method }: Facts): Warning | undefined {
   if (unguarded.length > 0) return undefined; // the entity is right, and the missing guard has a warning of its own
   const calls = nodes.flatMap((node) => {
     const name = memberCall(node)?.name ?? (node.type === 'CallExpression' && pathOf(node.callee)?.at(-1));
@@ -158,27 +159,23 @@ function noFence({ guards, unguarded, filled, nodes, method }: Facts): string | 
   const isFenced = guards.length > 0 || hasToken || calls.some((name) => FENCED_CALLS.has(name));
   const isLock = method.options.permits === undefined && method.templates.length > 0;
   if (!isWriting || isFenced || !isLock) return undefined;
-  return (
-    'it writes, and nothing rejects its stale writes after its lock is lost. Put ' +
-    `@FencedBy('${method.templates[0]?.text.replace(/<[^>]*\./g, '<')}') on the entity, with its columns as placeholders. ${EXPLAINED}#an-end-without-a-fence`
-  );
+  const template = method.templates[0]?.text.replace(/<[^>]*\./g, '<') ?? '';
+  return warningOf('METHOD_UNFENCED', { method: method.label, template });
 }
 
-function permitsForRows({ method, guards }: Facts): string | undefined {
+function permitsForRows({ method, guards }: Facts): Warning | undefined {
   const { options, templates } = method;
   if (options.permits === undefined || guards.length === 0) return undefined;
-  return (
-    `it has permits, and the key "${templates[0]?.text}" protects ${guards.join(' and ')}. Concurrent holders cannot protect a row, so ` +
-    'its writes there are rejected. Give the permits a key of their own. See docs/semaphores.md'
-  );
+  return warningOf('PERMITS_FOR_ROWS', {
+    method: method.label,
+    key: templates[0]?.text ?? '',
+    entities: guards.join(' and '),
+  });
 }
 
-function notIdempotent({ method, isIdempotent: isRepeatable }: Facts): string | undefined {
+function notIdempotent({ method, isIdempotent: isRepeatable }: Facts): Warning | undefined {
   if (isRepeatable || !isHttpHandler(method) || !changesData(method)) return undefined;
-  return (
-    'a client that got no response retries its request, and the lock lets the second one in after the first. Add @Idempotent(). ' +
-    `${EXPLAINED}#trust-in-the-lock-instead-of-idempotency`
-  );
+  return warningOf('LOCKED_ROUTE_NOT_IDEMPOTENT', { method: method.label });
 }
 
 function bodyOf(method: LockedMethod): readonly AnyNode[] {

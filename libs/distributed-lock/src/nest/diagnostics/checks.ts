@@ -1,9 +1,8 @@
 // Validates decorated methods at boot, and prepares their handlers for Nest. `DecoratedProviders` calls it for each
 // prototype and class.
 
-import { DEFAULT_STORE, LockConfigInvalidError, type LockService } from '../../core/index.js';
+import { DEFAULT_STORE, LockConfigInvalidError, type LockService, warn } from '../../core/index.js';
 import { warnOfMethod } from '../diagnostics/likely-mistakes.js';
-import { logger } from '../framework/loggers.js';
 import {
   sendsOwnResponse,
   isGraphQlMethod,
@@ -188,9 +187,5 @@ const FORWARDS = /\.(?:apply|call|bind)\(|\[native code\]/;
 function warnIfReplaced({ owner, name, wrapper, label, decorator }: DecoratedMethod): void {
   const present: unknown = Object.getOwnPropertyDescriptor(owner, name)?.value;
   if (present === wrapper || (typeof present === 'function' && FORWARDS.test(String(present)))) return;
-  logger.warn(
-    `${label} has ${decorator}, and another decorator has replaced the method. ` +
-      `If that one does not call the method it found, ${decorator} does nothing. Put ${decorator} above it. A decorator of the whole ` +
-      'class always comes last, so check what it does.',
-  );
+  warn('METHOD_REPLACED', { method: label, decorator });
 }

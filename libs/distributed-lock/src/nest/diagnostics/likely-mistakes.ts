@@ -1,8 +1,7 @@
 // Warns of settings that are valid but probably not what was meant. module.ts and checks.ts call it at boot, in
 // production too.
 
-import type { KeyTemplate } from '../../core/index.js';
-import { logger } from '../framework/loggers.js';
+import { type KeyTemplate, warn } from '../../core/index.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';
 import { isLocked } from '../locked/locked-call.js';
 import { readMethodSource, type DecoratedMethod } from '../methods/method-source.js';
@@ -18,28 +17,24 @@ interface ModuleDefaults {
 }
 
 export function warnOfDefaults({ defaults, idempotency }: ModuleDefaults): void {
-  warn('DistributedLockModule, defaults', secondsAsMs('ttlMs', defaults?.ttlMs));
-  warn('DistributedLockModule, idempotency.defaults', secondsAsMs('leaseMs', idempotency?.defaults?.leaseMs));
+  warnOfSeconds('DistributedLockModule, defaults', 'ttlMs', defaults?.ttlMs);
+  warnOfSeconds('DistributedLockModule, idempotency.defaults', 'leaseMs', idempotency?.defaults?.leaseMs);
 }
 
 export function warnOfMethod(method: DecoratedMethod): void {
   const place = `${method.decorator} on ${method.label}`;
-  for (const template of templatesOf(method)) warn(place, missedPlaceholder(template, method));
-  if (isLocked(method)) warn(place, secondsAsMs('ttlMs', method.options.ttlMs));
-  if (isIdempotent(method)) warn(place, secondsAsMs('leaseMs', method.options.leaseMs));
-}
-
-function warn(place: string, mistake: string | undefined): void {
-  if (mistake) logger.warn(`${place}: ${mistake}`);
+  for (const template of templatesOf(method)) {
+    const meant = missedPlaceholder(template, method);
+    if (meant) warn('KEY_PLACEHOLDER_MISSED', { place, template: template.text, meant });
+  }
+  if (isLocked(method)) warnOfSeconds(place, 'ttlMs', method.options.ttlMs);
+  if (isIdempotent(method)) warnOfSeconds(place, 'leaseMs', method.options.leaseMs);
 }
 
 /** `value` is unknown, because the options may not be validated yet. */
-function secondsAsMs(option: string, value: unknown): string | undefined {
-  if (typeof value !== 'number' || !(value > 0 && value < SHORTEST_LIKELY_TTL_MS)) return undefined;
-  return (
-    `${option} is ${value} milliseconds, so a short pause or a slow renewal loses the lease. ` +
-    `If you meant ${value} seconds, write ${option}: ${value * 1_000}.`
-  );
+function warnOfSeconds(place: string, option: string, value: unknown): void {
+  if (typeof value === 'number' && value > 0 && value < SHORTEST_LIKELY_TTL_MS)
+    warn('TTL_TOO_SHORT', { place, option, value, meant: value * 1_000 });
 }
 
 function templatesOf(method: DecoratedMethod): readonly KeyTemplate[] {
@@ -54,7 +49,7 @@ const FOREIGN_PLACEHOLDER = /(?:(?<=^|[/:]):|\$)([A-Za-z_][\w.]*)|[[(]([A-Za-z_]
 const BARE_ID = /(?<=[:/])(?:[\w.]*\.)?(?:id|\w+(?:Id|ID|_id))$/;
 
 /**
- * Describes fixed text in a key that looks like a placeholder. A route parameter is reported whatever its name. The
+ * The template that was meant, if fixed text looks like a placeholder. A route parameter is reported whatever its name. The
  * other forms are also common in fixed keys, so they are reported only if they name a parameter.
  */
 export function missedPlaceholder(
@@ -73,6 +68,5 @@ export function missedPlaceholder(
   });
   if (meant === text && placeholders.length === 0)
     meant = text.replace(BARE_ID, (path) => (isParameter(path) ? `<${path}>` : path));
-  if (meant === text) return undefined;
-  return `the key '${text}' contains fixed text that looks like a placeholder, so calls with different values share one key. Write '${meant}'.`;
+  return meant === text ? undefined : meant;
 }

@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { currentLease, lockKey, type Lease, type LockService } from '../../core/index.js';
+import { currentLease, lockKey, type Lease, type LockService, warningText } from '../../core/index.js';
 import { Idempotent } from '../idempotent/idempotent.js';
 import { Locked } from '../locked/locked.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
@@ -504,7 +504,7 @@ describe('a call between locked methods is accepted', () => {
       Object.defineProperty(Native.prototype, name, descriptor);
     }
     expect(rejectionOf(Native)).toBeUndefined();
-    expect(queuedFunctions(new Native(), nothingKept)).toEqual([]);
+    expect(queuedFunctions(new Native(), nothingKept).map(warningText)).toEqual([]);
   });
 });
 
@@ -541,7 +541,7 @@ describe('a function that a decorated method passes to a queue', () => {
         this.queue.add(() => this.invoices.save({ id }));
       }
     }
-    expect(queuedFunctions(new Billing(), nothingKept)).toEqual([
+    expect(queuedFunctions(new Billing(), nothingKept).map(warningText)).toEqual([
       'Billing.settle hands a function to this.queue.add(), and the function writes with this.invoices.save(). A queue may start ' +
         'it in the context of another call, and then it works with the lock of that call. Write keepContext(…) around the ' +
         'queue where it is made, or write this.queue.add(() => _held.run(() => …)).',
@@ -562,9 +562,9 @@ describe('a function that a decorated method passes to a queue', () => {
       }
     }
     expect(
-      queuedFunctions(new Billing(), nothingKept).map(
-        (text) => /the function (.*?)\. A queue/.exec(text)?.[1],
-      ),
+      queuedFunctions(new Billing(), nothingKept)
+        .map(warningText)
+        .map((text) => /the function (.*?)\. A queue/.exec(text)?.[1]),
     ).toEqual([
       'reads this.lock.token',
       'reads this.lock.signal',
@@ -583,7 +583,7 @@ describe('a function that a decorated method passes to a queue', () => {
         this.queue.add(() => this.invoices.save({ id }));
       }
     }
-    expect(queuedFunctions(new Payouts(), nothingKept)).toEqual([
+    expect(queuedFunctions(new Payouts(), nothingKept).map(warningText)).toEqual([
       expect.stringMatching(/keepContext.* made\.$/),
     ]);
   });
@@ -605,7 +605,7 @@ describe('a function that a decorated method passes to a queue', () => {
       }
     }
     Reflect.defineMetadata('design:paramtypes', [LockContext, Repository, Services, Queue], Scoped);
-    expect(queuedFunctions(Object.create(Scoped.prototype) as object, nothingKept)).toEqual([
+    expect(queuedFunctions(Object.create(Scoped.prototype) as object, nothingKept).map(warningText)).toEqual([
       expect.stringContaining('reads this.lock.token'),
       expect.stringContaining('writes with this.invoices.save()'),
     ]);
@@ -614,7 +614,7 @@ describe('a function that a decorated method passes to a queue', () => {
 
 describe('no warning is given for a queued function', () => {
   function warningsOf(type: new () => object, kept: Partial<KeptContexts> = {}): readonly string[] {
-    return queuedFunctions(new type(), { ...nothingKept, ...kept });
+    return queuedFunctions(new type(), { ...nothingKept, ...kept }).map(warningText);
   }
 
   it('that runs under the lease, or takes a lock of its own', () => {
@@ -641,7 +641,9 @@ describe('no warning is given for a queued function', () => {
     }
     const billing = new Billing();
     const isContextKept = (queue: unknown): boolean => queue === billing.queue;
-    expect(queuedFunctions(billing, { isContextKept, contextWasKept: () => true })).toEqual([]);
+    expect(queuedFunctions(billing, { isContextKept, contextWasKept: () => true }).map(warningText)).toEqual(
+      [],
+    );
     expect(warningsOf(Billing, { contextWasKept: () => true })).toHaveLength(1);
   });
 

@@ -3,6 +3,7 @@
 
 import type { AnyNode } from 'acorn';
 
+import { warningOf, type Warning } from '../../core/index.js';
 import { isLocked } from '../locked/locked-call.js';
 import {
   classOf,
@@ -33,7 +34,7 @@ import {
  * @param instance the object that Nest created, or a class for its static methods. A request-scoped object has no
  * properties at boot, so the declared types of its properties are used
  */
-export function queuedFunctions(instance: object, contexts: KeptContexts): readonly string[] {
+export function queuedFunctions(instance: object, contexts: KeptContexts): readonly Warning[] {
   const warnings = methodsInUse(instance).flatMap((decorated) => {
     const method = decorated.find(isLocked) ?? decorated.find(({ decorator }) => decorator === '@Idempotent');
     const source = method && readMethodSource(method);
@@ -46,7 +47,7 @@ export function queuedFunctions(instance: object, contexts: KeptContexts): reado
       return [queueWarning(method, source, call, use)];
     });
   });
-  return [...new Set(warnings)];
+  return [...new Map(warnings.map((warning) => [warning.message, warning])).values()];
 }
 
 /** Reports how the application has used `keepContext()`. */
@@ -101,14 +102,20 @@ function isHarmless(
   return value === undefined ? contexts.contextWasKept() : contexts.isContextKept(value);
 }
 
-function queueWarning(method: DecoratedMethod, source: MethodSource, queue: MemberCall, use: string): string {
+function queueWarning(
+  method: DecoratedMethod,
+  source: MethodSource,
+  queue: MemberCall,
+  use: string,
+): Warning {
   const add = `${textOf(queue.object)}.${queue.name}`;
   const run = `, or write ${add}(() => ${leaseName(method, source)}.run(() => …))`;
-  return (
-    `${method.label} hands a function to ${add}(), and the function ${use}. A queue may start it in the context of another ` +
-    `call, and then it works with the lock of that call. Write keepContext(…) around the queue where it is made` +
-    `${isLocked(method) ? run : ''}.`
-  );
+  return warningOf('QUEUE_LOSES_CONTEXT', {
+    method: method.label,
+    add,
+    use,
+    alternative: isLocked(method) ? run : '',
+  });
 }
 
 /** The value of `this.invoices` or `this.dataSource.manager`. If there is none yet, the prototype of its declared type. */

@@ -5,8 +5,7 @@
 import { Inject, Injectable, type OnApplicationShutdown, type OnModuleInit } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
-import { type KeyTemplate, LockService, matchKey } from '../../core/index.js';
-import { logger } from '../framework/loggers.js';
+import { type KeyTemplate, LockService, matchKey, raise, warningOf, type Warning } from '../../core/index.js';
 import { providersOf } from '../framework/nest-internals.js';
 import { isDataSource } from './data-sources.js';
 
@@ -53,7 +52,7 @@ export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
       for (const dataSource of watched) {
         const entities = unguardedEntitiesOf(dataSource);
         const isOff = entities.some(isDue);
-        if (isOff) logger.error(unguardedMessage(entities));
+        if (isOff) raise(missingGuard(entities));
         if (isOff || !mayBeUnguarded(dataSource)) watched.delete(dataSource);
       }
       if (watched.size === 0) this.#stopWatching?.();
@@ -87,12 +86,8 @@ export function callsGuardDataSource(modules: ModulesContainer): boolean {
   );
 }
 
-export function unguardedMessage(entities: readonly UnguardedEntity[]): string {
-  const names = entities.map(({ name }) => name).join(', ');
-  return (
-    `Fencing is off for ${names}: @FencedBy needs a guard on the DataSource, so stale writes are not rejected. Write ` +
-    'DistributedLockTypeOrmModule.forRoot() in the imports of the root module, or call guardDataSource() in a provider. See docs/fencing-tokens.md#a-missing-guard'
-  );
+export function missingGuard(entities: readonly UnguardedEntity[]): Warning {
+  return warningOf('GUARD_MISSING', { entities: entities.map(({ name }) => name).join(', ') });
 }
 
 function dataSourcesOf(modules: ModulesContainer): readonly DataSourceLike[] {

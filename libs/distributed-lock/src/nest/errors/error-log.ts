@@ -16,12 +16,17 @@ import { expectsReply, rmqContextOf } from '../framework/rabbitmq-context.js';
  */
 export function logFault(error: LockError): boolean {
   const { code, message, key = '', help } = error as LockError & { readonly help?: string | null };
-  if (statusOf(error) >= 500) escapingLogger.error(message, error.stack);
+  if (statusOf(error) >= 500) escapingLogger.error(withCode(error), error.stack);
   // Only a lock that is held for a long time has `help`.
-  else if (help && stuckLocks.isNew(key)) escapingLogger.warn(`${message} ${help}`);
-  else if (code === 'LOCK_KEY_INVALID' && invalidKeys.isNew(message)) escapingLogger.warn(message);
+  else if (help && stuckLocks.isNew(key)) escapingLogger.warn(`${withCode(error)} ${help}`);
+  else if (code === 'LOCK_KEY_INVALID' && invalidKeys.isNew(message)) escapingLogger.warn(withCode(error));
   else return false;
   return true;
+}
+
+/** The runbook starts from the code. */
+export function withCode({ code, message }: LockError): string {
+  return `[${code}] ${message}`;
 }
 
 const LOG_EVERY_MS = 60_000;
@@ -50,8 +55,8 @@ const invalidKeys = new LogThrottle(20);
 export function logMessageError(error: LockError, host: ArgumentsHost): void {
   const rmq = rmqContextOf(host);
   if (rmq && !expectsReply(rmq) && retryDelayMs(error) !== null)
-    escapingLogger.error(`${error.message} ${LOST}`);
-  else if (!logFault(error)) escapingLogger.warn(error.message);
+    escapingLogger.error(`${withCode(error)} ${LOST}`);
+  else if (!logFault(error)) escapingLogger.warn(withCode(error));
 }
 
 const LOST =

@@ -11,10 +11,9 @@ import {
   UnprocessableEntityException,
 } from '@nestjs/common';
 
-import { WarnOnce } from '../../core/index.js';
+import { WarnOnce, warn } from '../../core/index.js';
 import type { FinalErrors } from '../../idempotency/index.js';
 import { LockHttpException } from '../errors/lock-problem.js';
-import { escapingLogger } from '../framework/loggers.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 import type { Headers, CapturedResponse } from './response-capture.js';
 
@@ -82,11 +81,7 @@ const warned = new WarnOnce();
 
 function warnOfStoredError(method: IdempotentMethod, status: number): void {
   if (!warned.isFirst(method)) return;
-  escapingLogger.warn(
-    `${method.label} failed with status ${status}, which is stored under its business key. Every call with that key gets this error until ` +
-      'retentionMs has passed, even if its cause is gone. Set finalErrors to choose the errors that are stored, or throw a 503 for a ' +
-      'failure that may pass.',
-  );
+  warn('ERROR_STORED', { method: method.label, status });
 }
 
 export function exceptionFrom({ status, response, message, isStandard, instance }: HttpFailure): unknown {

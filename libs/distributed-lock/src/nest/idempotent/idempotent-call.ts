@@ -5,7 +5,14 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { isObservable, lastValueFrom } from 'rxjs';
 
-import { Body, currentExecution, isLockError, LockConfigInvalidError, WarnOnce } from '../../core/index.js';
+import {
+  Body,
+  currentExecution,
+  isLockError,
+  LockConfigInvalidError,
+  WarnOnce,
+  warn,
+} from '../../core/index.js';
 import {
   knownClassesOf,
   ON_CRASH_RULE,
@@ -14,7 +21,6 @@ import {
   type PairedLock,
   type RunOnceOptions,
 } from '../../idempotency/index.js';
-import { escapingLogger } from '../framework/loggers.js';
 import { isGraphQlMethod } from '../framework/nest-internals.js';
 import { idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
 import type { BodyRunner, MethodCall } from '../methods/method-plan.js';
@@ -164,10 +170,7 @@ const warned = new WarnOnce();
 
 function warnOfUnnamedCaller(method: IdempotentMethod): void {
   if (!warned.isFirst(method)) return;
-  escapingLogger.warn(
-    `${method.label} was called with credentials that identify no caller. A retry with a new cookie or token will be rejected instead of ` +
-      "replayed. Set forRoot({ idempotency: { caller: (request) => request.user.id } }), or @Idempotent({ caller: 'anybody' }).",
-  );
+  warn('CALLER_UNIDENTIFIED', { method: method.label });
 }
 
 /** How long a retry waits if the work is done and its response has not been stored yet. */

@@ -1,8 +1,7 @@
 // Applies a class-level `@Idempotent()` to the routes and mutations that change data. The decorator in idempotent.ts
 // calls it.
 
-import { LockConfigInvalidError } from '../../core/index.js';
-import { logger } from '../framework/loggers.js';
+import { LockConfigInvalidError, warn } from '../../core/index.js';
 import { sendsOwnResponse, changesData, isMutation } from '../framework/nest-internals.js';
 import { chainOf, readMethodSource, resultKindOf } from '../methods/method-source.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
@@ -41,9 +40,7 @@ export function decorateUnsafeMethods(
       );
     }
     if (changesData(place) && sendsOwnResponse(place)) {
-      logger.warn(
-        `${labelOf(prototype, name)} is not idempotent: it sends its own response. Return it, and use @Res({ passthrough: true }).`,
-      );
+      warn('ROUTE_NOT_IDEMPOTENT', { method: labelOf(prototype, name) });
       continue;
     }
     const descriptor = Object.getOwnPropertyDescriptor(owner, name) as PropertyDescriptor;

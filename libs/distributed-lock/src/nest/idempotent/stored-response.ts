@@ -5,7 +5,7 @@ import { Readable } from 'node:stream';
 
 import { StreamableFile } from '@nestjs/common';
 
-import { currentExecution } from '../../core/index.js';
+import { currentExecution, warn } from '../../core/index.js';
 import {
   IdempotencyResultOmittedError,
   isReturnable,
@@ -16,8 +16,6 @@ import {
   type FinalErrors,
   type ResultClasses,
 } from '../../idempotency/index.js';
-import { escapingLogger } from '../framework/loggers.js';
-import { OMITTED_RESULT_NOTE } from '../methods/app-services.js';
 import { isSharedByAllCallers } from '../requests/callers.js';
 import type { HttpResponse } from '../requests/http-request.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
@@ -275,14 +273,11 @@ export class ResponseRecorder {
   }
 
   #warnOfFailedPut(error: unknown): void {
-    const what = `${this.method.label} has sent its response, but it was not stored, so a retry may get a different one`;
-    escapingLogger.warn(`${what}: ${String(error)}`);
+    warn('RESPONSE_NOT_STORED', { method: this.method.label, reason: String(error) });
   }
 
   #warnOfOmitted(why: string): void {
-    escapingLogger.warn(
-      `${this.method.label} is done, and its response cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`,
-    );
+    warn('RESULT_NOT_STORED', { method: this.method.label, subject: 'response', reason: why });
   }
 
   async #putResponse(result: StoredResponse, sent?: CapturedResponse): Promise<void> {

@@ -16,6 +16,7 @@ import {
   ownStore,
   type Clock,
   type LockService,
+  warn,
 } from '../../core/index.js';
 import {
   FinalResults,
@@ -27,7 +28,6 @@ import {
   type IdempotencyStore,
   type ResultEncryption,
 } from '../../idempotency/index.js';
-import { escapingLogger } from '../framework/loggers.js';
 import { isStaticOwner, type DecoratedMethod } from './method-source.js';
 
 /**
@@ -263,26 +263,17 @@ export function provideIdempotency(
   return service;
 }
 
-/** Ends a log line about a call whose result is not stored. */
-export const OMITTED_RESULT_NOTE = 'A retry runs nothing, and gets IDEMPOTENCY_RESULT_OMITTED.';
-
 /** Warns at the first call, so that the problem shows before a retry fails. */
 function warnOfOmittedResult(event: IdempotencyEvent): void {
   if (event.type !== 'result-omitted') return;
   const why = event.cause instanceof Error ? event.cause.message : String(event.cause);
-  escapingLogger.warn(
-    `${event.label} is done, and its result cannot be stored: ${why} ${OMITTED_RESULT_NOTE}`,
-  );
+  warn('RESULT_NOT_STORED', { method: event.label, subject: 'result', reason: why });
 }
 
 function reportRecordLoss(event: IdempotencyEvent, locks: LockService): void {
   if (event.type !== 'records-lost') return;
   locks.inspector.noteRecordLoss();
-  escapingLogger.error(
-    `The idempotency store has lost its records within the last ${Math.ceil(event.intactAgoMs / 1_000)} s. ` +
-      'It was flushed, or restarted without persistence. A retry of a call that completed before then runs again, so check for duplicates. ' +
-      'To prevent this, give the records a Redis database of their own with "appendonly yes", or store them in SQL.',
-  );
+  warn('RECORDS_LOST', { seconds: Math.ceil(event.intactAgoMs / 1_000) });
 }
 
 function storeOf(source: IdempotencyModuleOptions['store'] | undefined): IdempotencyStore {

@@ -7,9 +7,8 @@ import { Injectable, type CallHandler, type ExecutionContext, type NestIntercept
 import { from, lastValueFrom, type Observable } from 'rxjs';
 import { finalize } from 'rxjs/operators';
 
-import { isCoveredByRecord, isLockError, type LockError } from '../../core/index.js';
+import { isCoveredByRecord, isLockError, type LockError, warn } from '../../core/index.js';
 import { retryDelayMs } from '../errors/lock-problem.js';
-import { escapingLogger } from '../framework/loggers.js';
 import {
   expectsReply,
   type RmqChannel,
@@ -125,9 +124,7 @@ function settle(context: RmqContext, ending: 'done' | 'failed' | 'not begun'): v
     else channel.nack(message, false, ending === 'not begun');
   } catch (error) {
     // The connection has ended, so RabbitMQ gives the message to another consumer.
-    escapingLogger.warn(
-      `RabbitMQ got no acknowledgement for a message (${ending}), and will deliver it again: ${(error as Error).message}.`,
-    );
+    warn('MESSAGE_NOT_ACKNOWLEDGED', { ending, reason: (error as Error).message });
   }
 }
 
@@ -139,11 +136,7 @@ function explainDoubleAck(channel: RmqChannel): void {
   explained.add(channel);
   channel.once('error', (error) => {
     if (error.message.includes('unknown delivery tag'))
-      escapingLogger.error(`${error.message}. ${ACKNOWLEDGED_TWICE}`);
+      warn('MESSAGE_ACKNOWLEDGED_TWICE', { reason: error.message });
     throw error; // Without this listener it would be thrown, too. Then the client connects again.
   });
 }
-
-const ACKNOWLEDGED_TWICE =
-  'A message was acknowledged twice. Set noAck: false in the options of the transport, since Nest acknowledges by default, and leave ack() ' +
-  'and nack() to RmqAckInterceptor.';

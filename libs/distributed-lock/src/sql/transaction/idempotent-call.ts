@@ -1,9 +1,9 @@
 // Ties the record of an idempotent call to the older transactions that it writes in. The fences of TypeORM and of the
 // adapters use it.
 
-import { nextSequenceNumber, type OuterTransaction, type WarnOnce } from '../../core/index.js';
+import { nextSequenceNumber, type OuterTransaction, type WarnOnce, warn } from '../../core/index.js';
 import type { Effect } from '../index.js';
-import { KEEPS_RECORD, writeInOlderTransaction } from './errors.js';
+import { writeInOlderTransaction } from './errors.js';
 import type { Transaction } from './transaction.js';
 import type { Participant } from './transaction-end.js';
 
@@ -64,11 +64,7 @@ export function tieRecords(
   const { begunAt } = calls.at(-1) ?? innermost;
   if (isAround && enclosing.some(({ recordSince }) => recordSince > begunAt)) {
     if (effect === 'write' && !mayRepeat) throw writeInOlderTransaction(innermost.key);
-    if (warned.isFirst(KEEPS_RECORD))
-      process.emitWarning(
-        `A statement of a transactional idempotent call may write in a transaction that began before the call. ${KEEPS_RECORD}`,
-        { type: 'BesideIdempotentCall', code: 'LOCK_INSIDE_TRANSACTION' },
-      );
+    if (warned.isFirst('older transaction')) warn('WRITE_IN_OLDER_TRANSACTION');
   }
   for (const call of calls) call.join(transaction, effect === 'write' && isAround);
 }

@@ -9,6 +9,7 @@ import {
   storeFromFactory,
   valueRule,
   type LockStore,
+  warn,
 } from '../../core/index.js';
 import {
   claimedFrom,
@@ -314,7 +315,7 @@ class RedisIdempotencyStore implements PairableStore {
     // Only a warning: a store URL opens this store also for an application without idempotent calls.
     await requireAccepted(this.link.address, this.keyPrefix, (timeoutMs) =>
       touchKey(this.link, this.#key('probe'), timeoutMs),
-    ).catch((error: unknown) => process.emitWarning(`Idempotent calls will fail. ${messageOf(error)}`));
+    ).catch((error: unknown) => warn('RECORDS_NOT_WRITABLE', { reason: messageOf(error) }));
     await this.#losses.check();
   }
 

@@ -3,7 +3,7 @@
 
 import type { DataSource, DataSourceOptions } from 'typeorm';
 
-import { WarnOnce } from '../../core/index.js';
+import { WarnOnce, warn } from '../../core/index.js';
 import {
   type MysqlDriver,
   type MysqlSettings,
@@ -98,11 +98,7 @@ function mysqlPool(driver: LoadedDriver, options: MysqlOptions, size: number): P
   );
   const ssl = (settings['ssl'] ?? settings['uri']) === undefined ? mysqlTls(url) : undefined;
   if (ssl && warned.isFirst(options)) {
-    process.emitWarning(
-      'The URL of a MySQL DataSource requires TLS, but TypeORM ignores its parameters and connects without TLS. ' +
-        'Write new DataSource({ ...connectionOptions(url) }), or set its ssl option.',
-      { type: 'LockOptions', code: 'LOCK_CONFIG_INVALID' },
-    );
+    warn('MYSQL_TLS_IGNORED');
   }
   return openMysql(driver.mysql, { ...settings, ...(ssl && { ssl }) }, size, prefersTls(url));
 }

@@ -47,7 +47,7 @@ function section([code, { title, message, fix, level, process }]: [string, Warni
   const advice = /^(?:Fix: )?<\w+>$/.test(render(fix))
     ? 'The warning names it for your case.'
     : inBackticks(render(fix).replace(/^Fix: /, ''));
-  return `### ${code}\n\n${facts.filter(Boolean).join(' ')}\n\n> ${inBackticks(render(message))}\n\n**Fix:** ${advice}\n`;
+  return `### ${code}\n\n${facts.filter(Boolean).join(' ')}\n\n> ${inBackticks(render(message))}\n\n**Fix:** ${advice || 'None is needed.'}\n`;
 }
 
 function page() {

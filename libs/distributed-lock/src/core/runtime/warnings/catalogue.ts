@@ -3,6 +3,7 @@
 import { DATABASE_WARNINGS } from './database.js';
 import { IDEMPOTENCY_WARNINGS } from './idempotency.js';
 import { LOCK_WARNINGS } from './locks.js';
+import { SCHEDULING_WARNINGS } from './scheduling.js';
 import { SETUP_WARNINGS } from './setup.js';
 
 export const WARNINGS = {
@@ -10,6 +11,7 @@ export const WARNINGS = {
   ...LOCK_WARNINGS,
   ...IDEMPOTENCY_WARNINGS,
   ...DATABASE_WARNINGS,
+  ...SCHEDULING_WARNINGS,
 };
 
 /** The chapters of the reference page. */
@@ -18,4 +20,5 @@ export const WARNING_GROUPS = {
   Locks: LOCK_WARNINGS,
   'Idempotent calls': IDEMPOTENCY_WARNINGS,
   'Databases and transactions': DATABASE_WARNINGS,
+  'Scheduled jobs and leaders': SCHEDULING_WARNINGS,
 };

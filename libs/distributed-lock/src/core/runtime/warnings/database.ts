@@ -1,14 +1,80 @@
 // The warnings about the guard, fenced databases and transactions, sorted by code.
 
-import { AS_INVALID_CONFIG, type Values, type WarningEntries } from './entry.js';
+import { AS_INVALID_CONFIG, type Values, type WarningEntries, AS_UNFENCED_WRITE } from './entry.js';
+
+/** The guard reports each rule that a write breaks in these words. */
+const VIOLATION = {
+  message: ({
+    entity,
+    path,
+    problem,
+    site,
+    count,
+  }: Values<'entity' | 'path' | 'problem' | 'site' | 'count'>) =>
+    `A write to ${entity} by ${path} ${problem}. It was not rejected. At: ${site}. Count: ${count}.`,
+  fix: ({ fix }: Values<'fix'>) => `Fix: ${fix}`,
+  process: AS_UNFENCED_WRITE,
+};
 
 export const DATABASE_WARNINGS = {
+  CASCADE_UNGUARDED: { title: 'A foreign key rule writes a fenced table', ...VIOLATION },
+  DATABASE_UNPROTECTED: { title: 'Observing mode found a setting that defeats the guard', ...VIOLATION },
+  GUARD_MISSING: {
+    title: 'A fenced entity has no guard',
+    message: ({ entities }: Values<'entities'>) =>
+      `Fencing is off for ${entities}: @FencedBy needs a guard on the DataSource, so stale writes are not rejected.`,
+    fix:
+      'Write DistributedLockTypeOrmModule.forRoot() in the imports of the root module, or call guardDataSource() in a ' +
+      'provider.',
+    level: 'error',
+  },
+  IDLE_LIMIT_UNAVAILABLE: {
+    title: 'The database does not accept an idle limit',
+    message:
+      'The application cannot set wait_timeout on this database, perhaps because of a proxy. So an owner that is stopped or ' +
+      'cut off inside a transaction blocks its successors until its connection ends.',
+    fix:
+      'Set wait_timeout on the server or the proxy. Then write guardDataSource(…, { idleLimitMs: false }), and this warning ' +
+      'ends.',
+    process: { type: 'LockIdleLimit', code: 'LOCK_CONFIG_INVALID' },
+  },
+  MYSQL_TLS_IGNORED: {
+    title: 'TypeORM connects to MySQL without the TLS that the URL requires',
+    message:
+      'The URL of a MySQL DataSource requires TLS, but TypeORM ignores its parameters and connects without TLS.',
+    fix: 'Write new DataSource({ ...connectionOptions(url) }), or set its ssl option.',
+    process: AS_INVALID_CONFIG,
+  },
+  READ_BEFORE_LOCK: {
+    title: 'A row was read before its lock, and written under it without a new read',
+    ...VIOLATION,
+  },
   REPLICA_MODE_IGNORED: {
     title: 'TypeORM ignores the option that sends reads to the primary',
     message:
       'This version of TypeORM ignores replication.defaultMode, so a new lock owner may read stale rows from a replica.',
     fix: 'Upgrade TypeORM.',
     process: AS_INVALID_CONFIG,
+  },
+  RESUME_GUESSED: {
+    title: 'A call resumed a lock on a guess',
+    message: ({ key, site }: Values<'key' | 'site'>) =>
+      `A call resumed "${key}" from an open transaction on a guess, and never used that transaction. If it is unrelated work, ` +
+      `two callers shared one lock. At: ${site}.`,
+    fix:
+      "Fix: pass the transaction's manager to the calls that belong to it, and set DistributedLockTypeOrmModule.forRoot({ " +
+      "resume: 'explicit' }).",
+    process: { type: 'GuessedResume', code: 'LOCK_RESUME_GUESSED' },
+  },
+  STALE_WRITE_PASSED: { title: 'Observing mode let a stale write pass', ...VIOLATION },
+  TRANSACTION_UNPROTECTED: {
+    title: 'A lock or record ended inside an open transaction',
+    message: ({ subject, library }: Values<'subject' | 'library'>) =>
+      `${subject} ended inside a transaction of ${library} that is still open. So the next owner of a lock can read old rows, ` +
+      'and a retry can replay a call that was rolled back.',
+    fix: ({ advice }: Values<'advice'>) =>
+      `${advice}: locks and records then last until COMMIT. Or begin the transaction inside @Locked and @Idempotent. This is ` +
+      'reported once.',
   },
   VIEW_UNCHECKED: {
     title: 'The guard cannot check the token column of a view',
@@ -18,4 +84,17 @@ export const DATABASE_WARNINGS = {
     fix: 'Check that, or map the entity to the table.',
     process: AS_INVALID_CONFIG,
   },
+  WRITE_IN_OUTER_TRANSACTION: {
+    title: 'A locked call writes in a transaction that began before its lock',
+    message: ({ template, problem }: Values<'template' | 'problem'>) =>
+      `A write under "${template}" ${problem}. It was not rejected.`,
+    fix: ({ fix }: Values<'fix'>) => `Fix: ${fix}`,
+    process: AS_UNFENCED_WRITE,
+  },
+  WRITE_IN_WRONG_TRANSACTION: {
+    title: 'A write went into a transaction that its lock does not protect',
+    ...VIOLATION,
+  },
+  WRITE_UNGUARDABLE: { title: 'A write to a fenced entity could not be guarded', ...VIOLATION },
+  WRITE_WITHOUT_LOCK: { title: 'A write to a fenced entity did not hold its lock', ...VIOLATION },
 } satisfies WarningEntries;

@@ -28,3 +28,4 @@ export interface ProcessWarning {
 export type WarningEntries = Readonly<Record<string, WarningEntry>>;
 
 export const AS_INVALID_CONFIG: ProcessWarning = { type: 'LockOptions', code: 'LOCK_CONFIG_INVALID' };
+export const AS_UNFENCED_WRITE: ProcessWarning = { type: 'UnfencedWrite', code: 'UNFENCED_WRITE' };

@@ -10,6 +10,52 @@ export const IDEMPOTENCY_WARNINGS = {
     fix: 'Select what identifies the call with the option fingerprint.',
     process: { type: 'LockLimit', code: 'LOCK_CONFIG_INVALID' },
   },
+  CALLER_UNIDENTIFIED: {
+    title: 'A request has credentials that identify no caller',
+    message: ({ method }: Values<'method'>) =>
+      `${method} was called with credentials that identify no caller. A retry with a new cookie or token will be rejected ` +
+      'instead of replayed.',
+    fix: "Set forRoot({ idempotency: { caller: (request) => request.user.id } }), or @Idempotent({ caller: 'anybody' }).",
+  },
+  ERROR_STORED: {
+    title: 'An error is stored under a business key',
+    message: ({ method, status }: Values<'method' | 'status'>) =>
+      `${method} failed with status ${status}, which is stored under its business key. Every call with that key gets this ` +
+      'error until retentionMs has passed, even if its cause is gone.',
+    fix: 'Set finalErrors to choose the errors that are stored, or throw a 503 for a failure that may pass.',
+  },
+  RECORDS_LOST: {
+    title: 'The idempotency store has lost its records',
+    message: ({ seconds }: Values<'seconds'>) =>
+      `The idempotency store has lost its records within the last ${seconds} s. It was flushed, or restarted without ` +
+      'persistence. A retry of a call that completed before then runs again, so check for duplicates.',
+    fix: 'To prevent this, give the records a Redis database of their own with "appendonly yes", or store them in SQL.',
+    level: 'error',
+  },
+  RECORDS_NOT_WRITABLE: {
+    title: 'Redis rejects the commands for idempotency records',
+    message: ({ reason }: Values<'reason'>) => `Idempotent calls will fail. ${reason}`,
+    fix: 'Allow this user the keys and commands of the records, or set idempotency.store.',
+    process: { type: 'Warning' },
+  },
+  RESPONSE_NOT_STORED: {
+    title: 'A response was sent, and storing it failed',
+    message: ({ method, reason }: Values<'method' | 'reason'>) =>
+      `${method} has sent its response, but it was not stored, so a retry may get a different one: ${reason}.`,
+    fix: 'Check the idempotency store.',
+  },
+  RESULT_NOT_STORED: {
+    title: 'The result of an idempotent call cannot be stored',
+    message: ({ method, subject, reason }: Values<'method' | 'subject' | 'reason'>) =>
+      `${method} is done, and its ${subject} cannot be stored: ${reason} A retry runs nothing, and gets ` +
+      'IDEMPOTENCY_RESULT_OMITTED.',
+    fix: 'Return a value that can be stored.',
+  },
+  ROUTE_NOT_IDEMPOTENT: {
+    title: 'A route of an idempotent controller sends its own response',
+    message: ({ method }: Values<'method'>) => `${method} is not idempotent: it sends its own response.`,
+    fix: 'Return it, and use @Res({ passthrough: true }).',
+  },
   VALUE_TOO_DEEP: {
     title: 'Arguments or results are nested very deeply',
     message: ({ depth, limit }: Values<'depth' | 'limit'>) =>
@@ -17,5 +63,33 @@ export const IDEMPOTENCY_WARNINGS = {
       'rejected and results are not stored.',
     fix: 'Flatten the value.',
     process: { type: 'LockLimit', code: 'LOCK_CONFIG_INVALID' },
+  },
+  WRITE_BYPASSED_TRANSACTION: {
+    title: 'A write did not use the transaction of its idempotent call',
+    message: ({ operation }: Values<'operation'>) =>
+      `${operation} went past the transaction of its idempotent call. If the call fails, the write stays, and the next ` +
+      'attempt does it again.',
+    fix:
+      'Write through the parameter `@CurrentManager() tx`. If a queue started this for another caller, wrap the queue where ' +
+      'it is made: keepContext(queue).',
+    process: { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
+  },
+  WRITE_IN_OLDER_TRANSACTION: {
+    title: 'A transactional idempotent call may write in a transaction that began before it',
+    message:
+      'A statement of a transactional idempotent call may write in a transaction that began before the call. A rollback would ' +
+      'undo the write and keep the record.',
+    fix: 'Put @Idempotent above @Transactional, or omit the option transactional.',
+    process: { type: 'BesideIdempotentCall', code: 'LOCK_INSIDE_TRANSACTION' },
+  },
+  WRITE_IN_OWN_TRANSACTION: {
+    title: 'A write of a transactional idempotent call has a lock or transaction of its own',
+    message: ({ table }: Values<'table'>) =>
+      `A write to ${table} went past the transaction of its idempotent call, because it has a lock or a transaction of its ` +
+      'own. If the call fails, the write stays, and the next attempt does it again.',
+    fix:
+      'To prevent that, take the lock around the call, and write through the manager of the call. If a queue started this for ' +
+      'another caller, wrap the queue where it is made: keepContext(queue).',
+    process: { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
   },
 } satisfies WarningEntries;

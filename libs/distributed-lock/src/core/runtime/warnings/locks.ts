@@ -3,6 +3,19 @@
 import type { Values, WarningEntries } from './entry.js';
 
 export const LOCK_WARNINGS = {
+  FETCH_WITHOUT_TIMEOUT: {
+    title: 'A locked method calls fetch() without a timeout',
+    message: ({ method }: Values<'method'>) =>
+      `${method}: it calls fetch() without a timeout, so one unresponsive server keeps the lock for an hour.`,
+    fix: 'Write fetch(url, { signal: lease.signal }).',
+  },
+  KEY_PLACEHOLDER_MISSED: {
+    title: 'Fixed text in a key looks like a placeholder',
+    message: ({ place, template }: Values<'place' | 'template'>) =>
+      `${place}: the key '${template}' contains fixed text that looks like a placeholder, so calls with different values ` +
+      'share one key.',
+    fix: ({ meant }: Values<'meant'>) => `Write '${meant}'.`,
+  },
   KEY_WRITTEN_BY_HAND: {
     title: 'A hand-written key and a template give one resource two locks',
     message: ({ key, template, rendered }: Values<'key' | 'template' | 'rendered'>) =>
@@ -11,5 +24,69 @@ export const LOCK_WARNINGS = {
     fix: ({ template, names }: Values<'template' | 'names'>) =>
       `Use lockKey('${template}')({ ${names} }). If you do mean another lock, give it a template of its own.`,
     process: { type: 'TwoKeys', code: 'LOCK_KEY_INVALID' },
+  },
+  LOCKED_ROUTE_NOT_IDEMPOTENT: {
+    title: 'A locked route changes data and is not idempotent',
+    message: ({ method }: Values<'method'>) =>
+      `${method}: a client that got no response retries its request, and the lock lets the second one in after the first.`,
+    fix: 'Add @Idempotent().',
+  },
+  LOCK_FORCE_RELEASED: {
+    title: 'An operator released a lock on the dashboard',
+    message: ({ key, holder, reason }: Values<'key' | 'holder' | 'reason'>) =>
+      `"${key}" was force-released from ${holder}: ${reason}`,
+    fix: '',
+  },
+  LOCK_LOST: {
+    title: 'This process has lost a lock',
+    message: ({ key, duration, reason }: Values<'key' | 'duration' | 'reason'>) =>
+      `Lock "${key}" was lost after ${duration}. ${reason} Work under it is notified through lease.signal, and is not ` +
+      'stopped.',
+    fix: 'If it hangs, restart this process.',
+  },
+  METHOD_UNFENCED: {
+    title: 'A locked method writes without a fence',
+    message: ({ method }: Values<'method'>) =>
+      `${method}: it writes, and nothing rejects its stale writes after its lock is lost.`,
+    fix: ({ template }: Values<'template'>) =>
+      `Put @FencedBy('${template}') on the entity, with its columns as placeholders.`,
+  },
+  NESTED_CALL_WAITS: {
+    title: 'A nested call waits for a key that its caller holds',
+    message: ({ key }: Values<'key'>) => `"${key}" waits.`,
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
+  },
+  ONE_LOCK_FOR_ALL: {
+    title: 'All calls of a method share one key',
+    message: ({ method, key }: Values<'method' | 'key'>) =>
+      `${method}: all calls wait for each other, because the key "${key}" is the same for all of them.`,
+    fix: ({ key }: Values<'key'>) => `Put into the key what the call is about: '${key}:<id>'.`,
+  },
+  PERMITS_FOR_ROWS: {
+    title: 'A semaphore has the key of a fenced entity',
+    message: ({ method, key, entities }: Values<'method' | 'key' | 'entities'>) =>
+      `${method}: it has permits, and the key "${key}" protects ${entities}. Concurrent holders cannot protect a row, so its ` +
+      'writes there are rejected.',
+    fix: 'Give the permits a key of their own.',
+  },
+  QUEUE_LOSES_CONTEXT: {
+    title: 'A queue may run a function with the lock of another call',
+    message: ({ method, add, use }: Values<'method' | 'add' | 'use'>) =>
+      `${method} hands a function to ${add}(), and the function ${use}. A queue may start it in the context of another call, ` +
+      'and then it works with the lock of that call.',
+    fix: ({ alternative }: Values<'alternative'>) =>
+      `Write keepContext(…) around the queue where it is made${alternative}.`,
+  },
+  SESSION_IDLE: {
+    title: 'The database ended a transaction that was idle under a lock',
+    message: ({ pid, key, idleLimitMs }: Values<'pid' | 'key' | 'idleLimitMs'>) =>
+      `The database ended session ${pid}: its transaction under lock "${key}" was idle for ${idleLimitMs} ms.`,
+    fix: 'Move slow calls out of the transaction, or raise idleLimitMs.',
+  },
+  SESSION_TERMINATED: {
+    title: 'A new owner terminated the database session of a stale owner',
+    message: ({ pid, key, token }: Values<'pid' | 'key' | 'token'>) =>
+      `Terminated database session ${pid}, a stale owner of lock "${key}" with token ${token}.`,
+    fix: 'Its transaction was rolled back. Find out why its process was paused.',
   },
 } satisfies WarningEntries;

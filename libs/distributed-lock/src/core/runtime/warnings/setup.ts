@@ -3,11 +3,50 @@
 import { AS_INVALID_CONFIG, type Values, type WarningEntries } from './entry.js';
 
 export const SETUP_WARNINGS = {
+  DASHBOARD_LOCAL_ONLY: {
+    title: 'The dashboard shows only its own process',
+    message: 'The dashboard shows only this process.',
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
+  },
   DEPRECATED: {
     title: 'A function or option is deprecated',
     message: ({ name }: Values<'name'>) => `${name} is deprecated.`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
     process: { type: 'DeprecationWarning', code: 'LOCK_DEPRECATED' },
+  },
+  MESSAGE_ACKNOWLEDGED_TWICE: {
+    title: 'A RabbitMQ message was acknowledged twice',
+    message: ({ reason }: Values<'reason'>) => `${reason}. A message was acknowledged twice.`,
+    fix:
+      'Set noAck: false in the options of the transport, since Nest acknowledges by default, and leave ack() and nack() to ' +
+      'RmqAckInterceptor.',
+    level: 'error',
+  },
+  MESSAGE_NOT_ACKNOWLEDGED: {
+    title: 'The connection to RabbitMQ ended before an acknowledgement',
+    message: ({ ending, reason }: Values<'ending' | 'reason'>) =>
+      `RabbitMQ got no acknowledgement for a message (${ending}), and will deliver it again: ${reason}.`,
+    fix: 'Make the handler @Idempotent.',
+  },
+  METHOD_IN_SEVERAL_PROVIDERS: {
+    title: 'Several providers share the records or ticks of one method',
+    message: ({ method, providers, effect }: Values<'method' | 'providers' | 'effect'>) =>
+      `${method} belongs to several providers (${providers}), which share its ${effect}.`,
+    fix: ({ advice }: Values<'advice'>) => `If they do different work, give each ${advice}.`,
+  },
+  METHOD_REPLACED: {
+    title: 'Another decorator has replaced a decorated method',
+    message: ({ method, decorator }: Values<'method' | 'decorator'>) =>
+      `${method} has ${decorator}, and another decorator has replaced the method. If that one does not call the method it ` +
+      `found, ${decorator} does nothing.`,
+    fix: ({ decorator }: Values<'decorator'>) =>
+      `Put ${decorator} above it. A decorator of the whole class always comes last, so check what it does.`,
+  },
+  METRICS_INCOMPLETE: {
+    title: 'A metric could not be recorded',
+    message: 'Metrics are incomplete; locks are not affected.',
+    fix: 'Check the registry or meter that LockMetricsModule was given.',
+    level: 'error',
   },
   OPTION_UNKNOWN: {
     title: 'An option is unknown',
@@ -22,5 +61,26 @@ export const SETUP_WARNINGS = {
       `${owner}: "${option}" ${problem}.`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
     process: AS_INVALID_CONFIG,
+  },
+  SHUTDOWN_HOOKS_OFF: {
+    title: 'The shutdown hooks are not enabled',
+    message: ({ template }: Values<'template'>) =>
+      `Nothing closes this application when it gets SIGTERM, so a deploy cuts off running work, and its keys ("${template}") ` +
+      'stay taken until their ttl expires.',
+    fix: 'Call app.enableShutdownHooks() in main.ts.',
+  },
+  STORE_MISSING: {
+    title: 'No store is set',
+    message: 'No store is set, so the locks are in memory, and no other process sees them.',
+    fix:
+      "Write where to keep them, e.g. store: 'redis://localhost:6379'. If one process runs everything, write store: " +
+      "'memory:'. If the address is in .env, read it in forRootAsync(), after ConfigModule has loaded it.",
+  },
+  TTL_TOO_SHORT: {
+    title: 'A duration in milliseconds was probably meant as seconds',
+    message: ({ place, option, value }: Values<'place' | 'option' | 'value'>) =>
+      `${place}: ${option} is ${value} milliseconds, so a short pause or a slow renewal loses the lease.`,
+    fix: ({ value, option, meant }: Values<'value' | 'option' | 'meant'>) =>
+      `If you meant ${value} seconds, write ${option}: ${meant}.`,
   },
 } satisfies WarningEntries;

@@ -1,8 +1,7 @@
 // Decides whether a violation is rejected, reported or allowed; all modes of the guard are cases of this one decision.
 // The guard's checks call it when they find a violation.
 
-import type { LockEvent, LockEventHub } from '../../../core/index.js';
-import { printable } from '../../../core/index.js';
+import { warn, type LockEvent, type LockEventHub, type WarningCode } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentWriteCall } from '../calls/write-call.js';
 import { CallSite } from '../hooks/call-site.js';
@@ -29,6 +28,16 @@ export interface Violation {
   /** Default: the call site of the current call. */
   readonly site?: string;
 }
+
+const WARNING_CODES = {
+  'no-lock': 'WRITE_WITHOUT_LOCK',
+  unguardable: 'WRITE_UNGUARDABLE',
+  'stale-read': 'READ_BEFORE_LOCK',
+  'stale-write': 'STALE_WRITE_PASSED',
+  transaction: 'WRITE_IN_WRONG_TRANSACTION',
+  cascade: 'CASCADE_UNGUARDED',
+  setup: 'DATABASE_UNPROTECTED',
+} as const satisfies Record<Violation['kind'], WarningCode>;
 
 interface PolicyOptions {
   readonly observing: boolean;
@@ -84,10 +93,10 @@ export class GuardPolicy {
     call?.reported.add(`${kind} ${name}`);
     const path = violation.path ?? call?.path ?? 'SQL';
     const site = violation.site ?? (call?.site ?? new CallSite()).text;
-    const message = `A write to ${name} by ${path} ${problem}. It was not rejected. At: ${site}.`;
-    const count = (this.#counts.get(message) ?? 0) + 1;
+    const place = `${name} ${path} ${problem} ${site}`;
+    const count = (this.#counts.get(place) ?? 0) + 1;
     const isTracked = count > 1 || this.#counts.size < MOST_PLACES;
-    if (isTracked) this.#counts.set(message, count);
+    if (isTracked) this.#counts.set(place, count);
     const subject = { key: key ?? template, template, store: NO_STORE };
     this.events.emit({
       type: 'guard-violation',
@@ -101,10 +110,7 @@ export class GuardPolicy {
       count,
     });
     if (isTracked && (this.observing ? Number.isInteger(Math.log10(count)) : count === 1))
-      process.emitWarning(printable(`${message} Count: ${count}. Fix: ${fix}`), {
-        type: 'UnfencedWrite',
-        code: 'UNFENCED_WRITE',
-      });
+      warn(WARNING_CODES[kind], { entity: name, path, problem, site, count, fix });
   }
 
   #configured({ kind, entity }: Pick<Violation, 'kind' | 'entity'>): FencedEntity['unfencedWrites'] {

@@ -1,7 +1,7 @@
 // Keeps all writes of a transactional idempotent call in its transaction, so that they commit once or not at all.
 // `RunnerGuard` calls it for each statement.
 
-import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce } from '../../../core/index.js';
+import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce, warn } from '../../../core/index.js';
 import { tieRecords } from '../../../sql/transaction/index.js';
 import type { Statement } from '../connection/statement.js';
 import type { Transactions } from './transactions.js';
@@ -69,12 +69,7 @@ export class IdempotentWrites {
   #warnOnce(statement: Statement): void {
     const [write] = this.#warned.isDue('apart') ? statement.writes : [];
     if (!write || statement.isUnfenced || !this.#warned.isFirst('apart')) return;
-    process.emitWarning(
-      `A write to ${write.table.join('.')} went past the transaction of its idempotent call, because it has a lock or a transaction of its ` +
-        'own. If the call fails, the write stays, and the next attempt does it again. To prevent that, take the lock around the call, and ' +
-        `write through the manager of the call. ${KEEP_CONTEXT_ADVICE}`,
-      { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
-    );
+    warn('WRITE_IN_OWN_TRANSACTION', { table: write.table.join('.') });
   }
 
   #rejectWrite(statement: Statement, rejection: (table: string) => Error): void {

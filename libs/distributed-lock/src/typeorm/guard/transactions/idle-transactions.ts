@@ -9,6 +9,7 @@ import {
   isLive,
   type Lease,
   LockConfigInvalidError,
+  warn,
 } from '../../../core/index.js';
 import { IDLE_LIMIT_RULE, idleLimitFor, maxIdleMs, USUAL_IDLE_LIMIT_MS } from '../../../sql/fence/index.js';
 import {
@@ -220,12 +221,7 @@ async function tryMysqlLimit(runner: QueryRunner): Promise<void> {
   >;
   const [found] = await response.finally(restore);
   if (Number(found?.seconds) <= TRIAL_MS / 1_000) return;
-  process.emitWarning(
-    'The application cannot set wait_timeout on this database, perhaps because of a proxy. So an owner that is stopped or cut off inside a ' +
-      'transaction blocks its successors until its connection ends. Set wait_timeout on the server or the proxy. Then write ' +
-      'guardDataSource(…, { idleLimitMs: false }), and this warning ends.',
-    { type: 'LockIdleLimit', code: 'LOCK_CONFIG_INVALID' },
-  );
+  warn('IDLE_LIMIT_UNAVAILABLE');
 }
 
 function requireNoLock(policy: GuardPolicy, [lease]: readonly Lease[], sql: string): void {

@@ -1,0 +1,85 @@
+// The warnings about scheduled jobs and leaders, sorted by code.
+
+import type { Values, WarningEntries } from './entry.js';
+
+export const SCHEDULING_WARNINGS = {
+  DYNAMIC_JOB_NOT_LOCKED: {
+    title: 'A dynamic cron job only calls a locked method',
+    message: ({ callee }: Values<'callee'>) =>
+      `A dynamic cron job seems to only call ${callee}, so it runs on every replica, one after another.`,
+    fix: 'To run it once per tick, create its callback with ScheduledJobs.oncePerTick().',
+  },
+  JOB_ARGUMENTS_DROPPED: {
+    title: 'A decorator hides the planned run from a scheduled method',
+    message: ({ method }: Values<'method'>) =>
+      `${method} has run in every process. A decorator above @Locked does not pass on all arguments.`,
+    fix: 'Let it call original.apply(this, args), or write it below @Locked.',
+    level: 'error',
+  },
+  JOB_NOT_LOCKED: {
+    title: 'A scheduled method only calls a locked method',
+    message: ({ method, callee }: Values<'method' | 'callee'>) =>
+      `${method} is scheduled and only calls ${callee}, so it runs on every replica, one after another.`,
+    fix: 'To run it once per tick, add @Locked with a key of its own to the scheduled method.',
+  },
+  LEADER_ENDED_EARLY: {
+    title: 'The work of a leader returned at once',
+    message: ({ role, duration }: Values<'role' | 'duration'>) =>
+      `The work of the leader of "${role}" ended after ${duration}.`,
+    fix: ({ pause }: Values<'pause'>) =>
+      `It should run until lease.signal aborts. The next campaign begins in ${pause}.`,
+  },
+  LEADER_FAILED: {
+    title: 'The work of a leader has thrown',
+    message: ({ role, duration, pause }: Values<'role' | 'duration' | 'pause'>) =>
+      `The leader of "${role}" has failed after ${duration}. The next campaign begins in ${pause}.`,
+    fix: 'Handle the error in the work of the leader.',
+    level: 'error',
+  },
+  LEADER_LOST_ROLE: {
+    title: 'A leader has lost its role',
+    message: ({ role, duration, pause }: Values<'role' | 'duration' | 'pause'>) =>
+      `This process has lost the role "${role}" after ${duration}. The next campaign begins in ${pause}.`,
+    fix: 'If this repeats, check the store, or raise ttlMs.',
+  },
+  LEADER_OVERDUE: {
+    title: 'The work of a former leader is still running',
+    message: ({ role }: Values<'role'>) =>
+      `The term of this process as leader of "${role}" has ended, and its work is still running. Others lead now. This ` +
+      'process does not campaign before the work has ended.',
+    fix: 'Let the work end when lease.signal aborts.',
+    level: 'error',
+  },
+  RUN_INTERRUPTED: {
+    title: 'A scheduled run was interrupted',
+    message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
+      `The run of "${job}" planned for ${plannedAt} was interrupted, and is left to another replica.${reason}`,
+    fix: 'Make the job safe to repeat.',
+  },
+  RUN_MISSED: {
+    title: 'A scheduled run was missed',
+    message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
+      `The run of "${job}" planned for ${plannedAt} was missed. ${reason}`,
+    fix: 'Run the job by hand if its work is still needed.',
+    level: 'error',
+  },
+  RUN_RECOVERY_FAILED: {
+    title: 'Unfinished scheduled runs could not be looked up',
+    message: ({ reason }: Values<'reason'>) => `Could not look for unfinished scheduled runs: ${reason}.`,
+    fix: 'Check the store. The next boot looks again.',
+  },
+  RUN_SHARED: {
+    title: 'Two methods share their scheduled runs',
+    message: ({ job, plannedAt }: Values<'job' | 'plannedAt'>) =>
+      `The run of "${job}" planned for ${plannedAt} was done by a method of another name. That is expected while a rename is ` +
+      'deployed.',
+    fix: 'If these are two jobs, name them: @Cron(time, { name }).',
+  },
+  SCHEDULER_UNKNOWN: {
+    title: 'The version of the schedule package is not supported',
+    message:
+      'This version of @nestjs/schedule is not known, so each process runs all @Cron() methods, one after the other.',
+    fix: 'Use version 3 to 12.',
+    level: 'error',
+  },
+} satisfies WarningEntries;
