@@ -26,6 +26,7 @@ import {
 } from '../../idempotency/index.js';
 import { LossDetector } from './loss-detector.js';
 import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
+import { RedisJournal } from './redis-journal.js';
 import type { RedisStoreOptions } from './redis-store.js';
 import {
   ALLOW_EVICTION_RULE,
@@ -286,6 +287,7 @@ class RedisIdempotencyStore implements PairableStore {
   readonly kind = 'redis';
   readonly minLeaseMs = MIN_LEASE_MS;
   readonly purgesItself = true;
+  readonly journal: RedisJournal;
   readonly #scripts: ScriptRunner;
   readonly #losses: LossDetector;
   readonly #claims: ScriptBatches;
@@ -299,6 +301,7 @@ class RedisIdempotencyStore implements PairableStore {
     private readonly server: unknown,
   ) {
     this.#scripts = new ScriptRunner(link);
+    this.journal = new RedisJournal(this.#scripts, keyPrefix, link.address);
     this.#losses = new LossDetector(this.#scripts, keyPrefix, link.isCluster ?? false);
     this.#claims = new ScriptBatches(
       (keys, args, timeoutMs) => this.#losses.run(CLAIM, keys, args, timeoutMs),
