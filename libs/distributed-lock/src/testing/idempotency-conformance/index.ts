@@ -2,6 +2,7 @@
 
 import { claimCases } from './claim-cases.js';
 import type { IdempotencyConformanceCase } from './conformance-case.js';
+import { journalCases } from './journal-cases.js';
 import { modelCases } from './model-cases.js';
 import { operatorCases } from './operator-cases.js';
 import { ownerCases } from './owner-cases.js';
@@ -20,4 +21,5 @@ export const idempotencyStoreConformance: readonly IdempotencyConformanceCase[] 
   ...ownerCases,
   ...operatorCases,
   ...modelCases,
+  ...journalCases,
 ];

@@ -18,6 +18,7 @@ import {
   newId,
   TIMEOUT_MS,
   resultOf,
+  seeded,
   withStores,
 } from './steps.js';
 
@@ -26,14 +27,6 @@ const STEPS = 400;
 
 /** One command on one record, which can be sent to any store. */
 type Step = (store: IdempotencyStore, id: string) => Promise<unknown>;
-
-function seeded(seed: number): (below: number) => number {
-  let state = seed;
-  return (below) => {
-    state = (Math.imul(state, 1_103_515_245) + 12_345) & 0x7fffffff;
-    return (state >>> 8) % below;
-  };
-}
 
 function randomStep(below: (limit: number) => number): Step {
   const ownerId = OWNERS[below(OWNERS.length)] as string;
