@@ -1,4 +1,8 @@
-import { createIdempotencyTable, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
+import {
+  createIdempotencyTable,
+  createLockTables,
+  typeormIdempotencyStore,
+} from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnMySqlKin } from '../../support/servers/index.js';
 import { itConforms } from '../run-idempotency-conformance.js';
@@ -10,6 +14,7 @@ describeOnMySqlKin('the idempotency table on', (kin) => {
   beforeAll(async () => {
     database = await databases[kin.kind].start();
     await createIdempotencyTable(database.source());
+    await createLockTables(database.source(), { only: 'journal' });
   });
   afterAll(() => database.stop());
 

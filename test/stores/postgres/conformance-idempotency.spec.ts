@@ -1,4 +1,8 @@
-import { createIdempotencyTable, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
+import {
+  createIdempotencyTable,
+  createLockTables,
+  typeormIdempotencyStore,
+} from 'nestjs-distributed-lock/typeorm';
 
 import { describeWithServers } from '../../support/servers/index.js';
 import { itConforms } from '../run-idempotency-conformance.js';
@@ -10,6 +14,7 @@ describeWithServers(['postgres'], 'the idempotency table on PostgreSQL', () => {
   beforeAll(async () => {
     database = await databases.postgres.start();
     await createIdempotencyTable(database.source());
+    await createLockTables(database.source(), { only: 'journal' });
   });
   afterAll(() => database.stop());
 

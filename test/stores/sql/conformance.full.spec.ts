@@ -37,7 +37,8 @@ describeOnEachDialect('SQL stores on the bare driver', (_, dialect) => {
     database = server ? testDatabase(server.url, async () => server?.stop()) : await databases.sqlite.start();
     admin = await database.connect();
     application = applicationPool(database);
-    for (const sql of createLockTablesSql(dialect)) await application.run(sql);
+    for (const sql of [...createLockTablesSql(dialect), ...createLockTablesSql(dialect, { only: 'journal' })])
+      await application.run(sql);
   });
   afterAll(async () => {
     await application.close();

@@ -1,4 +1,8 @@
-import { createIdempotencyTable, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
+import {
+  createIdempotencyTable,
+  createLockTables,
+  typeormIdempotencyStore,
+} from 'nestjs-distributed-lock/typeorm';
 
 import { itConforms } from '../run-idempotency-conformance.js';
 import { databases, type TestDatabase } from '../../support/databases.js';
@@ -9,6 +13,7 @@ describe('the idempotency table on SQLite', () => {
   beforeAll(async () => {
     database = await databases.sqlite.start();
     await createIdempotencyTable(database.source());
+    await createLockTables(database.source(), { only: 'journal' });
   });
   afterAll(() => database.stop());
 

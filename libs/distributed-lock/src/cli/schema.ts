@@ -21,7 +21,8 @@ export function schemaSql({ key = '', schema, down }: CliArgs): CommandResult {
   if (schema !== undefined && dialect !== 'postgres')
     throw new UsageError('--schema applies to PostgreSQL only.');
   if (schema === '') throw new UsageError('--schema is empty. Name a schema, or omit the option.');
-  const statements = (down ? dropLockTablesSql : createLockTablesSql)(dialect, { schema });
+  const sqlOf = down ? dropLockTablesSql : createLockTablesSql;
+  const statements = [...sqlOf(dialect, { schema }), ...sqlOf(dialect, { schema, only: 'journal' })];
   return {
     text: statements.map((sql) => `${unindented(sql)};`).join('\n\n'),
     data: statements,

@@ -31,7 +31,7 @@ function schemaHint({ dialect, schema }: TablePlace): string {
 /** A table that a store needs. */
 interface OwnTable {
   readonly name: string;
-  readonly keeps: 'lease' | 'idempotency' | 'fence';
+  readonly keeps: 'lease' | 'idempotency' | 'journal' | 'fence';
   /** SQL that creates it. */
   readonly create: readonly string[];
   /** What a migration has to call. */

@@ -5,12 +5,17 @@ import type { DataSource, QueryRunner } from 'typeorm';
 
 import {
   includesRecordTable,
-  type LockTablesOptions,
+  isJournalOnly,
+  type LockTablesSqlOptions,
   createLockTablesSql,
   dropLockTablesSql,
 } from '../stores/sql/setup/index.js';
 import { fenceTableSql } from '../sql/fence/index.js';
-import { DEFAULT_IDEMPOTENCY_TABLE, idempotencyTableSql } from '../stores/sql/idempotency-table/index.js';
+import {
+  DEFAULT_IDEMPOTENCY_TABLE,
+  idempotencyTableSql,
+  journalTableOf,
+} from '../stores/sql/idempotency-table/index.js';
 import { DEFAULT_LEASE_TABLE, leaseTableSql } from '../stores/sql/lease-table/index.js';
 import { createOnce } from '../sql/index.js';
 import { dataSourceOf, databaseOf, placeOf } from './database/index.js';
@@ -23,6 +28,9 @@ import { runStatements } from './migrations/index.js';
  * - `lock_process` lets processes see each other's locks, for `list()` and `show()`
  * - `lock_fence` stores the newest token of each lock, so that stale writes are rejected
  * - `idempotency_record` stores the records of `typeormIdempotencyStore()`
+ *
+ * `attempt.step()` also needs `idempotency_record_journal` if the records are in SQL. Create it in a migration of its
+ * own, with `{ only: 'journal' }`.
  *
  * With the query runner of a migration, this is a part of its transaction. With a DataSource, it has a
  * connection of its own. The schema is the one of the DataSource.
@@ -37,12 +45,14 @@ import { runStatements } from './migrations/index.js';
  */
 export async function createLockTables(
   target: DataSource | QueryRunner,
-  options: LockTablesOptions = {},
+  options: Omit<LockTablesSqlOptions, 'schema'> = {},
 ): Promise<void> {
   if (isRunner(target))
     return runStatements(target, (dialect) =>
       createLockTablesSql(dialect, { ...options, schema: schemaOf(target) }),
     );
+  if (isJournalOnly(options))
+    return createOnce(databaseOf(target), journalTableOf(placeOf(target), options.recordTable).create);
   await createLeaseTable(target);
   await createFenceTable(target);
   if (includesRecordTable(options)) await createIdempotencyTable(target);
@@ -52,10 +62,15 @@ export async function createLockTables(
  * Removes what {@link createLockTables} has created, for the `down()` of a migration. All locks, tokens and
  * idempotency records are gone. So do it only when no application uses them any more.
  *
+ * With `{ only: 'journal' }` it removes only the journal, and with it all unfinished calls.
+ *
  * @example
  * await dropLockTables(runner);
  */
-export function dropLockTables(runner: QueryRunner, options: LockTablesOptions = {}): Promise<void> {
+export function dropLockTables(
+  runner: QueryRunner,
+  options: Omit<LockTablesSqlOptions, 'schema'> = {},
+): Promise<void> {
   return runStatements(runner, (dialect) =>
     dropLockTablesSql(dialect, { ...options, schema: schemaOf(runner) }),
   );

@@ -1,6 +1,7 @@
 export {
   DEFAULT_IDEMPOTENCY_TABLE,
   idempotencyTableSql,
+  journalTableOf,
   RECORD_TABLE_RULES,
   RecordTableStore,
   recordTableStore,

@@ -99,7 +99,7 @@ export function mysqlRecords(table: string, name: string): RecordStatements {
   return {
     create: [createStatement(table)],
     async check(session) {
-      const [found] = await rowsOf<Record<string, unknown>>(session, CHECK, [name]);
+      const [found] = await rowsOf<Record<string, unknown>>(session, MYSQL_TABLE_CHECK, [name]);
       await session.query(`SELECT ${COLUMNS} FROM ${table} LIMIT 0`);
       if (Number(found?.['read_only']) === 1) return 'this server is read-only. Connect to the primary';
       // These write no row, but need the privileges of a claim.
@@ -347,7 +347,8 @@ function createStatement(table: string): string {
   );
 }
 
-const CHECK =
+/** Parameters: the name of the table. */
+export const MYSQL_TABLE_CHECK =
   'SELECT @@global.read_only AS read_only, t.ENGINE AS engine, GROUP_CONCAT(k.COLUMN_NAME) AS primary_key ' +
   'FROM information_schema.TABLES t LEFT JOIN information_schema.KEY_COLUMN_USAGE k ' +
   'ON k.TABLE_SCHEMA = t.TABLE_SCHEMA AND k.TABLE_NAME = t.TABLE_NAME ' +

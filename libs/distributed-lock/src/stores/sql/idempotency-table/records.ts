@@ -59,6 +59,8 @@ export interface BatchedRecords {
 
 /** A longer result is stored and replayed alone, so that it neither delays a batch nor exceeds the server's packet size. */
 export const LONGEST_BATCHED_BODY = 16_384;
+/** How often a claim or a write is attempted. Each lost race means that another caller has made progress. */
+export const MOST_RACES = 50;
 
 /**
  * One record, as every dialect selects it. The fence is text, because a driver may be configured to round large

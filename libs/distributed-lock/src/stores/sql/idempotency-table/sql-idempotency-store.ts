@@ -25,6 +25,7 @@ import {
   type BatchCall,
   Batcher,
   chain,
+  countdown,
   type Dialect,
   OwnConnections,
   POOL_SIZE_RULE,
@@ -34,14 +35,17 @@ import {
   type SqlDatabase,
 } from '../../../sql/index.js';
 import { LeaseTableStore } from '../lease-table/index.js';
+import { JournalTable } from './journal-table.js';
 import { mysqlRecords } from './mysql-records.js';
 import {
   claimResponseOf,
   LONGEST_BATCHED_BODY,
+  MOST_RACES,
   type RecordRow,
   type RecordStatements,
   type Session,
 } from './records.js';
+import { SqlJournal } from './sql-journal.js';
 import { postgresRecords, sqliteRecords } from './standard-records.js';
 
 export const DEFAULT_IDEMPOTENCY_TABLE = 'idempotency_record';
@@ -52,8 +56,6 @@ export const RECORD_TABLE_RULES = {
 
 /** A shorter lease would expire before a busy database has responded. */
 const MIN_LEASE_MS = 20;
-/** How often a claim is attempted. Each lost race means that another caller has made progress. */
-const MOST_RACES = 50;
 
 interface RecordTableOptions {
   readonly table?: string;
@@ -82,6 +84,7 @@ export function recordTableStore(database: SqlDatabase, options: RecordTableOpti
 export class RecordTableStore implements IdempotencyStore, PairableStore {
   readonly minLeaseMs = MIN_LEASE_MS;
   readonly claimsAtOnce: number | undefined;
+  readonly journal: SqlJournal;
   readonly #batcher: Batcher;
 
   constructor(
@@ -94,6 +97,9 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     public transactions: RecordTransactions | undefined,
   ) {
     this.#batcher = new Batcher(database.dialect, pool);
+    const named = table === DEFAULT_IDEMPOTENCY_TABLE ? '' : `, recordTable: '${table}'`;
+    const creator = `await createLockTables(runner, { only: 'journal'${named} })`;
+    this.journal = new SqlJournal(database, journalTableOf(database, table), creator, pool, this.#batcher);
     // On SQLite, replays would queue behind claims that wait for the write lock.
     if (this.#batcher.sendsBatches) this.claimsAtOnce = this.#batcher.callsAtOnce;
   }
@@ -168,8 +174,15 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     return this.pool.run(timeoutMs, (session) => this.statements.read(session, id));
   }
 
-  purge(limit: number, timeoutMs: number): Promise<number> {
-    return this.pool.run(timeoutMs, (session) => this.statements.purge(session, limit));
+  /** Expired journal entries count as records, so that the caller goes on until they are gone too. */
+  async purge(limit: number, timeoutMs: number): Promise<number> {
+    const remainingMs = countdown(timeoutMs);
+    const records = await this.pool.run(timeoutMs, (session) => this.statements.purge(session, limit));
+    if (records >= limit) return records;
+    return (
+      records +
+      (await this.pool.run(remainingMs(), (session) => this.journal.purge(session, limit - records)))
+    );
   }
 
   close(): Promise<void> {
@@ -226,7 +239,7 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
   }
 }
 
-/** Leaves room for the name of its index. */
+/** Leaves room for the names of its journal and of the indexes. */
 const IDENTIFIER = /^[A-Za-z_][A-Za-z0-9_]{0,49}$/;
 
 const DIALECTS: Readonly<Record<Dialect, (table: string, name: string) => RecordStatements>> = {
@@ -239,13 +252,23 @@ export function idempotencyTableSql(place: TablePlace, table = DEFAULT_IDEMPOTEN
   return recordStatements(place, table).create;
 }
 
+/** @throws {LockConfigInvalidError} the name of the record table is not usable */
+export function journalTableOf(place: TablePlace, recordTable = DEFAULT_IDEMPOTENCY_TABLE): JournalTable {
+  requireUsableName(recordTable);
+  return new JournalTable(place, `${recordTable}_journal`);
+}
+
 /** @throws {LockConfigInvalidError} the database or the name of the table is not usable */
 export function recordStatements(place: TablePlace, table: string): RecordStatements {
+  requireUsableName(table);
+  return DIALECTS[place.dialect](tableIn(place, table), table);
+}
+
+function requireUsableName(table: string): void {
   if (!IDENTIFIER.test(table)) {
     throw new LockConfigInvalidError(
       `The idempotency table is called ${JSON.stringify(table)}. Write a name of at most 50 letters, digits and ` +
         'underscores, e.g. "idempotency_record". Its schema is that of the DataSource.',
     );
   }
-  return DIALECTS[place.dialect](tableIn(place, table), table);
 }

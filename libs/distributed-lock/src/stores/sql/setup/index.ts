@@ -1,5 +1,10 @@
 export { includesRecordTable, type LockTablesOptions } from './deprecated.js';
-export { createLockTablesSql, dropLockTablesSql, type LockTablesSqlOptions } from './schema.js';
+export {
+  createLockTablesSql,
+  dropLockTablesSql,
+  isJournalOnly,
+  type LockTablesSqlOptions,
+} from './schema.js';
 export {
   sqlIdempotencyStore,
   type SqlIdempotencyStoreOptions,

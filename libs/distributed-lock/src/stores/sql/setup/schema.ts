@@ -1,16 +1,28 @@
 // The SQL that creates and drops the tables of this package. Applications, the `schema` command and the TypeORM
 // integration use it.
 
+import { LockConfigInvalidError } from '../../../core/index.js';
 import { FENCE_TABLE, fenceTableSql } from '../../../sql/fence/index.js';
 import { type Dialect, tableIn } from '../../../sql/index.js';
-import { DEFAULT_IDEMPOTENCY_TABLE, idempotencyTableSql } from '../idempotency-table/index.js';
+import {
+  DEFAULT_IDEMPOTENCY_TABLE,
+  idempotencyTableSql,
+  journalTableOf,
+} from '../idempotency-table/index.js';
 import { DEFAULT_LEASE_TABLE, leaseTableSql, PROCESS_TABLE } from '../lease-table/index.js';
 import { includesRecordTable, type LockTablesOptions } from './deprecated.js';
 
-/** Where to create the tables. */
+/** Which tables to create or drop, and where. */
 export interface LockTablesSqlOptions extends LockTablesOptions {
   /** Only for PostgreSQL. Default: the first schema in the `search_path` of the session. */
   readonly schema?: string;
+  /**
+   * `'journal'`: only the table that `attempt.step()` needs, `idempotency_record_journal`. Default: all tables but that
+   * one, so that existing migrations do not change.
+   */
+  readonly only?: 'journal';
+  /** With `only`: the option `table` of the idempotency store. The journal has that name, followed by `_journal`. */
+  readonly recordTable?: string;
 }
 
 /**
@@ -18,6 +30,7 @@ export interface LockTablesSqlOptions extends LockTablesOptions {
  *
  * @example
  * console.log(createLockTablesSql('postgres').join(';\n'));
+ * console.log(createLockTablesSql('postgres', { only: 'journal' }).join(';\n'));
  *
  * @param dialect `mysql` includes MariaDB
  */
@@ -26,6 +39,7 @@ export function createLockTablesSql(
   { schema, ...options }: LockTablesSqlOptions = {},
 ): string[] {
   const place = { dialect, schema };
+  if (isJournalOnly(options)) return [...journalTableOf(place, options.recordTable).create];
   return [
     ...leaseTableSql(place),
     ...fenceTableSql(place),
@@ -43,10 +57,21 @@ export function dropLockTablesSql(
   dialect: Dialect,
   { schema, ...options }: LockTablesSqlOptions = {},
 ): string[] {
+  if (isJournalOnly(options))
+    return [`DROP TABLE IF EXISTS ${journalTableOf({ dialect, schema }, options.recordTable).table}`];
   return [
     DEFAULT_LEASE_TABLE,
     PROCESS_TABLE,
     FENCE_TABLE,
     ...(includesRecordTable(options) ? [DEFAULT_IDEMPOTENCY_TABLE] : []),
   ].map((table) => `DROP TABLE IF EXISTS ${tableIn({ dialect, schema }, table)}`);
+}
+
+/** Rejects a misspelt value, with which a migration's `down()` would drop all other tables. */
+export function isJournalOnly({ only, recordTable }: LockTablesSqlOptions): boolean {
+  if (only === 'journal') return true;
+  if (only === undefined && recordTable === undefined) return false;
+  throw new LockConfigInvalidError(
+    "The options only and recordTable select the table of the journal. Write { only: 'journal' }, or omit both.",
+  );
 }

@@ -26,7 +26,11 @@ export function storesInDatabase(place: DatabaseAddress, options: StoresAtOption
   const database = { ...databaseAt(place, tls), createsTables: createTables || place.kind === 'sqlite' };
   return {
     locks: opensWhenMigrated(lockStoreIn(database), migrationMs),
-    records: () => opensWhenMigrated(recordTableStore(database), migrationMs),
+    records() {
+      const store = recordTableStore(database);
+      if (store.journal) opensWhenMigrated(store.journal, migrationMs);
+      return opensWhenMigrated(store, migrationMs);
+    },
     inspect: async (terms) => [await inspectDatabase(database, withoutLogin(place), terms)],
     fence: () => new ForceReleaseFence(database),
   };
