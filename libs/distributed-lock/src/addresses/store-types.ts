@@ -38,6 +38,8 @@ export interface ServerReport {
   readonly address: string;
   /** The problems that make locks unsafe on this server. Each names the problem, its consequence and its fix. */
   readonly findings: readonly string[];
+  /** What only some applications need, and the server lacks. A note is no failure. */
+  readonly notes?: readonly string[];
   /** How far its clock is ahead of the clock of this machine, in milliseconds. */
   readonly clockAheadMs: number;
 }

@@ -1,7 +1,12 @@
 // The commands that need a store (`ls`, `show`, `release` and `doctor`), and the help text. `run()` opens the store,
 // calls a command and prints its result.
 
-import { withoutPassword, type InspectionTerms, type StoresAt } from '../addresses/index.js';
+import {
+  withoutPassword,
+  type InspectionTerms,
+  type ServerReport,
+  type StoresAt,
+} from '../addresses/index.js';
 import {
   printable,
   findHeld,
@@ -263,22 +268,30 @@ async function doctor({ minReplicas, fence = '' }: CliArgs, store: OpenStore): P
     await store.locks.probe(address).catch((error: unknown) => {
       findings.push(`${address} cannot grant locks: ${rootCauseMessage(error)}.`);
     });
-  const inspected = await findingsAt(at, { keeps: 'locks', minReplicas }).catch((error: unknown) => {
+  const inspected = await reportsAt(at, { keeps: 'locks', minReplicas }).catch((error: unknown) => {
     if (findings.length === 0) throw error;
     return []; // a missing permission that is already reported also fails the inspection
   });
-  findings.push(...inspected);
-  if (database) findings.push(...(await findingsAt(database, { keeps: 'fences' })));
+  findings.push(...findingsIn(inspected));
+  if (database) findings.push(...findingsIn(await reportsAt(database, { keeps: 'fences' })));
   const inspectedAddresses = [address, ...(database ? [withoutPassword(fence)] : [])].join(' and ');
   const text =
     findings.length > 0
       ? findings.map((each) => `- ${each}`).join('\n')
       : `${inspectedAddresses}: all is well.`;
-  return { text, data: { findings }, isFine: findings.length === 0 };
+  const notes = inspected.flatMap((report) => report.notes ?? []);
+  return {
+    text: [text, ...notes.map((note) => `Note: ${note}`)].join('\n'),
+    data: { findings, ...(notes.length > 0 && { notes }) },
+    isFine: findings.length === 0,
+  };
 }
 
-async function findingsAt(at: StoresAt, terms: InspectionTerms): Promise<readonly string[]> {
-  const reports = (await at.inspect?.(terms)) ?? [];
+async function reportsAt(at: StoresAt, terms: InspectionTerms): Promise<readonly ServerReport[]> {
+  return (await at.inspect?.(terms)) ?? [];
+}
+
+function findingsIn(reports: readonly ServerReport[]): readonly string[] {
   return reports.flatMap(({ address, findings, clockAheadMs }) => {
     if (Math.abs(clockAheadMs) < MAX_CLOCK_SKEW_MS) return findings;
     const side = clockAheadMs > 0 ? 'ahead of' : 'behind';

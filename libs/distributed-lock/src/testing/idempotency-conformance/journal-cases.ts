@@ -137,6 +137,15 @@ export const journalCases: readonly IdempotencyConformanceCase[] = [
     assert.deepEqual(await one.listed(), [newer]);
   }),
 
+  journalCase('returns the stored body to a repeated takeover', async (one, other) => {
+    for (const entry of [newEntry(), newEntry({ isOpen: false, body: '' })]) {
+      await one.put(entry);
+      const takenOver = { ...entry, fence: FENCE + 1, version: 0 };
+      const write = { ...takenOver, body: 'unseen' };
+      assert.deepEqual([await other.put(write, 0), await other.put(write, 0)], [takenOver, takenOver]);
+    }
+  }),
+
   journalCase('takes over many entries at once, and overwrites none', async (one, other) => {
     const entries = await Promise.all(Array.from({ length: 40 }, () => one.put(newEntry())));
     const results = await Promise.all(

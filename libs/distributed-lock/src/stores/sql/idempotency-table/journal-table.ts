@@ -67,7 +67,7 @@ export class JournalTable {
     this.dialect = place.dialect;
     this.table = tableIn(place, name);
     this.now = NOW[this.dialect];
-    this.columns = ENTRY_COLUMNS[this.dialect];
+    this.columns = `${ENTRY_COLUMNS[this.dialect]}, expires_at_us <= ${this.now} AS has_expired`;
     if (this.dialect === 'postgres') this.#batched = this.#postgresBatch();
     if (this.dialect === 'mysql') this.#batched = this.#mysqlBatch();
   }
@@ -145,7 +145,7 @@ export class JournalTable {
     const resultOf = (row: BatchRow): JournalEntry => {
       const stored = entryOf(row);
       const isSame = stored.fence === fence && stored.version === version && stored.isOpen === isOpen;
-      return isSame && stored.body === body ? write : stored;
+      return isSame && (stored.body === write.body || Number(row['has_expired']) === 1) ? write : stored;
     };
     return {
       steps: Buffer.byteLength(body) <= LONGEST_BATCHED_BODY ? stepsOf(this.#batched, item) : [],

@@ -14,7 +14,7 @@ import {
   type OwnSession,
   type SqlDatabase,
 } from '../../../sql/index.js';
-import { DEFAULT_IDEMPOTENCY_TABLE } from '../idempotency-table/index.js';
+import { DEFAULT_IDEMPOTENCY_TABLE, journalTableOf } from '../idempotency-table/index.js';
 import { PROCESS_TABLE } from '../lease-table/index.js';
 
 const QUERY_TIMEOUT_MS = 5_000;
@@ -89,7 +89,26 @@ async function inspect(
         `${address} denies this user ${denied.join(', ')} on ${table}. Grant the privileges listed in docs/store/.`,
       );
   }
-  return { address, findings, clockAheadMs };
+  const note = keeps === 'locks' && (await journalNote(session, database, isWritable));
+  return { address, findings, clockAheadMs, ...(note && { notes: [`${address} ${note}`] }) };
+}
+
+/** Undefined if the table of the journal is usable. */
+async function journalNote(
+  session: OwnSession,
+  database: SqlDatabase,
+  isWritable: boolean,
+): Promise<string | undefined> {
+  const { name } = journalTableOf(database);
+  const purpose = 'Only attempt.step() needs it.';
+  if ((await missingTables(session, database, [name])).length > 0) {
+    return (
+      `has no table ${name} that this user can read. ${purpose} Create it in a migration: ` +
+      `await createLockTables(runner, { only: 'journal' }), or the SQL of: npx nestjs-distributed-lock schema ${database.dialect}`
+    );
+  }
+  const denied = isWritable ? await deniedPrivileges(session, database, name) : [];
+  return denied.length > 0 ? `denies this user ${denied.join(', ')} on ${name}. ${purpose}` : undefined;
 }
 
 /** Tries each kind of write, on no row. */
