@@ -56,9 +56,13 @@ const SECTIONS = {
   '`memoryIdempotencyStore()`': ['MemoryIdempotencyStoreOptions'],
 };
 
+const HIDDEN_TAGS = ['deprecated', 'internal'];
+const TYPE_FORMAT = ts.TypeFormatFlags.NoTruncation | ts.TypeFormatFlags.UseSingleQuotesForStringLiteralType;
+const PRINTER = ts.createPrinter({ removeComments: true });
+
 const HEAD = `# Options
 
-Generated from the docstrings. Durations are in milliseconds. [Upgrading](upgrading.md#deprecated-names) lists the deprecated options.
+Generated from the docstrings. Each option shows its type, and may be left out unless it says "required". Durations are in milliseconds. [Upgrading](upgrading.md#deprecated-names) lists the deprecated options.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */
@@ -97,15 +101,15 @@ export function optionsPage() {
  * Describes the options that are new, and refers to earlier sections for the others.
  *
  * @param {string} heading
- * @param {{ option: string, text: string }[]} options
+ * @param {{ option: string, type: string, isRequired: boolean, text: string }[]} options
  * @param {Map<string, string>} described the heading of each entry so far; this section's are added
  */
 function section(heading, options, described) {
   const entries = [];
   /** @type {Map<string, string[]>} */
   const shared = new Map();
-  for (const { option, text } of options) {
-    const entry = `- **\`${option}\`**: ${text}`;
+  for (const { option, type, isRequired, text } of options) {
+    const entry = `- **\`${option}\`** (${inlineCode(type)}${isRequired ? ', required' : ''}): ${text}`;
     const earlier = described.get(entry);
     if (earlier) shared.set(earlier, [...(shared.get(earlier) ?? []), `\`${option}\``]);
     else {
@@ -124,20 +128,96 @@ function section(heading, options, described) {
  */
 function optionsOf(checker, symbol, name) {
   if (!symbol) throw new Error(`${name} is exported nowhere.`);
-  const meant = symbol.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(symbol) : symbol;
-  const type = checker.getDeclaredTypeOfSymbol(meant);
-  /** @type {Map<string, string>} */
-  const texts = new Map();
-  for (const property of (type.isUnion() ? type.types : [type]).flatMap((part) => part.getProperties())) {
-    if (property.getJsDocTags(checker).some((tag) => ['deprecated', 'internal'].includes(tag.name))) continue;
-    const text = ts.displayPartsToString(property.getDocumentationComment(checker)).trim();
-    if (!texts.get(property.name)) texts.set(property.name, text); // of several forms, one has the text
-  }
-  return [...texts].map(([option, text]) => {
+  const type = checker.getDeclaredTypeOfSymbol(resolved(checker, symbol));
+  const forms = (type.isUnion() ? type.types : [type]).map((form) => form.getProperties());
+  const properties = forms
+    .flat()
+    .filter((property) => !property.getJsDocTags(checker).some((tag) => HIDDEN_TAGS.includes(tag.name)));
+  return [...new Set(properties.map((property) => property.name))].map((option) => {
+    const variants = properties.filter((property) => property.name === option);
+    // Of several forms, one has the text.
+    const text = variants
+      .map((property) => ts.displayPartsToString(property.getDocumentationComment(checker)).trim())
+      .find(Boolean);
     if (!text) throw new Error(`${name}.${option} has no description.`);
-    return { option, text: text.replace(/\s*\n\s*(- )?/g, (_, item) => (item ? '\n  - ' : ' ')) };
+    return {
+      option,
+      type: [...new Set(variants.flatMap((property) => alternativesOf(checker, property)))].join(' | '),
+      isRequired:
+        variants.length === forms.length && variants.every(({ flags }) => !(flags & ts.SymbolFlags.Optional)),
+      text: text.replace(/\s*\n\s*(- )?/g, (_, item) => (item ? '\n  - ' : ' ')),
+    };
   });
 }
+
+/**
+ * @param {ts.TypeChecker} checker
+ * @param {ts.Symbol} property
+ * @returns {string[]}
+ */
+function alternativesOf(checker, property) {
+  const declaration = property.declarations?.find(
+    (node) => ts.isPropertySignature(node) || ts.isMethodSignature(node),
+  );
+  if (!declaration?.type || ts.isMethodSignature(declaration))
+    return [
+      checker.typeToString(
+        checker.getNonNullableType(checker.getTypeOfSymbol(property)),
+        undefined,
+        TYPE_FORMAT,
+      ),
+    ];
+  return spelledOut(checker, declaration.type).filter(
+    (member) => member !== 'undefined' && member !== 'never',
+  );
+}
+
+/**
+ * The members of a union, as the source writes them. A type parameter or a short alias tells a reader nothing, so it gives way to what it stands for.
+ *
+ * @param {ts.TypeChecker} checker
+ * @param {ts.TypeNode} node
+ * @returns {string[]}
+ */
+function spelledOut(checker, node) {
+  if (ts.isUnionTypeNode(node)) return node.types.flatMap((member) => spelledOut(checker, member));
+  const type = checker.getTypeFromTypeNode(node);
+  if (type.isUnion() && type.types.every((part) => part.isLiteral()))
+    return type.types.map((part) => checker.typeToString(part, undefined, TYPE_FORMAT));
+  const definition = definitionOf(checker, node);
+  if (definition) return spelledOut(checker, definition);
+  const text = PRINTER.printNode(ts.EmitHint.Unspecified, node, node.getSourceFile());
+  return [
+    text
+      .replace(/\breadonly (?=\w+\??:)/g, '')
+      .replace(/;?\s+\}/g, ' }')
+      .replace(/\s+/g, ' '),
+  ];
+}
+
+/**
+ * @param {ts.TypeChecker} checker
+ * @param {ts.TypeNode} node
+ * @returns {ts.TypeNode | undefined} the constraint of a type parameter, or the right side of one of our aliases for a union or a function
+ */
+function definitionOf(checker, node) {
+  if (!ts.isTypeReferenceNode(node) || node.typeArguments) return undefined;
+  const symbol = checker.getSymbolAtLocation(node.typeName);
+  const [declaration] = (symbol && resolved(checker, symbol).declarations) ?? [];
+  if (!declaration || declaration.getSourceFile().isDeclarationFile) return undefined;
+  if (ts.isTypeParameterDeclaration(declaration)) return declaration.constraint;
+  if (!ts.isTypeAliasDeclaration(declaration)) return undefined;
+  return ts.isUnionTypeNode(declaration.type) || ts.isFunctionTypeNode(declaration.type)
+    ? declaration.type
+    : undefined;
+}
+
+/** @param {ts.TypeChecker} checker @param {ts.Symbol} symbol may be an import or an export */
+const resolved = (checker, symbol) =>
+  symbol.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(symbol) : symbol;
+
+/** @param {string} code may contain the backticks of a template literal */
+const inlineCode = (code) => (code.includes('`') ? `\`\` ${code} \`\`` : `\`${code}\``);
 
 if (process.argv[1] === import.meta.filename) {
   const page = optionsPage();

@@ -17,6 +17,13 @@ describe('the entry points', () => {
 });
 
 describe('the page of options', () => {
+  it('shows the type of each option, with the values of a mode spelled out', () => {
+    const page = optionsPage();
+    expect(page.match(/^- \*\*`\w+`\*\*(?! \(`).*/gm)).toBeNull();
+    expect(page).toContain("- **`mode`** (`'enforce' | 'observe'`): ");
+    expect(page).toContain('- **`locks`** (`LockService`, required): ');
+  });
+
   it('says what the code says, about every option (write it with: node scripts/options.mjs --write)', () => {
     expect(optionsPage()).toBe(readFileSync(OPTIONS_PAGE, 'utf8'));
   }, 120_000);
