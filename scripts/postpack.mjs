@@ -2,7 +2,7 @@
 // The repository's manifest needs `prepare` for installations from git. It is never edited, so an interrupted run leaves it whole.
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { dirname, join, resolve } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
 import { npm, REPOSITORY } from './prepare.mjs';
 
 const DEVELOPMENT_FIELDS = ['scripts', 'devDependencies', 'allowScripts'];
@@ -17,6 +17,11 @@ function repack() {
   try {
     for (const file of ['README.md', 'CHANGELOG.md', 'LICENSE'])
       cpSync(join(REPOSITORY, file), join(staging, file));
+    // The manifest's `files` selects the pages among these.
+    cpSync(join(REPOSITORY, 'docs'), join(staging, 'docs'), {
+      recursive: true,
+      filter: (path) => basename(path) !== '.vitepress',
+    });
     const dist = join(REPOSITORY, 'dist');
     cpSync(dist, join(staging, 'dist'), {
       recursive: true,

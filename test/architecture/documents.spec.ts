@@ -1,5 +1,6 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
+import ts from 'typescript';
 import { documents, pathsBelow, REPOSITORY } from './repository-files.js';
 
 describe.each(documents)('%s', (path) => {
@@ -32,6 +33,49 @@ describe.each(documents)('%s', (path) => {
     expect(missing).toEqual([]);
   });
 });
+
+describe('the pages that messages cite', () => {
+  const IN_THE_PACKAGE = 'node_modules/nestjs-distributed-lock/';
+  const citations = pathsBelow('libs/distributed-lock/src')
+    .filter((path) => path.endsWith('.ts') && !path.endsWith('spec.ts'))
+    .flatMap((source) => stringsOf(source).flatMap((text) => citationsIn(text, source)));
+
+  it('have their path in the package, which a user can open', () => {
+    expect(citations.length).toBeGreaterThan(0);
+    expect(citations.filter(({ folder }) => folder !== IN_THE_PACKAGE)).toEqual([]);
+  });
+
+  it('exist, and have the cited heading', () => {
+    const missing = citations.filter(
+      ({ page, heading }) =>
+        !existsSync(join(REPOSITORY, page)) || (heading !== undefined && !anchorsOf(page).includes(heading)),
+    );
+    expect(missing).toEqual([]);
+  });
+});
+
+/** The texts of a source file's strings and templates, if it names a page at all. Comments are for contributors, who have the repository. */
+function stringsOf(path: string): string[] {
+  const code = readFileSync(join(REPOSITORY, path), 'utf8');
+  const texts: string[] = [];
+  const visit = (node: ts.Node): void => {
+    if (ts.isStringLiteral(node) || ts.isTemplateLiteralToken(node)) texts.push(node.text);
+    ts.forEachChild(node, visit);
+  };
+  if (code.includes('docs/')) visit(ts.createSourceFile(path, code, ts.ScriptTarget.Latest));
+  return texts;
+}
+
+function citationsIn(text: string, source: string) {
+  return [...text.matchAll(/([\w/-]*?)(docs\/[\w/-]+(?:\.md)?)(?:#([\w-]+))?/g)].map(
+    ([, folder, page = '', heading]) => ({ source, folder, page, heading }),
+  );
+}
+
+function anchorsOf(path: string): string[] {
+  const explicit = readFileSync(join(REPOSITORY, path), 'utf8').matchAll(/<a id="([\w-]+)">/g);
+  return [...headingsOf(path), ...[...explicit].map(([, id = '']) => id)];
+}
 
 /** As GitHub and the site name them in links. */
 function headingsOf(path: string): string[] {

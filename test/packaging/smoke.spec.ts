@@ -1,4 +1,6 @@
+import { existsSync } from 'node:fs';
 import { join } from 'node:path';
+import { pathsBelow } from '../architecture/repository-files.js';
 import { openInEditor, type OpenFile } from './editor.js';
 import { ENTRY_POINTS, NAME, packLibrary, readJson, run, type PackedLibrary } from './packed-library.js';
 
@@ -9,13 +11,20 @@ describe('the tarball of npm pack', () => {
   afterAll(() => library.remove());
 
   it('holds dist, package.json and what people read, and nothing else', () => {
-    const others = library.files.filter((file) => !file.startsWith('dist/'));
+    const others = library.files.filter((file) => !/^(?:dist|docs)\//.test(file));
     expect(others.sort()).toEqual(['CHANGELOG.md', 'LICENSE', 'README.md', 'package.json']);
-    expect(library.files.length).toBeLessThanOrEqual(60);
-    expect(library.bytes).toBeLessThanOrEqual(600_000);
+    expect(library.files.filter((file) => file.startsWith('dist/')).length).toBeLessThanOrEqual(56);
+    expect(library.bytes).toBeLessThanOrEqual(1_100_000); // a third of it is the manual
     expect(library.files.filter((file) => file.includes('.spec.') || file.endsWith('.tsbuildinfo'))).toEqual(
       [],
     );
+  });
+
+  it('holds the whole manual, because messages cite it', () => {
+    const manual = pathsBelow('docs').filter((path) => /^docs\/(?:public\/|[^.]+\.md$)/.test(path));
+    expect(manual).toContain('docs/choose.md');
+    expect(library.files.filter((file) => file.startsWith('docs/')).sort()).toEqual(manual.sort());
+    expect(manual.filter((path) => !existsSync(join(library.source, path)))).toEqual([]);
   });
 
   it('names each entry point, also for versions of TypeScript that do not read export maps', () => {

@@ -88,7 +88,7 @@ describeOnEachDatabase('The fence', (start, dialect) => {
     await expect(call).rejects.toMatchObject({
       code: 'LOCK_CONFIG_INVALID',
       outcome: 'not-started',
-      message: expect.stringMatching(/"memory:default".*"redis:default".*"Move to another store"/s) as string,
+      message: expect.stringMatching(/"memory:default".*"redis:default".*#move-to-another-store/s) as string,
     });
   });
 

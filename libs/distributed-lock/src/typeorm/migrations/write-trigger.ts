@@ -115,7 +115,7 @@ const postgres: WriteTriggerBuilder = (table) => {
 BEGIN
   RAISE EXCEPTION '${rejectionMessage('%', table).replace(table.name, '%')}', TG_OP, TG_TABLE_NAME
     USING ERRCODE = '${REJECTED_SQLSTATE}', HINT = 'Write through a guarded DataSource under the lock of the row, or inside unfenced(); '
-      'for a manual repair, remove the trigger first: see docs/migrations.md of nestjs-distributed-lock.';
+      'for a manual repair, remove the trigger first: see node_modules/nestjs-distributed-lock/docs/write-trigger.md.';
 END $lock$`,
       ...remove,
       `CREATE TRIGGER "${WRITE_TRIGGER}" BEFORE UPDATE OR DELETE ON ${table.quoted} FOR EACH ROW ${unmarked}`,
