@@ -161,6 +161,7 @@ export {
   isUnresponsive,
   ResponseTimeoutError,
   pause,
+  promiseOf,
   retryBusyAfterMs,
   onResponseTimeout,
   Wait,

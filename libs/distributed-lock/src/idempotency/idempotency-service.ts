@@ -176,7 +176,10 @@ export class IdempotencyService {
     options: RunOnceOptions<T>,
     work: IdempotentWork<T>,
   ): Promise<T> {
-    const call = this.#callOf(key, readCallOptions(options));
+    const given = readCallOptions(options);
+    const delay = this.#lifecycle.delay(given.signal);
+    if (delay) await delay;
+    const call = this.#callOf(key, given);
     const onError = currentExecution()?.beginNestedCall();
     const startedAtMs = this.#clock.monotonicMs();
     const claimAndRun = (): Promise<T> => this.#claimAndRun(call, work);

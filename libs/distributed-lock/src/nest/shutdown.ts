@@ -2,9 +2,11 @@
 // Nest calls their hooks:
 //
 // 1. Before any `onModuleDestroy` of the application: leaders stop, and give up their roles.
-// 2. In `beforeApplicationShutdown`: new calls are rejected. Running work gets `shutdownGraceMs` to finish, while the
-//    transports can respond.
-// 3. Locks that are still held after that time count as lost, and are released.
+// 2. After every `beforeApplicationShutdown` of the application, such as the delay of Terminus: the consumers of BullMQ,
+//    RabbitMQ and Kafka stop fetching, and new calls are rejected. Work that has arrived gets `shutdownGraceMs` to
+//    finish, while the transports can respond and acknowledge.
+// 3. Locks that are still held after that time count as lost, and are released. Their jobs and messages go back to
+//    their queues.
 // 4. Calls are admitted again, for the application's other hooks and for work that closing the transports starts, such
 //    as `handleDisconnect`.
 // 5. Before any `onApplicationShutdown` of the application, where clients and data sources close: steps 2 and 3 run
@@ -19,18 +21,21 @@ import {
   type OnApplicationBootstrap,
   type OnApplicationShutdown,
   type OnModuleDestroy,
+  type OnModuleInit,
   type Type,
 } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
 import { LeaderElection, LockService, systemClock, warn } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
+import { BullWorkers } from './bullmq-workers.js';
 import { isUnderTest } from './framework/nest-internals.js';
 import { admitDisconnects } from './gateway-disconnects.js';
 import { warnOfLostLocks } from './lost-locks.js';
 import { idempotencyOf, retireLocks } from './methods/app-services.js';
 import { LOCK_OPTIONS, MODULE_RULES, type DistributedLockOptions } from './module-options.js';
 import { LockEvents } from './providers/lock-events.js';
+import { MessageConsumers } from './transports/message-consumers.js';
 
 /** A deploy sends these signals. They end the process at once unless it has a listener for them. */
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
@@ -44,7 +49,10 @@ const MIN_FINAL_GRACE_MS = 1_000;
  * locks.
  */
 @Injectable()
-export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationShutdown {
+export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
+  readonly #workers: BullWorkers;
+  readonly #consumers: MessageConsumers;
+  readonly #modulesReached = new Set<object>();
   #graceLeftMs: number;
   #drained: Promise<void> | undefined;
   #closed: Promise<void> | undefined;
@@ -57,12 +65,19 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
     @Inject(Campaigns) campaigns: Campaigns,
   ) {
     this.#graceLeftMs = options.shutdownGraceMs ?? MODULE_RULES.shutdownGraceMs.default;
+    locks.lifecycle.delaysRejections = true;
+    this.#workers = new BullWorkers(locks.lifecycle);
+    this.#consumers = new MessageConsumers(modules, locks.lifecycle);
     admitDisconnects(modules, locks.lifecycle);
     campaigns.isEnabled = options.campaign ?? MODULE_RULES.campaign.default;
     locks.events.subscribeToRare((event) => {
       if (event.type === 'own-chain-wait') warn('NESTED_CALL_WAITS', event);
     });
     warnOfLostLocks(locks);
+  }
+
+  onModuleInit(): void {
+    this.#workers.watch(this.modules);
   }
 
   onApplicationBootstrap(): void {
@@ -86,9 +101,10 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
     });
   }
 
-  /** An application with microservices may call its hooks several times. */
-  beforeApplicationShutdown(): Promise<void> {
-    return (this.#drained ??= this.#drain());
+  /** Drains when the last of `SHUTDOWN_MODULES` calls it. An application with microservices may call its hooks several times. */
+  async drainAfter(module: object): Promise<void> {
+    if (this.#modulesReached.add(module).size < SHUTDOWN_MODULES.length) return;
+    await (this.#drained ??= this.#drain());
   }
 
   close(): Promise<void> {
@@ -99,31 +115,40 @@ export class LockLifecycle implements OnApplicationBootstrap, BeforeApplicationS
     const { clock, lifecycle } = this.locks;
     const graceMs = this.#graceLeftMs;
     const deadlineMs = clock.monotonicMs() + graceMs;
+    let abandoned: Promise<void> | undefined;
+    lifecycle.graceOver.addEventListener('abort', () => {
+      this.#workers.abandon();
+      abandoned = this.#consumers.abandon();
+    });
+    this.#workers.stop();
+    this.#consumers.stop();
     await lifecycle.drain(graceMs);
     this.#graceLeftMs = Math.max(
       Math.floor(deadlineMs - clock.monotonicMs()),
       Math.min(graceMs, MIN_FINAL_GRACE_MS),
     );
     lifecycle.resume();
+    await abandoned;
   }
 
   async #close(): Promise<void> {
     const graceMs = this.#graceLeftMs;
     await Promise.all([this.locks.close(graceMs), idempotencyOf(this.locks)?.service.close({ graceMs })]);
+    this.#consumers.close();
     retireLocks(this.locks);
     this.events.end();
   }
 }
 
 /**
- * These run step 1 and start step 5. Nest orders hooks by the distance of their module, and its versions differ in the
- * direction, so one of the two is always first.
+ * These run step 1, and start steps 2 and 5. Nest orders hooks by the distance of their module, and its versions differ
+ * in the direction, so one of the two is always first, and the other last.
  */
 export const SHUTDOWN_MODULES: readonly Type[] = [shutdownModuleAt(-Infinity), shutdownModuleAt(Infinity)];
 
 function shutdownModuleAt(distance: number): Type {
   @Module({})
-  class LockShutdownModule implements OnModuleDestroy, OnApplicationShutdown {
+  class LockShutdownModule implements OnModuleDestroy, BeforeApplicationShutdown, OnApplicationShutdown {
     constructor(
       @Inject(LockLifecycle) private readonly lifecycle: LockLifecycle,
       @Inject(LeaderElection) private readonly elections: LeaderElection,
@@ -135,6 +160,10 @@ function shutdownModuleAt(distance: number): Type {
 
     onModuleDestroy(): Promise<void> {
       return this.elections.close();
+    }
+
+    beforeApplicationShutdown(): Promise<void> {
+      return this.lifecycle.drainAfter(this);
     }
 
     onApplicationShutdown(): Promise<void> {

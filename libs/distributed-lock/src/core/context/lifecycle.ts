@@ -1,16 +1,26 @@
 // The core's part of a graceful shutdown: stop admitting calls, wait for admitted work (the "drain"), then clean up.
 // `LockService` and `IdempotencyService` call it. nest/shutdown.ts lists the steps of the whole shutdown.
 
-import type { Clock } from '../runtime/clock.js';
+import { systemClock, type Clock } from '../runtime/clock.js';
 import { ShuttingDownError } from '../runtime/errors.js';
-import { Wait } from '../runtime/wait.js';
+import { pause, Wait } from '../runtime/wait.js';
+import { AsyncContext } from './async-context.js';
 import { currentExecution, Execution } from './execution.js';
 import { callingRequest, currentRequest, type RequestScope } from './request-scope.js';
+
+/** How long a rejection is delayed after a drain, so that a consumer is closed before it has failed its next job. */
+const REJECTION_DELAY_MS = 1_000;
+const FETCHED = { over: false };
 
 /** The work that one drain waits for. */
 class Period {
   readonly closing = new AbortController();
+  readonly halfOver = new AbortController();
   readonly graceOver = new AbortController();
+  /** Aborts when the drain has cleaned up. */
+  readonly ended = new AbortController();
+  /** By the system's monotonic clock, as the arrival of a request is. */
+  closingAtMs = Infinity;
   active = 0;
   idle: Wait | undefined;
   drained: Promise<void> | undefined;
@@ -23,6 +33,9 @@ class Period {
 
 /** Shared by the locks, idempotent calls, scheduled runs and leaders of one application. */
 export class Lifecycle {
+  /** Set if consumers may go on fetching during a shutdown, as in a Nest application. See {@link delay}. */
+  delaysRejections = false;
+  readonly #fetched = new AsyncContext<typeof FETCHED>();
   #period = new Period();
   #isClosed = false;
   readonly #cleanUps: (() => Promise<unknown> | void)[] = [];
@@ -41,13 +54,37 @@ export class Lifecycle {
 
   /**
    * Returns the signal that aborts when the current code may no longer start a call. New work is rejected as soon as a
-   * drain begins. Calls nested in admitted work may start until the grace period ends.
+   * drain begins. Work that has arrived by then, and calls nested in admitted work, may start until the grace period ends.
+   * A call that already waits for a lock gets half of that period, so that it has the other half to finish.
    */
   admission(): AbortSignal {
     const caller = currentExecution();
     if (caller) return caller.isCutShort ? caller.graceOver : this.graceOver;
     const request = currentRequest();
-    return request?.effects && !request.over ? this.graceOver : this.closing;
+    if (request?.effects && !request.over) return this.graceOver;
+    if (!this.#hasArrivedInTime()) return this.closing;
+    return this.closing.aborted ? this.graceOver : this.#period.halfOver.signal;
+  }
+
+  /**
+   * Await the result before asking for {@link admission}. It delays a call that would be rejected, unless a client waits
+   * for it and can retry elsewhere. Otherwise a consumer would fail its whole backlog in a moment.
+   *
+   * The delay lasts until the drain has ended, when calls may be admitted again.
+   *
+   * @param mayWait false shortens the delay, for a call that is not meant to wait
+   */
+  delay(signal: AbortSignal | undefined, mayWait = true): Promise<void> | undefined {
+    if (!this.closing.aborted || !this.delaysRejections) return undefined;
+    if (currentExecution() || !this.admission().aborted) return undefined;
+    const request = liveRequest();
+    const isOwed = this.#hasArrivedInTime() || request?.isEvent === true;
+    return request && !isOwed ? undefined : this.#delay(signal ? [signal] : [], mayWait, isOwed);
+  }
+
+  /** Runs a job that a worker has fetched. The shutdown stops that worker, and admits the calls of its jobs. */
+  runFetched<T>(work: () => T): T {
+    return this.#fetched.runFrom(undefined, FETCHED, work);
   }
 
   /** From its first effect on, the current request is admitted work, even if its handler has no decorator. */
@@ -78,6 +115,8 @@ export class Lifecycle {
    * @throws {ShuttingDownError} a drain has begun; `work` did not run
    */
   async run<T>(work: (execution: Execution) => Promise<T> | T): Promise<T> {
+    const delay = this.delay(undefined);
+    if (delay) await delay;
     if (this.admission().aborted) throw shuttingDown('The work');
     return this.runAdmitted(work);
   }
@@ -115,16 +154,41 @@ export class Lifecycle {
     return this.drain(graceMs);
   }
 
+  #hasArrivedInTime(): boolean {
+    const request = liveRequest();
+    if (!request) return this.#fetched.current !== undefined;
+    return request.isFetched === true || (request.arrivedAtMs ?? Infinity) < this.#period.closingAtMs;
+  }
+
+  /** It uses the system's clock: nobody advances a manual one after the application has closed. */
+  async #delay(signals: readonly AbortSignal[], mayWait: boolean, isOwed: boolean): Promise<void> {
+    const { ended, drained } = this.#period;
+    if (mayWait || isOwed)
+      await pause(systemClock, { timeoutMs: Infinity, signals: [...signals, ended.signal] });
+    if (ended.signal.aborted) await drained; // Its first caller resumes.
+    if (!isOwed || this.#isClosed) await pause(systemClock, { timeoutMs: REJECTION_DELAY_MS, signals });
+  }
+
   async #drain(period: Period, graceMs: number): Promise<void> {
+    period.closingAtMs = systemClock.monotonicMs();
     period.closing.abort();
     if (period.active > 0 && graceMs > 0) {
+      const half = this.clock.schedule(graceMs / 2, () => period.halfOver.abort());
       await new Promise((resolve) => {
         period.idle = new Wait(this.clock, { timeoutMs: graceMs, signals: [] }, resolve);
       });
+      half.cancel();
     }
+    period.halfOver.abort();
     period.graceOver.abort();
     await Promise.all(this.#cleanUps.map(async (cleanUp) => cleanUp()));
+    period.ended.abort();
   }
+}
+
+function liveRequest(): RequestScope | undefined {
+  const request = currentRequest();
+  return request?.over === false ? request : undefined;
 }
 
 /** @param subject what was rejected, as the beginning of a sentence */

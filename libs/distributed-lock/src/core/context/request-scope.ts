@@ -8,6 +8,12 @@ import { currentExecution, type Execution } from './execution.js';
 export interface RequestScope {
   /** True once the handler has finished. Work that it did not await stays in its scope. */
   readonly over: boolean;
+  /** By the system's monotonic clock. A shutdown serves the requests that arrived before it began. */
+  readonly arrivedAtMs?: number;
+  /** True for a message of a queue whose consumer a shutdown stops. The shutdown serves it whenever it arrived. */
+  readonly isFetched?: boolean;
+  /** True if no sender waits for the result, so that nobody would retry after a rejection. */
+  readonly isEvent?: boolean;
   /** Set once the handler has run a locked or idempotent body. `idempotent`: a retry would repeat none of them. */
   effects?: 'idempotent' | 'unprotected';
   /** How many of the handler's own calls have not settled. They continue if it fails, as in `Promise.all()`. */

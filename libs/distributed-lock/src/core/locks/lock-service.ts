@@ -194,6 +194,8 @@ export class LockService {
     const onError = currentExecution()?.beginNestedCall();
     const onSettled = this.lifecycle.notePending('unprotected');
     try {
+      const delay = given.lease === undefined ? this.lifecycle.delay(given.signal) : undefined;
+      if (delay) await delay;
       if (isList(key)) return await this.#withLocks(key, given, work);
       // Join before any await. If the caller does not await this call, the hold must count it before the caller
       // returns.
@@ -232,6 +234,8 @@ export class LockService {
     if (runInContext) return runInContext(() => this.acquire(key, written));
     const onError = currentExecution()?.beginNestedCall();
     try {
+      const delay = this.lifecycle.delay(given.signal, given.waitMs !== 0);
+      if (delay) await delay;
       if (isList(key)) return await leaseForAll(await this.#takeAll(key, given, 'caller'));
       const backlog = this.#pace.step(queueKeyOf(key));
       const options = backlog ? { ...given } : given;

@@ -41,6 +41,12 @@ const CUSTOM = '__customRouteArgs__';
 
 /** `@MessagePattern()` and `@EventPattern()` of `@nestjs/microservices`. */
 const MESSAGE_PATTERN = 'microservices:pattern';
+/** Which of those two it is. */
+const MESSAGE_HANDLER_TYPE = 'microservices:handler_type';
+const EVENT_HANDLER = 2;
+/** `@Processor()` of `@nestjs/bullmq`, and the property of its `WorkerHost` that gets the worker. */
+const BULL_PROCESSOR = 'bullmq:processor_metadata';
+const BULL_WORKER = '_worker';
 /** `@WebSocketGateway()` of `@nestjs/websockets`. */
 const GATEWAY = 'websockets:is_gateway';
 /** `@SubscribeMessage()` of `@nestjs/websockets`. */
@@ -312,6 +318,42 @@ export function isMessageHandler(place: Place): boolean {
   return metadataAt(place, MESSAGE_PATTERN) !== undefined;
 }
 
+/** Whether it has `@EventPattern()`, so that no sender waits for its result. */
+export function isEventHandler(handler: object): boolean {
+  return Reflect.getMetadata(MESSAGE_HANDLER_TYPE, handler) === EVENT_HANDLER;
+}
+
+export interface BullJob {
+  moveToDelayed(timestampMs: number, token?: string): Promise<void>;
+}
+
+export interface BullWorker {
+  readonly opts: { readonly maxStalledCount?: number };
+  /** Protected in BullMQ. The worker reads it for each job. */
+  processFn?: (job: BullJob, token?: string, ...rest: unknown[]) => Promise<unknown>;
+  emit: (...event: unknown[]) => boolean;
+  close(): Promise<void>;
+}
+
+/** Passes the worker of each `@Processor()` to `listener`, also one that is registered later. */
+export function onBullWorkers(modules: ModulesContainer, listener: (worker: BullWorker) => void): void {
+  for (const provider of providersOf(modules)) {
+    const host: unknown = provider.instance;
+    if (typeof host !== 'object' || typeof host?.constructor !== 'function') continue;
+    if (!Reflect.hasMetadata(BULL_PROCESSOR, host.constructor)) continue;
+    let worker = Reflect.get(host, BULL_WORKER) as BullWorker | undefined;
+    if (worker) listener(worker);
+    Reflect.defineProperty(host, BULL_WORKER, {
+      configurable: true,
+      get: () => worker,
+      set(given: BullWorker | undefined) {
+        worker = given;
+        if (given) listener(given);
+      },
+    });
+  }
+}
+
 /** The handlers of all transports. */
 export function handlersOf(owner: object): object[] {
   const marks = [HTTP_METHOD, MESSAGE_PATTERN, SOCKET_MESSAGE, ...GRAPHQL_METHODS];
@@ -351,7 +393,7 @@ interface GuardsConsumer {
 interface ConsumerWrappers {
   appliesTo(handler: object): boolean;
   /** Runs inside all interceptors, around the pipes and the handler. */
-  handler(context: ExecutionContext, next: () => unknown): unknown;
+  handler(context: ExecutionContext, instance: object, next: () => unknown): unknown;
   /** Gets the result of the guards, and that of the outermost interceptor. */
   result(result: Promise<unknown>): Promise<unknown>;
 }
@@ -374,7 +416,7 @@ export function wrapConsumers(creator: ExternalContextCreator, wrap: ConsumerWra
     if (!wrap.appliesTo(handler)) return intercept.apply(this, invocation);
     const context = this.createContext(args, instance, handler);
     context.setType(rest[0]);
-    const inner = (): unknown => wrap.handler(context, next);
+    const inner = (): unknown => wrap.handler(context, instance, next);
     return wrap.result(intercept.call(this, enhancers, args, instance, handler, inner, ...rest));
   };
   guards.tryActivate = function (...invocation) {

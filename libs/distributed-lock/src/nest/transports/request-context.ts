@@ -18,10 +18,13 @@ import {
   type RequestScope,
 } from '../../core/index.js';
 import { redacted } from '../errors/redacted-error.js';
-import { handlersOf, wrapConsumers } from '../framework/nest-internals.js';
+import { handlersOf, isEventHandler, wrapConsumers } from '../framework/nest-internals.js';
+import { arrivalMsOf, watchArrivals } from './arrivals.js';
+import { MessageConsumers } from './message-consumers.js';
 
 interface NestRequest extends RequestScope {
   readonly context: ExecutionContext;
+  readonly onFinish: (() => void) | undefined;
   over: boolean;
 }
 
@@ -30,14 +33,28 @@ export function currentExecutionContext(): ExecutionContext | undefined {
   return (currentRequest() as NestRequest | undefined)?.context;
 }
 
-/** Runs a handler in its request context. A synchronous handler stays synchronous. */
+/**
+ * Runs a handler in its request context. A synchronous handler stays synchronous.
+ *
+ * @param onFetchedEnd given for a message of a queue whose consumer a shutdown stops. It is called when the handler ends
+ */
 export function runHandler(
   context: ExecutionContext,
   handler: () => unknown,
   toClientError: (error: unknown) => unknown = (error) => error,
+  onFetchedEnd?: () => void,
 ): unknown {
   const pending = { idempotent: 0, unprotected: 0 };
-  const request: NestRequest = { context, over: false, enclosing: currentExecution(), pending };
+  const request: NestRequest = {
+    context,
+    over: false,
+    enclosing: currentExecution(),
+    pending,
+    arrivedAtMs: arrivalMsOf(context),
+    isFetched: onFetchedEnd !== undefined,
+    isEvent: context.getType() === 'rpc' && isEventHandler(context.getHandler()),
+    onFinish: onFetchedEnd,
+  };
   const fail = (error: unknown): never => {
     finish(request);
     throw toClientError(hasStarted(request) ? errorOfStartedWork(error) : error);
@@ -68,6 +85,7 @@ function finish(request: NestRequest): void {
   if (request.over) return;
   request.over = true;
   request.untrack?.();
+  request.onFinish?.();
 }
 
 /**
@@ -94,9 +112,11 @@ export function provideRequestContext(owner: object): void {
  * @throws {LockConfigInvalidError} this version of Nest calls its handlers in an unknown way
  */
 export function wrapHandlers(creator: ExternalContextCreator): void {
+  watchArrivals();
   const isKnown = wrapConsumers(creator, {
     appliesTo: (handler) => Reflect.hasMetadata(HAS_CONTEXT, handler),
-    handler: runHandler,
+    handler: (context, instance, next) =>
+      runHandler(context, next, undefined, MessageConsumers.receive(context, instance)),
     result: (result) =>
       result.then(
         (value) => (isObservable(value) ? value.pipe(catchError(throwRedacted)) : value),

@@ -1,0 +1,159 @@
+// Stops the RabbitMQ and Kafka consumers of an application when it shuts down, and makes the shutdown wait for the
+// messages that they have fetched. Nest does not list its transport servers, so request-context.ts reports each message.
+
+import { setImmediate as nextTurn } from 'node:timers/promises';
+
+import type { ExecutionContext } from '@nestjs/common';
+import type { ModulesContainer } from '@nestjs/core';
+
+import { promiseOf, type Lifecycle } from '../../core/index.js';
+import { providersOf } from '../framework/nest-internals.js';
+
+/** The parts of `RmqContext` and `KafkaContext` of `@nestjs/microservices` that are used here. */
+interface RmqContext {
+  getChannelRef(): RmqChannel;
+  getMessage(): { readonly fields?: { readonly consumerTag?: string } };
+}
+
+interface RmqChannel {
+  cancel(consumerTag: string): Promise<unknown>;
+  close(): Promise<unknown>;
+  once?(event: 'close', listener: () => void): void;
+}
+
+interface KafkaContext {
+  getConsumer(): { pause(topics: { topic: string }[]): void };
+  getTopic(): string;
+}
+
+type QueueContext = Partial<RmqContext & KafkaContext>;
+
+/** One RabbitMQ consumer or one Kafka topic. */
+interface Subscription {
+  /** How many of its handlers have not ended. */
+  running: number;
+  stopFetching(): unknown;
+  /** Returns all unacknowledged messages to the queue. */
+  abandon?(): Promise<unknown>;
+}
+
+/** The running applications that have a controller of this class. */
+const applications = new WeakMap<object, Set<MessageConsumers>>();
+
+/** The consumers of one application. */
+export class MessageConsumers {
+  /** By channel or Kafka consumer, and then by consumer tag or topic. */
+  readonly #subscriptions = new Map<object, Map<string, Subscription>>();
+  readonly #controllerTypes: readonly object[];
+  readonly #instances = new WeakSet<object>();
+  #isStopping = false;
+
+  /**
+   * Notes that a handler begins. Call the returned function when it has ended.
+   *
+   * @returns undefined unless the message is from RabbitMQ or Kafka
+   */
+  static receive(host: ExecutionContext, controller: object): (() => void) | undefined {
+    if (host.getType() !== 'rpc') return undefined;
+    const context = host.switchToRpc().getContext<QueueContext | undefined>();
+    const isRabbitMq = context?.getChannelRef && context.getMessage;
+    if (!isRabbitMq && !(context?.getConsumer && context.getTopic)) return undefined;
+    const owner = [...(applications.get(controller.constructor) ?? [])].find((one) => one.#owns(controller));
+    return owner && owner.#receive(context);
+  }
+
+  constructor(
+    private readonly modules: ModulesContainer,
+    private readonly lifecycle: Lifecycle,
+  ) {
+    this.#controllerTypes = [...modules.values()].flatMap(({ controllers }) =>
+      [...controllers.values()].flatMap(({ metatype }) => metatype ?? []),
+    );
+    for (const type of this.#controllerTypes)
+      applications.set(type, (applications.get(type) ?? new Set<MessageConsumers>()).add(this));
+  }
+
+  /** Stops fetching. Call it before the drain, which then waits for the messages that are fetched. */
+  stop(): void {
+    this.#isStopping = true;
+    for (const subscription of this.#all) this.#stop(subscription);
+  }
+
+  /**
+   * Call it when the grace period ends, before the running handlers lose their locks. They would report that as a
+   * failure of their messages.
+   */
+  async abandon(): Promise<void> {
+    const unfinished = this.#all.filter(({ running }) => running > 0);
+    // A channel that has already closed has returned its messages.
+    await Promise.allSettled(unfinished.map((subscription) => promiseOf(() => subscription.abandon?.())));
+  }
+
+  close(): void {
+    for (const type of this.#controllerTypes) applications.get(type)?.delete(this);
+  }
+
+  get #all(): Subscription[] {
+    return [...this.#subscriptions.values()].flatMap((byName) => [...byName.values()]);
+  }
+
+  #owns(controller: object): boolean {
+    if (this.#instances.has(controller)) return true;
+    const providers = providersOf(this.modules).filter(({ metatype }) => metatype === controller.constructor);
+    if (providers.some(({ instance }) => instance === controller)) this.#instances.add(controller);
+    return this.#instances.has(controller) || providers.some((one) => !one.isDependencyTreeStatic());
+  }
+
+  #receive(context: QueueContext): (() => void) | undefined {
+    const subscription = context.getChannelRef
+      ? this.#ofRabbitMq(context as RmqContext)
+      : this.#ofKafka(context as KafkaContext);
+    if (!subscription) return undefined;
+    subscription.running += 1;
+    const untrack = this.lifecycle.track();
+    return () => {
+      subscription.running -= 1;
+      // An interceptor acknowledges after the handler has ended, and `RmqAckInterceptor` waits one turn for that.
+      void nextTurn()
+        .then(() => nextTurn())
+        .then(untrack);
+    };
+  }
+
+  #ofRabbitMq(context: RmqContext): Subscription | undefined {
+    const channel = context.getChannelRef();
+    const consumerTag = context.getMessage().fields?.consumerTag;
+    if (consumerTag === undefined) return undefined; // A custom transport.
+    if (!this.#subscriptions.has(channel)) channel.once?.('close', () => this.#subscriptions.delete(channel));
+    return this.#subscription(channel, consumerTag, () => ({
+      running: 0,
+      stopFetching: () => channel.cancel(consumerTag),
+      abandon: () => channel.close(),
+    }));
+  }
+
+  /** Pauses the topic. After `consumer.stop()`, kafkajs would ignore the `commitOffsets()` of a running handler. */
+  #ofKafka(context: KafkaContext): Subscription {
+    const [consumer, topic] = [context.getConsumer(), context.getTopic()];
+    return this.#subscription(consumer, topic, () => ({
+      running: 0,
+      stopFetching: () => consumer.pause([{ topic }]),
+    }));
+  }
+
+  #subscription(client: object, name: string, create: () => Subscription): Subscription {
+    const byName = this.#subscriptions.get(client) ?? new Map<string, Subscription>();
+    const known = byName.get(name);
+    if (known) return known;
+    const subscription = create();
+    this.#subscriptions.set(client, byName.set(name, subscription));
+    if (this.#isStopping) this.#stop(subscription);
+    return subscription;
+  }
+
+  #stop(subscription: Subscription): void {
+    const untrack = this.lifecycle.track();
+    // It fails only if the connection has ended, and then nothing is fetched either.
+    promiseOf(() => subscription.stopFetching()).then(untrack, untrack);
+  }
+}
