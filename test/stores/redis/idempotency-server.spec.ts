@@ -147,6 +147,28 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     );
   });
 
+  it('sends concurrent journal writes in one command, and leaves no key of a finished call', async () => {
+    const journal = store.journal!;
+    const ids = Array.from({ length: 20 }, newId);
+    const putAll = (terms: object) =>
+      Promise.all(
+        ids.map((id) =>
+          journal.put(
+            'space',
+            { id, fence: 1, version: 0, isOpen: true, body: '', forMs: Infinity, ...terms },
+            TIMEOUT_MS,
+          ),
+        ),
+      );
+    await journal.open();
+    await putAll({});
+    expect((await raw.keys('*')).sort()).toEqual(
+      ['due', 'open', 'opened'].map((name) => `idempotency:journal:{space}:${name}`),
+    );
+    expect(await commandsDuring(() => putAll({ version: 1, isOpen: false, forMs: 0 }))).toEqual(['evalsha']);
+    expect(await raw.keys('*')).toEqual([]);
+  });
+
   it('rejects at boot a server that may evict records', async () => {
     await raw.config('SET', 'maxmemory-policy', 'allkeys-lru');
     await expect(store.open?.()).rejects.toThrow(/may evict/);

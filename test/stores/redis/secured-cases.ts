@@ -1,7 +1,7 @@
 import { inspect } from 'node:util';
 
 import { IdempotencyService } from 'nestjs-distributed-lock';
-import { redisStore } from 'nestjs-distributed-lock/redis';
+import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis';
 
 import { eventually, until } from '../../support/eventually.js';
 import { runCommand } from '../../support/processes/command-line.js';
@@ -50,6 +50,36 @@ export function describeSecured(kind: 'redis' | 'valkey') {
         (entry) => entry[entry.indexOf('object') + 1],
       );
       expect(denied.filter((command) => command !== 'client|setinfo')).toEqual([]); // optional, sent by ioredis
+    });
+
+    it('names the permissions that the journal lacks, and needs only the documented ones', async () => {
+      const records = redisIdempotencyStore({
+        url: server.url,
+        keyPrefix: 'billing:',
+        tls: { ca: certificates().ca },
+      });
+      running.push({ stop: () => records.close() });
+      const journal = records.journal!;
+      const entry = { id: 'a', fence: 1, version: 0, isOpen: true, body: '' };
+      expect(await journal.get('space', 'a', 5_000)).toBeNull();
+      await admin(`ACL SETUSER app ${documentedPermissions('redis-steps')}`);
+      for (const command of documentedPermissions('redis-steps').split(' ')) {
+        await admin(`ACL SETUSER app ${command.replace('+', '-')}`);
+        await expect(journal.open()).rejects.toThrow('rejected a test write');
+        await admin(`ACL SETUSER app ${command}`);
+      }
+
+      await journal.open();
+      await journal.put('space', { ...entry, forMs: 60_000 }, 5_000);
+      await journal.postpone('space', entry, 0, 5_000);
+      expect(await journal.takeDue('space', 5, 60_000, 5_000)).toEqual([entry]);
+      expect((await journal.list('space', '', 5, 5_000)).entries).toMatchObject([entry]);
+      for (const write of [{ version: 1 }, { fence: 2 }, { fence: 2, version: 1, forMs: 0 }])
+        await journal.put('space', { ...entry, isOpen: false, forMs: 60_000, ...write }, 5_000);
+      expect([await journal.count('space', 0, 5_000), await journal.get('space', 'a', 5_000)]).toEqual([
+        0,
+        null,
+      ]);
     });
 
     it('connects with each URL form', async () => {

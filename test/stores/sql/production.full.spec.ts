@@ -12,6 +12,7 @@ import { IdempotencyService, LockService, storesAt, type StoresAtOptions } from 
 import {
   connectionOptions,
   createLockTables,
+  createLockTablesSql,
   guardDataSource,
   typeormStore,
 } from 'nestjs-distributed-lock/typeorm';
@@ -148,6 +149,32 @@ for (const kind of ['postgres', 'mariadb', 'mysql'] as const)
       expect((await invoices.find()).map(({ status }) => status)).toEqual(['SECOND', 'SECOND']);
       expect(warn.mock.calls).toEqual([]);
       expect(await runCommand(['doctor', '--fence', url], url)).toMatchObject({ code: 0, complained: '' });
+    });
+
+    it('needs a privilege on the journal only for steps', async () => {
+      const store = (await storesAt(url, { migrationMs: 0 })).records!();
+      cleanups.push(() => store.close());
+      const journal = store.journal!;
+      const table = `${schema}.idempotency_record_journal`;
+      const withoutSteps = async () => [await journal.get('space', 'a', 5_000), await store.purge(10, 5_000)];
+      expect(await withoutSteps()).toEqual([null, 0]);
+      const create = createLockTablesSql(isPostgres ? kind : 'mysql', {
+        only: 'journal',
+        ...(isPostgres && { schema }),
+      });
+      await runSql(sql.adminUrl, ...create);
+      expect(await withoutSteps()).toEqual([null, 0]);
+
+      await runSql(sql.adminUrl, `GRANT SELECT, INSERT ON ${table} TO ${SQL_USER}`);
+      await expect(journal.open()).rejects.toThrow('Grant the privileges');
+      expect(await runCommand(['doctor'], url)).toMatchObject({
+        code: 0,
+        said: expect.stringContaining('denies this user UPDATE, DELETE on idempotency_record_journal'),
+      });
+      await runSql(sql.adminUrl, `GRANT UPDATE, DELETE ON ${table} TO ${SQL_USER}`);
+      await journal.open();
+      await journal.put('space', { id: 'a', fence: 1, version: 0, isOpen: false, body: '', forMs: 0 }, 5_000);
+      expect(await store.purge(10, 5_000)).toBe(1);
     });
 
     it('replaces a half-open TLS connection', async () => {
