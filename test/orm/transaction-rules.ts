@@ -32,6 +32,17 @@ export function innerCalls(bank: Bank): void {
     expect([await balance(), held()]).toEqual([8, []]);
   });
 
+  it('limits the session before the first statement under an inner lock, so that a frozen owner blocks nobody', async () => {
+    const { db, locks, client, id, key, balance } = await setUp(bank, { idleLimitMs: 77_000 });
+    const isLimited =
+      bank.kind === 'postgres'
+        ? "current_setting('idle_in_transaction_session_timeout') = '77s' AND current_setting('application_name') LIKE '%lock:%'"
+        : '@@wait_timeout = 77';
+    const update = `UPDATE account SET balance = 1 WHERE id = ${id} AND ${isLimited}`;
+    await db.transaction((tx) => locks.withLock(key, () => client.execute(tx, update)), OUTER);
+    expect(await balance()).toBe(1);
+  });
+
   it('lets a nested transaction() join under an inner lock, but not bypass the transaction that retains it', async () => {
     const { db, locks, client, id, key, pay, balance } = await setUp(bank);
     const nested = () => locks.withLock(key, () => db.transaction((tx) => deposit(client, tx, id, 1)));

@@ -14,6 +14,7 @@ import {
   DistributedLockModule,
   IdempotencyService,
   Idempotent,
+  type Lease,
   Locked,
   LockService,
   memoryStore,
@@ -281,6 +282,187 @@ for (const [name, library] of Object.entries({
       await expect(app.host.withTransaction(work)).rejects.toBe(FAILURE);
       rolledBack.open();
       expect(await branch).toBe(MAIN_CLIENT);
+    });
+
+    describe('a listener of a locked method', () => {
+      const heldKeys = () => app.locks.leases.map((lease) => lease.key);
+      const receipt = (id: number, before?: Work) =>
+        app.host.withTransaction(READ_COMMITTED, async () => {
+          await before?.();
+          await app.accounts.add(id, 1);
+        });
+
+      it('runs an ordinary transaction after the release', async () => {
+        const { id, key, balance } = await bank.account();
+        const released = gate();
+        const [listener] = await app.locks.withLock(key, () => [released.opened.then(() => receipt(id))]);
+        await app.locks.withLock(key, () => (released.open(), listener));
+        expect(await balance()).toBe(1);
+      });
+
+      it.each([
+        ['commits', () => Promise.resolve(), 1],
+        ['rolls back', fail, 0],
+      ])('retains the lock until its open transaction %s', async (_, then, left) => {
+        const { id, key, balance } = await bank.account();
+        const returned = gate();
+        const [listener] = await app.locks.withLock(key, () => [
+          receipt(id, () => returned.opened.then(then)),
+        ]);
+        const held = heldKeys();
+        returned.open();
+        await Promise.allSettled([listener]);
+        expect([held, heldKeys(), await balance()]).toEqual([[key], [], left]);
+      });
+
+      it('rolls back if the retained lock is lost', async () => {
+        const { id, key, balance } = await bank.account();
+        const lost = gate();
+        const [listener] = await app.locks.withLock(key, () => [receipt(id, () => lost.opened)]);
+        for (const lease of app.locks.leases) lease.lose('expired');
+        lost.open();
+        await expect(listener).rejects.toMatchObject({ code: 'LEASE_LOST' });
+        expect(await balance()).toBe(0);
+      });
+
+      it('commits after an explicit release', async () => {
+        const { id, key, balance } = await bank.account();
+        const [begun, released] = [gate(), gate()];
+        const lease = await app.locks.acquire(key);
+        const [listener] = await lease.run(() => [receipt(id, () => (begun.open(), released.opened))]);
+        await begun.opened;
+        await lease.release();
+        released.open();
+        await listener;
+        expect(await balance()).toBe(1);
+      });
+
+      it.each([
+        ['at once', (lease: Lease) => lease.lose('expired')],
+        [
+          'only at the release',
+          ({ qualifiedKey: key, ownerId }: Lease) => app.store.release({ key, ownerId, keepForMs: 0 }, 5_000),
+        ],
+      ])('is rejected after a loss that the owner noticed %s', async (_, lose) => {
+        const { id, key, balance } = await bank.account();
+        const ended = gate();
+        const late: Promise<unknown>[] = [];
+        const add = () => app.accounts.add(id, 1);
+        const call = app.locks.withLock(key, async (lease) => {
+          for (const begin of [
+            () => receipt(id),
+            () => app.host.withTransaction(Propagation.RequiresNew, add),
+            () => app.host.withoutTransaction(() => receipt(id)),
+          ])
+            late.push(ended.opened.then(begin));
+          await lose(lease);
+        });
+        await expect(call).rejects.toMatchObject({ code: 'LEASE_LOST' });
+        ended.open();
+        expect(await Promise.allSettled(late)).toMatchObject(
+          Array(3).fill({ reason: { code: 'LEASE_LOST' } }),
+        );
+        expect(await balance()).toBe(0);
+      });
+
+      it('may acquire the same lock, beside other listeners', async () => {
+        const [{ id, key, balance }, other] = [await bank.account(), await bank.account()];
+        const [resumed, written] = [gate(), gate()];
+        const locking = () =>
+          app.host.withTransaction(READ_COMMITTED, () =>
+            app.locks.withLock(key, async () => {
+              await app.accounts.add(id, 1);
+              resumed.open();
+              await written.opened;
+            }),
+          );
+        const listeners = await app.locks.withLock(key, () => [
+          locking(),
+          locking(),
+          receipt(other.id, () => resumed.opened).finally(written.open),
+        ]);
+        await Promise.all(listeners);
+        expect([await balance(), await other.balance(), heldKeys()]).toEqual([2, 1, []]);
+      });
+    });
+
+    it.each([
+      ['directly', (work: Work) => work()],
+      ...[Propagation.Required, Propagation.Supports, Propagation.Nested].map(
+        (mode) => [`in ${mode}`, (work: Work) => app.host.withTransaction(mode, work)] as const,
+      ),
+    ])('rejects a branch of a failed savepoint that writes %s, and commits the rest', async (_, call) => {
+      const { id, key, balance } = await bank.account();
+      const rolledBack = gate();
+      let branch!: Promise<unknown>;
+      const transfer = () => {
+        branch = rolledBack.opened.then(() => call(() => app.accounts.add(id, 10)));
+        return Promise.all([branch, fail()]);
+      };
+      await app.host.withTransaction(READ_COMMITTED, async () => {
+        const nested = app.locks.withLock(key, () => app.host.withTransaction(Propagation.Nested, transfer));
+        await expect(nested).rejects.toBe(FAILURE);
+        rolledBack.open();
+        await expect(branch).rejects.toThrow(/savepoint was rolled back|Failed query/);
+        await app.accounts.add(id, 1);
+      });
+      expect(await balance()).toBe(1);
+    });
+
+    it('rolls back the statements of a failed savepoint that are under way, and its inner savepoints', async () => {
+      const [{ id, balance }, other] = [await bank.account(), await bank.account()];
+      const [entered, rolledBack] = [gate(), gate()];
+      const branches: Promise<unknown>[] = [];
+      const write = async () => await app.client.write(app.host.tx, other.id, 7);
+      await app.accounts.lockFirst(id, async () => {
+        const nested = app.host.withTransaction(Propagation.Nested, async () => {
+          branches.push(
+            app.host.withTransaction(Propagation.Nested, () => (entered.open(), rolledBack.opened)),
+          );
+          await entered.opened;
+          branches.push(Promise.allSettled([write(), write()]));
+          throw FAILURE;
+        });
+        await expect(nested).rejects.toBe(FAILURE);
+        rolledBack.open();
+        expect(await Promise.allSettled(branches)).toMatchObject([
+          { reason: { code: 'OUTSIDE_TRANSACTION' } },
+          { status: 'fulfilled' },
+        ]);
+      });
+      expect([await balance(), await other.balance()]).toEqual([1, 0]);
+    });
+
+    it('follows the propagation of a call that begins after a failure', async () => {
+      const { id, balance } = await bank.account();
+      const rolledBack = gate();
+      const isMain = async () => app.host.tx === MAIN_CLIENT;
+      let late!: Promise<unknown>;
+      const calls = async () => [
+        await app.host.withTransaction(Propagation.NotSupported, isMain),
+        await app.host.withTransaction(Propagation.Never, isMain),
+        await app.host.withoutTransaction(isMain),
+        await app.host.withTransaction(Propagation.Supports, isMain),
+        await app.host.withTransaction(Propagation.RequiresNew, () => app.accounts.add(id, 10)),
+      ];
+      const work = () => ((late = rolledBack.opened.then(calls)), fail());
+      await expect(app.accounts.lockFirst(id, work)).rejects.toBe(FAILURE);
+      rolledBack.open();
+      expect([await late, await balance()]).toEqual([[true, true, true, false, 0], 10]);
+    });
+
+    it('rejects the write of work that has outlived its session', async () => {
+      const { id, key, balance } = await bank.account();
+      const abandoned = gate();
+      let late!: Promise<unknown>;
+      const call = app.locks.withLock(key, async (lease) => {
+        await lease.extend(1_500); // shortens the idle limit
+        await app.host.withTransaction(() => (late = abandoned.opened.then(() => app.accounts.add(id, 1))));
+      });
+      await expect(call).rejects.toThrow();
+      abandoned.open();
+      await expect(late).rejects.toThrow(/idle limit|session|Failed query/);
+      expect(await balance()).toBe(0);
     });
 
     it('commits an inner transactional call by itself', async () => {

@@ -49,6 +49,11 @@ export interface Owners {
    * does not.
    */
   readonly outer?: readonly PinOwner[];
+  /**
+   * Set if the transaction needs no lock: the locks in its async context. It retains those among `owners` until its end,
+   * and does not begin if any of them was lost.
+   */
+  readonly inherited?: readonly Lease[];
 }
 
 /** The holds of all keys that were locked in one call. */
@@ -93,6 +98,15 @@ export class AdapterFence extends DatabaseFence {
       owners: [...leases, ...this.receivedTokens()],
       outer: leases.filter(({ hold }) => !own.includes(hold)),
     };
+  }
+
+  /** For a transaction that needs no lock, such as that of an event listener. A lock whose call has ended normally does not fence it. */
+  inheritedOwners(): Owners {
+    const inherited = contextLeases().filter((lease) => this.concerns(lease));
+    const held = inherited.filter(
+      ({ over, state: { kind } }) => kind === 'lease-lost' || (!over && kind !== 'released'),
+    );
+    return { owners: [...held, ...this.receivedTokens()], outer: held, inherited };
   }
 
   /** The received tokens of the current call that match one of the key templates. */

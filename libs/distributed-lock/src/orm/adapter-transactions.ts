@@ -11,6 +11,7 @@ import {
   isLive,
   Lease,
   nextSequenceNumber,
+  RetainedLocks,
   WarnOnce,
   withinTime,
   warn,
@@ -27,6 +28,7 @@ import type { SqlSession } from '../sql/index.js';
 import { isSessionError, type WatchedConnection } from '../sql/transaction/index.js';
 import type { AdapterQuery, TransactionAdapter } from './adapter.js';
 import type { AdapterFence, Owners } from './adapter-fence.js';
+import { Branches } from './branches.js';
 import { InnerCalls, retainedElsewhere } from './inner-calls.js';
 import type { Nesting } from './nesting.js';
 import { probeSession } from './session-probe.js';
@@ -41,6 +43,8 @@ interface TransactionRequest extends Owners {
   readonly isOuter?: boolean;
   /** True if it completes the record of a transactional call. */
   readonly hasRecord?: boolean;
+  /** It begins when this has resolved. */
+  readonly opened?: Promise<void>;
 }
 
 /** A transaction that the adapter has begun. */
@@ -63,7 +67,8 @@ export type WorkWrapper<Tx> = <T>(tx: Tx, work: () => Promise<T>) => Promise<T>;
 
 export class AdapterTransactions<Tx> {
   readonly wrappers: WorkWrapper<Tx>[] = [];
-  readonly #sessions = new WeakMap<object, SqlSession>();
+  readonly branches = new Branches<Tx>();
+  readonly #byTx = new WeakMap<object, OpenTransaction<Tx>>();
   readonly #warned = new WarnOnce(MOST_WARNINGS);
   #savepoints = 0;
 
@@ -79,37 +84,66 @@ export class AdapterTransactions<Tx> {
     request: TransactionRequest,
     work: (open: OpenTransaction<Tx>) => PromiseLike<T> | T,
   ): Promise<T> {
-    const { owners, isolation, isOuter } = request;
-    for (const lease of contextLeases()) if (lease.hold.resumption) await this.#awaitRetainers(lease);
-    assertHeld(request);
-    await this.fence.upFor(neededLeases(request));
-    return runPinned<OpenTransaction<Tx>, T>({
-      transaction: (body) => this.#transaction(request, body),
-      pin: (open) => this.#prepare(open, request),
-      work: (open) => {
-        this.#sessions.set(Object(open.tx) as object, open.session);
-        const wrapped = this.wrappers.reduce<() => Promise<T>>(
-          (inner, wrapper) => () => wrapper(open.tx, inner),
-          async () => await work(open),
-        );
-        return this.nesting.run({ ...open, owners, isolation, isOuter }, wrapped);
-      },
-    });
+    const { owners, isolation, isOuter, inherited = [] } = request;
+    // Before the first `await`, because the emitter of an event may return at once.
+    const inheritedLocks = new RetainedLocks('inherited');
+    for (const lease of inherited) if (owners.includes(lease)) inheritedLocks.retain(lease.hold);
+    try {
+      await request.opened;
+      for (const lease of contextLeases()) if (lease.hold.resumption) await this.#awaitRetainers(lease);
+      await assertNotLost(inherited);
+      assertHeld(request);
+      await this.fence.upFor(neededLeases(request));
+      return await runPinned<OpenTransaction<Tx>, T>({
+        transaction: (body) => this.#transaction(request, body),
+        pin: (open) => this.#prepare(open, request),
+        work: (open) => {
+          this.#byTx.set(Object(open.tx) as object, open);
+          const wrapped = this.wrappers.reduce<() => Promise<T>>(
+            (inner, wrapper) => () => wrapper(open.tx, inner),
+            async () => await work(open),
+          );
+          return this.nesting.run({ ...open, owners, isolation, isOuter, inheritedLocks }, wrapped);
+        },
+      });
+    } finally {
+      await inheritedLocks.release();
+    }
+  }
+
+  runWork<T>(tx: Tx, work: () => Promise<T>): Promise<T> {
+    return this.branches.run(tx, this.#openOf(tx).scope, work);
   }
 
   async savepoint<T>(tx: Tx, work: () => Promise<T>): Promise<T> {
-    const session = this.#sessions.get(tx as object) as SqlSession;
+    const { scope, session } = this.#openOf(tx);
     const name = `lock_nested_${(this.#savepoints += 1)}`;
-    await session.query(`SAVEPOINT ${name}`);
+    const send = async (verb: string): Promise<void> => {
+      // The rollback of an enclosing savepoint has removed this one. Using it would fail the whole transaction.
+      this.#requireSoundBranch(scope);
+      await session.query(`${verb} ${name}`);
+    };
+    await send('SAVEPOINT');
     try {
-      const result = await work();
-      await session.query(`RELEASE SAVEPOINT ${name}`);
+      const result = await this.runWork(tx, work);
+      await send('RELEASE SAVEPOINT');
       return result;
     } catch (error) {
-      // If this fails too, the transaction is broken and cannot commit. The first error is the cause.
-      await session.query(`ROLLBACK TO SAVEPOINT ${name}`).catch(() => undefined);
+      // A statement that has passed the guard must not follow the rollback.
+      await scope.statementsSent();
+      // If this fails too, the transaction or an enclosing savepoint has failed. The first error is the cause.
+      await send('ROLLBACK TO SAVEPOINT').catch(() => undefined);
       throw error;
     }
+  }
+
+  #openOf(tx: Tx): OpenTransaction<Tx> {
+    return this.#byTx.get(Object(tx) as object) as OpenTransaction<Tx>;
+  }
+
+  #requireSoundBranch(scope: TransactionScope): void {
+    const rejection = scope.isClosed ? undefined : this.branches.rejectionIn(scope);
+    if (rejection) throw rejection;
   }
 
   /**
@@ -142,6 +176,8 @@ export class AdapterTransactions<Tx> {
     });
     scope.oneSnapshot = oneSnapshot ?? (isolation && !isolation.startsWith('READ'));
     for (const owner of owners) await this.fence.pin(session, owner, () => isNeeded(owner, request));
+    // The pin of a lock that was released meanwhile has proved nothing.
+    await assertNotLost(request.inherited ?? []);
     assertHeld(request);
   }
 
@@ -239,7 +275,10 @@ export class AdapterTransactions<Tx> {
       adopt,
       warned: this.#warned,
     });
-    open.scope.beforeStatement = (sql, effect) => inner.beforeStatement(sql, effect);
+    open.scope.beforeStatement = (sql, effect) => {
+      this.#requireSoundBranch(open.scope);
+      return inner.beforeStatement(sql, effect);
+    };
     return inner;
   }
 
@@ -299,6 +338,13 @@ function isNeeded(owner: PinOwner, { outer }: Owners): boolean {
 
 function neededLeases(request: Owners): readonly Lease[] {
   return request.owners.filter((owner): owner is Lease => owner instanceof Lease && isNeeded(owner, request));
+}
+
+async function assertNotLost(leases: readonly Lease[]): Promise<void> {
+  for (const { hold } of leases) {
+    const loss = await hold.knownLoss();
+    if (loss) throw loss;
+  }
 }
 
 function assertHeld(request: Owners): void {

@@ -1,14 +1,7 @@
 // Connects `FencedDatabase` to the transactional plugin of nestjs-cls, which calls it. It imports nothing from that
 // package.
 
-import {
-  Body,
-  contextChain,
-  contextLeases,
-  LockConfigInvalidError,
-  type OptionRules,
-  readOptions,
-} from '../core/index.js';
+import { LockConfigInvalidError, type OptionRules, readOptions } from '../core/index.js';
 import { ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
 import { FencedDatabase, type TransactionControl } from './fenced-database.js';
 
@@ -34,13 +27,6 @@ type PrismaIsolationLevel = 'ReadUncommitted' | 'ReadCommitted' | 'RepeatableRea
 type Work = () => Promise<unknown>;
 type SetTx<Tx> = (tx?: Tx) => void;
 
-/** The part of the async context in which the work of one transaction runs. */
-interface WorkPart {
-  over: boolean;
-  /** True if the work began under a lock or in an idempotent call. The context forgets those when they end. */
-  readonly isProtected: boolean;
-}
-
 /** What nestjs-cls calls for one connection. */
 interface ConnectionMethods<Tx> {
   wrapWithTransaction: (
@@ -55,7 +41,9 @@ interface ConnectionMethods<Tx> {
 /** The public members of the `TransactionHost` of nestjs-cls that are used here. */
 interface TransactionHost {
   readonly tx: unknown;
-  withTransaction<T>(propagation: 'REQUIRES_NEW', options: object, work: () => Promise<T>): Promise<T>;
+  /** Takes a propagation mode and options, both optional, and then the work. */
+  withTransaction: (...args: unknown[]) => Promise<unknown>;
+  withoutTransaction: (work: Work) => Promise<unknown>;
 }
 
 const RULES: OptionRules<FencedTransactionalAdapterOptions<unknown>> = {
@@ -109,8 +97,6 @@ export class FencedTransactionalAdapter<Tx> {
 /** Keeps one `TransactionHost` and one database on the same transaction, whichever of them begins it. */
 class ClsConnection<Tx> {
   readonly #transactions = new WeakSet<object>();
-  /** The transaction of each failed work, keyed by its part of the async context. Undefined until the work fails. */
-  readonly #works = new WeakMap<object, Tx | undefined>();
   #host: TransactionHost | undefined;
   #wasClientRead = false;
 
@@ -129,7 +115,7 @@ class ClsConnection<Tx> {
         this.#transactions.add(Object(tx) as object);
         this.control.ambient.track(Object(tx) as object);
         setTx(tx);
-        return this.#runWork(tx, work);
+        return this.control.runWork(tx, work);
       };
       if (OPEN_TX in options) return runIn(options[OPEN_TX] as Tx);
       return this.control.begin(isolationOf(options), runIn);
@@ -137,35 +123,37 @@ class ClsConnection<Tx> {
     wrapWithNestedTransaction: (_options, work, _setTx, tx) => this.control.savepoint(tx, work),
     getFallbackInstance: () => {
       this.#wasClientRead = true;
-      return this.#failedTx() ?? this.client;
+      // nestjs-cls would give the main client to the other branches of failed work. Their writes would then commit
+      // without the fence or the record. So they keep the transaction, which rejects them.
+      return this.control.branches.failedTx() ?? this.client;
     },
   };
 
-  async #runWork(tx: Tx, work: Work): Promise<unknown> {
-    const part: WorkPart = { over: false, isProtected: isProtected() };
-    this.#works.set(part, undefined);
-    try {
-      const result = await contextChain.run(part, work);
-      part.over = true;
-      return result;
-    } catch (error) {
-      this.#works.set(part, tx);
-      throw error;
-    }
-  }
-
-  /**
-   * When one branch of a `Promise.all()` fails, nestjs-cls gives the others the main client. Under a lock, their writes would then commit
-   * without the fence, and in an idempotent call without the record. So they keep the transaction, which rejects them.
-   */
-  #failedTx(): Tx | undefined {
-    const part = contextChain.parts.find((one): one is WorkPart => this.#works.has(one));
-    return part && (part.isProtected || isProtected()) ? this.#works.get(part) : undefined;
-  }
-
   #share<T>(tx: Tx, work: () => Promise<T>): Promise<T> {
-    this.#host ??= (this.control.ambient.hosts as TransactionHost[]).find((host) => this.#isOurs(host));
-    return this.#host ? this.#host.withTransaction('REQUIRES_NEW', { [OPEN_TX]: tx }, work) : work();
+    const host = this.#host ?? this.#findHost();
+    return host ? (host.withTransaction('REQUIRES_NEW', { [OPEN_TX]: tx }, work) as Promise<T>) : work();
+  }
+
+  #findHost(): TransactionHost | undefined {
+    this.#host = (this.control.ambient.hosts as TransactionHost[]).find((host) => this.#isOurs(host));
+    if (this.#host) this.#observePropagation(this.#host);
+    return this.#host;
+  }
+
+  /** nestjs-cls does not tell an adapter the propagation mode, and only that tells separate work from a branch of failed work. */
+  #observePropagation(host: TransactionHost): void {
+    const { branches } = this.control;
+    const withTransaction = host.withTransaction.bind(host);
+    const withoutTransaction = host.withoutTransaction.bind(host);
+    // `NotSupported` and `Never` call this too.
+    host.withoutTransaction = (work) => branches.runSeparately(() => withoutTransaction(work));
+    host.withTransaction = (...args) => {
+      const [propagation] = args;
+      if (propagation === 'REQUIRES_NEW') return branches.runSeparately(() => withTransaction(...args));
+      // `Supports` would have joined the transaction before its failure.
+      const isBranch = propagation === 'SUPPORTS' && branches.failedTx() !== undefined;
+      return isBranch ? (args.at(-1) as Work)() : withTransaction(...args);
+    };
   }
 
   /** nestjs-cls does not give an adapter its host. We recognize ours because it gets its `tx` from this object. */
@@ -173,10 +161,6 @@ class ClsConnection<Tx> {
     this.#wasClientRead = false;
     return this.#transactions.has(Object(host.tx) as object) || this.#wasClientRead;
   }
-}
-
-function isProtected(): boolean {
-  return contextLeases().length > 0 || contextChain.parts.some((part) => part instanceof Body);
 }
 
 function isolationOf(options: FencedTransactionalOptions): IsolationLevel | undefined {

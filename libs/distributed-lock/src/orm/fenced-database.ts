@@ -27,6 +27,7 @@ import { hasMethod, type TransactionAdapter } from './adapter.js';
 import { AdapterFence, BOOT_STEP_MS, type Owners } from './adapter-fence.js';
 import { attachRecords } from './adapter-records.js';
 import { AdapterTransactions, type WorkWrapper } from './adapter-transactions.js';
+import type { Branches } from './branches.js';
 import { Nesting } from './nesting.js';
 import { identify, requireSameTable, type TableIdentity } from './same-database.js';
 import { MYSQL, POSTGRES } from './session-protocols.js';
@@ -62,7 +63,7 @@ export interface DatabaseTransactionOptions {
   readonly independent?: boolean;
   /**
    * With `false`, the transaction may begin without a lock, and locked and idempotent calls inside may join
-   * it. Their locks and records last until it ends. Default true.
+   * it. Their locks and records last until it ends, and so do the locks that it begins under. Default true.
    */
   readonly requireLock?: boolean;
 }
@@ -72,8 +73,11 @@ export interface TransactionControl<Tx> {
   readonly ambient: AmbientTransactions;
   /** Whether transactional idempotent calls run in this database. */
   readonly hasRecords: boolean;
+  readonly branches: Branches<Tx>;
   /** Begins a separate transaction. It needs no lock, and pins the matching ones that are held. */
   begin<T>(isolation: IsolationLevel | undefined, work: (tx: Tx) => Promise<T>): Promise<T>;
+  /** Runs the work of the transaction `tx`, and tracks its branches. */
+  runWork<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
   /** If `work` fails, only its own statements are rolled back. */
   savepoint<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
   /** Wraps the work of each later transaction, whoever begins it. */
@@ -181,8 +185,8 @@ export class FencedDatabase<Tx> {
     const held = this.#ownersOf(leases, requireLock);
     const outer = independent ? undefined : this.#transactions.nesting.toJoin(held.owners, isolation);
     if (outer) return outer.scope.run(() => work(outer.tx));
-    await this.open();
-    return this.#transactions.run({ ...held, isolation, isOuter: !requireLock }, ({ tx }) => work(tx));
+    const request = { ...held, isolation, isOuter: !requireLock, opened: this.open() };
+    return this.#transactions.run(request, ({ tx }) => work(tx));
   }
 
   /**
@@ -212,6 +216,8 @@ export class FencedDatabase<Tx> {
     return {
       ambient: db.#locks.fences.ambient,
       hasRecords: db.#records !== undefined,
+      branches: db.#transactions.branches,
+      runWork: (tx, work) => db.#transactions.runWork(tx, work),
       begin: (isolation, work) => db.transaction(work, { isolation, independent: true, requireLock: false }),
       savepoint: (tx, work) => db.#transactions.savepoint(tx, work),
       aroundWork: (wrapper) => db.#transactions.wrappers.push(wrapper),
@@ -234,6 +240,9 @@ export class FencedDatabase<Tx> {
   }
 
   #ownersOf(leases: readonly Lease[] | undefined, requireLock: boolean): Owners {
+    // A branch of failed work is no listener: it must not outlast its lock.
+    if (!leases && !requireLock && this.#transactions.branches.failedTx() === undefined)
+      return this.#fence.inheritedOwners();
     const given = leases?.flatMap(({ each }) => each).map(({ hold }) => hold.lease);
     const held = given
       ? { owners: given.filter((lease) => this.#fence.concerns(lease)) }

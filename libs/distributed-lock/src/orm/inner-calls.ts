@@ -2,7 +2,6 @@
 // statements through its `tx`. `AdapterTransactions` creates one for each transaction.
 
 import {
-  contextLeases,
   KEEP_CONTEXT_ADVICE,
   type Lease,
   OutsideTransactionError,
@@ -65,7 +64,7 @@ export class InnerCalls {
     scope.noteRead();
     for (const token of fence.receivedTokens())
       if (!includesOwner([...owners, ...this.#tokens], token)) this.#tokens.push(token);
-    const leases = contextLeases().filter((lease) => scope.isOuterOf(lease));
+    const leases = nesting.leasesInside(scope);
     const calls = nesting.callsInside(scope);
     if (leases.length === 0 && calls.length === 0) return undefined;
     const effect = given ?? sql?.effect ?? 'unknown';
@@ -81,7 +80,16 @@ export class InnerCalls {
     }
     for (const lease of stronger) this.#effects.set(lease, effect);
     if (added.length === 0 && stronger.length === 0) return undefined;
-    const checked = this.#checking.then(() => this.#check(new Set([...added, ...stronger]), new Set(added)));
+    const fenced = added.filter((lease) => fence.concerns(lease));
+    // This enters the connection's queue before the statement. Otherwise an owner that freezes now would keep its row
+    // locks, in a session without a limit or a mark.
+    const adopted = fenced.length > 0 ? this.dependencies.adopt(fenced) : undefined;
+    const checked = Promise.all([adopted, this.#checking])
+      .then(() => this.#check(new Set([...added, ...stronger]), new Set(added)))
+      .catch((error: unknown) => {
+        // A statement of the application has failed first. It may still recover through a savepoint.
+        if (!(error instanceof RolledBackAtCommitError)) throw error;
+      });
     this.#checking = checked.catch(() => undefined); // the scope has the error
     return checked;
   }
@@ -103,16 +111,8 @@ export class InnerCalls {
   }
 
   async #check(changed: ReadonlySet<Lease>, added: ReadonlySet<Lease>): Promise<void> {
-    const { fence, adopt } = this.dependencies;
-    const fenced = [...added].filter((lease) => fence.concerns(lease));
-    try {
-      await fence.upFor(fenced);
-      if (fenced.length > 0) await adopt(fenced);
-      for (const lease of changed) await this.#secure(lease, added.has(lease));
-    } catch (error) {
-      // A statement of the application has failed first. It may still recover through a savepoint.
-      if (!(error instanceof RolledBackAtCommitError)) throw error;
-    }
+    await this.dependencies.fence.upFor([...added]);
+    for (const lease of changed) await this.#secure(lease, added.has(lease));
   }
 
   async #secure(lease: Lease, needsPin: boolean): Promise<void> {

@@ -5,13 +5,14 @@ import {
   type Candidate,
   contextChain,
   contextLeases,
-  type Lease,
+  Lease,
   LockInsideTransactionError,
   type LockRequest,
   type OuterTransaction,
   OutsideTransactionError,
   type PendingCall,
   type ResumeRules,
+  type RetainedLocks,
 } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
 import { type PinOwner, requireLevel } from '../sql/fence/index.js';
@@ -25,6 +26,8 @@ interface Enclosing<Tx> {
   readonly isolation: IsolationLevel | undefined;
   /** True if it was begun for locked and idempotent calls to run in, so that they may join it. */
   readonly isOuter: boolean | undefined;
+  /** The locks that it began under, and retains. */
+  readonly inheritedLocks: RetainedLocks;
 }
 
 const OR_JOIN =
@@ -39,6 +42,7 @@ export class Nesting<Tx> implements ResumeRules {
   readonly #transactions = new WeakMap<object, Enclosing<Tx>>();
   /** Each scope has two keys: its `tx`, and its retained locks. */
   readonly #scopes = new WeakMap<object, TransactionScope>();
+  readonly #inheritedLocks = new WeakMap<TransactionScope, RetainedLocks>();
   readonly #calls = new WeakSet<object>();
 
   run<T>(transaction: Enclosing<Tx>, work: () => T): T {
@@ -52,6 +56,7 @@ export class Nesting<Tx> implements ResumeRules {
     };
     this.#transactions.set(part, transaction);
     this.#scopes.set(Object(transaction.tx) as object, scope).set(scope.end.locks, scope);
+    this.#inheritedLocks.set(scope, transaction.inheritedLocks);
     return contextChain.run(part, work);
   }
 
@@ -65,6 +70,19 @@ export class Nesting<Tx> implements ResumeRules {
   /** The idempotent calls that this code runs in, and that began after `scope`. Innermost first. */
   callsInside({ begunAt }: TransactionScope): readonly IdempotentCall[] {
     return this.#openCalls().filter((call) => call.begunAt > begunAt);
+  }
+
+  /** The locks that this code runs under, and that were acquired or resumed after `scope` began. */
+  leasesInside(scope: TransactionScope): readonly Lease[] {
+    const leases = contextLeases().filter((lease) => scope.isOuterOf(lease));
+    if (!leases.some(({ hold }) => hold.resumption)) return leases;
+    // Another transaction may have resumed a lock that is only around this one.
+    const { parts } = contextChain;
+    const at = parts.findIndex((part) => this.#transactions.get(part)?.scope === scope);
+    const inside = (at < 0 ? parts : parts.slice(0, at)).flatMap((part) =>
+      part instanceof Lease ? part.each : [],
+    );
+    return leases.filter(({ hold }) => !hold.resumption || inside.some((lease) => lease.hold === hold));
   }
 
   /** The transactions that began before the innermost idempotent call, and in which that call may have written. */
@@ -84,10 +102,10 @@ export class Nesting<Tx> implements ResumeRules {
   candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[] {
     for (const given of [hint].flat()) {
       const passed = this.#scopes.get(given as object);
-      if (passed && !passed.isClosed) return [{ locks: passed.end.locks, evidence: 'passed' }];
+      if (passed && !passed.isClosed) return this.#candidatesOf(passed, 'passed');
     }
     const scope = releasedBy === 'library' ? this.#innermost()?.scope : undefined;
-    return scope && !scope.isClosed ? [{ locks: scope.end.locks, evidence: 'provisional' }] : [];
+    return scope && !scope.isClosed ? this.#candidatesOf(scope, 'provisional') : [];
   }
 
   timeoutAdvice({ candidates, local }: PendingCall): string | undefined {
@@ -108,7 +126,7 @@ export class Nesting<Tx> implements ResumeRules {
     if (!outer) return undefined;
     const { scope, isOuter } = outer;
     // The first statement under these locks retains and pins them.
-    const later = isOuter && !scope.isClosed ? contextLeases().filter((lease) => scope.isOuterOf(lease)) : [];
+    const later = isOuter && !scope.isClosed ? this.leasesInside(scope) : [];
     const unpinned = owners.find((owner) => !includesOwner([...outer.owners, ...later], owner));
     if (unpinned && scope.isClosed) return undefined;
     if (unpinned)
@@ -126,6 +144,13 @@ export class Nesting<Tx> implements ResumeRules {
       );
     requireLevel('transaction()', isolation, outer.isolation);
     return outer;
+  }
+
+  /** A call must resume an inherited lock too: it would wait for its own transaction. */
+  #candidatesOf(scope: TransactionScope, evidence: Candidate['evidence']): readonly Candidate[] {
+    const inherited = this.#inheritedLocks.get(scope);
+    const all = !inherited || inherited.isEmpty ? [scope.end.locks] : [scope.end.locks, inherited];
+    return all.map((locks) => ({ locks, evidence }));
   }
 
   #openCalls(): readonly IdempotentCall[] {

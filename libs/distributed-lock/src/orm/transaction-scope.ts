@@ -104,6 +104,11 @@ export class TransactionScope extends Transaction {
   /** Resolves when the work has ended or failed, and none of its statements still runs. */
   async drained(): Promise<void> {
     if (!this.isClosed) await new Promise<void>((resolve) => (this.#wake = resolve));
+    await this.statementsSent();
+  }
+
+  /** Resolves when a statement of our own can no longer overtake those that have passed the guard. */
+  async statementsSent(): Promise<void> {
     await Promise.allSettled(this.#statements);
     await nextTurn(); // an untracked statement that has passed the guard reaches the connection's queue
   }

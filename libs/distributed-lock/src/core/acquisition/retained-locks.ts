@@ -94,6 +94,12 @@ export class RetainedLocks {
   /** The locks under which no call runs, and whose last call is already counted in `#callEnds`. */
   readonly #idle = new Set<Hold>();
 
+  /**
+   * @param kind `inherited`: the transaction has only begun under these locks, as that of an event listener does. Its
+   *   calls do not resume a lock that another transaction has used, because they would not see its writes.
+   */
+  constructor(readonly kind: 'used' | 'inherited' = 'used') {}
+
   /** Resumes the lock if a candidate retains it and no body runs under it. Otherwise waits in `acquire`, like any other caller. */
   static async take(call: PendingCall): Promise<Hold> {
     const { request, candidates, acquire } = call;
@@ -161,7 +167,10 @@ export class RetainedLocks {
   async release(): Promise<void> {
     const holds = [...this.#holds.values()];
     this.#holds.clear();
-    for (const hold of holds) hold.retainedBy?.delete(this);
+    for (const hold of holds) {
+      hold.retainedBy?.delete(this);
+      for (const other of hold.retainedBy ?? []) other.wakeNext(hold);
+    }
     await Promise.all(holds.flatMap((hold) => hold.releaseIfUnused() ?? []));
   }
 
@@ -171,7 +180,8 @@ export class RetainedLocks {
 
   #idleHold(name: string): Hold | undefined {
     const hold = this.#holds.get(name);
-    return hold && isIdle(hold) ? hold : undefined;
+    if (!hold || !isIdle(hold)) return undefined;
+    return this.kind === 'inherited' && usersOf(hold).length > 0 ? undefined : hold;
   }
 
   #waitersFor(name: string): Set<AbortController> {
@@ -183,11 +193,16 @@ export class RetainedLocks {
 
 /** Starts the body of `call` under `hold`, which must be idle. */
 export function resume(hold: Hold, { request, candidates }: PendingCall): Hold {
-  const from = [...(hold.retainedBy ?? [])];
+  const from = usersOf(hold);
   const unconfirmed = new Set(from);
   for (const { locks, evidence } of candidates) if (evidence === 'passed') unconfirmed.delete(locks);
   for (const retainer of from) retainer.noteResumed(hold);
   return hold.resume({ at: nextSequenceNumber(), from, unconfirmed, waitMs: request.timing.waitMs });
+}
+
+/** The open transactions in which a call has used the lock. */
+function usersOf({ retainedBy }: Hold): NonNullable<Hold['resumption']>['from'] {
+  return [...(retainedBy ?? [])].filter(({ kind }) => kind === 'used');
 }
 
 /** True if the lock is still held, and no body runs under it. */

@@ -51,6 +51,7 @@ export interface LocalTurn {
 
 /** A transaction that retains a hold. `RetainedLocks` (../acquisition/retained-locks.ts) implements it. */
 export interface Retainer<Hold> {
+  readonly kind: 'used' | 'inherited';
   noteResumed(hold: Hold): void;
   wakeNext(hold: Hold): void;
   callsEndedSince(hold: Hold, sequenceNumber: number): number;

@@ -212,6 +212,13 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     return state.kind === 'lease-lost' ? leaseLost(this, state.reason, result) : undefined;
   }
 
+  /** As {@link lossError}, but waits for a release that is under way. Its response may be the first sign of the loss. */
+  async knownLoss(): Promise<LeaseLostError | undefined> {
+    if (this.state.kind !== 'released') return this.lossError();
+    await this.#releasing;
+    return this.#lostAtRelease && leaseLost(this, this.#lostAtRelease, {});
+  }
+
   /**
    * Runs `work` under `lease`. With `afterwards: 'release'`, it then releases the lock, unless reentrant calls or a
    * transaction still need it.
