@@ -29,6 +29,7 @@ class Routes {
   @Post('locked') @Locked('ledger', { waitMs: 0 }) async locked() {}
   @Post('skipping') @Locked('ledger', { onBusy: 'skip' }) async skipping() {}
   @Post('fenced') @AcceptFencingToken('ledger') async fenced() {}
+  @Post('edited') @Locked('ledger') async edited() {}
   @Post('plain') async plain() {}
   @Post('inferred') @Idempotent() async inferred() {}
   @Post('reading') @Idempotent() async reading(@Headers('idempotency-key') key: string) {
@@ -56,16 +57,33 @@ class DeclaringClass {
   @Post() @Idempotent() async create() {}
 }
 
+abstract class Payments {
+  @Post() @Idempotent() async create() {}
+  @Put() @Idempotent() async replace() {}
+}
+
+@Controller('inheriting')
+@ApiHeader({ name: 'Idempotency-Key', description: 'mine' })
+@ApiResponse({ status: 400, description: 'mine' })
+class InheritingClass extends Payments {
+  override async replace() {}
+}
+
+@Controller('sibling')
+class Sibling extends Payments {
+  override async create() {}
+}
+
 let app: INestApplication;
 
 async function boot() {
-  const controllers = [Routes, WholeClass, DeclaringClass];
+  const controllers = [Routes, WholeClass, DeclaringClass, Sibling, InheritingClass];
   const module = await Test.createTestingModule({ imports: [LockTesting.module()], controllers }).compile();
   return module.createNestApplication({ logger: false }).init();
 }
 
-function operation(path: string) {
-  const item = SwaggerModule.createDocument(app, new DocumentBuilder().build()).paths[path];
+function operation(path: string, builder = new DocumentBuilder()) {
+  const item = SwaggerModule.createDocument(app, builder.build()).paths[path];
   const { parameters, responses } = JSON.parse(JSON.stringify(item?.post ?? item?.put));
   const headers = (parameters as { in: string; name: string; required?: boolean }[]).filter(
     (one) => one.in === 'header',
@@ -83,6 +101,7 @@ describe('the OpenAPI document', () => {
   it.each([
     ['/pay', [['Idempotency-Key', true]], '201 400 409 422 423 503'],
     ['/whole', [['Idempotency-Key', true]], '201 400 409 422 423 503'],
+    ['/sibling', [['Idempotency-Key', true]], '200 400 409 422 423 503'],
     ['/reading', [['idempotency-key', true]], '201 400 409 422 423 503'],
     ['/optional', [['X-Key', false]], '200 400 409 422 423 503'],
     ['/keyed/{id}', [], '202 409 422 423 503'],
@@ -106,6 +125,34 @@ describe('the OpenAPI document', () => {
     expect([method.headers, type.headers]).toMatchObject([[mine], [mine]]);
     expect([method.responses[409], type.responses[422]]).toEqual([mine, mine]);
     expect(Object.keys(method.responses).join(' ')).toBe('200 400 409 422 423 503');
+  });
+
+  it('keeps what a class declares that inherits the route', () => {
+    const { headers, responses } = operation('/inheriting');
+    expect([headers, responses[400]]).toMatchObject([[{ description: 'mine' }], { description: 'mine' }]);
+    expect(Object.keys(responses).join(' ')).toBe('201 400 409 422 423 503');
+  });
+
+  describe('with global declarations', () => {
+    // Swagger keeps them for the whole process.
+    afterEach(() => {
+      for (const name of ['SwaggerGlobalResponsesStorage', 'SwaggerGlobalParametersStorage'])
+        Reflect.get(globalThis, name).clear();
+    });
+
+    it.each(['Idempotency-Key', 'idempotency-key'])('keeps the response, and the header %s', (name) => {
+      const builder = new DocumentBuilder()
+        .addGlobalResponse({ status: 400, description: 'mine' })
+        .addGlobalParameters({ name, in: 'header', description: 'mine' });
+      const { headers, responses } = operation('/pay', builder);
+      expect([headers, responses[400]]).toMatchObject([[{ description: 'mine' }], { description: 'mine' }]);
+      expect(Object.keys(responses).join(' ')).toBe('201 400 409 422 423 503');
+    });
+  });
+
+  it('keeps a response that is added to the metadata after the boot', () => {
+    Reflect.getMetadata('swagger/apiResponse', Routes.prototype.edited)[418] = { description: 'mine' };
+    expect(Object.keys(operation('/edited').responses).join(' ')).toBe('201 418 423 503');
   });
 
   it('keeps the return type that the CLI plugin loads after the boot', async () => {

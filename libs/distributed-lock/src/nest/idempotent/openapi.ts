@@ -11,17 +11,23 @@ import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { FENCING_TOKEN_HEADER } from '../providers/lock-context.js';
 import { DEFAULT_KEY_HEADER } from '../requests/client-key.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
+import {
+  declaredParameters,
+  declaredStatuses,
+  noteInheritance,
+  type Parameter,
+  RESPONSES,
+} from './swagger-declarations.js';
 
-/* The metadata keys of `@nestjs/swagger`. */
+/** A metadata key of `@nestjs/swagger`. */
 const PARAMETERS = 'swagger/apiParameters';
-const CLASS_HEADERS = 'swagger/apiHeaders';
-const RESPONSES = 'swagger/apiResponse';
 /** The static method in which its CLI plugin puts the return types of an SWC build. */
 const PLUGIN_METADATA = '_OPENAPI_METADATA_FACTORY';
 
-interface Header {
-  readonly name: string;
-  readonly in: string;
+/** Marks the metadata that we have extended. Two copies of this package share it. */
+const EXTENDED = Symbol.for('nestjs-distributed-lock/openapi');
+
+interface Header extends Parameter {
   readonly required: boolean;
   readonly description: string;
   readonly schema: object;
@@ -52,11 +58,14 @@ const PROBLEM_SCHEMA = {
 };
 
 export function describeRoutes(owner: object): void {
+  noteInheritance(owner);
   const methods = decoratedMethodsOf(owner).filter(isHttpHandler);
   for (const route of new Map(methods.map((method) => [method.name, method])).values()) {
     const contracts = methods.filter(({ name }) => name === route.name).map(contractOf);
-    for (const { header } of contracts) if (header) addHeader(route, header);
-    addResponses(route, contracts);
+    const headers = contracts.flatMap(({ header }) => header ?? []);
+    if (headers.length > 0)
+      extendMetadata<Parameter[]>(PARAMETERS, route, [], (declared) => withHeaders(route, declared, headers));
+    extendMetadata<object>(RESPONSES, route, {}, (declared) => withResponses(route, declared, contracts));
   }
 }
 
@@ -95,47 +104,67 @@ function contractOf(method: DecoratedMethod): RouteContract {
   return { errors: rejectsWhenBusy ? { 423: BUSY, 503: UNAVAILABLE } : { 503: UNAVAILABLE } };
 }
 
-function addHeader(route: DecoratedMethod, header: Header): void {
+/**
+ * Replaces the metadata of the handler with a view that calls `extend` at each access. The global declarations and the
+ * metadata of Swagger's plugin exist only after the boot.
+ */
+function extendMetadata<Value extends object>(
+  key: string,
+  route: DecoratedMethod,
+  empty: Value,
+  extend: (declared: Value | undefined) => Value,
+): void {
   const handler = handlerOf(route);
-  const parameters = (Reflect.getMetadata(PARAMETERS, handler) ?? []) as Header[];
-  const ofClass = (Reflect.getMetadata(CLASS_HEADERS, route.owner.constructor) ?? []) as Header[];
-  const isSame = (name: string): boolean => name.toLowerCase() === header.name.toLowerCase();
-  if ([...parameters, ...ofClass].some((one) => one.in === 'header' && isSame(one.name))) return;
-  // Swagger merges a `@Headers(name)` parameter with this one only if both have the same spelling.
-  const name = headerParametersOf(route).find(isSame) ?? header.name;
-  Reflect.defineMetadata(PARAMETERS, [...parameters, { ...header, name }], handler);
+  let declared = Reflect.getMetadata(key, handler) as Value | undefined;
+  if (declared && EXTENDED in declared) return;
+  const view = new Proxy(empty, {
+    get: (_, name): unknown => Reflect.get(extend(declared), name),
+    set: (_, name, value) => Reflect.set((declared = extend(declared)), name, value),
+    has: (_, name) => name === EXTENDED || name in extend(declared),
+    ownKeys: () => Reflect.ownKeys(extend(declared)),
+    getOwnPropertyDescriptor: (_, name) => Reflect.getOwnPropertyDescriptor(extend(declared), name),
+  });
+  Reflect.defineMetadata(key, view, handler);
 }
 
-function addResponses(route: DecoratedMethod, contracts: readonly RouteContract[]): void {
-  const handler = handlerOf(route);
-  const declared = Reflect.getMetadata(RESPONSES, handler) as object | undefined;
-  const ofClass = (Reflect.getMetadata(RESPONSES, route.owner.constructor) ?? {}) as object;
-  const responses = Object.defineProperties<Record<string, unknown>>(
-    {},
-    Object.getOwnPropertyDescriptors(declared ?? defaultResponses(route)),
-  );
+function withHeaders(
+  route: DecoratedMethod,
+  declared: Parameter[] | undefined,
+  headers: readonly Header[],
+): Parameter[] {
+  const parameters = [...(declared ?? [])];
+  for (const header of headers) {
+    const isSame = (name: string): boolean => name.toLowerCase() === header.name.toLowerCase();
+    const known = [...parameters, ...declaredParameters(route)];
+    if (known.some((one) => one.in === 'header' && isSame(one.name))) continue;
+    // Swagger merges a `@Headers(name)` parameter with this one only if both have the same spelling.
+    parameters.push({ ...header, name: headerParametersOf(route).find(isSame) ?? header.name });
+  }
+  return parameters;
+}
+
+function withResponses(
+  route: DecoratedMethod,
+  declared: object | undefined,
+  contracts: readonly RouteContract[],
+): object {
+  const responses: Record<string, unknown> = { ...(declared ?? defaultResponses(route)) };
+  const elsewhere = declaredStatuses(route);
   const causes = contracts.flatMap(({ errors }) => Object.entries(errors));
   for (const [status] of causes) {
-    if (status in responses || status in ofClass) continue;
+    if (status in responses || elsewhere.includes(status)) continue;
     const descriptions = new Set(causes.filter(([one]) => one === status).map(([, cause]) => cause));
     responses[status] = problemResponse(status, [...descriptions].join(' '));
   }
-  Reflect.defineMetadata(RESPONSES, responses, handler);
+  return responses;
 }
 
-/**
- * Swagger infers the success response only for a route that has no responses, so it must be added here. It is a getter, because the
- * plugin's metadata is loaded after the boot.
- */
+/** Swagger infers the success response only for a route that has no responses, so it must be added here. */
 function defaultResponses(route: DecoratedMethod): object {
-  return {
-    get [successStatusOf(route)](): object {
-      const ofPlugin = Reflect.get(route.owner.constructor, PLUGIN_METADATA) as
-        (() => Record<string | symbol, { type?: unknown; description?: string } | undefined>) | undefined;
-      const { type, description = '' } = ofPlugin?.()[route.name] ?? {};
-      return { description, type: [type].flat()[0], isArray: Array.isArray(type) };
-    },
-  };
+  const ofPlugin = Reflect.get(route.owner.constructor, PLUGIN_METADATA) as
+    (() => Record<string | symbol, { type?: unknown; description?: string } | undefined>) | undefined;
+  const { type, description = '' } = ofPlugin?.()[route.name] ?? {};
+  return { [successStatusOf(route)]: { description, type: [type].flat()[0], isArray: Array.isArray(type) } };
 }
 
 function problemResponse(status: string, description: string): object {
