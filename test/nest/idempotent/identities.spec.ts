@@ -318,6 +318,14 @@ describe('providers with a method of the same name', () => {
       expect([results, warnings]).toEqual([[1, 2, 1, 2], []]);
     });
 
+    it("write the records that 0.3 looks for if they have the name 'Class.method'", async () => {
+      const providers = ['mail', 'sms'].map((provide) => ({ provide, useClass: named('Listener.send') }));
+      await (await boot({ providers })).get<Mail>('sms').send(1);
+      expect(await store.read(digest([hashed(1), 'Listener.send', null]), 1_000)).toMatchObject({
+        state: 'done',
+      });
+    });
+
     it('get a warning if they have the same name', async () => {
       await boot({ providers: [named('mail'), named('mail')] });
       expect(warnings).toEqual([expect.stringMatching(/Listener.send .*its own key or name/)]);
