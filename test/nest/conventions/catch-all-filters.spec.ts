@@ -20,6 +20,7 @@ import {
   LeaseLostError,
   Locked,
   LockError,
+  LockHttpException,
   LockTimeoutError,
   toHttpException,
 } from 'nestjs-distributed-lock';
@@ -78,23 +79,24 @@ interface Placement {
   local?: (new () => ExceptionFilter)[];
   providers?: Provider[];
   filter?: boolean;
+  convertErrors?: boolean;
 }
 
 describe.each(['Express', 'Fastify'])('on %s', (adapter) => {
   let app: INestApplication;
 
-  async function start({ global = [], local = [], providers = [], filter = true }: Placement) {
+  async function start({ global = [], local = [], providers = [], ...module }: Placement) {
     caught.length = runs = 0;
-    const module = await Test.createTestingModule({
-      imports: [LockTesting.module({ filter })],
+    const compiled = await Test.createTestingModule({
+      imports: [LockTesting.module(module)],
       controllers: [controllerWith(...local)],
       providers,
     }).compile();
     const options = { logger: false as const, forceCloseConnections: true };
     app =
       adapter === 'Fastify'
-        ? module.createNestApplication(new FastifyAdapter({ forceCloseConnections: true }), options)
-        : module.createNestApplication(options);
+        ? compiled.createNestApplication(new FastifyAdapter({ forceCloseConnections: true }), options)
+        : compiled.createNestApplication(options);
     await app.useGlobalFilters(...global).listen(0, '127.0.0.1');
   }
   afterEach(() => app.close());
@@ -106,7 +108,7 @@ describe.each(['Express', 'Fastify'])('on %s', (adapter) => {
     return { status: response.status, headers: response.headers, text: await response.text() };
   }
 
-  it.each<[string, Placement]>([
+  const placements: [string, Placement][] = [
     ['useGlobalFilters()', { global: [new Ordinary()] }],
     ['@UseFilters()', { local: [Ordinary] }],
     ['APP_FILTER', { filter: false, providers: [{ provide: APP_FILTER, useClass: Ordinary }] }],
@@ -114,18 +116,51 @@ describe.each(['Express', 'Fastify'])('on %s', (adapter) => {
       'a request-scoped APP_FILTER',
       { providers: [{ provide: APP_FILTER, useClass: Ordinary, scope: Scope.REQUEST }] },
     ],
-  ])('an ordinary filter in %s sends 423 and 422, and neither is stored', async (_, placement) => {
-    await start(placement);
-    const release = await LockTesting.holdElsewhere('secret');
-    const busy = await pay();
-    expect(busy.status).toBe(423);
-    expect(busy.headers.get('retry-after')).toMatch(/^\d+$/);
-    expect(JSON.parse(busy.text).message).toMatch(/^Another request is using the same resource/);
-    expect(busy.text).not.toContain('secret');
-    await release();
-    expect(await pay()).toMatchObject({ status: 201, text: '{"runs":1}' });
-    expect(await pay({ other: 1 })).toMatchObject({ status: 422 });
-    expect(await pay()).toMatchObject({ status: 201, text: '{"runs":1}' });
+  ];
+
+  it.each(placements)(
+    'an ordinary filter in %s sends 423 and 422, and neither is stored',
+    async (_, placement) => {
+      await start(placement);
+      const release = await LockTesting.holdElsewhere('secret');
+      const busy = await pay();
+      expect(busy.status).toBe(423);
+      expect(busy.headers.get('retry-after')).toMatch(/^\d+$/);
+      expect(JSON.parse(busy.text).message).toMatch(/^Another request is using the same resource/);
+      expect(busy.text).not.toContain('secret');
+      await release();
+      expect(await pay()).toMatchObject({ status: 201, text: '{"runs":1}' });
+      expect(await pay({ other: 1 })).toMatchObject({ status: 422 });
+      expect(await pay()).toMatchObject({ status: 201, text: '{"runs":1}' });
+    },
+  );
+
+  it.each(placements)(
+    'with convertErrors: false, a filter in %s gets the plain error',
+    async (_, placement) => {
+      await start({ ...placement, convertErrors: false });
+      await LockTesting.holdElsewhere('secret');
+      const { status, headers } = await pay();
+      expect([status, headers.get('retry-after')]).toEqual([500, null]);
+      expect(
+        caught.map((error) => [error instanceof LockTimeoutError, String(error).includes('secret')]),
+      ).toEqual([[true, false]]);
+    },
+  );
+
+  it('keeps the constructor of the error, and has the members of the result of toHttpException()', async () => {
+    await start({ filter: false, global: [new Ordinary()] });
+    await LockTesting.holdElsewhere('secret');
+    const { text } = await pay();
+    const [error] = caught as [LockHttpException];
+    const { problem, headers } = toHttpException(error)!;
+    expect(error.constructor).toBe(LockTimeoutError);
+    expect([error instanceof LockHttpException, error.problem, error.headers]).toEqual([
+      true,
+      problem,
+      headers,
+    ]);
+    expect(text).not.toMatch(/"problem"|"headers"/);
   });
 
   it('keeps our classes, properties and functions working inside that filter', async () => {

@@ -68,6 +68,8 @@ export type StoreSource = string | StoreUrl | LockStore | (() => LockStore);
 export interface StaticLockOptions {
   /** `false` leaves this library's errors to your own exception filter. See `toHttpException()`. Default true. */
   readonly filter?: boolean;
+  /** `false` gives your catch-all filters this library's 4xx errors as they are, instead of as an `HttpException`. Default true. */
+  readonly convertErrors?: boolean;
 }
 
 /**
@@ -124,12 +126,14 @@ export const MODULE_RULES = {
   shutdownGraceMs: SHUTDOWN_GRACE_RULE.named('shutdownGraceMs'),
   clock: 'any',
   filter: valueRule('flag', true),
+  convertErrors: valueRule('flag', true),
 } satisfies OptionRules<DistributedLockOptions & StaticLockOptions>;
 
 /** Reads the options that are needed before any provider exists. */
 export function staticOptions(given: StaticLockOptions): Required<StaticLockOptions> {
-  const { filter = MODULE_RULES.filter.default } = convertOptions(given, MODULE_RULES);
-  return { filter };
+  const { filter = MODULE_RULES.filter.default, convertErrors = MODULE_RULES.convertErrors.default } =
+    convertOptions(given, MODULE_RULES);
+  return { filter, convertErrors };
 }
 
 /** @throws {LockConfigInvalidError} names the option and says what to write */

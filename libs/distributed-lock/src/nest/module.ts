@@ -17,7 +17,7 @@ import { AUDIT } from './diagnostics/audit.js';
 import { warnOfDefaults } from './diagnostics/likely-mistakes.js';
 import { UnguardedEntities } from './diagnostics/unguarded-entities.js';
 import { filterFor, FilterOrderModule } from './filters/application-filters.js';
-import { adaptCatchAllFilters } from './filters/catch-all-filters.js';
+import { adaptCatchAllFilters, UnconvertedErrors } from './filters/catch-all-filters.js';
 import { overriddenModules } from './framework/nest-internals.js';
 import { explainMissingModule } from './injection/missing-module.js';
 import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/service-providers.js';
@@ -84,7 +84,7 @@ export class DistributedLockModule {
 }
 
 function registration(options: readonly Provider[], given: StaticLockOptions): DynamicModule {
-  const { filter } = staticOptions(given);
+  const { filter, convertErrors } = staticOptions(given);
   return {
     module: DistributedLockModule,
     global: true,
@@ -108,6 +108,7 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
       Campaigns,
       ScheduledJobs,
       LockLifecycle,
+      ...(convertErrors ? [] : [UnconvertedErrors]),
       ...(filter
         ? [
             {

@@ -149,6 +149,7 @@ export class LockTesting {
       inject: [TestBench],
       useFactory: (begun: TestBench) => onBench(begun, options),
       filter: options.filter,
+      convertErrors: options.convertErrors,
     });
     return { module: LockTestingModule, imports: [bench, locks] };
   }

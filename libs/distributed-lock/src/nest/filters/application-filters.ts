@@ -93,7 +93,7 @@ class RedactingFilter extends LockExceptionFilter {
     if (filter instanceof BaseExceptionFilter) this.#adapt(filter);
     if (!(filter instanceof LockExceptionFilter)) logFault(unredacted(error));
     return filter?.catch(
-      errorForFilter(redacted(error), host, caughtTypesOf(filter)),
+      errorForFilter(redacted(error), host, caughtTypesOf(filter), this.http.httpAdapter),
       host,
     ) as Observable<never> | void;
   }

@@ -4,20 +4,39 @@
 // The error is converted after Nest has chosen the filter. So the choice, the interceptors and the idempotency record
 // see the original.
 
-import { HttpException, type ArgumentsHost, type HttpServer } from '@nestjs/common';
-import { BaseExceptionFilter } from '@nestjs/core';
+import {
+  HttpException,
+  Inject,
+  type ArgumentsHost,
+  type HttpServer,
+  type OnModuleInit,
+} from '@nestjs/common';
+import { BaseExceptionFilter, HttpAdapterHost } from '@nestjs/core';
 
 import { isLockError, type LockError } from '../../core/index.js';
 import { logFault } from '../errors/error-log.js';
-import { statusOf, toHttpException, type LockHttpException } from '../errors/lock-problem.js';
+import { LockHttpException, statusOf, toHttpException } from '../errors/lock-problem.js';
 import { redacted, unredacted } from '../errors/redacted-error.js';
 import { wrapBaseFilter, wrapHttpFilters } from '../framework/nest-patches.js';
 import { transportOf } from '../transports/select-transport.js';
 
+/** Marks the HTTP adapter of an application that has turned the conversion off. Two copies of this package share it. */
+const KEEPS_ERRORS = Symbol.for('nestjs-distributed-lock/keeps-errors');
+
+/** The provider for `convertErrors: false`. The patches are shared by all applications of the process. */
+export class UnconvertedErrors implements OnModuleInit {
+  constructor(@Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost) {}
+
+  /** A testing module gets its adapter after its providers were created. An application without HTTP has none. */
+  onModuleInit(): void {
+    Reflect.defineProperty(Object(this.adapterHost.httpAdapter) as object, KEEPS_ERRORS, { value: true });
+  }
+}
+
 /** Patches Nest's exception handling. It is safe to call twice. */
 export function adaptCatchAllFilters(): void {
-  wrapHttpFilters((error, host, caughtTypes) => {
-    const given = errorForFilter(error, host, caughtTypes);
+  wrapHttpFilters((error, host, caughtTypes, adapter) => {
+    const given = errorForFilter(error, host, caughtTypes, adapter);
     if (given !== error) logFault(unredacted(error as LockError));
     return given;
   });
@@ -44,7 +63,9 @@ export function errorForFilter(
   error: unknown,
   host: ArgumentsHost,
   caughtTypes: readonly unknown[],
+  adapter: object | undefined,
 ): unknown {
+  if (adapter && KEEPS_ERRORS in adapter) return error;
   const catchesAll = caughtTypes.length === 0 || caughtTypes.includes(Error);
   if (!catchesAll || !isLockError(error) || statusOf(error) >= 500 || host.getType() !== 'http') return error;
   const { problem, headers } = toHttpException(error) as LockHttpException;
@@ -53,7 +74,15 @@ export function errorForFilter(
   if (retryAfter && !response?.headersSent && !response?.sent) response?.header?.('Retry-After', retryAfter);
   // Filters that are written for Nest's exceptions read these two fields.
   const body = { ...problem, statusCode: problem.status, message: problem.detail };
-  return withMembersOf(redacted(error), new HttpException(body, problem.status));
+  // The constructor of `LockHttpException` would put the cause, with its key, into the JSON of the exception.
+  const exception = Reflect.construct(
+    HttpException,
+    [body, problem.status],
+    LockHttpException,
+  ) as HttpException;
+  hide(exception, 'problem', problem);
+  hide(exception, 'headers', headers);
+  return withMembersOf(redacted(error), exception);
 }
 
 /** The part of an Express or Fastify response that is used here. */
@@ -69,12 +98,14 @@ interface HttpResponse {
  */
 function withMembersOf(error: LockError, exception: HttpException): HttpException {
   const { name, stack, code, outcome } = error;
-  const own = new Set<PropertyKey>(['constructor', 'message', 'name', 'stack', 'code', 'outcome']);
+  const own = new Set<PropertyKey>(['message', 'name', 'stack', 'code', 'outcome']);
   for (let link: unknown = error; Object.getPrototypeOf(link) !== null; link = Object.getPrototypeOf(link)) {
-    for (const key of Reflect.ownKeys(link as object).filter((one) => !own.has(one))) {
-      const value: unknown = Reflect.get(error, key);
-      Object.defineProperty(exception, key, { value, enumerable: false, writable: true, configurable: true });
-    }
+    for (const key of Reflect.ownKeys(link as object))
+      if (!own.has(key)) hide(exception, key, Reflect.get(error, key));
   }
   return Object.assign(exception, { name, stack, code, outcome });
+}
+
+function hide(target: object, key: PropertyKey, value: unknown): void {
+  Object.defineProperty(target, key, { value, enumerable: false, writable: true, configurable: true });
 }

@@ -1,7 +1,7 @@
 // Wraps methods of Nest's container, injector and exception handling where Nest has no hook, each once per process.
 // Versions 10 to 12 have all of them. The callers, injection/ and catch-all-filters.ts, decide what the wrappers do.
 
-import type { ArgumentsHost, InjectionToken, Provider } from '@nestjs/common';
+import type { ArgumentsHost, HttpServer, InjectionToken, Provider } from '@nestjs/common';
 import { BaseExceptionFilter, NestContainer, type ModulesContainer } from '@nestjs/core';
 import { ExceptionsHandler } from '@nestjs/core/exceptions/exceptions-handler.js';
 import { Injector } from '@nestjs/core/injector/injector.js';
@@ -64,17 +64,23 @@ export function explainUnknownDependencies(
 
 /** `convert` decides what an HTTP exception filter receives, after Nest has chosen that filter. */
 export function wrapHttpFilters(
-  convert: (error: unknown, host: ArgumentsHost, caughtTypes: readonly unknown[]) => unknown,
+  convert: (
+    error: unknown,
+    host: ArgumentsHost,
+    caughtTypes: readonly unknown[],
+    adapter: HttpServer | undefined,
+  ) => unknown,
 ): void {
   patch(
     ExceptionsHandler.prototype,
     'setCustomFilters',
     (set) =>
       function (this: ExceptionsHandler, filters): void {
+        const adapter = Reflect.get(this, 'applicationRef') as HttpServer | undefined;
         const wrapped = filters.map((filter) => ({
           ...filter,
           func: (error: unknown, host: ArgumentsHost): unknown =>
-            filter.func(convert(error, host, filter.exceptionMetatypes), host),
+            filter.func(convert(error, host, filter.exceptionMetatypes, adapter), host),
         }));
         set.call(this, wrapped);
       },
