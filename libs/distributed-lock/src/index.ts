@@ -56,6 +56,7 @@ export {
   type LockErrorCode,
   type LockErrorDetails,
   type LockEvent,
+  type StrictVersion,
   type LockEventListener,
   type LockEventDetails,
   type LockKey,

@@ -4,6 +4,7 @@ import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 
+import { NEWEST_STRICT } from '../core/index.js';
 import { AUDIT, type LockAudit } from '../nest/index.js';
 import type { CommandResult } from './commands.js';
 import { UsageError, type CliArgs } from './args.js';
@@ -41,7 +42,11 @@ export async function reportOn(root: new () => object): Promise<CommandResult> {
   const { NestFactory } = await import('@nestjs/core');
   const app = await NestFactory.create(root, { logger: false, abortOnError: false });
   try {
-    const { audit: methods, applicationWarnings = [] } = app.get<LockAudit>(AUDIT, { strict: false });
+    const {
+      audit: methods,
+      applicationWarnings = [],
+      strictAudit,
+    } = app.get<LockAudit>(AUDIT, { strict: false });
     const warnings = [...applicationWarnings, ...methods.flatMap((method) => method.warnings)];
     const lines = methods.map(({ method, keys, store, guards, isIdempotent }) => {
       const protection =
@@ -49,10 +54,26 @@ export async function reportOn(root: new () => object): Promise<CommandResult> {
       return `${method}\n  ${keys.join(', ') || 'a function makes its key'}; store ${store}; ${protection}; ${isIdempotent ? 'idempotent' : 'not idempotent'}`;
     });
     const found = warnings.length > 0 ? warnings.map((warning) => `- ${warning}`) : ['Nothing to warn of.'];
-    return { text: [...lines, '', ...found].join('\n'), data: methods, isFine: warnings.length === 0 };
+    // Without the option, these are advice: the audit of an existing application keeps passing.
+    const failsBoot = strictAudit?.version !== undefined && strictAudit.mistakes.length > 0;
+    const text = [...lines, '', ...found, ...strictLines(strictAudit)].join('\n');
+    return { text, data: methods, isFine: warnings.length === 0 && !failsBoot };
   } finally {
     await app.close();
   }
+}
+
+function strictLines(audit: LockAudit['strictAudit']): readonly string[] {
+  if (!audit) return [];
+  const mistakes = audit.mistakes.map((mistake) => `  ${mistake}`);
+  if (audit.version)
+    return mistakes.length > 0 ? ['', `strict: '${audit.version}' rejects:`, ...mistakes] : [];
+  return [
+    '',
+    `strict: '${NEWEST_STRICT}' is not set. ${mistakes.length > 0 ? 'It would reject:' : 'It would reject nothing at boot.'}`,
+    ...mistakes,
+    'Its other rules apply to calls. Before you set it, look for their warnings in the log: node_modules/nestjs-distributed-lock/docs/without-strict.md',
+  ];
 }
 
 function isClass(value: unknown): value is new () => object {

@@ -120,6 +120,7 @@ export {
   convertOptions,
   readOptions,
   readSettings,
+  takeOptionMistakes,
   unquoted,
   type OptionRules,
   type Settings,
@@ -171,6 +172,8 @@ export {
   type WaitEnd,
   type WaitLimit,
 } from './runtime/wait.js';
+export { NEWEST_STRICT, readStrict, Strictness, type StrictVersion } from './runtime/strict.js';
+export { checkNumbersIn } from './keys/unsafe-numbers.js';
 export { WarnOnce } from './runtime/warn-once.js';
 export {
   logWarningsWith,

@@ -8,7 +8,7 @@ import { type OptionRules, type Settings, STORE_RULE, valueRule, type StoreName 
 export interface LockDashboardOptions {
   /** The route, after the global prefix. Default `locks`. */
   readonly path?: string;
-  /** Guards, as in `@UseGuards()`. Required with `NODE_ENV=production`. */
+  /** Guards, as in `@UseGuards()`. Required with `strict` or `NODE_ENV=production`. */
   readonly guards?: readonly (Type<CanActivate> | CanActivate)[];
   /** The modules that provide the guards' dependencies. */
   readonly imports?: ModuleMetadata['imports'];

@@ -12,9 +12,15 @@ import {
   type OnModuleDestroy,
 } from '@nestjs/common';
 
-import { LockConfigInvalidError, readSettings } from '../core/index.js';
+import { LockConfigInvalidError, readSettings, warningOf, type Strictness } from '../core/index.js';
+import { STRICTNESS } from '../nest/index.js';
 import { LockFeed } from './feed.js';
-import { DASHBOARD_OPTIONS, DASHBOARD_RULES, type LockDashboardOptions } from './options.js';
+import {
+  DASHBOARD_OPTIONS,
+  DASHBOARD_RULES,
+  type LockDashboardOptions,
+  type DashboardSettings,
+} from './options.js';
 import { DashboardRoutes } from './routes.js';
 
 /**
@@ -29,7 +35,14 @@ import { DashboardRoutes } from './routes.js';
  */
 @Module({})
 export class LockDashboardModule implements OnModuleDestroy {
-  constructor(@Inject(LockFeed) private readonly feed: LockFeed) {}
+  /** @throws {LockConfigInvalidError} under `strict`, if the dashboard has no guard */
+  constructor(
+    @Inject(LockFeed) private readonly feed: LockFeed,
+    @Inject(DASHBOARD_OPTIONS) { guards }: DashboardSettings,
+    @Inject(STRICTNESS) strict: Strictness,
+  ) {
+    if (guards.length === 0) strict.check(warningOf('DASHBOARD_UNGUARDED'));
+  }
 
   /** @throws {LockConfigInvalidError} in production, if the dashboard has no guard */
   static forRoot(given: LockDashboardOptions = {}): DynamicModule {

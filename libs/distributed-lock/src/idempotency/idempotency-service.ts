@@ -26,6 +26,9 @@ import {
   type Fences,
   type KeySpaceOptions,
   type LockService,
+  checkNumbersIn,
+  Strictness,
+  type StrictVersion,
 } from '../core/index.js';
 import { ClaimedWork } from './attempts/claimed-work.js';
 import { Claiming, retryClaim } from './attempts/claiming.js';
@@ -56,6 +59,8 @@ import { identify, type IdempotentCall } from './records/record-identity.js';
 /** Options for creating an {@link IdempotencyService} outside Nest. */
 export interface IdempotencyServiceOptions extends KeySpaceOptions {
   readonly store: IdempotencyStore;
+  /** The set of rules that rejects common mistakes. Default: that of {@link locks}. */
+  readonly strict?: StrictVersion | false | undefined;
   readonly defaults?: IdempotencyDefaults;
   readonly encryption?: ResultEncryption;
   readonly clock?: Clock;
@@ -108,10 +113,14 @@ export class IdempotencyService {
   readonly #duplicates = { waiting: 0 };
   readonly #listeners = new IdempotencyListeners();
   readonly #purges: Purges;
+  readonly #strict: Strictness;
 
   /** @throws {LockConfigInvalidError} a default is invalid */
   constructor(private readonly options: IdempotencyServiceOptions) {
     this.#store = options.store;
+    this.#strict =
+      options.locks && options.strict === undefined ? options.locks.strict : new Strictness(options.strict);
+    if (this.#strict.version) this.#strict.checkOptions();
     this.#defaults = resolveDefaults(options.defaults);
     this.#clock = options.clock ?? systemClock;
     this.#keys = new KeySpace(options);
@@ -190,6 +199,7 @@ export class IdempotencyService {
     this.#running.add(call.local);
     try {
       if (this.#lifecycle.admission().aborted) throw notAdmitted(call);
+      checkNumbersIn(call.identity.key, call.identity.label, this.#strict);
       if (call.options.transactional) call.store.transactions?.requireReady(call.identity.key);
       this.#fences?.requireOutside?.(call.identity.key);
       return await run();
@@ -323,6 +333,7 @@ export class IdempotencyService {
       identity,
       options: outwaitsLease ? { ...resolved, waitMs: resolved.waitMs + resolved.leaseMs } : resolved,
       store: this.#store,
+      strict: this.#strict,
       encryption: this.options.encryption,
       clock: this.#clock,
       leases: this.#leases,

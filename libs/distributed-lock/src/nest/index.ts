@@ -13,6 +13,7 @@ export {
   idempotencyOf,
   provideIdempotency,
   serveStandalone,
+  STRICTNESS,
   type CallerOfRequest,
   type IdempotencyModuleOptions,
 } from './methods/app-services.js';

@@ -14,6 +14,8 @@ import {
   type Clock,
   type LockDefaults,
   type LockStore,
+  readStrict,
+  type StrictVersion,
 } from '../core/index.js';
 import { IDEMPOTENCY_DEFAULT_RULES, PURGE_PERIOD_RULE } from '../idempotency/index.js';
 import type { IdempotencyModuleOptions } from './methods/app-services.js';
@@ -23,9 +25,14 @@ export interface DistributedLockOptions {
   /**
    * The lock store: a URL such as `redis://localhost:6379`, a URL with options, or a store object. Redis and
    * SQL databases also store idempotency records. Default: memory, which fails the boot with
-   * `NODE_ENV=production` unless you set `'memory:'`.
+   * `strict` or `NODE_ENV=production`, unless you set `'memory:'`.
    */
   readonly store?: StoreSource | undefined;
+  /**
+   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a set of rules that never
+   * changes. An explicit option wins over a rule. Default: none, so that existing programs keep working.
+   */
+  readonly strict?: StrictVersion | false | undefined;
   /** More stores by name, for `@Locked(key, { store: 'name' })`. */
   readonly stores?: Readonly<Record<string, StoreSource>>;
   /**
@@ -108,6 +115,7 @@ export const LOCK_OPTIONS = Symbol.for('nestjs-distributed-lock/options');
 
 export const MODULE_RULES = {
   store: 'url',
+  strict: 'any',
   stores: 'any',
   name: 'any',
   namespace: 'any',
@@ -139,6 +147,7 @@ export function staticOptions(given: StaticLockOptions): Required<StaticLockOpti
 /** @throws {LockConfigInvalidError} names the option and says what to write */
 export function checkOptions(given: DistributedLockOptions = {}): DistributedLockOptions {
   const options = readOptions('DistributedLockModule', given, MODULE_RULES);
+  readStrict(options.strict);
   if (typeof options.tenant === 'string')
     throw invalidOption("tenant must be a function. Write tenant: () => 'name'");
   if (options.stores && 'default' in options.stores) {

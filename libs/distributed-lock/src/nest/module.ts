@@ -9,7 +9,7 @@ import {
   ModulesContainer,
 } from '@nestjs/core';
 
-import { LockConfigInvalidError, LockService } from '../core/index.js';
+import { LockConfigInvalidError, LockService, readStrict, type Strictness } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
 import { DecoratedProviders } from './boot/providers.js';
 import { ScheduledJobs } from './boot/scheduled-jobs.js';
@@ -21,7 +21,7 @@ import { adaptCatchAllFilters, UnconvertedErrors } from './filters/catch-all-fil
 import { overriddenModules } from './framework/nest-internals.js';
 import { explainMissingModule } from './injection/missing-module.js';
 import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/service-providers.js';
-import { LOCKS } from './methods/app-services.js';
+import { LOCKS, STRICTNESS } from './methods/app-services.js';
 import {
   staticOptions,
   checkOptions,
@@ -45,7 +45,7 @@ explainMissingModule();
  *
  * @example
  * // in the imports of your root module
- * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE });
+ * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, strict: '0.5' });
  */
 @Module({ imports: [FilterOrderModule] })
 export class DistributedLockModule {
@@ -101,6 +101,7 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
           return openLocks(given);
         },
       },
+      { provide: STRICTNESS, inject: [LockService, LOCK_OPTIONS], useFactory: strictnessOf },
       ...SERVICE_PROVIDERS,
       DecoratedProviders,
       { provide: AUDIT, useExisting: DecoratedProviders },
@@ -119,8 +120,13 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
           ]
         : []),
     ],
-    exports: [...SERVICE_TOKENS, LockLifecycle, ScheduledJobs, DecoratedProviders],
+    exports: [...SERVICE_TOKENS, STRICTNESS, LockLifecycle, ScheduledJobs, DecoratedProviders],
   };
+}
+
+function strictnessOf({ self: { strict } }: LockService, options: DistributedLockOptions): Strictness {
+  strict.inherit(readStrict(options.strict));
+  return strict;
 }
 
 function asyncProviders({ useFactory, inject = [], useClass, useExisting }: AsyncLockOptions): Provider[] {

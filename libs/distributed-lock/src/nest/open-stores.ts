@@ -2,7 +2,16 @@
 // in module.ts calls it at boot.
 
 import type { StoresAt, StoreUrl } from '../addresses/index.js';
-import { LockService, ownStore, readOptions, type LockStore, type OptionRules, warn } from '../core/index.js';
+import {
+  LockService,
+  ownStore,
+  readOptions,
+  type LockStore,
+  type OptionRules,
+  raise,
+  warningOf,
+  type Strictness,
+} from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
 import { openIdempotency, type IdempotencyModuleOptions } from './methods/app-services.js';
 import { invalidOption, type DistributedLockOptions, type StoreSource } from './module-options.js';
@@ -10,12 +19,14 @@ import { invalidOption, type DistributedLockOptions, type StoreSource } from './
 /** Creates the `LockService`, and opens its stores. */
 export async function openLocks(options: DistributedLockOptions): Promise<LockService> {
   const { idempotency } = options;
-  const main = await storesFrom('default', unlessUnset(options.store) ?? storeWithoutAddress());
+  const source = unlessUnset(options.store);
+  const main = await storesFrom('default', source ?? 'memory:');
   const stores = { default: main.locks };
-  for (const [name, source] of Object.entries(options.stores ?? {}))
-    Object.assign(stores, { [name]: (await storesFrom(name, source)).locks });
+  for (const [name, other] of Object.entries(options.stores ?? {}))
+    Object.assign(stores, { [name]: (await storesFrom(name, other)).locks });
   const locks = new LockService({ ...options, stores });
   try {
+    if (source === undefined) checkMissingStore(locks.strict);
     const records = (await recordsFrom(unlessUnset(idempotency?.store))) ?? main.records;
     await locks.open();
     const isWanted = records !== undefined || idempotency !== undefined;
@@ -34,14 +45,15 @@ export async function openLocks(options: DistributedLockOptions): Promise<LockSe
  * Without a configured store, locks are in memory. That is enough for one development process, and an error in
  * production.
  */
-function storeWithoutAddress(): string {
+function checkMissingStore(strict: Strictness): void {
+  const mistake = warningOf('STORE_MISSING');
+  strict.checkSilently(mistake);
   if (inProduction())
     throw invalidOption(
       'store is undefined, and NODE_ENV is "production". In memory, replicas would not see the locks of each other. Write where to keep ' +
         "them, e.g. 'redis://localhost:6379'. If one process runs everything, write 'memory:'",
     );
-  if (process.env['NODE_ENV'] !== 'test') warn('STORE_MISSING');
-  return 'memory:';
+  if (process.env['NODE_ENV'] !== 'test') raise(mistake);
 }
 
 /** In production, migrations create the tables. */

@@ -80,7 +80,7 @@ export interface TransactionControl<Tx> {
   runWork<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
   /** If `work` fails, only its own statements are rolled back. */
   savepoint<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
-  /** Wraps the work of each later transaction, whoever begins it. */
+  /** Wraps the work of each later transaction, whoever begins it. From then on, the async context tells which transaction a call belongs to. */
   aroundWork(wrapper: WorkWrapper<Tx>): void;
 }
 
@@ -140,7 +140,8 @@ export class FencedDatabase<Tx> {
     if (database.dialect === 'sqlite')
       throw invalid('supports PostgreSQL, MySQL and MariaDB, but not SQLite');
     const locks = (this.#locks = options.locks.self);
-    const nesting = new Nesting<Tx>();
+    locks.strict.checkOptions('FencedDatabase');
+    const nesting = new Nesting<Tx>(locks.strict);
     this.#fence = new AdapterFence({
       database,
       locks,
@@ -220,7 +221,10 @@ export class FencedDatabase<Tx> {
       runWork: (tx, work) => db.#transactions.runWork(tx, work),
       begin: (isolation, work) => db.transaction(work, { isolation, independent: true, requireLock: false }),
       savepoint: (tx, work) => db.#transactions.savepoint(tx, work),
-      aroundWork: (wrapper) => db.#transactions.wrappers.push(wrapper),
+      aroundWork: (wrapper) => {
+        db.#transactions.wrappers.push(wrapper);
+        db.#transactions.nesting.hasTransactionLibrary = true;
+      },
     };
   }
 

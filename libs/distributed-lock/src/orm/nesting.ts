@@ -13,6 +13,8 @@ import {
   type PendingCall,
   type ResumeRules,
   type RetainedLocks,
+  type Strictness,
+  warningOf,
 } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
 import { type PinOwner, requireLevel } from '../sql/fence/index.js';
@@ -38,12 +40,16 @@ const RETAINED =
   'locked method, or as withLock(key, { transaction: tx }, …).';
 
 export class Nesting<Tx> implements ResumeRules {
+  /** True if a library such as nestjs-cls gives each call the transaction of its async context. */
+  hasTransactionLibrary = false;
   /** Keyed by their part of the async context. */
   readonly #transactions = new WeakMap<object, Enclosing<Tx>>();
   /** Each scope has two keys: its `tx`, and its retained locks. */
   readonly #scopes = new WeakMap<object, TransactionScope>();
   readonly #inheritedLocks = new WeakMap<TransactionScope, RetainedLocks>();
   readonly #calls = new WeakSet<object>();
+
+  constructor(private readonly strict: Strictness) {}
 
   run<T>(transaction: Enclosing<Tx>, work: () => T): T {
     const { scope } = transaction;
@@ -96,7 +102,7 @@ export class Nesting<Tx> implements ResumeRules {
   }
 
   /**
-   * The transactions whose retained locks a call may resume. If it passes no `tx`, the async context decides. Such a
+   * The transactions whose retained locks a call may resume. If it passes no `tx`, the async context decides, but under `strict` only with a transaction library. Such a
    * call can write only in that transaction, or after its end: see {@link retainersOf}.
    */
   candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[] {
@@ -105,7 +111,13 @@ export class Nesting<Tx> implements ResumeRules {
       if (passed && !passed.isClosed) return this.#candidatesOf(passed, 'passed');
     }
     const scope = releasedBy === 'library' ? this.#innermost()?.scope : undefined;
-    return scope && !scope.isClosed ? this.#candidatesOf(scope, 'provisional') : [];
+    if (!scope || scope.isClosed) return [];
+    const candidates = this.#candidatesOf(scope, 'provisional');
+    if (this.hasTransactionLibrary) return candidates;
+    if (this.strict.has('RESUME_BY_CONTEXT')) return [];
+    const onResume = ({ template }: LockRequest): void =>
+      this.strict.warnOfKey(warningOf('RESUME_BY_CONTEXT', { template }), template);
+    return candidates.map((candidate) => ({ ...candidate, onResume }));
   }
 
   timeoutAdvice({ candidates, local }: PendingCall): string | undefined {

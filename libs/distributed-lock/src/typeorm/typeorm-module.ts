@@ -41,6 +41,8 @@ export interface AsyncTypeOrmGuardOptions extends DataSourceChoice, Pick<ModuleM
 }
 
 const OPTIONS = Symbol.for('nestjs-distributed-lock/typeorm-options');
+/** The guard waits for this provider of the lock module, which passes `strict` on to a service that a test has replaced. */
+const STRICTNESS = Symbol.for('nestjs-distributed-lock/strictness');
 /** Nest prints this text when the module is imported bare, so it says what to write. */
 const GUARDED = Symbol.for(
   'the DataSource to guard: write DistributedLockTypeOrmModule.forRoot() in the imports of your root module',
@@ -104,7 +106,7 @@ function registration(name: string | undefined, options: Provider): DynamicModul
       options,
       {
         provide: GUARDED,
-        inject: [dataSourceToken(name), LockService, OPTIONS],
+        inject: [dataSourceToken(name), LockService, OPTIONS, { token: STRICTNESS, optional: true }],
         useFactory: (dataSource: DataSource, locks: LockService, given: GuardOptions) => {
           guardDataSource(dataSource, locks, given);
           return dataSource;

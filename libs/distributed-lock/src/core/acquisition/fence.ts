@@ -129,6 +129,8 @@ export class Fences {
   readonly ambient = new AmbientTransactions();
   /** @internal */
   readonly transactions = new TransactionTrackers();
+  /** @internal Each may reject a lock key by throwing, before anything is sent. */
+  readonly keyChecks = new Set<(key: string) => void>();
   readonly #fences = new Map<Fence, ConcurrencyLimit>();
 
   constructor(private readonly clock: Clock) {}
@@ -147,6 +149,11 @@ export class Fences {
 
   get any(): boolean {
     return this.#fences.size > 0;
+  }
+
+  /** @internal */
+  checkKey(key: string): void {
+    for (const check of this.keyChecks) check(key);
   }
 
   beforeAcquire(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>): void {

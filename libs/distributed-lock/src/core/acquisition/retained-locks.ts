@@ -25,6 +25,8 @@ export interface Candidate {
    * - `none`: it must not resume the lock.
    */
   readonly evidence: 'passed' | 'provisional' | 'none';
+  /** Called when a call resumes a lock that this transaction retains. */
+  readonly onResume?: (request: LockRequest) => void;
 }
 
 /** A call that needs a lock, in a process whose transactions may retain it. */
@@ -196,6 +198,7 @@ export function resume(hold: Hold, { request, candidates }: PendingCall): Hold {
   const from = usersOf(hold);
   const unconfirmed = new Set(from);
   for (const { locks, evidence } of candidates) if (evidence === 'passed') unconfirmed.delete(locks);
+  for (const { locks, onResume } of candidates) if (unconfirmed.has(locks)) onResume?.(request);
   for (const retainer of from) retainer.noteResumed(hold);
   return hold.resume({ at: nextSequenceNumber(), from, unconfirmed, waitMs: request.timing.waitMs });
 }

@@ -3,6 +3,8 @@
 
 import { nextSequenceNumber } from '../runtime/clock.js';
 import { didNotRun, hasCode, isLockError, type LeaseLostError } from '../runtime/errors.js';
+import { WarnOnce } from '../runtime/warn-once.js';
+import { warn } from '../runtime/warnings/index.js';
 import { contextChain } from './async-context.js';
 import { Execution } from './execution.js';
 
@@ -54,8 +56,13 @@ export function resultUnderLock<T>(result: WorkResult<T>, loss: LeaseLostError |
   throw errorOfStartedWork(result.cause);
 }
 
+/** Limited, because labels may come from data. */
+const warnedOfSource = new WarnOnce(100);
+
 /** The body of an idempotent call. It passes `not-started` on only if it has had no effect. Otherwise the outcome becomes `unknown`. */
 export class Body extends Execution {
+  /** Names the call in a warning. */
+  label = '';
   /** The option `onlyDelegates`. */
   onlyDelegates: boolean | undefined;
   /** The fallback for that option: whether the user's source begins with one call and nothing else. */
@@ -95,6 +102,12 @@ export class Body extends Execution {
     };
   }
 
+  #sourceShowsNoEffect(): boolean {
+    if (!this.startsWithOneCall()) return false;
+    if (warnedOfSource.isFirst(this.label)) warn('OUTCOME_FROM_SOURCE', { call: this.label });
+    return true;
+  }
+
   #hadNoEffect(error: unknown): boolean {
     if (!isLockError(error) || !didNotRun(error) || this.onlyDelegates === false) return false;
     const rejections = this.#rejections ?? [];
@@ -104,7 +117,7 @@ export class Body extends Execution {
       this.#nestedCalls === 0
         ? error.predates?.(this.#yieldedAt) // a decorator rejected the arguments before it called a service
         : this.#nestedCalls === 1 && error === this.#errorOfImmediateCall;
-    if (!this.onlyDelegates) return wasImmediate && this.startsWithOneCall();
+    if (!this.onlyDelegates) return wasImmediate && this.#sourceShowsNoEffect();
     // Any other error comes from a call that was not counted, as behind a queue. Further calls may have run there.
     return (
       wasImmediate ||

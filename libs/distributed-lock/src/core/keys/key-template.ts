@@ -12,6 +12,7 @@ import {
   requireKey,
   unescapeValue,
 } from './key-text.js';
+import { isUnsafeNumber, noteRendered } from './unsafe-numbers.js';
 
 /**
  * A value for `<name>` in a key. Strings must not be empty, numbers must be finite. 1 and '1' give the same
@@ -92,9 +93,13 @@ export function renderKey(
   spelling?: 'verbatim',
 ): string {
   let key = template.literals[0] as string;
+  let hasUnsafeNumber = false;
   template.placeholders.forEach((placeholder, i) => {
-    key += renderValue(template, placeholder, valueOf(placeholder), spelling) + template.literals[i + 1];
+    const value = valueOf(placeholder);
+    hasUnsafeNumber ||= isUnsafeNumber(value);
+    key += renderValue(template, placeholder, value, spelling) + template.literals[i + 1];
   });
+  noteRendered(key, hasUnsafeNumber);
   return requireKey(key);
 }
 

@@ -19,6 +19,7 @@ import type {
 import type { RecentActivity } from '../activity/recent-activity.js';
 import { currentExecution } from '../context/execution.js';
 import { Lifecycle } from '../context/lifecycle.js';
+import { checkNumbersIn } from '../keys/unsafe-numbers.js';
 import { ChainWarnings, type HandedOverToken } from '../leases/context.js';
 import type { HoldOptions } from '../leases/hold-options.js';
 import type { Hold, Lease } from '../leases/lease.js';
@@ -50,7 +51,8 @@ import {
 } from '../runtime/errors.js';
 import { LockEventHub } from '../runtime/events.js';
 import { newOwnerId } from '../runtime/platform.js';
-import { convertOptions, type OptionRules } from '../runtime/read-options.js';
+import { convertOptions, type OptionRules, readOptions } from '../runtime/read-options.js';
+import { Strictness, type StrictVersion } from '../runtime/strict.js';
 import { withinTime } from '../runtime/wait.js';
 import { openStore } from '../store/open-store.js';
 import { ownerName } from '../store/owner-name.js';
@@ -61,6 +63,11 @@ import { Inspector } from './inspector.js';
 export interface LockServiceOptions extends KeySpaceOptions {
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
+  /**
+   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a set of rules that never
+   * changes. An explicit option wins over a rule. Default: none, so that existing programs keep working.
+   */
+  readonly strict?: StrictVersion | false | undefined;
   readonly defaults?: LockDefaults;
   /** The name under which this process appears as a lock holder. Default: host name and process id. */
   readonly name?: string;
@@ -123,6 +130,8 @@ export class LockService {
   /** The databases that record each new token, so that they reject stale writes. */
   readonly fences: Fences;
   /** @internal */
+  readonly strict: Strictness;
+  /** @internal */
   readonly lifecycle: Lifecycle;
   /** @internal */
   readonly inspector: Inspector;
@@ -136,6 +145,7 @@ export class LockService {
 
   /** @throws {LockConfigInvalidError} a default is invalid */
   constructor(options: LockServiceOptions) {
+    this.strict = new Strictness(options.strict);
     const events = (this.events = options.events ?? new LockEventHub());
     const clock = (this.clock = options.clock ?? systemClock);
     const releases = (this.#releases = new Releases(clock));
@@ -144,6 +154,8 @@ export class LockService {
     this.name = ownerName(options.name);
     const process = { ownerName: this.name, processId: newOwnerId(), space: options.namespace ?? '' };
     this.#defaults = convertOptions(options.defaults ?? {}, LOCK_DEFAULT_RULES, 'Lock defaults');
+    if (this.strict.version) readOptions('Lock defaults', this.#defaults, LOCK_DEFAULT_RULES);
+    this.strict.checkOptions();
     this.#keys = new KeySpace(options);
     const fences = (this.fences = new Fences(clock));
     this.inspector = new Inspector({
@@ -437,6 +449,8 @@ export class LockService {
     const locks = this.#locksOf(options.store);
     const timing = resolveTiming(options, this.#defaults, locks.store);
     const { key, template } = labelledKey(keyInput);
+    checkNumbersIn(key, template, this.strict);
+    this.fences.checkKey(key);
     const tenant = this.#keys.tenantOf(key, namedTenant(options));
     const qualifiedKey = this.#keys.within(tenant, key);
     return {

@@ -3,7 +3,7 @@
 
 import { ValueRule, type OptionType } from './option-rules.js';
 import { WarnOnce } from './warn-once.js';
-import { warnOnce } from './warnings/index.js';
+import { raiseOnce, warningOf, warningText, type Warning } from './warnings/index.js';
 
 /** A type alone, a rule that also has a default or a range, or the rules of nested options. */
 type OptionRule = OptionType | ValueRule<unknown> | Rules;
@@ -38,8 +38,22 @@ export function readOptions<Options extends object>(
   given: Options,
   rules: OptionRules<NoInfer<Options>>,
 ): Options {
-  warnOfMistakes(owner, given, rules, '');
+  for (const mistake of mistakesIn(owner, given, rules, '')) {
+    raiseOnce(mistake);
+    if (unchecked.size < MAX_UNCHECKED) unchecked.set(warningText(mistake), { owner, mistake });
+  }
   return convertOptions(given, rules);
+}
+
+/** Decorators and store factories read their options before it is known whether the application is strict. */
+const unchecked = new Map<string, { readonly owner: string; readonly mistake: Warning }>();
+const MAX_UNCHECKED = 100;
+
+/** The mistakes that {@link readOptions} has found since they were last taken: all, or those of one owner. */
+export function takeOptionMistakes(owner?: string): readonly Warning[] {
+  const taken = [...unchecked].filter(([, found]) => owner === undefined || found.owner === owner);
+  for (const [text] of taken) unchecked.delete(text);
+  return taken.map(([, { mistake }]) => mistake);
 }
 
 /**
@@ -89,7 +103,8 @@ export function convertOptions<Options extends object>(
   let copy: Values | undefined;
   for (const name in given) {
     const rule = rules[name];
-    if (rule === undefined && owner && unknownNames.isDue(name)) warnOfUnknownName(owner, name, rules, '');
+    if (rule === undefined && owner && unknownNames.isDue(name))
+      raiseOnce(unknownName(owner, name, rules, ''));
     const value = convert(given[name], rule);
     if (Object.is(value, given[name])) continue;
     copy ??= copyOf(given as Values, rules);
@@ -147,26 +162,24 @@ function parseDuration(text: string): number | false | undefined {
   return count && Math.round(count * UNIT_MS[unit as keyof typeof UNIT_MS]);
 }
 
-function warnOfMistakes(owner: string, given: unknown, rules: Rules, prefix: string): void {
-  if (!isRecord(given)) return;
-  for (const [name, value] of Object.entries(given)) {
+function mistakesIn(owner: string, given: unknown, rules: Rules, prefix: string): readonly Warning[] {
+  if (!isRecord(given)) return [];
+  return Object.entries(given).flatMap(([name, value]) => {
     const rule = rules[name];
     const option = prefix + name;
-    if (rule === undefined) warnOfUnknownName(owner, name, rules, prefix);
-    else if (isNested(rule)) warnOfMistakes(owner, value, rule, `${option}.`);
-    else {
-      const mistake = wrongValue(value, rule instanceof ValueRule ? rule.type : rule);
-      if (mistake) warnOnce('OPTION_VALUE_INVALID', { owner, option, ...mistake });
-    }
-  }
+    if (rule === undefined) return unknownName(owner, name, rules, prefix);
+    if (isNested(rule)) return mistakesIn(owner, value, rule, `${option}.`);
+    const mistake = wrongValue(value, rule instanceof ValueRule ? rule.type : rule);
+    return mistake ? warningOf('OPTION_VALUE_INVALID', { owner, option, ...mistake }) : [];
+  });
 }
 
 /** Names that have had their warning. A decorator passes its options on with each call. */
 const unknownNames = new WarnOnce(100);
 
-function warnOfUnknownName(owner: string, name: string, rules: Rules, prefix: string): void {
+function unknownName(owner: string, name: string, rules: Rules, prefix: string): Warning {
   unknownNames.isFirst(name);
-  warnOnce('OPTION_UNKNOWN', {
+  return warningOf('OPTION_UNKNOWN', {
     owner,
     option: prefix + name,
     suggestion: suggestion(name, pathsIn(rules, prefix)).trim(),

@@ -239,7 +239,9 @@ export async function runBody<T>(
 ): Promise<T> {
   if (call.graceOver.aborted) throw notAdmitted(call);
   const body = new AttemptBody(call.graceOver, ({ reason }) => attempt.lose(reason));
-  body.onlyDelegates = call.options.onlyDelegates;
+  body.label = call.identity.label;
+  body.onlyDelegates =
+    call.options.onlyDelegates ?? (call.strict.has('OUTCOME_FROM_SOURCE') ? false : undefined);
   body.startsWithOneCall = () => startsWithOneCall(Function.prototype.toString.call(work));
   body.attempt = attempt;
   let value: T;

@@ -16,6 +16,7 @@ import {
   type LeaseState,
   type Lifecycle,
   type LossReason,
+  type Strictness,
 } from '../../core/index.js';
 import { leaseLost, type IdempotencyLeaseLostError } from '../records/idempotency-errors.js';
 import type { IdempotencyHappening } from '../records/idempotency-events.js';
@@ -34,6 +35,7 @@ export interface RunOnceCall<T = unknown> {
   readonly store: IdempotencyStore;
   readonly encryption: ResultEncryption | undefined;
   readonly clock: Clock;
+  readonly strict: Strictness;
   readonly leases: RecordLeases;
   /** How many calls of this service are waiting for a concurrent attempt. */
   readonly duplicates: { waiting: number };

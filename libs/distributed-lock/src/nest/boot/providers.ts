@@ -13,13 +13,17 @@ import {
   raise,
   warningText,
   type Warning,
+  takeOptionMistakes,
+  type Strictness,
 } from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
-import { auditOf, type AuditedMethod } from '../diagnostics/audit.js';
+import { auditOf, type AuditedMethod, type StrictAudit } from '../diagnostics/audit.js';
 import { checkOwner, checkTransactional, requireSamePermits } from '../diagnostics/checks.js';
 import { dataSourcesOf } from '../diagnostics/data-sources.js';
 import { rejectNestedCalls } from '../diagnostics/nested-calls.js';
 import { queuedFunctions } from '../diagnostics/queued-functions.js';
+import { sharedRecords } from '../diagnostics/shared-records.js';
+import { isIdempotent } from '../requests/idempotent-method.js';
 import { assignStoredNames } from './stored-names.js';
 import {
   callsGuardDataSource,
@@ -28,7 +32,7 @@ import {
 } from '../diagnostics/unguarded-entities.js';
 import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
-import { bindLocks, idempotencyOf } from '../methods/app-services.js';
+import { bindLocks, idempotencyOf, STRICTNESS } from '../methods/app-services.js';
 import { chainOf, isOwn } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { wrapFieldResolvers } from '../transports/field-resolvers.js';
@@ -63,6 +67,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
     @Inject(LockService) locks: LockService,
     @Inject(ExternalContextCreator) contexts: ExternalContextCreator,
+    @Inject(STRICTNESS) private readonly strict: Strictness,
   ) {
     wrapHandlers(contexts);
     this.locks = locks.self;
@@ -84,6 +89,8 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     for (const owner of this.#checked) checkTransactional(owner, this.locks);
     assignStoredNames(providersOf(this.modules));
     requireSamePermits(this.lockedMethods);
+    this.strict.checkOptions();
+    this.strict.check(...this.#sharedRecords());
     for (const { instance } of providersOf(this.modules)) this.#warnOfQueues(instance);
     // Audit warnings are for developers, so they are not logged in production or in tests.
     if (process.env['NODE_ENV'] !== 'production' && !isUnderTest(this.modules))
@@ -113,10 +120,31 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
 
   /** Only for the `audit` command. A running application has `UnguardedEntities`. */
   get applicationWarnings(): readonly string[] {
+    return this.#missingGuards().map(warningText);
+  }
+
+  /** Only for the `audit` command. It runs no lifecycle hook, so the checks of `onModuleInit()` have not run. */
+  get strictAudit(): StrictAudit {
+    const mistakes = [
+      ...this.strict.findings,
+      ...takeOptionMistakes(),
+      ...this.#sharedRecords(),
+      ...this.#missingGuards(),
+    ];
+    return {
+      version: this.strict.version,
+      mistakes: mistakes.map((one) => `[${one.code}] ${warningText(one)}`),
+    };
+  }
+
+  #missingGuards(): readonly Warning[] {
     const unguarded = unguardedEntitiesIn(this.modules);
-    return unguarded.length === 0 || callsGuardDataSource(this.modules)
-      ? []
-      : [warningText(missingGuard(unguarded))];
+    return unguarded.length === 0 || callsGuardDataSource(this.modules) ? [] : [missingGuard(unguarded)];
+  }
+
+  #sharedRecords(): readonly Warning[] {
+    const methods = [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner)).filter(isIdempotent);
+    return sharedRecords(methods, idempotencyOf(this.locks));
   }
 
   #audit(): readonly AuditedMethod<Warning>[] {

@@ -31,6 +31,15 @@ export interface LockAudit {
   readonly audit: readonly AuditedMethod[];
   /** Mistakes of the application as a whole. Absent in 0.3. */
   readonly applicationWarnings?: readonly string[];
+  /** Absent before 0.5. */
+  readonly strictAudit?: StrictAudit;
+}
+
+export interface StrictAudit {
+  /** The application's option `strict`. */
+  readonly version: string | undefined;
+  /** What the newest set of rules rejects. */
+  readonly mistakes: readonly string[];
 }
 
 /** One method with `@Locked`, and what protects its data. */

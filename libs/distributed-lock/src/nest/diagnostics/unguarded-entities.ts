@@ -34,7 +34,7 @@ interface DataSourceLike {
 
 /**
  * Logs an error for each DataSource whose fencing is off. At boot that is not certain, because `guardDataSource()` may still be called.
- * So the error is logged when a lock of a fenced entity is acquired, or when the grace period ends.
+ * So the error is logged when a lock of a fenced entity is acquired, or when the grace period ends. Under `strict`, that lock is rejected.
  */
 @Injectable()
 export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
@@ -57,6 +57,7 @@ export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
       }
       if (watched.size === 0) this.#stopWatching?.();
     };
+    if (this.locks.strict.has('GUARD_MISSING')) return this.#rejectLocks([...watched]);
     const timer = setTimeout(() => check(() => true), GRACE_MS).unref();
     const unsubscribe = this.locks.events.subscribe(({ type, key }) => {
       if (type === 'acquired') check(({ template }) => matchKey(template, key) !== null);
@@ -65,6 +66,19 @@ export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
       clearTimeout(timer);
       unsubscribe();
     };
+  }
+
+  #rejectLocks(dataSources: readonly DataSourceLike[]): void {
+    const { fences, strict } = this.locks;
+    const check = (key: string): void => {
+      const entities = dataSources
+        .flatMap(unguardedEntitiesOf)
+        .filter(({ template }) => matchKey(template, key));
+      if (entities.length > 0) strict.check(missingGuard(entities));
+      if (!dataSources.some(mayBeUnguarded)) this.#stopWatching?.();
+    };
+    fences.keyChecks.add(check);
+    this.#stopWatching = () => void fences.keyChecks.delete(check);
   }
 
   onApplicationShutdown(): void {

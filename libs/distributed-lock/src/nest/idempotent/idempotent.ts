@@ -124,6 +124,7 @@ const RULES: OptionRules<IdempotentOptions> = {
   caller: ['anybody'],
   fingerprint: 'function',
   transactional: 'flag',
+  sharedKey: 'flag',
   required: 'flag',
   header: 'any',
   name: 'any',

@@ -168,6 +168,9 @@ function madeOutsideNest({ decorator, label, owner }: DecoratedMethod): LockConf
   );
 }
 
+/** The injection token of the application's `Strictness`. What depends on it sees the option even if a test has replaced the service. */
+export const STRICTNESS = Symbol.for('nestjs-distributed-lock/strictness');
+
 /** Options of `forRoot({ idempotency })`. */
 export interface IdempotencyModuleOptions {
   /** A URL, a URL with options, or a store such as `redisIdempotencyStore({ client })`. Default: the URL of the lock store. */

@@ -42,6 +42,8 @@ export interface IdempotentOptions extends Omit<
    * user.
    */
   readonly caller?: 'anybody' | ((...args: never[]) => string | undefined);
+  /** Declares that another method has the same business key on purpose, so that only one of them runs. Set it on each. Default false. */
+  readonly sharedKey?: boolean;
   /**
    * Whether the client must send a key. If false, a request without one runs every time.
    *

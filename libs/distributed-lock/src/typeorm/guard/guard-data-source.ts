@@ -20,10 +20,12 @@ import {
   type OptionRules,
   type Lease,
   LockConfigInvalidError,
-  readSettings,
   valueRule,
   type LockService,
   type Settings,
+  applyRules,
+  readOptions,
+  type Strictness,
 } from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
 import {
@@ -65,6 +67,7 @@ import { keepsItsValues, PreparedStatements } from './hooks/prepared-statements.
 import { installOnEachInitialize } from './hooks/reinitialize.js';
 import { interceptBuilders } from './hooks/typeorm-hooks.js';
 import { GuardPolicy, NO_STORE } from './policy/guard-policy.js';
+import { integerKeyCheck } from './policy/integer-keys.js';
 import { checkCascade, Violations } from './policy/violations.js';
 import { WriteTokens } from './policy/write-tokens.js';
 import { type ReadBeforeLock, ReadTracker } from './reads/read-tracker.js';
@@ -110,7 +113,7 @@ export interface GuardOptions {
   readonly replicaReads?: 'refuse' | 'allow';
   /**
    * Handles the write of a row, or a copy, that was read before its lock was acquired. `warn` (default) logs
-   * once per call site. `refuse` rejects it. An object loaded under an earlier lock is rejected in both
+   * once per call site. `refuse` rejects it, and so does `strict` unless the row was read again. An object loaded under an earlier lock is rejected in both
    * cases.
    */
   readonly readBeforeLock?: ReadBeforeLock;
@@ -140,8 +143,8 @@ export interface GuardOptions {
    */
   readonly singleStatementSave?: boolean;
   /**
-   * Which calls resume a lock that an open transaction retains. `explicit` (recommended): only those that pass its manager, or get it from
-   * `currentManager`. `guess` (default): also those that the async context, the request or their timing suggests. A wrong guess gives one
+   * Which calls resume a lock that an open transaction retains. `explicit` (the default under `strict`): only those that pass its manager, or get it from
+   * `currentManager`. `guess` (default otherwise): also those that the async context, the request or their timing suggests. A wrong guess gives one
    * lock to two callers.
    */
   readonly resume?: 'explicit' | 'guess';
@@ -169,7 +172,7 @@ const RULES = {
   currentManager: 'function',
 } satisfies OptionRules<GuardOptions>;
 
-type GuardSettings = Settings<GuardOptions, typeof RULES>;
+type GuardSettings = Settings<GuardOptions, typeof RULES> & { readonly trustsRereads: boolean };
 
 /** The guards of one DataSource, for the rest of this package. */
 export interface DataSourceGuard {
@@ -180,6 +183,8 @@ export interface DataSourceGuard {
   readonly idleLimits: IdleLimits;
   /** Undefined for an entity that is not fenced. */
   entityOf(metadata: EntityMetadata): FencedEntity | undefined;
+  /** Called with the key of each lock, before it is acquired. */
+  readonly checkKey: (key: string) => void;
   /** Called with each entity instance of a replayed result. */
   readonly noteReplayed: (row: object) => void;
   /** Called when a unique key has prevented `insertOnce()` from inserting a duplicate. */
@@ -218,8 +223,22 @@ export function guardDataSource(
   if (!dataSource.isInitialized) reject('is not initialised; await dataSource.initialize() first');
   if (guards.has(dataSource)) reject('is guarded already; guard it once');
   requireSharedDatabase(dataSource);
-  const checked = readSettings('The TypeORM guard', options, RULES);
+  const checked = settingsOf(options, locks.strict);
   installOnEachInitialize(dataSource, () => guardUntilDestroyed(dataSource, locks, checked));
+}
+
+function settingsOf(options: GuardOptions, strict: Strictness): GuardSettings {
+  const owner = 'The TypeORM guard';
+  const given = readOptions(owner, options, RULES);
+  strict.checkOptions(owner);
+  const settings = applyRules(given, RULES);
+  const rejectsOldReads = given.readBeforeLock === undefined && strict.has('READ_BEFORE_LOCK');
+  return {
+    ...settings,
+    resume: given.resume === undefined && strict.has('RESUME_GUESSED') ? 'explicit' : settings.resume,
+    readBeforeLock: rejectsOldReads ? 'refuse' : settings.readBeforeLock,
+    trustsRereads: rejectsOldReads,
+  };
 }
 
 function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options: GuardSettings): void {
@@ -228,6 +247,7 @@ function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options
   noteGuarded(dataSource);
   guardedNow.add(dataSource);
   const removeFence = locks.fences.add(guard.fence);
+  locks.fences.keyChecks.add(guard.checkKey);
   const removeEntities = knownClassesOf(locks).add({
     dataSources: () => [{ dataSource }],
     onReplay: guard.noteReplayed,
@@ -236,6 +256,7 @@ function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options
   const destroy = dataSource.destroy.bind(dataSource);
   override(dataSource, 'destroy', async () => {
     removeFence();
+    locks.fences.keyChecks.delete(guard.checkKey);
     removeEntities();
     stopTracking();
     guardedNow.delete(dataSource);
@@ -267,6 +288,7 @@ function install(
     fenceOnAcquire,
     replicaReads,
     readBeforeLock,
+    trustsRereads,
     idleLimitMs = mode === 'observe' ? false : undefined,
     tenant,
     preparedStatements,
@@ -328,7 +350,7 @@ function install(
     expressions: new GuardExpressions(dialect, table, prepared),
     tenantKeys,
     transactions,
-    readings: new ReadTracker(fence, violations, transactions),
+    readings: new ReadTracker(fence, violations, transactions, trustsRereads),
     fence,
     policy,
     violations,
@@ -359,6 +381,7 @@ function install(
     reads,
     idleLimits,
     entityOf,
+    checkKey: integerKeyCheck(entities, locks.strict, policy),
     noteReplayed,
     emitInsertPrevented,
   };

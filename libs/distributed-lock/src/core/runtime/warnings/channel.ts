@@ -45,7 +45,10 @@ export function warn<Code extends WarningCode>(code: Code, ...rest: Arguments<Co
 
 /** As {@link warn}, unless the same text has been raised before. The values must not be unbounded data. */
 export function warnOnce<Code extends WarningCode>(code: Code, ...rest: Arguments<Code>): void {
-  const warning = warningOf(code, ...rest);
+  raiseOnce(warningOf(code, ...rest));
+}
+
+export function raiseOnce(warning: Warning): void {
   if (warned.isFirst(warningText(warning))) raise(warning);
 }
 

@@ -56,6 +56,13 @@ export const DATABASE_WARNINGS = {
     fix: 'Upgrade TypeORM.',
     process: AS_INVALID_CONFIG,
   },
+  RESUME_BY_CONTEXT: {
+    title: 'A call resumed a lock of a FencedDatabase without its transaction',
+    message: ({ template }: Values<'template'>) =>
+      `A call resumed "${template}" from an open transaction, only because it runs in the async context of that transaction. ` +
+      'If it is unrelated work, two callers shared one lock.',
+    fix: 'Pass the tx of the transaction: as an argument of the locked method, or as withLock(key, { transaction: tx }, …).',
+  },
   RESUME_GUESSED: {
     title: 'A call resumed a lock on a guess',
     message: ({ key, site }: Values<'key' | 'site'>) =>

@@ -10,6 +10,22 @@ export const IDEMPOTENCY_WARNINGS = {
     fix: 'Select what identifies the call with the option fingerprint.',
     process: { type: 'LockLimit', code: 'LOCK_CONFIG_INVALID' },
   },
+  BUSINESS_KEY_SHARED: {
+    title: 'Two methods have one business key',
+    message: ({ methods, template }: Values<'methods' | 'template'>) =>
+      `${methods} have the same business key '${template}', so they share one record: after one of them has run, the other ` +
+      'returns that result and does not run.',
+    fix: 'Give each method a key of its own. If they are one operation, set { sharedKey: true } on each.',
+  },
+  CALLER_MISSING: {
+    title: 'A route has client keys and no caller',
+    message: ({ routes }: Values<'routes'>) =>
+      `Nothing names the caller of ${routes}. If the user is not in request.user, one user can get the response of another ` +
+      'who sent the same key.',
+    fix:
+      'Write forRoot({ idempotency: { caller: (request) => request.user.id } }), or set caller on @Idempotent. If all callers ' +
+      "may see every response, write @Idempotent({ caller: 'anybody' }).",
+  },
   CALLER_UNIDENTIFIED: {
     title: 'A request has credentials that identify no caller',
     message: ({ method }: Values<'method'>) =>
@@ -23,6 +39,13 @@ export const IDEMPOTENCY_WARNINGS = {
       `${method} failed with status ${status}, which is stored under its business key. Every call with that key gets this ` +
       'error until retentionMs has passed, even if its cause is gone.',
     fix: 'Set finalErrors to choose the errors that are stored, or throw a 503 for a failure that may pass.',
+  },
+  OUTCOME_FROM_SOURCE: {
+    title: 'The source text of a method decided that its call did not start',
+    message: ({ call }: Values<'call'>) =>
+      `The idempotent call ${call} reported not-started, because its source text begins with a nested call that did not ` +
+      'start. An effect outside that text would be repeated by a retry.',
+    fix: 'Set onlyDelegates: true if it has no effect of its own, and false otherwise.',
   },
   RECORDS_LOST: {
     title: 'The idempotency store has lost its records',

@@ -2,6 +2,7 @@ export {
   logWarningsWith,
   onWarning,
   raise,
+  raiseOnce,
   warn,
   warningOf,
   warningText,

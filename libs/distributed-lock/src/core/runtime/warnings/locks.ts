@@ -9,6 +9,22 @@ export const LOCK_WARNINGS = {
       `${method}: it calls fetch() without a timeout, so one unresponsive server keeps the lock for an hour.`,
     fix: 'Write fetch(url, { signal: lease.signal }).',
   },
+  KEY_NOT_CANONICAL: {
+    title: 'A key spells an integer id differently from its row',
+    message: ({ key, column }: Values<'key' | 'column'>) =>
+      `The key "${key}" names the integer column ${column}, and is not written as the row has it. So one row has several ` +
+      'locks.',
+    fix: 'Parse the id before it becomes a key, for example with ParseIntPipe or BigInt().',
+  },
+  KEY_NUMBER_UNSAFE: {
+    title: 'A number in a key is beyond the safe range',
+    message: ({ key }: Values<'key'>) =>
+      `The key "${key}" was made from a number beyond Number.MAX_SAFE_INTEGER. It may have been rounded, so different ids can ` +
+      'share the key.',
+    fix:
+      'Pass the id as a string or a bigint. JSON.parse() rounds such numbers, so read it from the raw body, or have it sent ' +
+      'as a string.',
+  },
   KEY_PLACEHOLDER_MISSED: {
     title: 'Fixed text in a key looks like a placeholder',
     message: ({ place, template }: Values<'place' | 'template'>) =>

@@ -8,6 +8,11 @@ export const SETUP_WARNINGS = {
     message: 'The dashboard shows only this process.',
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
+  DASHBOARD_UNGUARDED: {
+    title: 'The dashboard has no guard',
+    message: 'LockDashboardModule has no guard, so any client can see who holds which lock.',
+    fix: 'Add a guard: LockDashboardModule.forRoot({ guards: [AdminGuard] }).',
+  },
   DEPRECATED: {
     title: 'A function or option is deprecated',
     message: ({ name }: Values<'name'>) => `${name} is deprecated.`,

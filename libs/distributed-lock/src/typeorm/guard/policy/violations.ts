@@ -132,14 +132,14 @@ export class Violations {
   }
 
   /** The row was read before the current lock on its key. */
-  readBeforeLock(write: AttemptedWrite, read: CallSite | undefined, mayBeForeign = false): void {
+  readBeforeLock(write: AttemptedWrite, read: CallSite | undefined, isUncertain = false): void {
     const { entity, path } = write;
     const wasRead = `was read before its lock was taken${placeOf(read)}`;
     const fix =
-      `Read the row inside the lock, and use no value of the earlier read: move @Locked to the method that ` +
-      'reads it. A transaction with one snapshot must begin inside the lock, too.';
+      'Read the row inside the lock, and use no value of the earlier read. If that read finds the key, select only the id there, or read ' +
+      'the row again under the lock. A transaction with one snapshot must begin inside the lock, too.';
     const violation = { ...write, kind: 'stale-read', problem: `wrote a row that ${wasRead}`, fix } as const;
-    if (mayBeForeign) return this.policy.report(violation); // another job may have done the read
+    if (isUncertain) return this.policy.report(violation);
     this.policy.enforce(violation, () =>
       this.#unfenced(
         write,

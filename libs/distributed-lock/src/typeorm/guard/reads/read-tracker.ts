@@ -35,7 +35,8 @@ interface ValueTrace {
   readonly fresh: Pick<RowSnapshot, 'reading' | 'values'> | undefined;
   /** The read before the lock that the values depend on. */
   readonly source?: RowSnapshot;
-  readonly mayBeForeign?: boolean | undefined;
+  /** Another job may have done that read, or the values may equal it by chance. */
+  readonly isUncertain?: boolean;
 }
 
 /** By row. All DataSources share it, because `reload()` belongs to the class of the row. */
@@ -64,6 +65,8 @@ export class ReadTracker {
     private readonly fence: DataSourceFence,
     private readonly violations: Violations,
     private readonly transactions: Transactions,
+    /** True: after a new read under the lock, values that merely equal the old ones are reported, and never rejected. */
+    private readonly trustsRereads: boolean,
   ) {}
 
   /** Called before each statement. Its rows are as old as the statement, or as the transaction if that has one snapshot. */
@@ -129,8 +132,8 @@ export class ReadTracker {
     write: AttemptedWrite,
   ): void {
     const leases = leasesOf(tokens);
-    const { reads, fresh, source, mayBeForeign } = this.#traceValues(write.entity, criteria, values, leases);
-    if (source) return this.violations.readBeforeLock(write, source.reading.site, mayBeForeign);
+    const { reads, fresh, source, isUncertain } = this.#traceValues(write.entity, criteria, values, leases);
+    if (source) return this.violations.readBeforeLock(write, source.reading.site, isUncertain);
     if (fresh) for (const read of reads) read.consumed = true;
   }
 
@@ -153,7 +156,9 @@ export class ReadTracker {
           reads,
           fresh,
           source,
-          mayBeForeign: source.mayBeForeign && !written.shareObjectWith(source),
+          isUncertain:
+            (source.mayBeForeign === true || (this.trustsRereads && fresh !== undefined)) &&
+            !written.shareObjectWith(source),
         };
     }
     return { reads, fresh };

@@ -1,0 +1,111 @@
+// The option `strict`: which warnings it turns into rejections. Each `LockService` has one `Strictness`, and all that is
+// built on the service asks that one.
+
+import { LockConfigInvalidError, LockKeyInvalidError } from './errors.js';
+import { takeOptionMistakes } from './read-options.js';
+import { WarnOnce } from './warn-once.js';
+import { raise, warningText, type Warning, type WarningCode } from './warnings/index.js';
+
+/** The name of a set of rules. */
+export type StrictVersion = '0.5';
+
+/** A rule has the code of the warning that it replaces. A released set never changes: add a new one. */
+export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>> = {
+  '0.5': [
+    'BUSINESS_KEY_SHARED',
+    'CALLER_MISSING',
+    'DASHBOARD_UNGUARDED',
+    'GUARD_MISSING',
+    'KEY_NOT_CANONICAL',
+    'KEY_NUMBER_UNSAFE',
+    'OPTION_UNKNOWN',
+    'OPTION_VALUE_INVALID',
+    'OUTCOME_FROM_SOURCE',
+    'READ_BEFORE_LOCK',
+    'RESUME_BY_CONTEXT',
+    'RESUME_GUESSED',
+    'STORE_MISSING',
+  ],
+};
+export const NEWEST_STRICT: StrictVersion = '0.5';
+
+/** Bounds memory and log volume, because templates may come from data. */
+const MAX_TEMPLATES = 100;
+
+/** @throws {LockConfigInvalidError} `given` names no set */
+export function readStrict(given: unknown): StrictVersion | undefined {
+  if (given === undefined || given === false || given === '') return undefined;
+  if (typeof given === 'string' && Object.hasOwn(STRICT_SETS, given)) return given as StrictVersion;
+  throw new LockConfigInvalidError(
+    `The option strict must name a set of rules, so that an upgrade adds none. Write strict: '${NEWEST_STRICT}', which is the newest set.`,
+  );
+}
+
+export class Strictness {
+  readonly #own: StrictVersion | undefined;
+  #inherited: StrictVersion | undefined;
+  readonly #findings = new Map<string, Warning>();
+  readonly #warnedKeys = new WarnOnce(MAX_TEMPLATES);
+
+  /** @throws {LockConfigInvalidError} `given` names no set */
+  constructor(given: unknown) {
+    this.#own = readStrict(given);
+  }
+
+  get version(): StrictVersion | undefined {
+    return this.#own ?? this.#inherited;
+  }
+
+  /** The mistakes of the setup that have passed, and that the newest set would reject. */
+  get findings(): readonly Warning[] {
+    return [...this.#findings.values()];
+  }
+
+  /** A test may replace the service of an application. The replacement then follows the option of that application. */
+  inherit(version: StrictVersion | undefined): void {
+    this.#inherited = version;
+  }
+
+  has(rule: WarningCode): boolean {
+    return this.version !== undefined && STRICT_SETS[this.version].includes(rule);
+  }
+
+  /** Warns of mistakes in the setup. @throws {LockConfigInvalidError} a rule forbids one of them */
+  check(...mistakes: readonly Warning[]): void {
+    this.checkSilently(...mistakes);
+    for (const mistake of mistakes) raise(mistake);
+  }
+
+  /** As {@link check}, without the warnings. */
+  checkSilently(...mistakes: readonly Warning[]): void {
+    const forbidden = mistakes.filter(({ code }) => this.has(code as WarningCode));
+    if (forbidden.length > 0)
+      throw new LockConfigInvalidError(forbidden.map((one) => this.#explain(one)).join(' '));
+    for (const mistake of mistakes) this.#findings.set(warningText(mistake), mistake);
+  }
+
+  /**
+   * Checks the options that this process has read since the last check. They have had their warnings.
+   *
+   * @param owner only the options of this one
+   * @throws {LockConfigInvalidError} a name or value is unknown, and a rule forbids that
+   */
+  checkOptions(owner?: string): void {
+    this.checkSilently(...takeOptionMistakes(owner));
+  }
+
+  /** Warns of a mistake in a key, once for each template. @throws {LockKeyInvalidError} a rule forbids it */
+  checkKey(mistake: Warning, { key, template }: { readonly key: string; readonly template: string }): void {
+    if (this.has(mistake.code as WarningCode))
+      throw new LockKeyInvalidError(`${this.#explain(mistake)} The work did not run.`, { key });
+    this.warnOfKey(mistake, template);
+  }
+
+  warnOfKey(mistake: Warning, template: string): void {
+    if (this.#warnedKeys.isFirst(`${mistake.code} ${template}`)) raise(mistake);
+  }
+
+  #explain(mistake: Warning): string {
+    return `strict: '${this.version}' rejects ${mistake.code}. ${warningText(mistake)}`;
+  }
+}

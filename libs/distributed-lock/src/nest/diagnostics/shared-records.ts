@@ -1,0 +1,52 @@
+// Finds idempotent methods whose records can be shared by mistake: between two methods, or between two users.
+// `DecoratedProviders` calls it at boot and for the audit.
+
+import { warningOf, type Warning } from '../../core/index.js';
+import { isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
+import type { AppIdempotency } from '../methods/app-services.js';
+import type { IdempotentMethod } from '../requests/idempotent-method.js';
+
+export function sharedRecords(
+  methods: readonly IdempotentMethod[],
+  app: AppIdempotency | undefined,
+): readonly Warning[] {
+  return [...sharedBusinessKeys(methods), ...(app?.caller ? [] : missingCallers(methods))];
+}
+
+/** A key that a function computes is not known at boot. */
+function sharedBusinessKeys(methods: readonly IdempotentMethod[]): readonly Warning[] {
+  const groups = new Map<string, IdempotentMethod[]>();
+  for (const method of methods) {
+    const literals = method.keyOf?.parsedTemplate?.literals;
+    if (!literals) continue;
+    const { name, tenant, caller } = method.options;
+    const record = JSON.stringify({ literals, name, tenant, hasCaller: typeof caller === 'function' });
+    groups.set(record, [...(groups.get(record) ?? []), method]);
+  }
+  return [...groups.values()].flatMap((group) => {
+    const sharing = group.filter((one) => group.some((other) => !isSameMethod(one, other)));
+    if (sharing.every(({ options }) => options.sharedKey)) return [];
+    return warningOf('BUSINESS_KEY_SHARED', {
+      methods: sharing.map(({ label }) => label).join(' and '),
+      template: sharing[0]?.keyOf?.parsedTemplate?.text ?? '',
+    });
+  });
+}
+
+/** An override takes the place of the method that it overrides. */
+function isSameMethod(one: IdempotentMethod, other: IdempotentMethod): boolean {
+  const inherits = (child: object, parent: object): boolean =>
+    Object.prototype.isPrototypeOf.call(parent, child);
+  return (
+    one.name === other.name &&
+    (one.owner === other.owner || inherits(one.owner, other.owner) || inherits(other.owner, one.owner))
+  );
+}
+
+function missingCallers(methods: readonly IdempotentMethod[]): readonly Warning[] {
+  const routes = methods
+    .filter((method) => isHttpHandler(method) || isGraphQlMethod(method))
+    .filter(({ keyOf, options }) => !keyOf && options.caller === undefined)
+    .map(({ label }) => label);
+  return routes.length > 0 ? [warningOf('CALLER_MISSING', { routes: routes.join(', ') })] : [];
+}
