@@ -64,7 +64,11 @@ describe('at boot', () => {
     const module = await boot(Wrapped, Derived);
     await module.init();
     expect(warned.mock.calls).toEqual([
-      [expect.stringMatching(/^Wrapped\.run has @Locked, and another decorator has replaced the method/)],
+      [
+        expect.stringMatching(
+          /^\[METHOD_REPLACED\] Wrapped\.run has @Locked, and another decorator has replaced the method/,
+        ),
+      ],
     ]);
     // This one calls the method that it found, so the lock is still there.
     await expect(module.get(Wrapped).run()).resolves.toBe('x');
@@ -127,7 +131,7 @@ describe('at boot, the source of locked methods', () => {
     expect(warnings).toEqual([
       [
         expect.stringMatching(
-          /^Billing\.settle hands a function to this\.queue\.add\(\).*reads this\.lock\.token/,
+          /^\[QUEUE_LOSES_CONTEXT\] Billing\.settle hands a function to this\.queue\.add\(\).*reads this\.lock\.token/,
         ),
       ],
     ]);

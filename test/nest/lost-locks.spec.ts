@@ -30,7 +30,8 @@ describe('The log of a process that has lost a lock while its work hangs', () =>
     await loses('invoice:42', (token) =>
       terminal.forceRelease('invoice:42', { token, reason: 'Ann: it hangs' }),
     );
-    const line = /^Lock "invoice:42" was lost after .* It was force-released: "Ann: it hangs"\./;
+    const line =
+      /^\[LOCK_LOST\] Lock "invoice:42" was lost after .* It was force-released: "Ann: it hangs"\./;
     await eventually(() => expect(warned).toHaveBeenCalledWith(expect.stringMatching(line)));
   });
 
@@ -39,13 +40,14 @@ describe('The log of a process that has lost a lock while its work hangs', () =>
       const { ownerId = '' } = (await store.look?.('invoice:43', 1_000)) ?? {};
       await store.release({ key: 'invoice:43', ownerId, keepForMs: 0 }, 1_000);
     });
-    const line = /^Lock "invoice:43" was lost after .* force-released, or another owner holds it\./;
+    const line =
+      /^\[LOCK_LOST\] Lock "invoice:43" was lost after .* force-released, or another owner holds it\./;
     await eventually(() => expect(warned).toHaveBeenCalledWith(expect.stringMatching(line)));
   });
 
   it('says that its time is over, although no other owner wants it', async () => {
     await application.get(LockService).acquire('invoice:44', { maxHoldMs: 100 });
-    const line = /^Lock "invoice:44" was lost after \d+ ms\. It exceeded maxHoldMs\./;
+    const line = /^\[LOCK_LOST\] Lock "invoice:44" was lost after \d+ ms\. It exceeded maxHoldMs\./;
     await eventually(() => expect(warned).toHaveBeenCalledWith(expect.stringMatching(line)));
   });
 });

@@ -41,8 +41,7 @@ class GuardsAtBootstrap {
   }
 }
 
-const FENCING_IS_OFF =
-  /^Fencing is off for Invoice, InvoiceLine: .*DistributedLockTypeOrmModule\.forRoot\(\)/;
+const FENCING_IS_OFF = /Fencing is off for Invoice, InvoiceLine: .*DistributedLockTypeOrmModule\.forRoot\(\)/;
 
 let database: TestDatabase;
 let dataSource: DataSource;
@@ -98,7 +97,9 @@ describe('a fenced entity without a guard', () => {
     jest.advanceTimersByTime(60_000);
     jest.useRealTimers();
     await app.close();
-    expect(logged.filter((message) => message.startsWith('Fencing is off for order:'))).toHaveLength(1);
+    expect(
+      logged.filter((message) => message.startsWith('[GUARD_MISSING] Fencing is off for order:')),
+    ).toHaveLength(1);
   });
 
   it('fails the audit, which does not suggest another @FencedBy', async () => {

@@ -57,7 +57,9 @@ describe('a transaction of nestjs-cls with an adapter of its own', () => {
     for (const key of ['account:1', 'account:2']) await inCls(() => locks.withLock(key, nothing));
     await inCls(() => idempotency.runOnce('credit:1', {}, nothing));
     expect(warnings()).toEqual([
-      expect.stringMatching(/^Lock "account:1" .*nestjs-cls.*FencedTransactionalAdapter/),
+      expect.stringMatching(
+        /^\[TRANSACTION_UNPROTECTED\] Lock "account:1" .*nestjs-cls.*FencedTransactionalAdapter/,
+      ),
     ]);
   });
 
@@ -129,7 +131,9 @@ describeOnDatabases(['postgres'], 'a TypeORM transaction', (startDatabase) => {
     expect(warnings()).toEqual([]);
     for (const key of ['account:2', 'account:3']) await inTransaction(() => locks.withLock(key, nothing));
     expect(warnings()).toEqual([
-      expect.stringMatching(`^Lock "account:2" .*${library}.*DistributedLockTypeOrmModule`),
+      expect.stringMatching(
+        `^\\[TRANSACTION_UNPROTECTED\\] Lock "account:2" .*${library}.*DistributedLockTypeOrmModule`,
+      ),
     ]);
   });
 

@@ -29,7 +29,11 @@ let cleanUps: (() => unknown)[];
 
 beforeEach(() => {
   [messages, cleanUps] = [[], []];
-  const note = (message: unknown) => void messages.push(String(message));
+  // A released process warning is logged too, with its code.
+  const note = (line: unknown) => {
+    const message = String(line).replace(/^\[\w+\] /, '');
+    if (!messages.includes(message)) messages.push(message);
+  };
   jest.spyOn(Logger.prototype, 'warn').mockImplementation(note);
   jest.spyOn(process, 'emitWarning').mockImplementation(note);
 });

@@ -122,14 +122,10 @@ describe('the audit of an application', () => {
     expect(isFine).toBe(false);
     const warnings = text.split('\n').filter((line) => line.startsWith('- '));
     expect(warnings.sort()).toEqual([
-      expect.stringMatching(
-        /^- Careless\.payOne: all calls wait .*'invoices:<id>'.*#one-lock-for-everything$/,
-      ),
-      expect.stringMatching(
-        /^- Careless\.save: it writes.*@FencedBy\('order:<id>'\).*#an-end-without-a-fence$/,
-      ),
-      expect.stringMatching(/^- Careless\.send: it calls fetch.*lease\.signal.*#a-lock-without-an-end$/),
-      expect.stringMatching(/^- Orders\.pay: .*@Idempotent\(\).*#trust-in-the-lock-instead-of-idempotency$/),
+      expect.stringMatching(/^- Careless\.payOne: all calls wait .*'invoices:<id>'/),
+      expect.stringMatching(/^- Careless\.save: it writes.*@FencedBy\('order:<id>'\)/),
+      expect.stringMatching(/^- Careless\.send: it calls fetch.*lease\.signal/),
+      expect.stringMatching(/^- Orders\.pay: .*@Idempotent\(\)/),
     ]);
   });
 
@@ -154,7 +150,9 @@ describe('the audit of an application', () => {
       process.env['NODE_ENV'] = name;
       const app = await NestFactory.createApplicationContext(Root, { logger });
       await app.close();
-      expect(warned.splice(0).filter((message) => message.includes('docs/choose.md'))).toHaveLength(warnings);
+      expect(warned.splice(0).filter((message) => /^\[\w+\] Careless\./.test(message))).toHaveLength(
+        warnings,
+      );
     }
     process.env['NODE_ENV'] = environment;
   });

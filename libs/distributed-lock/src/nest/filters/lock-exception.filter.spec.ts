@@ -171,11 +171,9 @@ describe('LockExceptionFilter', () => {
     meet('invoice:42', 70_000);
     clock.mockRestore();
     const lines = jest.mocked(Logger.prototype.warn).mock.calls.map(([line]) => line as string);
-    expect(lines.map((line) => /^Lock "(.+)": billing-1 has it\. .*npx/.exec(line)?.[1])).toEqual([
-      'invoice:42',
-      'invoice:43',
-      'invoice:42',
-    ]);
+    expect(
+      lines.map((line) => /^\[LOCK_TIMEOUT\] Lock "(.+)": billing-1 has it\. .*npx/.exec(line)?.[1]),
+    ).toEqual(['invoice:42', 'invoice:43', 'invoice:42']);
     expect(JSON.stringify(adapter.reply.mock.calls)).not.toContain('billing-1');
   });
 
@@ -208,7 +206,7 @@ describe('LockExceptionFilter', () => {
   it('reports to the caller of a message handler, and logs too, since an event has no caller', async () => {
     const response = lockFilter.catch(busy(1), hostOf('rpc')) as Observable<never>;
     await expect(firstValueFrom(response)).rejects.toEqual({ status: 'error', ...problemFields });
-    expect(Logger.prototype.warn).toHaveBeenCalledWith('busy');
+    expect(Logger.prototype.warn).toHaveBeenCalledWith('[LOCK_TIMEOUT] busy');
   });
 
   it('emits the error to the client of a socket, since Nest would not catch a thrown one', () => {

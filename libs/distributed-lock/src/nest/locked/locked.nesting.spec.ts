@@ -124,7 +124,9 @@ describe('a locked method that waits for the lock of its own caller', () => {
     await app.close();
     const warnings = warned.mock.calls;
     warned.mockRestore();
-    expect(warnings).toEqual([[expect.stringMatching(/^"invoice:1" waits\. .*Pass the lease on/)]]);
+    expect(warnings).toEqual([
+      [expect.stringMatching(/^\[NESTED_CALL_WAITS\] "invoice:1" waits\. .*Pass the lease on/)],
+    ]);
   });
 });
 
