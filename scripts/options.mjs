@@ -62,7 +62,7 @@ const PRINTER = ts.createPrinter({ removeComments: true });
 
 const HEAD = `# Options
 
-Generated from the docstrings. Each option shows its type, and may be left out unless it says "required". Durations are in milliseconds. [Upgrading](upgrading.md#deprecated-names) lists the deprecated options.
+Generated from the docstrings. Each option is followed by its type. Durations are in milliseconds. [Upgrading](upgrading.md#deprecated-names) lists the deprecated options.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */
