@@ -95,6 +95,35 @@ describeOnEachDatabase('a fenced entity', (start, dialect) => {
       await expect(firstLock('lax')).rejects.toThrow('column token of table lax_rows takes NULL');
     });
 
+    // Each subquery has the alias, the column name and the column positions of the outer SELECT.
+    const SUBQUERIES = {
+      before:
+        'SELECT EXISTS (SELECT r.id, r.status, r.status AS s, r.token FROM OTHER r) AS paid, r.* FROM OWN r',
+      after: 'SELECT r.*, EXISTS (SELECT r.* FROM OTHER r) AS paid FROM OWN r',
+      filter: 'SELECT r.* FROM OWN r WHERE NOT EXISTS (SELECT r.* FROM OTHER r)',
+    };
+    const createView = (name: string, select: string, own: string, other: string) =>
+      sql(
+        `CREATE TABLE ${name}_rows (${COLUMNS}, token ${own})`,
+        `CREATE TABLE ${name}_other (${COLUMNS}, token ${other})`,
+        `CREATE VIEW ${name} AS ${select.replace('OWN', `${name}_rows`).replace('OTHER', `${name}_other`)}`,
+        row(`${name}_rows`),
+      );
+
+    it.each(Object.entries(SUBQUERIES))('on a view with a subquery is fenced: %s', async (place, select) => {
+      await createView(`sound_${place}`, select, TOKEN, 'bigint');
+      await expectFenced(`sound_${place}`);
+      expect(viewWarnings()).toEqual([]);
+    });
+
+    it.each(Object.entries(SUBQUERIES))(
+      'on a view of a nullable column with a subquery gets no lock: %s',
+      async (place, select) => {
+        await createView(`lax_${place}`, select, 'bigint', TOKEN);
+        await expect(firstLock(`lax_${place}`)).rejects.toThrow(`table lax_${place}_rows takes NULL`);
+      },
+    );
+
     it('on a view of a view that renames the column is fenced', async () => {
       await sql(
         `CREATE TABLE deep_rows (token bigint, ${COLUMNS}, fence ${TOKEN})`,
@@ -117,6 +146,23 @@ describeOnEachDatabase('a fenced entity', (start, dialect) => {
     });
 
   if (dialect !== 'postgres') return;
+
+  it('on a view whose names look like its parse tree is judged by its own column', async () => {
+    await sql(
+      `CREATE TABLE odd_rows (${COLUMNS}, token bigint)`,
+      'CREATE VIEW odd AS SELECT id AS "} {{ :resno 4 \\", id, status, token FROM odd_rows',
+    );
+    await expect(firstLock('odd')).rejects.toThrow('column token of table odd_rows takes NULL');
+  });
+
+  it('on a view that computes the token column has a warning that this is unchecked', async () => {
+    await sql(
+      `CREATE TABLE computed_rows (${COLUMNS}, token ${TOKEN})`,
+      'CREATE VIEW computed AS SELECT id, status, token + 0 AS token FROM computed_rows WHERE EXISTS (SELECT * FROM computed_rows)',
+    );
+    await firstLock('computed');
+    expect(viewWarnings()).toEqual([expect.stringContaining('the view computed stores its column token')]);
+  });
 
   it('on a partitioned table is fenced', async () => {
     await sql(

@@ -17,4 +17,4 @@ export {
   fencedJunctionsOf,
 } from './fenced-entities.js';
 export { withExpectedLockToken } from './received-tokens.js';
-export { readTokenStorages, type TokenStorage, tokenStorageOf, WRITE_TRIGGER } from './token-storage.js';
+export { readTokenStorages, type TokenStorage, tokenStorageOf } from './token-storage.js';

@@ -4,6 +4,7 @@ import type { DataSource } from 'typeorm';
 
 import { type Dialect, tableIn, textLiteral } from '../../sql/index.js';
 import type { FencedEntity } from './fenced-entities.js';
+import { mysqlSourceOf, postgresOriginOf } from './view-definitions.js';
 
 /** A column of a table or view. */
 interface ColumnName {
@@ -20,8 +21,6 @@ export interface TokenStorage extends ColumnName {
   readonly domain?: string | undefined;
   /** MySQL only: the engine, if it has no transactions. */
   readonly unsafeEngine?: string | undefined;
-  /** PostgreSQL only: a view, rule or trigger may replace an UPDATE. That can have effects and still count no row. */
-  readonly mayReplaceUpdates: boolean;
 }
 
 type Flag = boolean | number | string | null;
@@ -33,11 +32,7 @@ interface CatalogRow {
   readonly is_view: Flag;
   readonly not_null_domain?: string | null;
   readonly unsafe_engine?: string | null;
-  readonly may_replace_updates?: boolean;
 }
-
-/** The name of our own row trigger on PostgreSQL. It only throws. */
-export const WRITE_TRIGGER = 'lock_guard_rows';
 
 const storages = new WeakMap<FencedEntity, TokenStorage>();
 
@@ -76,7 +71,6 @@ async function storagesOf(
       state: row.not_null === null ? 'missing' : Number(row.not_null) === 1 ? 'not-null' : 'nullable',
       domain: row.not_null_domain ?? undefined,
       unsafeEngine: row.unsafe_engine ?? undefined,
-      mayReplaceUpdates: row.may_replace_updates === true,
     };
     const isView = Number(row.is_view) === 1 && own.state !== 'missing';
     found[Number(row.position)] = isView ? await beneathView(dataSource, dialect, own) : own;
@@ -91,7 +85,7 @@ async function beneathView(
 ): Promise<TokenStorage> {
   const source = await SOURCE_COLUMN[dialect](dataSource, view);
   const [storage] = source ? await storagesOf(dataSource, dialect, [source]) : [];
-  if (storage) return { ...storage, mayReplaceUpdates: view.mayReplaceUpdates };
+  if (storage) return storage;
   // MySQL derives a view's NOT NULL from its table.
   return dialect === 'mysql' ? view : { ...view, state: 'unknown' };
 }
@@ -103,19 +97,12 @@ const mysqlText = (name: string): string => `_utf8mb4 ${textLiteral('mysql', nam
 const isMysqlTable = ({ schema, table }: ColumnName): string =>
   `TABLE_SCHEMA = ${schema ? mysqlText(schema) : 'DATABASE()'} AND TABLE_NAME = ${mysqlText(table)}`;
 
-/** The bits of `pg_trigger.tgtype` for BEFORE UPDATE … FOR EACH ROW. Such a trigger skips the row if it returns NULL. */
-const BEFORE_ROW_UPDATE = 19;
-
 /** The rest of a SELECT that returns one {@link CatalogRow}, or none for a missing table. */
 const CATALOG: Readonly<Record<Dialect, (column: ColumnName) => string>> = {
-  // A domain inherits NOT NULL from the domain that it is based on. Each view has a rule.
+  // A domain inherits NOT NULL from the domain that it is based on.
   postgres: (name) => `
     CASE WHEN a.attnum IS NOT NULL THEN a.attnotnull OR d.typname IS NOT NULL END AS not_null, c.relkind = 'v' AS is_view,
-    CASE WHEN (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND atttypid = a.atttypid) = 1 THEN d.typname::text END AS not_null_domain,
-    EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid) OR EXISTS (
-      WITH RECURSIVE tree AS (SELECT c.oid UNION ALL SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = tree.oid)
-      SELECT FROM pg_trigger JOIN tree ON tgrelid = tree.oid
-      WHERE tgtype & ${BEFORE_ROW_UPDATE} = ${BEFORE_ROW_UPDATE} AND tgname <> '${WRITE_TRIGGER}') AS may_replace_updates
+    CASE WHEN (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND atttypid = a.atttypid) = 1 THEN d.typname::text END AS not_null_domain
     FROM pg_class c
     LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = ${textLiteral('postgres', name.column)}
     LEFT JOIN pg_type d ON d.oid = a.atttypid AND EXISTS (
@@ -143,33 +130,29 @@ const INSTEAD_OF = 64;
 
 /** The column that a write to the column of a view goes to. Undefined if it is an expression, or if a trigger or rule decides. */
 const SOURCE_COLUMN: Readonly<Record<Dialect, SourceColumn>> = {
-  // Only the stored parse tree maps single columns. Its last entry for a position is that of the outermost SELECT.
   async postgres(dataSource, view) {
-    const [source] = await dataSource.query<ColumnName[]>(`
-      SELECT n.nspname AS schema, c.relname AS table, a.attname AS column
+    const [found] = await dataSource.query<{ readonly tree: string; readonly position: number }[]>(`
+      SELECT r.ev_action::text AS tree, v.attnum AS position
       FROM pg_attribute v
       JOIN pg_rewrite r ON r.ev_class = v.attrelid AND r.rulename = '_RETURN'
-      CROSS JOIN regexp_match(r.ev_action::text,
-        '.*:resno ' || v.attnum || ' :resname [^:]* :ressortgroupref [0-9]+ :resorigtbl ([0-9]+) :resorigcol ([0-9]+)') AS origin
-      JOIN pg_attribute a ON a.attrelid = origin[1]::oid AND a.attnum = origin[2]::int
-      JOIN pg_class c ON c.oid = a.attrelid
-      JOIN pg_namespace n ON n.oid = c.relnamespace
       WHERE v.attrelid = ${postgresRelation(view)} AND v.attname = ${textLiteral('postgres', view.column)}
         AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = v.attrelid AND tgtype & ${INSTEAD_OF} <> 0)
         AND NOT EXISTS (SELECT FROM pg_rewrite WHERE ev_class = v.attrelid AND is_instead AND rulename <> '_RETURN')`);
+    const origin = found && postgresOriginOf(found.tree, Number(found.position));
+    if (!origin) return undefined;
+    const [source] = await dataSource.query<ColumnName[]>(`
+      SELECT n.nspname AS schema, c.relname AS table, a.attname AS column
+      FROM pg_attribute a
+      JOIN pg_class c ON c.oid = a.attrelid
+      JOIN pg_namespace n ON n.oid = c.relnamespace
+      WHERE a.attrelid = ${origin.tableOid}::oid AND a.attnum = ${origin.position}`);
     return source;
   },
-  // The server stores the definition in one form: `alias`.`column` AS `name` … from `database`.`table` `alias`.
   async mysql(dataSource, view) {
     const [found] = await dataSource.query<{ readonly definition: string }[]>(
       `SELECT VIEW_DEFINITION AS definition FROM information_schema.VIEWS WHERE ${isMysqlTable(view)}`,
     );
-    const definition = found?.definition ?? '';
-    const columns = [...definition.matchAll(/`([^`]+)`\.`([^`]+)` AS `([^`]+)`/g)];
-    const [, qualifier, column] = columns.find(([, , , name]) => name === view.column) ?? [];
-    const tables = [...definition.matchAll(/(?:from|join) \(*`([^`]+)`\.`([^`]+)`(?: `([^`]+)`)?/g)];
-    const [, schema, table] = tables.find(([, , name, alias]) => (alias ?? name) === qualifier) ?? [];
-    return table && column ? { schema, table, column } : undefined;
+    return mysqlSourceOf(found?.definition ?? '', view.column);
   },
   // Only triggers write through a view.
   sqlite: () => Promise.resolve(undefined),

@@ -6,7 +6,6 @@ import type { DataSource, QueryRunner } from 'typeorm';
 import { escapePattern } from '../../core/index.js';
 import { classify, type Dialect } from '../../sql/index.js';
 import { dialectOf, MethodLayer, dataSourceOf } from '../database/index.js';
-import { WRITE_TRIGGER } from '../fence/index.js';
 import { derivedName, quoteName, runStatements, tableName, type TableName, tableOf } from './token-column.js';
 
 /** What the trigger has to know about the table. */
@@ -106,7 +105,7 @@ const postgres: WriteTriggerBuilder = (table) => {
   const fn = table.beside(derivedName('lock_guard', table.name));
   const unmarked = `WHEN (strpos(coalesce(current_query(), ''), '${STATEMENT_MARK}') = 0) EXECUTE FUNCTION ${fn}()`;
   const remove = [
-    `DROP TRIGGER IF EXISTS "${WRITE_TRIGGER}" ON ${table.quoted}`,
+    `DROP TRIGGER IF EXISTS "lock_guard_rows" ON ${table.quoted}`,
     `DROP TRIGGER IF EXISTS "lock_guard_truncate" ON ${table.quoted}`,
   ];
   return {
@@ -118,7 +117,7 @@ BEGIN
       'for a manual repair, remove the trigger first: see node_modules/nestjs-distributed-lock/docs/write-trigger.md.';
 END $lock$`,
       ...remove,
-      `CREATE TRIGGER "${WRITE_TRIGGER}" BEFORE UPDATE OR DELETE ON ${table.quoted} FOR EACH ROW ${unmarked}`,
+      `CREATE TRIGGER "lock_guard_rows" BEFORE UPDATE OR DELETE ON ${table.quoted} FOR EACH ROW ${unmarked}`,
       `CREATE TRIGGER "lock_guard_truncate" BEFORE TRUNCATE ON ${table.quoted} FOR EACH STATEMENT ${unmarked}`,
     ],
     remove: [...remove, `DROP FUNCTION IF EXISTS ${fn}()`],
