@@ -16,6 +16,8 @@ export interface EntityProvider {
 export class KnownClasses {
   readonly #providers = new Set<EntityProvider>();
   #entities: EntityClasses | undefined;
+  /** What {@link #entities} was built from. */
+  #inputs: readonly unknown[] = [];
 
   /** Returns the function that removes the provider. */
   add(provider: EntityProvider): () => void {
@@ -24,6 +26,7 @@ export class KnownClasses {
     return () => {
       this.#providers.delete(provider);
       this.#entities = undefined;
+      this.#inputs = [];
     };
   }
 
@@ -39,8 +42,18 @@ export class KnownClasses {
     for (const { onReplay } of this.#providers) onReplay?.(instance);
   }
 
+  /** Builds the index again only if a DataSource has changed. Each initialization gives it a new list of entities. */
   #readEntities(): EntityClasses {
     const sources = [...this.#providers].flatMap(({ dataSources }) => dataSources());
+    const inputs = sources.flatMap(({ name, dataSource: { entityMetadatas } }) => [
+      name,
+      entityMetadatas,
+      entityMetadatas.length,
+    ]);
+    const isSame =
+      inputs.length === this.#inputs.length && inputs.every((input, i) => input === this.#inputs[i]);
+    if (this.#entities && isSame) return this.#entities;
+    this.#inputs = inputs;
     return (this.#entities = new EntityClasses(sources));
   }
 }

@@ -249,7 +249,8 @@ class Marking {
   }
 
   #unregistered(value: object): Marked {
-    const known = this.options.known?.classOf(value);
+    const isMissing = this.#missing.has(Object.getPrototypeOf(value));
+    const known = isMissing ? undefined : this.options.known?.classOf(value);
     if (known) {
       this.needsReferences = true;
       return this.#instance(value, known.name, known);
