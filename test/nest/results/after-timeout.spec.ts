@@ -130,6 +130,24 @@ const parts: AppParts = {
 
 const as = (user: string): Sent => ({ key: 'k1', headers: { Authorization: user } });
 
+const encryption = {
+  encrypt: (text: string) => Buffer.from(text).toString('hex'),
+  decrypt: (text: string) => Buffer.from(text, 'hex').toString(),
+};
+const encrypted = { ...parts, idempotency: { ...parts.idempotency, encryption } };
+
+describeOnEachAdapter('a retry with a business key and encryption, after a timeout', encrypted, (app) => {
+  it('gets the entity only as its first user', async () => {
+    timeout.failsOnResult = true;
+    expect(await app().send('/shared', as('ann'))).toMatchObject({ status: 408 });
+    for (const _ of ['before the first replay', 'after it']) {
+      expect((await app().send('/shared', as('bob'))).text).toContain('IDEMPOTENCY_RESULT_OMITTED');
+      expect(await app().send('/shared', as('ann'))).toMatchObject({ status: 201, text: '{"id":1}' });
+    }
+    expect(app().calls.count).toBe(1);
+  });
+});
+
 describeOnEachAdapter('a retry after a timeout interceptor has responded', parts, (app, adapter) => {
   afterEach(() => {
     expect(app().calls.count).toBe(1);
@@ -174,13 +192,6 @@ describeOnEachAdapter('a retry after a timeout interceptor has responded', parts
     await expectReplays('/entity');
   });
 
-  it('gets it only for the first user of a business key', async () => {
-    await timeOut('/shared');
-    expect((await app().send('/shared', as('bob'))).text).toContain('IDEMPOTENCY_RESULT_OMITTED');
-    await expectReplays('/shared');
-    expect((await app().send('/shared', as('bob'))).text).toContain('IDEMPOTENCY_RESULT_OMITTED');
-  });
-
   it('gets an empty response if the handler returned nothing', async () => {
     await timeOut('/nothing');
     expect(await app().send('/nothing', as('ann'))).toMatchObject({ status: 201, text: '' });
@@ -189,6 +200,7 @@ describeOnEachAdapter('a retry after a timeout interceptor has responded', parts
   it.each([
     ['/unknown', /timeout.*classes: \{ Receipt: \{ type: Receipt \} \}/],
     ['/status', /timeout.*@Res\(\)/],
+    ['/shared', /timeout.*business key.*encryption/],
   ])('is rejected for %s, and the warning names the cause', async (path, cause) => {
     const warn = jest.spyOn(Logger.prototype, 'warn');
     await timeOut(path);

@@ -134,6 +134,10 @@ export class FinalResults {
     this.#defaults = resolveDefaults(options.defaults);
   }
 
+  get isEncrypted(): boolean {
+    return this.options.encryption !== undefined;
+  }
+
   /** The option `maxResultBytes`, or its default. */
   maxBytes({ maxResultBytes = this.#defaults.maxResultBytes }: IdempotencyDefaults): number {
     return maxResultBytes;

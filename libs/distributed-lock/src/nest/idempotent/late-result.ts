@@ -3,7 +3,7 @@
 //
 // No serializer has seen the entity, so its hidden fields are unknown. It is therefore encrypted with the idempotency
 // key, which the retry has and the record does not. The first replay passes the serializer, and its response replaces
-// the entity in the record.
+// the entity in the record. A business key can be guessed, so its entity is stored only with the option `encryption`.
 
 import { createCipheriv, createDecipheriv, createHmac, randomBytes } from 'node:crypto';
 

@@ -91,6 +91,9 @@ const HEAD_UNKNOWN = new UnstoredResult(
 );
 const UNKNOWN_READER =
   "nothing says who the caller is, and others have the same key. Write caller: 'anybody' if all may see it.";
+const GUESSABLE_KEY =
+  'an error response, such as a timeout, was sent in its place, so no serializer has removed its hidden fields. A business key ' +
+  'can be guessed, and cannot protect them in the record. Set idempotency.encryption, or return a plain object.';
 
 interface RequestTraits {
   /** See `readerOf()`. */
@@ -179,6 +182,7 @@ export class ResponseRecorder {
   /** Prepares an instance that no serializer has seen for storage. Only a retry of the same user can read it. */
   #lateResponse(head: Omit<StoredResponse, 'value'>, returned: unknown): StoredResponse | UnstoredResult {
     if (this.reader === undefined) return new UnstoredResult(UNKNOWN_READER);
+    if (this.method.keyOf && !this.results.isEncrypted) return new UnstoredResult(GUESSABLE_KEY);
     try {
       const value = this.traits.late.encode(returned, this.reader, this.#attempt as Attempt);
       const result = { ...head, value };
