@@ -30,6 +30,7 @@ import {
   unguardedEntitiesIn,
   missingGuard,
 } from '../diagnostics/unguarded-entities.js';
+import { testNestMetadata } from '../framework/metadata-test.js';
 import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { bindLocks, idempotencyOf, STRICTNESS } from '../methods/app-services.js';
@@ -70,6 +71,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     @Inject(STRICTNESS) private readonly strict: Strictness,
   ) {
     wrapHandlers(contexts);
+    testNestMetadata();
     this.locks = locks.self;
     const idempotency = idempotencyOf(this.locks);
     if (idempotency) registerObjectTypes(idempotency, modules);

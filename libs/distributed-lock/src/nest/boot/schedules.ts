@@ -3,7 +3,12 @@
 
 import { labelledKey, type LockService, warn } from '../../core/index.js';
 import { fieldOf, nodesIn, pathOf, unlessItThrows } from '../diagnostics/method-syntax.js';
-import { intervalMsOf, scheduleOf, type ScheduledFunction } from '../framework/nest-internals.js';
+import {
+  intervalMsOf,
+  isTimeoutJob,
+  scheduleOf,
+  type ScheduledFunction,
+} from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { locksFor } from '../methods/app-services.js';
 import { chainOf, readMethodSource } from '../methods/method-source.js';
@@ -29,9 +34,14 @@ export function oncePerTick(
   instance: object,
 ): ScheduledFunction {
   const place = placeOf(target, instance);
-  const schedule = place && scheduleOf(place);
-  if (!place || schedule === undefined) return scheduled;
+  if (!place) return scheduled;
+  const schedule = scheduleOf(place);
   const method = decoratedMethodsOf(place.owner, place.name).findLast(isLocked);
+  if (schedule === undefined) {
+    // The scheduler has found a schedule. Only that of `@Timeout()` has no ticks.
+    if (method && !isTimeoutJob(place)) warn('SCHEDULE_UNREADABLE', { method: method.label });
+    return scheduled;
+  }
   if (!method) {
     unlessItThrows(() => warnIfOnlyCallsLocked(place, instance));
     return scheduled;

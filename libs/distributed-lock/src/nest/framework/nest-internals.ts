@@ -64,6 +64,8 @@ const GRAPHQL_NAME = 'graphql:resolver_name';
 const CRON_OPTIONS = 'SCHEDULE_CRON_OPTIONS';
 /** `@Interval()` of `@nestjs/schedule`. */
 const INTERVAL_OPTIONS = 'SCHEDULE_INTERVAL_OPTIONS';
+/** `@Timeout()` of `@nestjs/schedule`. */
+const TIMEOUT_OPTIONS = 'SCHEDULE_TIMEOUT_OPTIONS';
 /** The name in `@Cron(time, { name })` or `@Interval(name, ms)`. */
 const SCHEDULER_NAME = 'SCHEDULER_NAME';
 /** Two methods of the explorer of `@nestjs/schedule`. The second one makes the function that a timer calls. Versions 3 to 12 have them. */
@@ -183,6 +185,11 @@ export function isCronJob(place: Place): boolean {
   return metadataAt(place, CRON_OPTIONS) !== undefined;
 }
 
+/** Whether it has `@Timeout()`. */
+export function isTimeoutJob(place: Place): boolean {
+  return metadataAt(place, TIMEOUT_OPTIONS) !== undefined;
+}
+
 /** The time of `@Interval()`, in milliseconds. Undefined if the method has none. */
 export function intervalMsOf(place: Place): number | undefined {
   return (metadataAt(place, INTERVAL_OPTIONS) as { readonly timeout: number } | undefined)?.timeout;
@@ -190,8 +197,8 @@ export function intervalMsOf(place: Place): number | undefined {
 
 /** The name of a `@Cron()` or `@Interval()`, or else its declared time. Undefined if the method has neither decorator. */
 export function scheduleOf(place: Place): string | undefined {
-  const cron = metadataAt(place, CRON_OPTIONS) as { readonly cronTime: string | Date } | undefined;
-  const time = cron?.cronTime.valueOf() ?? intervalMsOf(place);
+  const cron = metadataAt(place, CRON_OPTIONS) as { readonly cronTime?: string | Date } | undefined;
+  const time = cron?.cronTime?.valueOf() ?? intervalMsOf(place);
   return time === undefined
     ? undefined
     : ((metadataAt(place, SCHEDULER_NAME) as string | undefined) ?? String(time));

@@ -82,4 +82,11 @@ export const SCHEDULING_WARNINGS = {
     fix: 'Use version 3 to 12.',
     level: 'error',
   },
+  SCHEDULE_UNREADABLE: {
+    title: 'The schedule of a locked job cannot be read',
+    message: ({ method }: Values<'method'>) =>
+      `This version of @nestjs/schedule stores the schedule of ${method} in an unknown way. So each process runs it on each tick.`,
+    fix: 'Install version 3 to 12.',
+    level: 'error',
+  },
 } satisfies WarningEntries;

@@ -53,6 +53,13 @@ export const SETUP_WARNINGS = {
     fix: 'Check the registry or meter that LockMetricsModule was given.',
     level: 'error',
   },
+  NEST_METADATA_UNKNOWN: {
+    title: 'The metadata of a Nest decorator cannot be read',
+    message: ({ decorators, consequence }: Values<'decorators' | 'consequence'>) =>
+      `This version of Nest stores ${decorators} in an unknown way. So ${consequence}.`,
+    fix: 'Install version 10, 11 or 12 of @nestjs/common.',
+    level: 'error',
+  },
   OPTION_UNKNOWN: {
     title: 'An option is unknown',
     message: ({ owner, option }: Values<'owner' | 'option'>) =>
