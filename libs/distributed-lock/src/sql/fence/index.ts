@@ -11,7 +11,14 @@ export {
   runPinned,
   USUAL_IDLE_LIMIT_MS,
 } from './pinning.js';
-export { advisoryMarks, markedNameSql, MOST_MARKED_KEYS, nameMark, replacedName } from './session-marks.js';
+export {
+  advisoryMarks,
+  markedNameSql,
+  MOST_MARKED_KEYS,
+  nameMark,
+  hasNameMark,
+  replacedName,
+} from './session-marks.js';
 export { STALE_GRACE_MS, StaleSessions } from './stale-sessions.js';
 export { staleWriteEvent } from './stale-write-event.js';
 export { TenantKeys } from './tenant-keys.js';

@@ -38,9 +38,13 @@ export function nameMark(applicationName: string, owners: readonly Owner[]): str
   return `${READ_NAME}; SET LOCAL application_name = ${textLiteral('postgres', name)}`;
 }
 
-/** If `sql` contains a {@link nameMark}: the name that the session had before, without an earlier mark. */
-export function replacedName(sql: string, response: unknown): string | undefined {
-  if (!Array.isArray(response) || !sql.includes(`${READ_NAME}; SET LOCAL`)) return undefined;
+export function hasNameMark(sql: string): boolean {
+  return sql.includes(`${READ_NAME}; SET LOCAL`);
+}
+
+/** From the response to a {@link nameMark}: the name that the session had before, without an earlier mark. */
+export function replacedName(response: unknown): string | undefined {
+  if (!Array.isArray(response)) return undefined;
   const results = response as readonly { readonly rows: readonly { readonly application_name?: string }[] }[];
   return results
     .map(({ rows }) => rows[0]?.application_name)

@@ -28,13 +28,7 @@ import {
   type Strictness,
 } from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
-import {
-  fenceTable,
-  IDLE_LIMIT_RULE,
-  replacedName,
-  TenantKeys,
-  StaleSessions,
-} from '../../sql/fence/index.js';
+import { fenceTable, IDLE_LIMIT_RULE, TenantKeys, StaleSessions } from '../../sql/fence/index.js';
 import { SessionWatch } from '../../sql/transaction/index.js';
 import {
   dialectOf,
@@ -421,10 +415,7 @@ function putGuardsIntoWrites(shared: GuardDependencies): {
 }
 
 /** Makes `runners` intercept every statement of the DataSource. */
-function guardStatements(
-  { dataSource, dialect, entities, transactions }: GuardDependencies,
-  runners: RunnerGuard,
-): void {
+function guardStatements({ dataSource, dialect, entities }: GuardDependencies, runners: RunnerGuard): void {
   // A statement on a parent table fires the write trigger too, if it cascades.
   const writers = new Set(entities.map(({ metadata }) => metadata));
   for (const { foreignKeys } of writers)
@@ -435,15 +426,6 @@ function guardStatements(
   const { driver } = dataSource;
   const createRunner = driver.createQueryRunner.bind(driver);
   override(driver, 'createQueryRunner', (mode): QueryRunner => runners.guard(createRunner(mode)));
-  if (dialect !== 'postgres') return;
-  dataSource.subscribers.push({
-    afterQuery: ({ query, queryRunner, rawResults }) => {
-      if (query === 'COMMIT') transactions.noteCommitTag(queryRunner, rawResults);
-      const name = replacedName(query, rawResults);
-      const transaction = name === undefined ? undefined : transactions.of(queryRunner);
-      if (transaction) transaction.mark.replacedName = name;
-    },
-  });
 }
 
 function reject(why: string): never {

@@ -31,6 +31,7 @@ import type { GuardedWrite } from './resume/outer-transactions.js';
 import { IdempotentWrites } from './transactions/idempotent-writes.js';
 import type { IdleLimits } from './transactions/idle-transactions.js';
 import { PoolWaits } from './transactions/pool-waits.js';
+import { PostgresResponses } from './transactions/postgres-responses.js';
 import { Rollbacks } from './transactions/rollbacks.js';
 import { TransactionOwners } from './transactions/transaction-owners.js';
 import type { Isolation } from './transactions/transactions.js';
@@ -66,6 +67,7 @@ export class RunnerGuard {
   readonly #rollbacks: Rollbacks;
   readonly #idempotentWrites: IdempotentWrites;
   readonly #poolWaits: PoolWaits;
+  readonly #responses: PostgresResponses | undefined;
   readonly #owners: TransactionOwners;
 
   constructor(
@@ -76,6 +78,7 @@ export class RunnerGuard {
     this.#owners = new TransactionOwners(shared.dialect, options.staleSessions, shared.policy.observing);
     this.#rollbacks = new Rollbacks(shared.policy);
     this.#poolWaits = new PoolWaits(shared.dataSource, shared.transactions);
+    if (shared.dialect === 'postgres') this.#responses = new PostgresResponses(shared.transactions);
   }
 
   guard<R extends QueryRunner>(runner: R): R {
@@ -87,6 +90,7 @@ export class RunnerGuard {
     this.#interceptors.putOn(runner);
     if (!this.options.sqlite) this.#poolWaits.intercept(runner);
     this.options.prepared?.intercept(runner);
+    this.#responses?.intercept(runner);
     return runner;
   }
 

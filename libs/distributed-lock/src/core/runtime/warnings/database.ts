@@ -18,6 +18,14 @@ const VIOLATION = {
 
 export const DATABASE_WARNINGS = {
   CASCADE_UNGUARDED: { title: 'A foreign key rule writes a fenced table', ...VIOLATION },
+  COMMIT_UNCHECKED: {
+    title: 'The guard cannot see the response to COMMIT',
+    message:
+      'The guard cannot see what PostgreSQL responds to COMMIT. If work catches a database error in its transaction, PostgreSQL ' +
+      'rolls back, but the call succeeds and is recorded as done.',
+    fix: 'Install pg 8 with TypeORM 0.3.31 or 1.1, and give TypeORM no other driver.',
+    level: 'error',
+  },
   DATABASE_UNPROTECTED: { title: 'Observing mode found a setting that defeats the guard', ...VIOLATION },
   GUARD_MISSING: {
     title: 'A fenced entity has no guard',
@@ -82,6 +90,13 @@ export const DATABASE_WARNINGS = {
     fix: ({ advice }: Values<'advice'>) =>
       `${advice}: locks and records then last until COMMIT. Or begin the transaction inside @Locked and @Idempotent. This is ` +
       'reported once.',
+  },
+  TYPEORM_HOOK_MISSING: {
+    title: 'TypeORM does not call a hook of the guard',
+    message: ({ hooks, consequence }: Values<'hooks' | 'consequence'>) =>
+      `In the self-test, this version of TypeORM did not call ${hooks}. So ${consequence}.`,
+    fix: 'Install TypeORM 0.3.31 or 1.1.',
+    level: 'error',
   },
   VIEW_UNCHECKED: {
     title: 'The guard cannot check the token column of a view',

@@ -37,8 +37,8 @@ export class ConnectionState {
   readPoint: ReadPoint | undefined;
   /** On MySQL, `SET TRANSACTION` precedes the transaction that it is for. */
   nextHasOneSnapshot: boolean | undefined;
-  /** PostgreSQL's response to the last COMMIT. It is `ROLLBACK` if the transaction had failed. */
-  commitTag: unknown;
+  /** True once `PostgresResponses` waits for its client. */
+  isObserved = false;
   /** The result of `connect()`, if that was watched for a pool deadlock. A rejected runner stays rejected. */
   poolWait: Promise<unknown> | undefined;
 

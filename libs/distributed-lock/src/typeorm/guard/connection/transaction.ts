@@ -67,6 +67,8 @@ export class GuardedTransaction extends Transaction {
   readonly mark: SessionMark = { isCurrent: true };
   /** True when it keeps a fence from being raised. */
   isPinned = false;
+  /** PostgreSQL's response to the statement that ended it. For the COMMIT of a failed transaction, that is `ROLLBACK`. */
+  endTag: unknown;
   /** The multi-key locks whose fences it has share-locked. */
   checkedLocks: Set<LocksTogether | undefined> | undefined;
 

@@ -1,17 +1,18 @@
-// Tests that the database rejects stale writes. `DataSourceFence` runs it before the first lock, and under Nest at
-// boot.
+// Tests that the database rejects stale writes, and that TypeORM and the driver call the guard. `DataSourceFence` runs
+// it before the first lock, and under Nest at boot.
 
 import { randomBytes } from 'node:crypto';
 
 import type { DataSource, QueryRunner } from 'typeorm';
 
-import { LockConfigInvalidError, lockKey } from '../../../core/index.js';
+import { LockConfigInvalidError, lockKey, warnOnce } from '../../../core/index.js';
 import type { FenceRows } from '../../../sql/fence/index.js';
 import { type Dialect, quoteName, rowsMatched } from '../../../sql/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { type GuardedRow, GuardExpressions, type WriteToken } from '../expression/guard-expression.js';
 import type { IdleLimits } from '../transactions/idle-transactions.js';
-import type { Transactions } from '../transactions/transactions.js';
+import type { Transaction, Transactions } from '../transactions/transactions.js';
+import { testHooks } from './hook-test.js';
 import { unmetRequirements } from './table-requirements.js';
 
 interface SelfTestOptions {
@@ -21,10 +22,15 @@ interface SelfTestOptions {
   readonly rows: FenceRows;
   readonly fenceTable: string;
   readonly idleLimits: IdleLimits;
-  readonly transactions: Pick<Transactions, 'policy'>;
+  readonly transactions: Pick<Transactions, 'policy' | 'of'>;
 }
 
 const { template } = lockKey('lock self-test:<id>');
+
+const STATEMENTS_UNSEEN = {
+  hooks: 'query() of its query runner for BEGIN and ROLLBACK',
+  consequence: 'locks and idempotency records do not wait for transactions, and raw SQL is not checked',
+};
 
 /** Thrown to roll the test back. It does not mean a failure. */
 class Undone extends Error {}
@@ -57,18 +63,23 @@ export class SelfTest {
     const unmet = await unmetRequirements(dataSource, dialect, entities);
     for (const { problem, isFatal } of unmet) if (isFatal) reject(problem);
     for (const { problem } of unmet) transactions.policy.checkSetup(() => reject(problem));
+    await testHooks(dataSource);
     await idleLimits.detectSupport(dataSource);
     // Guards cannot be evaluated then, but observing still needs the table.
     if (unmet.length > 0) return void (await this.options.rows.read(dataSource, 'lock self-test'));
     const undone = new Undone();
+    let seen: Transaction | undefined;
     await dataSource.manager
       .transaction(async (manager) => {
+        seen = transactions.of(manager.queryRunner as QueryRunner);
         await evaluateGuards(this.options, manager.queryRunner as QueryRunner);
         throw undone;
       })
       .catch((error: unknown) => {
         if (error !== undone) throw error;
       });
+    if (!seen?.hasBegun || !seen.rolledBack) warnOnce('TYPEORM_HOOK_MISSING', STATEMENTS_UNSEEN);
+    else if (dialect === 'postgres' && seen.endTag !== 'ROLLBACK') warnOnce('COMMIT_UNCHECKED');
   }
 }
 

@@ -14,6 +14,7 @@ import {
   type OuterTransaction,
   OutsideTransactionError,
   type TransactionOutcome,
+  warnOnce,
 } from '../../../core/index.js';
 import { RolledBackAtCommitError } from '../../../sql/fence/index.js';
 import { IdempotentCall, isServerRejection } from '../../../sql/transaction/index.js';
@@ -191,7 +192,9 @@ export class Transactions {
     if (transaction.end.afterStatement(classified) && transaction.owners.size > 0)
       transaction.mark.isCurrent = false;
     if (control !== 'commit' && control !== 'rollback') return;
-    const rolledBack = control === 'rollback' || connection.commitTag === 'ROLLBACK';
+    const rolledBack = control === 'rollback' || transaction.endTag === 'ROLLBACK';
+    const isUnseen = statement.dialect === 'postgres' && transaction.endTag === undefined;
+    if (isUnseen && ['commit', 'end'].includes(classified.verb)) warnOnce('COMMIT_UNCHECKED');
     const { recordStage, isPinned, owners, end } = transaction;
     const isProtected = owners.size > 0 || end.hasParticipants || this.callBegunAt > 0;
     if (recordStage) transaction.recordStage = rolledBack ? 'rolled back' : 'committed';
@@ -223,11 +226,6 @@ export class Transactions {
     } else if (isOurs && !transaction && wasSent(error) && !isServerRejection(error)) {
       if (classified.effect !== 'read') markOutcomeUnknown(error);
     }
-  }
-
-  /** PostgreSQL responds to COMMIT with `ROLLBACK` when it has rolled back. TypeORM shows this word only to subscribers. */
-  noteCommitTag(runner: QueryRunner, response: unknown): void {
-    this.connectionOf(runner).commitTag = (response as { command?: unknown } | undefined)?.command;
   }
 
   /** `runner` begins a transaction, and the rest of this call chain runs in it. */

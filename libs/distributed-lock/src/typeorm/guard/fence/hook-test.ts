@@ -1,0 +1,146 @@
+// Tests that the installed TypeORM calls the hooks on which the guard depends. `SelfTest` runs it.
+//
+// It reads and writes an entity of its own, on a DataSource that never connects. So no statement is sent, and no
+// subscriber or listener of the application runs.
+
+import {
+  type DataSource,
+  type DataSourceOptions,
+  type EntityManager,
+  EntitySchema,
+  type EntitySubscriberInterface,
+} from 'typeorm';
+
+import { warnOnce } from '../../../core/index.js';
+import { classify } from '../../../sql/index.js';
+import { override } from '../../database/index.js';
+import { interceptBuilders } from '../hooks/typeorm-hooks.js';
+
+const ENTITY = 'LockHookTest';
+
+/** The methods that `BuilderGuards` replaces on each builder, and those that differ by builder. */
+const OF_EACH_BUILDER = ['execute', 'obtainQueryRunner', 'getQuery', 'getQueryAndParameters'];
+const BUILDER_METHODS = {
+  insert: [...OF_EACH_BUILDER, 'createInsertExpression'],
+  update: [...OF_EACH_BUILDER, 'createUpdateExpression'],
+  delete: [...OF_EACH_BUILDER, 'createWhereExpression'],
+  softDelete: [...OF_EACH_BUILDER, 'createUpdateExpression'],
+  restore: [...OF_EACH_BUILDER, 'createUpdateExpression'],
+};
+
+/** What is lost without each hook. */
+const GUARANTEES: readonly { readonly hooks: readonly string[]; readonly consequence: string }[] = [
+  {
+    hooks: [
+      'beforeInsert',
+      'beforeUpdate',
+      'beforeRemove',
+      'beforeSoftRemove',
+      'beforeRecover',
+      'getEntityValue',
+    ],
+    consequence:
+      'save() and remove() carry no fencing token, and the database cannot reject their stale writes',
+  },
+  {
+    hooks: Object.entries(BUILDER_METHODS).flatMap(([verb, methods]) =>
+      methods.map((name) => `${verb}().${name}`),
+    ),
+    consequence: 'query builders carry no fencing token, and the database cannot reject their stale writes',
+  },
+  {
+    hooks: ['afterLoad', 'afterInsert', 'afterUpdate', 'executeEntitiesAndRawResults'],
+    consequence: 'the guard cannot tell whether a row was read before its lock, and updates may be lost',
+  },
+];
+
+/** Logs an error for each guarantee that is lost. */
+export async function testHooks(dataSource: DataSource): Promise<void> {
+  const called = new Set<string>();
+  let cause: unknown;
+  try {
+    await useEveryHook(await scratchManager(dataSource, called));
+  } catch (error) {
+    cause = error;
+  }
+  for (const { hooks, consequence } of GUARANTEES) {
+    const missing = hooks.filter((hook) => !called.has(hook));
+    if (missing.length > 0)
+      warnOnce('TYPEORM_HOOK_MISSING', { hooks: missing.join(', '), consequence }, cause);
+  }
+}
+
+async function useEveryHook(manager: EntityManager): Promise<void> {
+  const options = { transaction: false, reload: false };
+  await manager.insert(ENTITY, { id: 1, value: 0 });
+  await manager.save(ENTITY, { id: 1, value: 1 }, options);
+  await manager.softRemove(ENTITY, { id: 1 }, options);
+  await manager.recover(ENTITY, { id: 1 }, options);
+  await manager.remove(ENTITY, { id: 1 }, options);
+}
+
+/** A manager whose database has one row. Each hook that TypeORM calls is added to `called`. */
+async function scratchManager(real: DataSource, called: Set<string>): Promise<EntityManager> {
+  const dataSource = await scratchDataSource(real);
+  const record = (object: object, method: string, hook = method): void => {
+    const methods = object as Record<string, ((...args: unknown[]) => unknown) | undefined>;
+    const original = methods[method]?.bind(object);
+    if (original) override(methods, method, (...args) => (called.add(hook), original(...args)));
+  };
+  for (const column of dataSource.getMetadata(ENTITY).columns) record(column, 'getEntityValue');
+  interceptBuilders(dataSource, {
+    write: (builder, verb) =>
+      BUILDER_METHODS[verb].forEach((name) => record(builder, name, `${verb}().${name}`)),
+    read: (_builder, query) => (called.add('executeEntitiesAndRawResults'), query()),
+    relation: (builder, _method, _value, change) => change(builder),
+  });
+  dataSource.subscribers.push(recordingSubscriber(called));
+  const runner = dataSource.createQueryRunner();
+  override(runner, 'query', (sql: string, _parameters?: unknown, isStructured?: boolean) => {
+    const rows = classify('sqlite', sql).isQuery ? [{ [`${ENTITY}_id`]: 1, [`${ENTITY}_value`]: 0 }] : [];
+    return Promise.resolve(isStructured ? { records: rows, raw: rows, affected: 1 } : rows) as never;
+  });
+  return runner.manager;
+}
+
+/** It comes from the same copy of TypeORM as `real`, but not from a subclass of the application. */
+async function scratchDataSource(real: DataSource): Promise<DataSource> {
+  let prototype = Object.getPrototypeOf(real) as object;
+  while (Object.getPrototypeOf(prototype) !== Object.prototype)
+    prototype = Object.getPrototypeOf(prototype) as object;
+  const columns = {
+    id: { type: Number, primary: true },
+    value: { type: Number },
+    deletedAt: { type: Date, deleteDate: true, nullable: true },
+  };
+  const { type, driver, connectorPackage } = real.options as {
+    type: string;
+    driver?: unknown;
+    connectorPackage?: string;
+  };
+  const entities = [new EntitySchema({ name: ENTITY, columns })];
+  const options = { type, driver, connectorPackage, database: ':memory:', entities } as DataSourceOptions;
+  const dataSource = new (prototype.constructor as typeof DataSource)(options);
+  await (dataSource as unknown as { buildMetadatas(): Promise<void> }).buildMetadatas();
+  return dataSource;
+}
+
+/** An event counts only if it has the members that `WriteGuard` reads. */
+function recordingSubscriber(called: Set<string>): EntitySubscriberInterface {
+  const needs =
+    (hook: string, ...members: string[]) =>
+    (event: object | undefined): void => {
+      if (event && members.every((member) => Reflect.get(event, member))) called.add(hook);
+    };
+  const ofRow = ['metadata', 'entity', 'queryRunner'];
+  return {
+    afterLoad: (_row, event) => needs('afterLoad', 'queryRunner')(event),
+    beforeInsert: needs('beforeInsert', ...ofRow),
+    afterInsert: needs('afterInsert', ...ofRow),
+    beforeUpdate: needs('beforeUpdate', ...ofRow, 'databaseEntity'),
+    afterUpdate: needs('afterUpdate', ...ofRow, 'databaseEntity'),
+    beforeRemove: needs('beforeRemove', ...ofRow),
+    beforeSoftRemove: needs('beforeSoftRemove', ...ofRow),
+    beforeRecover: needs('beforeRecover', ...ofRow),
+  };
+}

@@ -1,0 +1,68 @@
+// Reads what PostgreSQL responds to COMMIT and to a session mark. `RunnerGuard` installs it on each query runner.
+//
+// TypeORM drops both from its result. It shows them to `afterQuery` subscribers, but early versions of 0.3 have no such
+// event. So they are read at the client of the driver.
+
+import type { QueryRunner } from 'typeorm';
+
+import { hasNameMark, replacedName } from '../../../sql/fence/index.js';
+import { classify } from '../../../sql/index.js';
+import { MethodLayer, override } from '../../database/index.js';
+import type { Transactions } from './transactions.js';
+
+interface PostgresClient {
+  query(statement: unknown, ...rest: unknown[]): unknown;
+}
+
+export class PostgresResponses {
+  /** The runner that currently uses each client. */
+  readonly #runners = new WeakMap<PostgresClient, QueryRunner>();
+  readonly #interceptors = new MethodLayer<QueryRunner>({
+    connect: (runner, connect: () => Promise<PostgresClient>) => {
+      const connecting = connect();
+      const connection = this.transactions.connectionOf(runner);
+      if (connection.isObserved) return connecting;
+      connection.isObserved = true;
+      // This callback is registered first, so it runs before any statement is sent.
+      connecting.then((client) => this.#observe(client, runner)).catch(() => undefined); // the caller gets the error
+      return connecting;
+    },
+  });
+
+  constructor(private readonly transactions: Transactions) {}
+
+  intercept(runner: QueryRunner): void {
+    this.#interceptors.putOn(runner);
+  }
+
+  #observe(client: PostgresClient, runner: QueryRunner): void {
+    const isObserved = this.#runners.has(client);
+    this.#runners.set(client, runner);
+    if (!isObserved) this.#interceptClient(client);
+  }
+
+  #interceptClient(client: PostgresClient): void {
+    const query = client.query.bind(client);
+    override(client, 'query', (sql, ...rest) => {
+      const response = query(sql, ...rest) as Partial<Promise<unknown>> | undefined;
+      if (typeof sql !== 'string' || !response?.then) return response;
+      const runner = this.#runners.get(client) as QueryRunner;
+      const note = this.#noteFor(runner, sql);
+      if (note) void response.then(note, () => undefined); // the caller gets the error
+      return response;
+    });
+  }
+
+  #noteFor(runner: QueryRunner, sql: string): ((response: unknown) => void) | undefined {
+    const transaction = this.transactions.of(runner);
+    if (!transaction) return undefined;
+    if (hasNameMark(sql)) return (response) => (transaction.mark.replacedName = replacedName(response));
+    const classified = classify('postgres', sql);
+    const { verb } = classified;
+    const isEnd = verb === 'commit' || verb === 'end' || classified.control(true) === 'rollback';
+    // A text of several statements has a response for each.
+    return isEnd ? (response) => (transaction.endTag = ([response].flat()[0] as Tagged)?.command) : undefined;
+  }
+}
+
+type Tagged = { readonly command?: unknown } | undefined;
