@@ -1,0 +1,316 @@
+// Each mistake is rejected under `strict`, passes with a warning without it, and ends with the advice of its message.
+import { Controller, Post } from '@nestjs/common';
+import { IdempotencyService, Idempotent, Locked, lockKey, LockService } from 'nestjs-distributed-lock';
+import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
+import { FencedDatabase, pgAdapter } from 'nestjs-distributed-lock/orm';
+import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
+import { Pool } from 'pg';
+
+import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
+import { Account, Applications } from './application.js';
+
+interface Scene {
+  readonly apps: Applications;
+  readonly database: TestDatabase;
+  /** Whether the program follows the advice. */
+  readonly isFixed: boolean;
+  /** What the mistake must not reach. */
+  readonly effect: () => void;
+}
+
+interface Mistake {
+  readonly warning: string;
+  readonly error: string;
+  readonly advice: RegExp;
+  run(scene: Scene): Promise<unknown>;
+}
+
+const AT_BOOT = 'LOCK_CONFIG_INVALID';
+const ROUNDED = JSON.parse('9007199254740993');
+
+function unknownOption(
+  metadata: (scene: Scene, name: string) => Promise<object> | object,
+  [wrong, right]: [string, string],
+): Mistake {
+  return {
+    warning: 'OPTION_UNKNOWN',
+    error: AT_BOOT,
+    advice: new RegExp(`Did you mean "${right}"`),
+    run: async (scene) =>
+      scene.apps.boot(await metadata(scene, scene.isFixed ? right : wrong)).then(scene.effect),
+  };
+}
+
+function otherSpelling(id: string, keyOf: (id: string | number) => string): Mistake {
+  return {
+    warning: 'KEY_NOT_CANONICAL',
+    error: 'LOCK_KEY_INVALID',
+    advice: /Parse the id/,
+    async run({ apps, database, isFixed, effect }) {
+      const { Data } = await apps.accounts(database);
+      const app = await apps.boot({ imports: [Data, apps.root(), DistributedLockTypeOrmModule.forRoot()] });
+      await app.get(LockService).withLock(keyOf(isFixed ? Number(id) : id), effect);
+    },
+  };
+}
+const fromTemplate = (id: string | number) => lockKey('account:<id>')({ id });
+
+function unsafeNumber(decorator: (key: string) => unknown): Mistake {
+  return {
+    warning: 'KEY_NUMBER_UNSAFE',
+    error: 'LOCK_KEY_INVALID',
+    advice: /as a string or a bigint/,
+    async run({ apps, isFixed, effect }) {
+      const Decorated = decorator as (key: string) => MethodDecorator;
+      class Webhooks {
+        @Decorated('event:<id>')
+        async credit(id: number | string): Promise<void> {
+          effect();
+        }
+      }
+      const app = await apps.boot({ imports: [apps.root()], providers: [Webhooks] });
+      await app.get(Webhooks).credit(isFixed ? String(ROUNDED) : ROUNDED);
+    },
+  };
+}
+
+const MISTAKES: Record<string, Mistake> = {
+  'a call resumes a lock of a TypeORM transaction without its manager': {
+    warning: 'RESUME_GUESSED',
+    error: 'LOCK_TIMEOUT',
+    advice: /pass (its|the transaction's) manager/,
+    async run({ apps, database, isFixed, effect }) {
+      const { Data, dataSource } = await apps.accounts(database);
+      const app = await apps.boot({ imports: [Data, apps.root(), DistributedLockTypeOrmModule.forRoot()] });
+      const locks = app.get(LockService);
+      await dataSource.transaction(async (manager) => {
+        await locks.withLock('account:42', () => manager.update(Account, { id: 42 }, { state: 'HELD' }));
+        await locks.withLock(
+          'account:42',
+          { waitMs: 300, transaction: isFixed ? manager : undefined },
+          effect,
+        );
+      });
+    },
+  },
+  'a call resumes a lock of a FencedDatabase without its tx': {
+    warning: 'RESUME_BY_CONTEXT',
+    error: 'LOCK_TIMEOUT',
+    advice: /pass (its|the) tx/i,
+    async run({ apps, database, isFixed, effect }) {
+      await apps.accounts(database);
+      const locks = (await apps.boot({ imports: [apps.root()] })).get(LockService);
+      const pool = new Pool({ connectionString: database.place });
+      const db = new FencedDatabase({
+        adapter: pgAdapter(pool),
+        database: pool,
+        keys: ['account:<id>'],
+        locks,
+      });
+      apps.later(() => db.close().then(() => pool.end()));
+      await db.transaction(
+        async (tx) => {
+          await locks.withLock('account:42', () => tx.query("UPDATE account SET state = 'HELD'"));
+          await locks.withLock('account:42', { waitMs: 300, transaction: isFixed ? tx : undefined }, effect);
+        },
+        { requireLock: false },
+      );
+    },
+  },
+  'no store is given': {
+    warning: 'STORE_MISSING',
+    error: AT_BOOT,
+    advice: /write store: 'memory:'.*ConfigModule/,
+    run({ apps, isFixed, effect }) {
+      jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'staging' });
+      return apps.boot({ imports: [apps.root({ store: isFixed ? 'memory:' : undefined })] }).then(effect);
+    },
+  },
+  'the dashboard has no guard': {
+    warning: 'DASHBOARD_UNGUARDED',
+    error: AT_BOOT,
+    advice: /forRoot\(\{ guards: /,
+    run({ apps, isFixed, effect }) {
+      const guards = isFixed ? [{ canActivate: () => false }] : [];
+      return apps.boot({ imports: [apps.root(), LockDashboardModule.forRoot({ guards })] }).then(effect);
+    },
+  },
+  'an option of the module is unknown': unknownOption(
+    ({ apps }, name) => ({ imports: [apps.root({ [name]: 'billing' })] }),
+    ['namespaces', 'namespace'],
+  ),
+  'an option of the guard is unknown': unknownOption(
+    async ({ apps, database }, name) => ({
+      imports: [
+        (await apps.accounts(database)).Data,
+        apps.root(),
+        DistributedLockTypeOrmModule.forRoot({ [name]: 'explicit' }),
+      ],
+    }),
+    ['resumes', 'resume'],
+  ),
+  'an option of a decorator is unknown': unknownOption(
+    ({ apps }, name) => {
+      class Payouts {
+        @Idempotent('payout:<id>', { [name]: 'reject' })
+        async pay(id: string) {}
+      }
+      return { imports: [apps.root()], providers: [Payouts] };
+    },
+    ['onCrush', 'onCrash'],
+  ),
+  'the value of an option is unknown': {
+    warning: 'OPTION_VALUE_INVALID',
+    error: AT_BOOT,
+    advice: /Did you mean "explicit"/,
+    async run({ apps, database, isFixed, effect }) {
+      const guard = DistributedLockTypeOrmModule.forRoot({
+        resume: (isFixed ? 'explicit' : 'explict') as never,
+      });
+      await apps.boot({ imports: [(await apps.accounts(database)).Data, apps.root(), guard] }).then(effect);
+    },
+  },
+  '@FencedBy has no guard': {
+    warning: 'GUARD_MISSING',
+    error: 'LOCK_CONFIG_INVALID',
+    advice: /DistributedLockTypeOrmModule\.forRoot\(\)/,
+    async run({ apps, database, isFixed, effect }) {
+      const { Data } = await apps.accounts(database);
+      const guard = isFixed ? [DistributedLockTypeOrmModule.forRoot()] : [];
+      const locks = (await apps.boot({ imports: [Data, apps.root(), ...guard] })).get(LockService);
+      await locks.withLock('account:42', effect);
+    },
+  },
+  'a row is read before the lock, and written under it': {
+    warning: 'READ_BEFORE_LOCK',
+    error: 'UNFENCED_WRITE',
+    advice: /read the row again under the lock/,
+    async run({ apps, database, isFixed, effect }) {
+      const { Data, accounts } = await apps.accounts(database);
+      const app = await apps.boot({ imports: [Data, apps.root(), DistributedLockTypeOrmModule.forRoot()] });
+      const early = await accounts.findOneByOrFail({ id: 42 });
+      try {
+        await app.get(LockService).withLock('account:42', async () => {
+          const { balance } = isFixed ? await accounts.findOneByOrFail({ id: 42 }) : early;
+          await accounts.update({ id: 42 }, { balance: balance - 10 });
+        });
+      } finally {
+        if (await accounts.existsBy({ balance: 90 })) effect();
+      }
+    },
+  },
+  '042 is the key of an integer column': otherSpelling('042', fromTemplate),
+  '+42 is the key of an integer column': otherSpelling('+42', fromTemplate),
+  '+42 is in a hand-written key of an integer column': otherSpelling('+42', (id) => `account:${id}`),
+  '42.0 is the key of an integer column': otherSpelling('42.0', fromTemplate),
+  'a number in a lock key is beyond the safe range': unsafeNumber(Locked),
+  'a number in a business key is beyond the safe range': unsafeNumber(Idempotent),
+  'a route has client keys and no caller': {
+    warning: 'CALLER_MISSING',
+    error: AT_BOOT,
+    advice: /Orders\.create.*idempotency: \{ caller: /,
+    run({ apps, isFixed, effect }) {
+      @Controller()
+      class Orders {
+        @Post()
+        @Idempotent()
+        async create() {}
+      }
+      const root = apps.root(isFixed ? { idempotency: { caller: (request: any) => request.user.id } } : {});
+      return apps.boot({ imports: [root], controllers: [Orders] }).then(effect);
+    },
+  },
+  'two methods have one business key': {
+    warning: 'BUSINESS_KEY_SHARED',
+    error: AT_BOOT,
+    advice: /Billing\.pay and Billing\.refund.*\{ sharedKey: true \} on each/,
+    run({ apps, isFixed, effect }) {
+      class Billing {
+        @Idempotent('payout:<id>', { sharedKey: true })
+        async pay(id: string) {}
+
+        @Idempotent('payout:<invoiceId>', { sharedKey: isFixed })
+        async refund(invoiceId: string) {}
+      }
+      return apps.boot({ imports: [apps.root()], providers: [Billing] }).then(effect);
+    },
+  },
+};
+
+describeOnDatabases(['postgres'], 'a mistake', (start) => {
+  let database: TestDatabase;
+  let apps: Applications;
+  beforeAll(async () => void (database = await start()));
+  afterAll(() => database.stop());
+  beforeEach(() => void jest.spyOn(process, 'emitWarning').mockImplementation());
+  afterEach(async () => {
+    await apps.close();
+    jest.restoreAllMocks();
+  });
+  const logged = (code: string) => apps.logged.filter((line) => line.startsWith(`[${code}] `));
+
+  describe.each(Object.entries(MISTAKES))('%s', (_, { warning, error, advice, run }) => {
+    // It comes first, because some warnings are given once in a process.
+    it('passes with a warning without strict', async () => {
+      apps = new Applications(undefined);
+      const effect = jest.fn();
+      await run({ apps, database, isFixed: false, effect });
+
+      expect(effect).toHaveBeenCalledTimes(1);
+      expect(logged(warning)).toEqual([expect.stringMatching(advice)]);
+    });
+
+    it('is rejected under strict before its effect, and passes with the advice', async () => {
+      apps = new Applications('0.5');
+      const effect = jest.fn();
+      await expect(run({ apps, database, isFixed: false, effect })).rejects.toMatchObject({
+        code: error,
+        message: expect.stringMatching(advice),
+      });
+      expect(effect).not.toHaveBeenCalled();
+      await apps.close();
+
+      apps = new Applications('0.5');
+      await run({ apps, database, isFixed: true, effect });
+      expect(effect).toHaveBeenCalledTimes(1);
+      expect(apps.logged).toEqual([]);
+    });
+  });
+});
+
+describe('a method that begins with a busy nested lock', () => {
+  it.each([
+    { strict: undefined, onlyDelegates: undefined, outcome: 'not-started', warnings: 2 },
+    { strict: '0.5', onlyDelegates: undefined, outcome: 'unknown', warnings: 0 },
+    { strict: '0.5', onlyDelegates: true, outcome: 'not-started', warnings: 0 },
+  ] as const)(
+    'has the outcome $outcome with strict $strict and onlyDelegates $onlyDelegates',
+    async (row) => {
+      const { strict, onlyDelegates, outcome, warnings } = row;
+      class Checkout {
+        @Idempotent('checkout:<id>', { onlyDelegates })
+        async finish(id: string) {
+          return this.pay(id);
+        }
+
+        @Locked('invoice:<id>', { waitMs: 0 })
+        async pay(id: string) {}
+      }
+      const apps = new Applications(strict);
+      const app = await apps.boot({ imports: [apps.root()], providers: [Checkout] });
+      const checkout = app.get(Checkout);
+      const lease = await app.get(LockService).acquire('invoice:1');
+      const calls = await Promise.allSettled([
+        checkout.finish('1'),
+        app.get(IdempotencyService).runOnce('order:1', { onlyDelegates }, () => checkout.pay('1')),
+      ]);
+      await lease.release();
+      await apps.close();
+
+      expect(calls).toMatchObject(Array(2).fill({ reason: { code: 'LOCK_TIMEOUT', outcome } }));
+      expect(apps.logged).toEqual(
+        Array(warnings).fill(expect.stringMatching(/^\[OUTCOME_FROM_SOURCE\] .*onlyDelegates/)),
+      );
+    },
+  );
+});

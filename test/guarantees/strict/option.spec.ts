@@ -1,0 +1,232 @@
+// The option `strict` itself: its values, who inherits it, the audit, and correct programs that it must not reject.
+import { Controller, Module, Param, ParseIntPipe, Post, UseGuards } from '@nestjs/common';
+import {
+  IdempotencyService,
+  Idempotent,
+  Locked,
+  lockKey,
+  LockService,
+  memoryIdempotencyStore,
+  memoryStore,
+} from 'nestjs-distributed-lock';
+import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
+import { LockTesting } from 'nestjs-distributed-lock/testing';
+import { DistributedLockTypeOrmModule, type GuardOptions } from 'nestjs-distributed-lock/typeorm';
+import request from 'supertest';
+
+import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
+import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
+import { Applications } from './application.js';
+
+const apps = new Applications('0.5');
+const unsafeKey = () => lockKey('event:<id>')({ id: 2 ** 53 });
+const nothing = () => undefined;
+
+beforeEach(() => void jest.spyOn(process, 'emitWarning').mockImplementation());
+afterEach(async () => {
+  await apps.close();
+  apps.logged.length = 0;
+  await LockTesting.uninstall();
+  jest.restoreAllMocks();
+});
+
+describe('the option strict', () => {
+  it.each([true, 'true', 0.5, '0.6', 'toString', null])(
+    'fails the boot with the value %p, and names the newest set',
+    async (strict) => {
+      await expect(apps.boot({ imports: [apps.root({ strict: strict as never })] })).rejects.toThrow(
+        "Write strict: '0.5'",
+      );
+    },
+  );
+
+  it.each([false, '', undefined])('is off with the value %p', async (strict) => {
+    const app = await apps.boot({ imports: [apps.root({ strict: strict as never })] });
+    expect(await app.get(LockService).withLock(unsafeKey(), () => 'ran')).toBe('ran');
+  });
+
+  it('needs a store in tests too', async () => {
+    await expect(apps.boot({ imports: [apps.root({ store: undefined })] })).rejects.toThrow('STORE_MISSING');
+  });
+
+  it('works without Nest', async () => {
+    const locks = new LockService({ stores: { default: memoryStore() }, strict: '0.5' });
+    const services = [{ locks }, { strict: '0.5' as const }].map(
+      (options) => new IdempotencyService({ store: memoryIdempotencyStore(), ...options }),
+    );
+    const calls = [
+      locks.withLock(unsafeKey(), nothing),
+      ...services.map((one) => one.runOnce(unsafeKey(), {}, nothing)),
+    ];
+
+    expect(await Promise.allSettled(calls)).toMatchObject(
+      Array(3).fill({ reason: { code: 'LOCK_KEY_INVALID', outcome: 'not-started' } }),
+    );
+    expect(
+      () => new LockService({ stores: { default: memoryStore({ clok: 1 } as object) }, strict: '0.5' }),
+    ).toThrow('"clok" is unknown');
+  });
+
+  it('applies to LockTesting', async () => {
+    const app = await apps.boot({ imports: [LockTesting.module({ strict: '0.5' })] });
+    for (const locks of [app.get(LockService), LockTesting.install({ strict: '0.5' })])
+      await expect(locks.withLock(unsafeKey(), nothing)).rejects.toThrow('KEY_NUMBER_UNSAFE');
+  });
+
+  it('accepts keys that only look shared, and routes that need no caller', async () => {
+    class Payments {
+      @Idempotent('payment:<id>')
+      async pay(id: string) {}
+
+      @Idempotent('payment:<id>', { name: 'refund' })
+      async refund(id: string) {}
+
+      @Idempotent('payment:<id>:mail')
+      async mail(id: string) {}
+    }
+    class CardPayments extends Payments {
+      @Idempotent('payment:<id>')
+      override async pay(id: string) {}
+    }
+    @Controller()
+    class Routes {
+      @Post('open')
+      @Idempotent({ caller: 'anybody' })
+      async open() {}
+
+      @Post(':id')
+      @Idempotent('order:<id>')
+      async order(@Param('id') id: string) {}
+    }
+    await apps.boot({ imports: [apps.root()], providers: [CardPayments], controllers: [Routes] });
+    expect(apps.logged).toEqual([]);
+  });
+});
+
+describe('the audit', () => {
+  function application(strict: '0.5' | undefined, options: object = {}) {
+    @Controller()
+    class Orders {
+      @Post()
+      @Idempotent()
+      async create() {}
+
+      @Idempotent('payout:<id>')
+      async pay(id: string) {}
+
+      @Idempotent('payout:<id>')
+      async refund(id: string) {}
+    }
+    const dashboard = strict ? [] : [LockDashboardModule.forRoot()];
+    @Module({ imports: [apps.root({ strict, ...options }), ...dashboard], controllers: [Orders] })
+    class Root {}
+    return Root;
+  }
+  const codesIn = (text: string) => [...text.matchAll(/^ {2}\[(\w+)\]/gm)].map(([, code]) => code).sort();
+
+  it('lists what strict would reject, and still passes', async () => {
+    const { text, isFine } = await reportOn(application(undefined, { store: undefined, nam: 'a' }));
+
+    expect(codesIn(text)).toEqual([
+      'BUSINESS_KEY_SHARED',
+      'CALLER_MISSING',
+      'DASHBOARD_UNGUARDED',
+      'OPTION_UNKNOWN',
+      'STORE_MISSING',
+    ]);
+    expect(isFine).toBe(true);
+  });
+
+  it('fails for a strict application that would not boot', async () => {
+    const { text, isFine } = await reportOn(application('0.5'));
+
+    expect(codesIn(text)).toEqual(['BUSINESS_KEY_SHARED', 'CALLER_MISSING']);
+    expect(isFine).toBe(false);
+  });
+});
+
+describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'under strict', (start) => {
+  let database: TestDatabase;
+  beforeAll(async () => void (database = await start()));
+  afterAll(() => database.stop());
+
+  async function bank(guard: GuardOptions = {}, change?: Parameters<Applications['boot']>[1]) {
+    const { Data, accounts } = await apps.accounts(database);
+    const ownsAccount = { canActivate: async () => (await accounts.findOneBy({ id: 42 })) !== null };
+    @Controller()
+    class Bank {
+      @Post('withdraw/:id')
+      @UseGuards(ownsAccount)
+      @Locked('account:<id>')
+      async withdraw(@Param('id', ParseIntPipe) id: number) {
+        const account = await accounts.findOneByOrFail({ id });
+        await accounts.save({ ...account, balance: account.balance - 10 });
+      }
+
+      @Post('webhook')
+      async webhook() {
+        const { id } = await accounts.findOneByOrFail({ state: 'OPEN' });
+        await this.withdraw(id);
+      }
+    }
+    const imports = [Data, apps.root(), DistributedLockTypeOrmModule.forRoot(guard)];
+    const app = await apps.boot({ imports, controllers: [Bank] }, change);
+    const locks = app.get(LockService);
+    async function saveOldRow() {
+      const account = await accounts.findOneByOrFail({ id: 42 });
+      await locks.withLock('account:42', () => accounts.save(Object.assign(account, { balance: 0 })));
+    }
+    return { app, accounts, locks, saveOldRow };
+  }
+
+  it.each(['/withdraw/42', '/webhook'])('%s loads a row, and reads it again under the lock', async (path) => {
+    const { app, accounts } = await bank();
+    await app.listen(0, '127.0.0.1');
+    await Promise.all([1, 2, 3].map(() => request(app.getHttpServer()).post(path).expect(201)));
+
+    expect(await accounts.findOneBy({ id: 42 })).toMatchObject({ balance: 70 });
+    expect(apps.logged).toEqual([]);
+  });
+
+  it('a write after a new read may set a value back to that of an earlier read', async () => {
+    const { accounts, locks } = await bank();
+    await accounts.findOneByOrFail({ id: 42 });
+    await locks.withLock('account:42', () => accounts.update({ id: 42 }, { state: () => "'FROZEN'" }));
+    await locks.withLock('account:42', async () => {
+      const { balance } = await accounts.findOneByOrFail({ id: 42 });
+      await accounts.update({ id: 42 }, { state: 'OPEN', balance: balance - 10 });
+    });
+
+    expect(await accounts.findOneBy({ id: 42 })).toMatchObject({ state: 'OPEN', balance: 90 });
+  });
+
+  it.each(['account:0', 'account:-7', 'account:all', 'account:42:lines', 'report:042'])(
+    '%s is a valid key',
+    async (key) => {
+      expect(await (await bank()).locks.withLock(key, () => 'ran')).toBe('ran');
+    },
+  );
+
+  it('an explicit option of the guard wins', async () => {
+    const { accounts, saveOldRow } = await bank({ readBeforeLock: 'warn' });
+    await saveOldRow();
+    expect(await accounts.findOneBy({ id: 42 })).toMatchObject({ balance: 0 });
+  });
+
+  it('observing mode rejects nothing', async () => {
+    const { locks, saveOldRow } = await bank({ mode: 'observe' });
+    await saveOldRow();
+    await locks.withLock('account:042', nothing);
+    expect(apps.logged).toEqual([
+      expect.stringContaining('[READ_BEFORE_LOCK]'),
+      expect.stringContaining('[KEY_NOT_CANONICAL]'),
+    ]);
+  });
+
+  it('the guard keeps its rules if a test replaces the lock service', async () => {
+    const { saveOldRow } = await bank({}, (builder) =>
+      builder.overrideProvider(LockService).useValue(LockTesting.install()),
+    );
+    await expect(saveOldRow()).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
+  });
+});
