@@ -33,6 +33,7 @@ describeWithServers(['postgres', 'pgbouncer'], 'The doctor, at PostgreSQL', () =
     async () => {
       const primary = await running(startPostgres());
       await createLockTables(databaseAt(primary.url));
+      await createLockTables(databaseAt(primary.url), { only: 'journal' });
       const others = [running(startPgBouncer(primary)), running(startPostgres({ standbyOf: primary.port }))];
       const [pooler, standby] = await Promise.all(others);
       const found = [primary, pooler, standby].map((server) => doctor('--store', server?.url ?? ''));
