@@ -18,7 +18,17 @@ module.exports = {
     'scheduling',
     'compatibility',
   ],
-  idempotency: ['result-classes', 'serialization', 'records', 'claims', 'compatibility', 'attempts'],
+  idempotency: [
+    'result-classes',
+    'serialization',
+    'records',
+    'journal',
+    'claims',
+    'compatibility',
+    'steps',
+    'attempts',
+    'recovery',
+  ],
   nest: [
     'framework',
     'errors',

@@ -7,16 +7,17 @@
 // - record: the stored state of one key. It shows whether the work is running or done, and contains its result.
 // - claim: a request to the store to become the owner of the record. Only the owner runs the work.
 // - attempt: one run of the work. There is another one only after a failure or a crash.
+// - step: one effect of the work outside the database. The journal stores the steps of a call until it is done.
 // - ending: the outcome that the owner sends to the store to settle the record.
 
 import {
-  commandTimeoutMs,
   currentExecution,
   didNotRun,
   Execution,
   hasCode,
   KeySpace,
   Lifecycle,
+  LockConfigInvalidError,
   SHUTDOWN_GRACE_RULE,
   StoreUnavailableError,
   systemClock,
@@ -37,6 +38,8 @@ import { TransactionWithClaim } from './attempts/transaction-with-claim.js';
 import { LocalCall, LocalCalls } from './claims/local-calls.js';
 import { RecordLeases, type OwnedRecord, type RunOnceCall } from './claims/owned-record.js';
 import { withExistingRecord } from './compatibility/legacy-records.js';
+import { Interruptions } from './journal/interruptions.js';
+import { Journals } from './journal/journals.js';
 import { PURGE_PERIOD_RULE, Purges, type PurgeOptions } from './purging.js';
 import { claimUnconfirmed, notAdmitted } from './records/idempotency-errors.js';
 import {
@@ -55,6 +58,11 @@ import {
 } from './records/idempotency-options.js';
 import type { IdempotencyStore, StoredRecord, StoredResult } from './records/idempotency-store.js';
 import { identify, type IdempotentCall } from './records/record-identity.js';
+import { Sweeps, warnOfUnfinishedCall } from './recovery/sweeps.js';
+import { UnfinishedCalls, type StepOutcome, type UnfinishedCall } from './recovery/unfinished-calls.js';
+import { knownClassesOf } from './result-classes/known-classes.js';
+import { markerDatabasesOf } from './steps/markers.js';
+import { SavedValues } from './steps/saved-values.js';
 
 /** Options for creating an {@link IdempotencyService} outside Nest. */
 export interface IdempotencyServiceOptions extends KeySpaceOptions {
@@ -65,7 +73,9 @@ export interface IdempotencyServiceOptions extends KeySpaceOptions {
   readonly encryption?: ResultEncryption;
   readonly clock?: Clock;
   /** Default: the fences of {@link locks}. Pass `locks.fences` instead of `locks` to keep the two shutdowns apart. */
-  readonly fences?: Partial<Pick<Fences, 'barOpenTransactions' | 'outerTransaction' | 'requireOutside'>>;
+  readonly fences?: Partial<
+    Pick<Fences, 'barOpenTransactions' | 'outerTransaction' | 'requireOutside' | 'isInTransaction'>
+  >;
   /**
    * Pass it if the application has one. A record is then not done before the transactions that its work wrote in have
    * committed. Both services also share one shutdown: closing either waits for the running work of both.
@@ -89,8 +99,8 @@ const STORE_CLOSE_MS = 5_000;
  * Runs work once per key, and returns the same result to every caller. `@Idempotent` does the same for a
  * method.
  *
- * There is one for each application: inject it. Operators use it, too: see `inspect()`, `resolve()` and
- * `forget()`.
+ * There is one for each application: inject it. Operators use it, too: see `unfinished()`, `resolveStep()`,
+ * `inspect()`, `resolve()` and `forget()`.
  *
  * @example
  * class Payouts {
@@ -102,6 +112,14 @@ const STORE_CLOSE_MS = 5_000;
  * }
  */
 export class IdempotencyService {
+  /** @internal */
+  readonly journals: Journals;
+  /** @internal */
+  readonly calls: UnfinishedCalls;
+  /** @internal */
+  readonly sweeps: Sweeps;
+  /** @internal */
+  readonly interruptions = new Interruptions();
   readonly #store: IdempotencyStore;
   readonly #defaults: Required<IdempotencyDefaults>;
   readonly #clock: Clock;
@@ -129,6 +147,16 @@ export class IdempotencyService {
     this.#leases = new RecordLeases(this.#store, this.#clock);
     this.#lifecycle.afterGrace(() => this.#leases.stopRenewing());
     this.#purges = new Purges(this.#store, this.#clock, this.#listeners, this.#lifecycle.closing);
+    const [clock, listeners, lifecycle] = [this.#clock, this.#listeners, this.#lifecycle];
+    const journals = (this.journals = new Journals(options, clock, () => this.sweeps.plan()));
+    const calls = (this.calls = new UnfinishedCalls(
+      this.#store,
+      journals,
+      markerDatabasesOf(this.#fences),
+      clock,
+    ));
+    this.sweeps = new Sweeps({ journals, calls, listeners, lifecycle, clock }, this.#defaults.leaseMs);
+    listeners.subscribe(warnOfUnfinishedCall);
     if (options.onEvent) this.#listeners.subscribe(options.onEvent);
     this.checkOptions({});
     this.#store.onRecordsLost?.((intactAgoMs) =>
@@ -231,19 +259,58 @@ export class IdempotencyService {
 
   /** Returns the state of the record for this key, without its result. Null if there is no record. */
   async inspect(key: string | IdempotentCall): Promise<RecordView | null> {
-    const record = await this.#send(await withExistingRecord(this.#callOf(key)), (id, timeoutMs) =>
-      this.#store.read(id, timeoutMs),
+    const record = await this.#send(await withExistingRecord(this.#callOf(key)), (id) =>
+      this.calls.readRecord(id),
     );
     return record && viewOf(record);
   }
 
   /**
+   * Returns the calls that have had an effect, or may have, and have no result. The oldest come first.
+   *
+   * @throws {LockConfigInvalidError} the store has no journal, or its table is missing
+   */
+  unfinished(): Promise<UnfinishedCall[]> {
+    return this.#send(this.#callOf({ key: 'unfinished', tenant: null }), () => this.calls.all());
+  }
+
+  /**
+   * Says what became of one step of an unfinished call. The next retry or recovery goes on from there. After
+   * `'no-effect'` the step gets a new key, and a call without any other effect ends.
+   *
+   * Returns `'running'` if an attempt is in progress, and `'refused'` if the call is not unfinished or has no such
+   * step. Given an {@link UnfinishedCall}, it also refuses if a step has changed since that was listed.
+   *
+   * @example
+   * const receipt = await bank.find('payout:42:pay');
+   * await idempotency.resolveStep('payout:42', 'pay', receipt ? { completed: receipt } : 'no-effect');
+   *
+   * @throws {LockConfigInvalidError} the result cannot be stored
+   */
+  async resolveStep(
+    key: string | IdempotentCall,
+    step: string,
+    outcome: 'no-effect' | { readonly completed: unknown },
+    options: Pick<RunOnceOptions<unknown>, 'classes' | 'maxResultBytes'> = {},
+  ): Promise<'resolved' | 'running' | 'refused'> {
+    const call = await withExistingRecord(this.#callOf(key, options));
+    const saved = savedOutcome(call, outcome);
+    const { revision } = key as Partial<UnfinishedCall>;
+    const response = await this.#send(call, (id) => this.calls.resolveStep(id, step, saved, revision));
+    if (response !== 'changed') return response === 'running' ? response : 'refused';
+    call.emit({ type: 'repaired', by: 'resolveStep' });
+    return 'resolved';
+  }
+
+  /**
    * Deletes the record, so that the next call does the work. `'running'`: an attempt is in progress, and
    * nothing was deleted.
+   *
+   * Of an unfinished call, it drops only the unknown steps. Done steps are still replayed.
    */
   async forget(key: string | IdempotentCall): Promise<'forgotten' | 'running' | 'absent'> {
     const call = await withExistingRecord(this.#callOf(key));
-    const response = await this.#send(call, (id, timeoutMs) => this.#store.forget(id, timeoutMs));
+    const response = await this.#send(call, (id) => this.calls.forget(id));
     if (response === 'forgotten') call.emit({ type: 'repaired', by: 'forget' });
     return response;
   }
@@ -252,6 +319,8 @@ export class IdempotencyService {
    * Resolves a call with an unknown outcome: every retry then gets `value`.
    *
    * Returns `'refused'` if the outcome is known or an attempt is in progress.
+   *
+   * It ends an unfinished call without its remaining steps and writes. To let those run, call {@link resolveStep}.
    */
   async resolve<T>(
     key: string | IdempotentCall,
@@ -260,9 +329,7 @@ export class IdempotencyService {
   ): Promise<'resolved' | 'refused'> {
     const call = await withExistingRecord(this.#callOf(key, options));
     const { result } = await encodeResult(call.identity.id, 'value', value, call);
-    const response = await this.#send(call, (id, timeoutMs) =>
-      this.#store.resolve(id, result, call.options.retentionMs, timeoutMs),
-    );
+    const response = await this.#send(call, (id) => this.calls.resolve(id, result, call.options.retentionMs));
     if (response === 'resolved') call.emit({ type: 'repaired', by: 'resolve' });
     return response;
   }
@@ -302,6 +369,7 @@ export class IdempotencyService {
    */
   async close({ graceMs = SHUTDOWN_GRACE_RULE.default }: { readonly graceMs?: number } = {}): Promise<void> {
     this.#purges.stopPlan();
+    this.sweeps.stop();
     await this.#lifecycle.close(graceMs);
     await this.#leases.close();
     await withinTime(this.#clock, STORE_CLOSE_MS, () => this.#store.close());
@@ -309,6 +377,12 @@ export class IdempotencyService {
 
   async #claimAndRun<T>(call: RunOnceCall<T>, work: IdempotentWork<T>): Promise<T> {
     if (call.identity.former) return this.#claimAndRun(await withExistingRecord(call), work);
+    const recovery = call.options.steps?.recovery;
+    if (recovery && recovery.id !== call.identity.id)
+      throw new LockConfigInvalidError(
+        `The stored arguments of "${recovery.call.key}" now give the key "${call.identity.key}", so nothing ran. Restore the key ` +
+          'of the method until the call is finished.',
+      );
     const earlierEndings = this.#leases.earlierEndings(call.identity.id);
     if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
     const { transactions } = call.store;
@@ -337,6 +411,8 @@ export class IdempotencyService {
       encryption: this.options.encryption,
       clock: this.#clock,
       leases: this.#leases,
+      journals: this.journals,
+      interruptions: this.interruptions,
       duplicates: this.#duplicates,
       local: new LocalCall(identity),
       lifecycle: this.#lifecycle,
@@ -347,17 +423,36 @@ export class IdempotencyService {
   }
 
   async #send<A>(
-    { identity: { id, key }, options, store }: RunOnceCall,
-    command: (id: string, timeoutMs: number) => Promise<A>,
+    { identity: { id, key }, store }: RunOnceCall,
+    command: (id: string) => Promise<A>,
   ): Promise<A> {
-    const timeoutMs = commandTimeoutMs(options.leaseMs);
     try {
-      return await withinTime(this.#clock, timeoutMs, () => command(id, timeoutMs));
+      return await command(id);
     } catch (cause) {
-      if (hasCode(cause, 'STORE_UNAVAILABLE')) throw cause;
+      if (hasCode(cause, 'STORE_UNAVAILABLE', 'LOCK_CONFIG_INVALID')) throw cause;
       const message = `The idempotency store did not respond for "${key}", so its record may have changed or not. Try again.`;
       throw new StoreUnavailableError(message, { key, store: store.kind, outcome: 'unknown', cause });
     }
+  }
+}
+
+function savedOutcome(
+  call: RunOnceCall,
+  outcome: 'no-effect' | { readonly completed: unknown },
+): StepOutcome {
+  if (outcome === 'no-effect') return outcome;
+  if (!('completed' in Object(outcome)))
+    throw new LockConfigInvalidError("resolveStep() takes 'no-effect' or { completed: result }.");
+  const { classes = {}, maxResultBytes } = call.options;
+  if (outcome.completed === undefined) return { result: undefined };
+  try {
+    return {
+      result: new SavedValues(classes, knownClassesOf(call)).ofStep(outcome.completed, maxResultBytes),
+    };
+  } catch (cause) {
+    throw new LockConfigInvalidError(`resolveStep() cannot store this result: ${(cause as Error).message}`, {
+      cause,
+    });
   }
 }
 

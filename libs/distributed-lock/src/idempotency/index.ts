@@ -5,6 +5,7 @@ export {
   IdempotencyLeaseLostError,
   IdempotencyOutcomeUnknownError,
   IdempotencyResultOmittedError,
+  IdempotencyUnfinishedError,
 } from './records/idempotency-errors.js';
 export {
   besideLockEvents,
@@ -87,3 +88,8 @@ export {
   type JournalStore,
   type JournalWrite,
 } from './records/journal-store.js';
+export { Recovery, type MethodWithSteps } from './records/recovery.js';
+export type { AttemptTransactionOptions, StepOptions, StepVerdict } from './records/step-options.js';
+export type { UnfinishedCall } from './recovery/unfinished-calls.js';
+export { currentRecovery, isInRecoverableCall, noteWrite } from './steps/enclosing-attempt.js';
+export { markerDatabasesOf, type MarkerDatabase } from './steps/markers.js';

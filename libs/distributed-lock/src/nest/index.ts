@@ -17,7 +17,7 @@ export {
   type CallerOfRequest,
   type IdempotencyModuleOptions,
 } from './methods/app-services.js';
-export { CurrentLease, CurrentManager, IdempotencyKey } from './methods/filled-parameters.js';
+export { CurrentAttempt, CurrentLease, CurrentManager, IdempotencyKey } from './methods/filled-parameters.js';
 export type { IdempotentOptions } from './requests/idempotent-method.js';
 export { Idempotent, type IdempotentDecorator } from './idempotent/idempotent.js';
 export { Leading, type LeadingDecorator } from './locked/leading.js';

@@ -127,6 +127,7 @@ export const MODULE_RULES = {
     defaults: IDEMPOTENCY_DEFAULT_RULES,
     encryption: 'any',
     caller: 'function',
+    enterTenant: 'function',
     onEvent: 'function',
     purgeEveryMs: PURGE_PERIOD_RULE,
   } satisfies OptionRules<IdempotencyModuleOptions>,

@@ -80,6 +80,7 @@ export class AdapterFence extends DatabaseFence {
     this.tracker = {
       runIdempotent: (key, work) => nesting.runIdempotent(key, work),
       outerTransactions: () => nesting.outerOfCall(),
+      isInTransaction: () => nesting.enclosing().some((scope) => !scope.isClosed),
       resumeRules: nesting,
     };
     this.#tenantKeys = tenantKeys;

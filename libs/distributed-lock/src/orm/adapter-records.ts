@@ -5,12 +5,13 @@ import { LockConfigInvalidError } from '../core/index.js';
 import type { IdempotencyService, IsolationLevel } from '../idempotency/index.js';
 import type { Dialect } from '../sql/index.js';
 import {
+  type RecordStatements,
   RecordTableStore,
   type RecordTransaction,
   SqlRecordTransactions,
 } from '../stores/sql/idempotency-table/index.js';
 
-type Begin = <T>(
+export type Begin = <T>(
   isolation: IsolationLevel | undefined,
   idleLimitMs: number,
   work: (transaction: RecordTransaction) => Promise<T>,
@@ -33,23 +34,24 @@ export function attachRecords(
       'Transactional calls already use another FencedDatabase or a DataSource. Give the option idempotency to one FencedDatabase, ' +
         'and list that in the providers of one module.',
     );
-  store.transactions = new AdapterRecords(store, begin);
+  store.transactions = new AdapterRecords(dialect, store.statements, begin);
   return store;
 }
 
-class AdapterRecords extends SqlRecordTransactions {
+export class AdapterRecords extends SqlRecordTransactions {
   constructor(
-    private readonly store: RecordTableStore,
+    private readonly dialect: Dialect,
+    statements: RecordStatements,
     private readonly begin: Begin,
   ) {
-    super(store.statements);
+    super(statements);
   }
 
   /** `begin` opens the database if necessary. */
   requireReady(): void {}
 
   renewable(isolation: IsolationLevel | undefined): boolean {
-    return isolation?.startsWith('READ') ?? this.store.kind === 'postgres';
+    return isolation?.startsWith('READ') ?? this.dialect === 'postgres';
   }
 
   protected transaction<T>(

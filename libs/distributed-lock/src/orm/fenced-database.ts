@@ -19,13 +19,18 @@ import {
   sanitizedError,
   valueRule,
 } from '../core/index.js';
-import { type IdempotencyService, ISOLATION_LEVELS, type IsolationLevel } from '../idempotency/index.js';
+import {
+  type IdempotencyService,
+  ISOLATION_LEVELS,
+  type IsolationLevel,
+  markerDatabasesOf,
+} from '../idempotency/index.js';
 import { FENCE_TABLE, IDLE_LIMIT_RULE } from '../sql/fence/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSession, type SqlSource } from '../sql/index.js';
-import type { RecordTableStore } from '../stores/sql/idempotency-table/index.js';
+import { type RecordTableStore, SqlMarkers } from '../stores/sql/idempotency-table/index.js';
 import { hasMethod, type TransactionAdapter } from './adapter.js';
 import { AdapterFence, BOOT_STEP_MS, type Owners } from './adapter-fence.js';
-import { attachRecords } from './adapter-records.js';
+import { AdapterRecords, attachRecords, type Begin } from './adapter-records.js';
 import { AdapterTransactions, type WorkWrapper } from './adapter-transactions.js';
 import type { Branches } from './branches.js';
 import { Nesting } from './nesting.js';
@@ -119,6 +124,7 @@ export class FencedDatabase<Tx> {
   readonly #transactions: AdapterTransactions<Tx>;
   readonly #records: RecordTableStore | undefined;
   readonly #removeFence: () => void;
+  readonly #removeMarkers: () => void;
   #opened: Promise<void> | undefined;
   #isClosed = false;
 
@@ -154,8 +160,19 @@ export class FencedDatabase<Tx> {
     });
     const protocol = database.dialect === 'postgres' ? POSTGRES : MYSQL;
     this.#transactions = new AdapterTransactions(adapter, protocol, this.#fence, nesting, idleLimitMs);
-    this.#records = idempotency === undefined ? undefined : this.#attach(idempotency);
+    this.#records =
+      idempotency === undefined
+        ? undefined
+        : attachRecords(idempotency, database.dialect, this.#beginWithRecord);
     this.#removeFence = locks.fences.add(this.#fence);
+    this.#removeMarkers = markerDatabasesOf(locks.fences).add(
+      new SqlMarkers({
+        fence: this.#fence,
+        tenant,
+        is: (one) => one === this,
+        transactions: (statements) => new AdapterRecords(database.dialect, statements, this.#beginWithRecord),
+      }),
+    );
   }
 
   /**
@@ -208,6 +225,7 @@ export class FencedDatabase<Tx> {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#removeFence();
+    this.#removeMarkers();
     if (this.#records) this.#records.transactions = undefined;
     await this.#fence.close();
   }
@@ -258,17 +276,16 @@ export class FencedDatabase<Tx> {
     );
   }
 
-  #attach(idempotency: IdempotencyService): RecordTableStore {
-    return attachRecords(idempotency, this.#database.dialect, async (isolation, idleLimitMs, work) => {
-      // The call's own locks outlast it. Its caller may release the others at any time, as the emitter of an event does.
-      const { owners } = this.#fence.ownersInContext();
-      await this.open();
-      return this.#transactions.run(
-        { owners, outer: owners, isolation, idleLimitMs, hasRecord: true },
-        ({ tx, session, scope }) => work({ manager: tx, session, oneSnapshot: scope.oneSnapshot }),
-      );
-    });
-  }
+  /** Begins a transaction that completes a record or a marker. */
+  readonly #beginWithRecord: Begin = async (isolation, idleLimitMs, work) => {
+    // The call's own locks outlast it. Its caller may release the others at any time, as the emitter of an event does.
+    const { owners } = this.#fence.ownersInContext();
+    await this.open();
+    return this.#transactions.run(
+      { owners, outer: owners, isolation, idleLimitMs, hasRecord: true },
+      ({ tx, session, scope }) => work({ manager: tx, session, oneSnapshot: scope.oneSnapshot }),
+    );
+  };
 
   async #verify(): Promise<void> {
     const fence = await this.#fence.inspect();

@@ -8,6 +8,7 @@ import {
   type WarnOnce,
   warn,
 } from '../core/index.js';
+import { noteWrite } from '../idempotency/index.js';
 import { type PinOwner, RolledBackAtCommitError } from '../sql/fence/index.js';
 import type { ClassifiedSql, SqlSession } from '../sql/index.js';
 import {
@@ -62,6 +63,9 @@ export class InnerCalls {
     const { scope } = this;
     const { fence, nesting, warned, owners } = this.dependencies;
     scope.noteRead();
+    noteWrite(() =>
+      (given ?? sql?.effect) === 'write' ? (sql?.writes[0]?.table.join('.') ?? 'the database') : undefined,
+    );
     for (const token of fence.receivedTokens())
       if (!includesOwner([...owners, ...this.#tokens], token)) this.#tokens.push(token);
     const leases = nesting.leasesInside(scope);

@@ -1,6 +1,8 @@
 // `LockTesting`, which applications call in their tests to get in-memory locks and to simulate contention, lost leases
 // and outages. Its state is in a `TestBench`.
 
+import { AsyncResource } from 'node:async_hooks';
+
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
 import {
@@ -10,6 +12,7 @@ import {
   type KeyInput,
   type LossReason,
 } from '../core/index.js';
+import type { UnfinishedCall } from '../idempotency/index.js';
 import {
   allowDirectCalls,
   DistributedLockModule,
@@ -33,6 +36,9 @@ type SetupOptions = LockTestingOptions &
 type TestModuleOptions = LockTestingOptions &
   StaticLockOptions &
   Pick<DistributedLockOptions, 'idempotency' | 'campaign'>;
+
+/** Created while this module loads, so it has the async context of no test and no request. */
+const emptyContext = new AsyncResource('LockTesting');
 
 @Module({})
 class TestBenchModule {}
@@ -187,6 +193,31 @@ export class LockTesting {
     } finally {
       for (const end of outages) end();
     }
+  }
+
+  /**
+   * Crashes the next call that runs the step or transaction `name`, right after it. The rest of the method does not run,
+   * not even `finally`. The call rejects with `IDEMPOTENCY_LEASE_LOST`, and stays unfinished.
+   *
+   * With `outcome: 'unknown'`, the crash comes before the result of the step is stored, so a rerun asks `onUnknown`.
+   */
+  static interruptAfter(
+    name: string,
+    { outcome = 'done' }: { readonly outcome?: 'done' | 'unknown' } = {},
+  ): void {
+    LockTesting.#current().idempotency.interruptions.plan(name, outcome);
+  }
+
+  /**
+   * Runs one recovery of each unfinished call, without a pause before it. As in production, it has none of the caller's
+   * async context. Under `LockTesting`, no recovery runs by itself.
+   *
+   * @returns the calls that are still unfinished
+   */
+  static async recover(): Promise<UnfinishedCall[]> {
+    const { idempotency } = LockTesting.#current();
+    await emptyContext.runInAsyncScope(() => idempotency.sweeps.visitAll());
+    return idempotency.unfinished();
   }
 
   /** The fencing token that the last owner of `key` was given. Throws if there was none. */

@@ -51,6 +51,7 @@ export class TestBench {
   /** Tracks the leases of `locks` and the running calls of `idempotency`. */
   watch(locks: LockService, idempotency: IdempotencyService | undefined): void {
     this.#idempotency = idempotency;
+    idempotency?.sweeps.stop(); // A test calls recover() instead.
     this.#watched.add(locks);
   }
 
@@ -72,6 +73,11 @@ export class TestBench {
   heldLeases(): Lease[] {
     const leases = [...this.#watched].flatMap((locks) => locks.leases);
     return leases.filter(({ state }) => state.kind !== 'released' && state.kind !== 'lease-lost');
+  }
+
+  get idempotency(): IdempotencyService {
+    if (this.#idempotency) return this.#idempotency;
+    throw new Error('The application under test has no idempotency store.');
   }
 
   /** The keys of the idempotent calls that are running. */
@@ -96,6 +102,7 @@ export class TestBench {
     await Promise.all(elsewhere.map((lease) => lease.release()));
     for (const store of Object.values(this.stores)) store.forgetTokens();
     this.records.forgetAll();
+    this.#idempotency?.interruptions.clear();
   }
 
   /** Notifies the holder at once, and releases the key in the store. */

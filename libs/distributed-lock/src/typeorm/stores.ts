@@ -9,7 +9,7 @@ import { RECORD_TABLE_RULES, recordTableStore } from '../stores/sql/idempotency-
 import { LEASE_TABLE_RULES, leaseTableStore } from '../stores/sql/lease-table/index.js';
 import { advisoryLockStore, namedLockStore } from '../stores/sql/session-locks/index.js';
 import { databaseOf, dialectOf } from './database/index.js';
-import { GuardedTransactions } from './guarded-transactions.js';
+import { GuardedTransactions, guardOf } from './guard/index.js';
 
 /** Options of {@link typeormStore}. */
 export interface TypeOrmStoreOptions {
@@ -95,7 +95,7 @@ export function typeormIdempotencyStore(given: TypeOrmIdempotencyStoreOptions): 
   return recordTableStore(databaseOf(dataSource), {
     table,
     poolSize,
-    transactions: (statements) => new GuardedTransactions(dataSource, statements),
+    transactions: (statements) => new GuardedTransactions(dataSource, statements, () => guardOf(dataSource)),
   });
 }
 

@@ -168,6 +168,11 @@ export class Fences {
     for (const fence of this.#fences.keys()) fence.requireOutside?.(key);
   }
 
+  /** @internal Whether the async context shows an open transaction, in any database or transaction library. */
+  isInTransaction(): boolean {
+    return this.transactions.isInTransaction || this.ambient.isInTransaction;
+  }
+
   /** Rejects if a fence would make locks fail. See {@link Fence.probe}. */
   async probe(timeoutMs: number): Promise<void> {
     const required = [...this.#fences.keys()].filter((fence) => !fence.tolerateFailure);

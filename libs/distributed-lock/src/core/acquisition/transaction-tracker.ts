@@ -12,6 +12,8 @@ export interface TransactionTracker {
   runIdempotent<T>(key: string, work: () => Promise<T>): Promise<T>;
   /** The transactions that were open before the current idempotent call, and in which it has written. */
   outerTransactions(): readonly OuterTransaction[];
+  /** Whether the async context shows an open transaction. Absent if the tracker cannot tell. */
+  isInTransaction?(): boolean;
   /** Present if the transactions can retain locks. */
   readonly resumeRules?: ResumeRules;
 }
@@ -71,6 +73,11 @@ export class TransactionTrackers {
         for (const one of all) one.defer({ ...hook, settle });
       },
     };
+  }
+
+  get isInTransaction(): boolean {
+    for (const tracker of this.#trackers.values()) if (tracker.isInTransaction?.()) return true;
+    return false;
   }
 
   /** Undefined if no transaction can retain a lock. */

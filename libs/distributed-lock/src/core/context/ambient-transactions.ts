@@ -15,12 +15,22 @@ export class AmbientTransactions {
   readonly hosts: object[] = [];
   /** True if a library passes the transaction of a transactional idempotent call on to the repositories. */
   sharesRecordTransactions = false;
+  readonly #sources: AmbientSource[] = [];
   readonly #unreported = new Set<AmbientSource>();
   readonly #tracked = new WeakSet<object>();
 
   add(source: AmbientSource): void {
+    this.#sources.push(source);
     this.#unreported.add(source);
     if (source.host) this.hosts.push(source.host);
+  }
+
+  /** Whether the calling code runs in a transaction that no fence tracks. */
+  get isInTransaction(): boolean {
+    return this.#sources.some((source) => {
+      const transaction = source.current();
+      return transaction !== undefined && !this.#tracked.has(transaction);
+    });
   }
 
   /** Marks a transaction that retains the locks and records that are used in it. */

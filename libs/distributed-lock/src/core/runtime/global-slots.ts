@@ -12,6 +12,8 @@ const SYMBOLS = {
   sequence: Symbol.for('nestjs-distributed-lock/moments'),
   /** The result classes of each application. */
   knownClasses: Symbol.for('nestjs-distributed-lock/known-classes'),
+  /** The databases of each application in which `attempt.transaction()` can run. */
+  markerDatabases: Symbol.for('nestjs-distributed-lock/marker-databases'),
   /** The idempotency service of each application. */
   idempotency: Symbol.for('nestjs-distributed-lock/idempotency-of-app'),
   /** The lock service that `LockTesting.install()` provides for objects that Nest did not create. */

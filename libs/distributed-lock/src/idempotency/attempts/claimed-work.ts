@@ -6,6 +6,7 @@ import {
   errorOfStartedWork,
   hasCode,
   startsWithOneCall,
+  warnOnce,
   type LockError,
   type LossReason,
   type OuterTransaction,
@@ -19,9 +20,10 @@ import type {
   IdempotentWork,
   TransactionalOptions,
 } from '../records/idempotency-options.js';
-import type { RecordEnding, StoredResult } from '../records/idempotency-store.js';
+import { FREED_AFTER_TAKEOVER, type RecordEnding, type StoredResult } from '../records/idempotency-store.js';
 import type { PendingCompletion } from '../records/paired-lock.js';
 import type { RecordCompletion } from '../records/paired-stores.js';
+import { Steps } from '../steps/steps.js';
 import { readRecord } from './claiming.js';
 import { matchesRequest } from './record-matching.js';
 import { encodeResult, replay } from './results.js';
@@ -38,17 +40,28 @@ export class ClaimedWork<T> {
   /** Set if the completion was prepared to be sent together with the release of the lock. */
   #completion: PendingCompletion | undefined;
   readonly #startedAtMs: number;
+  /** Undefined if the work cannot have steps. */
+  readonly #steps: Steps | undefined;
 
   constructor(
     private readonly call: RunOnceCall<T>,
     private readonly record: OwnedRecord,
   ) {
     this.#startedAtMs = call.clock.monotonicMs();
+    if (call.options.steps === null || call.options.transactional) return;
+    record.steps = this.#steps = new Steps(call, record, (stored) => matchesRequest(call, stored));
   }
 
   async run(work: IdempotentWork<T>): Promise<T> {
     try {
-      const verdict = this.record.takenOver ? await this.#verdict() : 'rerun';
+      const mayContinue = this.record.takenOver || this.call.options.steps?.recovery;
+      let isContinued = false;
+      try {
+        if (mayContinue && this.#steps) isContinued = await this.#steps.progress.load();
+      } catch (error) {
+        return await this.#fail(error);
+      }
+      const verdict = this.record.takenOver && !isContinued ? await this.#verdict() : 'rerun';
       if (verdict === 'reject') return await this.#abandon();
       if (verdict !== 'rerun') return await this.#complete(verdict.completed);
       return await this.#runAround(work);
@@ -59,6 +72,8 @@ export class ClaimedWork<T> {
 
   /** If the `onCrash` hook fails, the outcome stays unknown, and the next retry calls the hook again. */
   async #verdict(): Promise<CrashVerdict<T>> {
+    const { onCrash, maxAttempts, steps } = this.call.options;
+    if (steps && (onCrash === 'reject' || this.record.attempt > maxAttempts)) return 'reject';
     try {
       return await crashVerdict(this.call, this.record);
     } catch (error) {
@@ -80,6 +95,7 @@ export class ClaimedWork<T> {
     try {
       value = await this.call.options.runAround(() => this.#runWork(work));
       if (this.#transaction) await this.#transaction; // It may have failed, and `around` may have dropped the error.
+      if (this.#hasBegun) this.#steps?.requireKnown();
     } catch (error) {
       if (!this.#committed) return this.#fail(this.#hasBegun ? errorOfStartedWork(error) : error);
     } finally {
@@ -87,6 +103,7 @@ export class ClaimedWork<T> {
     }
     if (this.#committed) return this.#emitCompleted(this.#committed.value);
     if (this.#hasBegun) return this.#complete(value!);
+    await this.#steps?.failed(new Error('The method was skipped, as by onBusy.'));
     await this.record.end(notDone(this.call, this.record, NOT_BEGUN));
     return value!;
   }
@@ -95,10 +112,11 @@ export class ClaimedWork<T> {
     const { transactional } = this.call.options;
     if (!this.#hasBegun) this.record.assertOwned(); // `around` may have waited for a lock until the record was lost.
     if (this.#committed) return this.#committed.value;
+    if (this.#steps) this.#steps.progress.source ??= this.call.options.steps?.describe();
     const hadBegun = this.#hasBegun;
     this.#hasBegun = true;
     try {
-      if (!transactional) return await runBody(this.call, this.record, work);
+      if (!transactional) return await runBody(this.call, this.record, work, this.#steps);
       return await (this.#transaction = this.#runInTransaction(transactional, work));
     } catch (error) {
       if (didNotRun(error) && !this.#mayBeCommitted) this.#hasBegun = hadBegun;
@@ -139,6 +157,7 @@ export class ClaimedWork<T> {
   }
 
   async #complete(value: T): Promise<T> {
+    if (this.#steps) this.#steps.progress.hasEnded = true;
     const { ending, response } = this.#completion ?? {};
     const outer = response ? undefined : this.call.fences?.outerTransaction?.();
     if (outer) return this.#completeWith(outer, value);
@@ -159,7 +178,8 @@ export class ClaimedWork<T> {
       settle: async (outcome) => {
         try {
           if (outcome !== 'committed') {
-            const ending = outcome === 'unknown' ? CRASHED : notDone(call, record, { countsAttempt: true });
+            const isOpen = outcome === 'unknown' || this.#steps?.progress.isUnfinished;
+            const ending = isOpen ? CRASHED : notDone(call, record, { countsAttempt: true });
             await this.#endFailed(ending, new Error(`The outer transaction ended as ${outcome}.`));
           } else if ((await record.end(await done)) === 'settled') this.#emitCompleted(value);
         } finally {
@@ -175,6 +195,7 @@ export class ClaimedWork<T> {
     const ranForMs = this.call.clock.monotonicMs() - this.#startedAtMs;
     this.call.leases.noteDone(this.call);
     this.call.emit({ type: 'completed', attempt: this.record.attempt, ranForMs });
+    this.#steps?.completed();
     return value;
   }
 
@@ -182,9 +203,10 @@ export class ClaimedWork<T> {
    * Settles the record after a failure. Returns the stored result if the record turns out to have one. Otherwise throws
    * `error`, or an error with an unknown outcome.
    */
-  async #fail(error: unknown): Promise<T> {
+  async #fail(failure: unknown): Promise<T> {
     const { call, record } = this;
-    const ending = this.#hasBegun ? await failedWith(call, error, record) : notDone(call, record, NOT_BEGUN);
+    const error = this.#steps ? await this.#steps.failed(failure) : failure;
+    const ending = await this.#endingAfter(error);
     const settlement = await this.#endFailed(ending, error);
     // Either another attempt has taken over, or our COMMIT succeeded and its response was lost. The record shows which.
     if (settlement === 'refused' && (this.#hasBegun || hasCode(error, 'IDEMPOTENCY_LEASE_LOST')))
@@ -195,8 +217,35 @@ export class ClaimedWork<T> {
     throw error;
   }
 
+  async #endingAfter(error: unknown): Promise<RecordEnding> {
+    const { call, record } = this;
+    const progress = this.#steps?.progress;
+    if (progress?.isUnfinished) return hasCode(error, ...UNKNOWN_OUTCOME) ? CRASHED : UNFINISHED;
+    if (!this.#hasBegun) return notDone(call, record, NOT_BEGUN);
+    // The journal has proven that no step had an effect, whatever became of an earlier attempt. And five declined cards
+    // must not use up the attempts that a later recovery needs.
+    if (progress?.journal.isUsed) {
+      const ending = await failedWith(
+        call,
+        error,
+        withUnknownEffect.has(record) ? record : { takenOver: false },
+      );
+      return ending.kind === 'freed' ? { ...ending, countsAttempt: false } : ending;
+    }
+    const ending = await failedWith(call, error, record);
+    if (
+      ending.kind === 'freed' &&
+      call.options.onCrash !== 'rerun' &&
+      !call.options.steps &&
+      !call.options.transactional
+    )
+      warnOnce('ERROR_FREES_RECORD', { label: call.identity.label });
+    return ending;
+  }
+
   async #endFailed(ending: RecordEnding, cause: unknown): Promise<SettleOutcome> {
-    const settlement = await this.record.end(ending);
+    const isFreedByProof = ending.kind === 'freed' && this.record.takenOver;
+    const settlement = await this.record.end(isFreedByProof ? FREED_AFTER_TAKEOVER : ending);
     emitFailed(this.call, this.record, ending, cause);
     return settlement;
   }
@@ -236,6 +285,7 @@ export async function runBody<T>(
   call: RunOnceCall<T>,
   attempt: Attempt & { lose(reason: LossReason): void },
   work: IdempotentWork<T>,
+  steps?: Steps,
 ): Promise<T> {
   if (call.graceOver.aborted) throw notAdmitted(call);
   const body = new AttemptBody(call.graceOver, ({ reason }) => attempt.lose(reason));
@@ -244,9 +294,11 @@ export async function runBody<T>(
     call.options.onlyDelegates ?? (call.strict.has('OUTCOME_FROM_SOURCE') ? false : undefined);
   body.startsWithOneCall = () => startsWithOneCall(Function.prototype.toString.call(work));
   body.attempt = attempt;
+  body.steps = steps;
+  body.isRecoverable = call.options.steps?.isRecoverable ?? false;
   let value: T;
   try {
-    value = await body.run(() => work(attempt));
+    value = await body.run(() => (steps ? steps.around(() => work(attempt)) : work(attempt)));
   } finally {
     if (body.hasUnknownEffect) withUnknownEffect.add(attempt);
   }
@@ -292,6 +344,7 @@ export async function failedWith<T>(
 }
 
 const NOT_BEGUN = { countsAttempt: false };
+const UNFINISHED: RecordEnding = { kind: 'lapsed', countsAttempt: false };
 const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };
 
 /**

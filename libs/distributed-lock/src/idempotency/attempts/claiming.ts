@@ -17,12 +17,13 @@ import {
 } from '../../core/index.js';
 import { OwnedRecord, type RunOnceCall } from '../claims/owned-record.js';
 import { claimUnconfirmed, notAdmitted } from '../records/idempotency-errors.js';
-import type {
-  ClaimAnswer,
-  Claimed,
-  RecordClaim,
-  StoredRecord,
-  StoredResult,
+import {
+  UNLIMITED_ATTEMPTS,
+  type ClaimAnswer,
+  type Claimed,
+  type RecordClaim,
+  type StoredRecord,
+  type StoredResult,
 } from '../records/idempotency-store.js';
 import { claimUntilDecided } from './claim-loop.js';
 import { sendClaim } from './record-matching.js';
@@ -159,8 +160,10 @@ function isRetryable(error: unknown): boolean {
 
 export function claimBy(ownerId: string, { identity, options }: RunOnceCall): RecordClaim {
   const { id, label } = identity;
-  const { fingerprint, leaseMs, keepMs, maxAttempts, onCrash } = options;
-  const takeOver = onCrash !== 'reject';
+  const { fingerprint, leaseMs, keepMs, onCrash, steps } = options;
+  // Only the journal can tell whether a method with steps may be repeated, so `ClaimedWork` decides that.
+  const takeOver = onCrash !== 'reject' || Boolean(steps);
+  const maxAttempts = steps ? UNLIMITED_ATTEMPTS : options.maxAttempts;
   return { id, ownerId, fingerprint, leaseMs, keepMs, takeOver, maxAttempts, label };
 }
 

@@ -1,10 +1,16 @@
 // The base of the `Attempt` that the work receives after a granted claim. `OwnedRecord` adds a lease, and
 // `UnleasedAttempt` a transaction.
 
-import { warnDeprecated } from '../../core/index.js';
+import { LockConfigInvalidError, warnDeprecated } from '../../core/index.js';
 import type { Attempt } from '../records/idempotency-options.js';
 import type { Claimed, RecordOwner } from '../records/idempotency-store.js';
 import type { RecordIdentity } from '../records/record-identity.js';
+
+/** The members of an attempt that belong to its steps. */
+export interface AttemptSteps extends Pick<Attempt, 'resumed' | 'step' | 'transaction'> {
+  /** @param table returns the table that a statement of the work writes, if any */
+  noteWrite(table: () => string | undefined): void;
+}
 
 export abstract class ClaimedAttempt implements Attempt, RecordOwner {
   readonly id: string;
@@ -15,6 +21,8 @@ export abstract class ClaimedAttempt implements Attempt, RecordOwner {
   abstract readonly idempotencyKey: string;
   abstract readonly signal: AbortSignal;
   abstract readonly manager: unknown;
+  /** Undefined if the work cannot have steps. */
+  steps: AttemptSteps | undefined;
 
   constructor(
     { id, key }: RecordIdentity,
@@ -30,6 +38,19 @@ export abstract class ClaimedAttempt implements Attempt, RecordOwner {
 
   abstract assertOwned(): void;
 
+  get resumed(): boolean {
+    return this.steps?.resumed ?? false;
+  }
+
+  /** A getter, so that the work may destructure its attempt. */
+  get step(): Attempt['step'] {
+    return this.steps ? this.steps.step.bind(this.steps) : rejectStep;
+  }
+
+  get transaction(): Attempt['transaction'] {
+    return this.steps ? this.steps.transaction.bind(this.steps) : rejectStep;
+  }
+
   idempotencyKeyFor(label: string): string {
     warnDeprecated(
       'idempotencyKeyFor()',
@@ -37,4 +58,13 @@ export abstract class ClaimedAttempt implements Attempt, RecordOwner {
     );
     return `${this.idempotencyKey}#${encodeURIComponent(label)}`;
   }
+}
+
+function rejectStep(name: string): Promise<never> {
+  return Promise.reject(
+    new LockConfigInvalidError(
+      `"${name}" did not run. Steps need a parameter with @CurrentAttempt(), or runOnce(). With transactional, a rollback would ` +
+        'not undo them: remove that option, and write in attempt.transaction().',
+    ),
+  );
 }

@@ -18,6 +18,8 @@ import {
   type LossReason,
   type Strictness,
 } from '../../core/index.js';
+import type { Interruptions } from '../journal/interruptions.js';
+import type { Journals } from '../journal/journals.js';
 import { leaseLost, type IdempotencyLeaseLostError } from '../records/idempotency-errors.js';
 import type { IdempotencyHappening } from '../records/idempotency-events.js';
 import type { ResolvedOptions, ResultEncryption } from '../records/idempotency-options.js';
@@ -37,13 +39,15 @@ export interface RunOnceCall<T = unknown> {
   readonly clock: Clock;
   readonly strict: Strictness;
   readonly leases: RecordLeases;
+  readonly journals: Journals;
+  readonly interruptions: Interruptions;
   /** How many calls of this service are waiting for a concurrent attempt. */
   readonly duplicates: { waiting: number };
   readonly local: LocalCall;
   readonly lifecycle: Lifecycle;
   /** Aborts when a shutdown stops waiting for this call. */
   readonly graceOver: AbortSignal;
-  readonly fences: Partial<Pick<Fences, 'outerTransaction'>> | undefined;
+  readonly fences: Partial<Pick<Fences, 'outerTransaction' | 'isInTransaction'>> | undefined;
   readonly emit: (details: IdempotencyHappening) => void;
 }
 

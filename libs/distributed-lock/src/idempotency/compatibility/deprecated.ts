@@ -9,11 +9,15 @@ import {
   LockNotHeldError,
   warnDeprecated,
 } from '../../core/index.js';
+import type { AttemptSteps } from '../claims/claimed-attempt.js';
 import type { Attempt } from '../records/idempotency-options.js';
 
 /** A body whose attempt {@link currentAttempt} can find. */
 export class AttemptBody extends Body {
   attempt: Attempt | undefined;
+  steps: AttemptSteps | undefined;
+  /** True for a method with `recover`. */
+  isRecoverable = false;
 }
 
 /** Warns of an accessor that reads the async context. */

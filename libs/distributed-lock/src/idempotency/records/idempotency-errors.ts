@@ -13,6 +13,7 @@ import {
   type ShuttingDownError,
 } from '../../core/index.js';
 import type { IdempotencyHappening } from './idempotency-events.js';
+import type { Obstacle } from './saved-call.js';
 
 type IdempotencyErrorCode = Exclude<Extract<LockErrorCode, `IDEMPOTENCY_${string}`>, 'IDEMPOTENCY_REENTRANT'>;
 
@@ -25,6 +26,7 @@ const MEANINGS: Readonly<Record<IdempotencyErrorCode, readonly [Outcome, status:
   IDEMPOTENCY_KEY_REUSED: ['not-started', 422, 500],
   IDEMPOTENCY_KEY_INVALID: ['not-started', 400, 500],
   IDEMPOTENCY_OUTCOME_UNKNOWN: ['unknown', 503, 503],
+  IDEMPOTENCY_UNFINISHED: ['unknown', 503, 503],
   IDEMPOTENCY_LEASE_LOST: ['unknown', 503, 503],
   IDEMPOTENCY_RESULT_OMITTED: ['committed', 500, 500],
 };
@@ -110,6 +112,20 @@ export class IdempotencyOutcomeUnknownError extends IdempotencyError<'IDEMPOTENC
 }
 
 /**
+ * A step has had an effect, or may have, and the call has no result yet. `cause` is the error of this attempt.
+ *
+ * Do not do the work by other means. Retry with the same arguments, or wait for the recovery.
+ *
+ * @example
+ * if (error instanceof IdempotencyUnfinishedError) console.log('The payment is pending.', error.cause);
+ */
+export class IdempotencyUnfinishedError extends IdempotencyError<'IDEMPOTENCY_UNFINISHED'> {
+  constructor(message: string, details: LockErrorDetails) {
+    super('IDEMPOTENCY_UNFINISHED', message, details);
+  }
+}
+
+/**
  * The record was lost while the work was running, so another attempt may have begun. Its outcome is unknown.
  *
  * If the work ended anyway, `value` is its result, or `cause` its error.
@@ -181,6 +197,40 @@ export function outcomeUnknown(call: FailedCall): IdempotencyOutcomeUnknownError
     `An earlier attempt at "${call.identity.key}" did not end, and may not be repeated until its outcome is known. This call did nothing. ` +
       'Find out what that attempt did. Then call resolve() with its result, or forget() to run it again.',
     subjectOf(call),
+  );
+}
+
+export function unfinished(call: FailedCall, why: string, cause?: unknown): IdempotencyUnfinishedError {
+  return new IdempotencyUnfinishedError(
+    `"${call.identity.key}" is unfinished: ${why}. Do not do its work by other means. A retry of the first call continues it.`,
+    { ...subjectOf(call), cause },
+  );
+}
+
+const OBSTACLES: Readonly<Record<Obstacle, string>> = {
+  'unknown-step': 'has an unknown outcome, and may not be repeated',
+  'input-changed': 'got another input than before',
+  'result-omitted': 'is done, but its result could not be stored',
+  'max-attempts': 'has not ended in maxAttempts attempts',
+};
+
+export function waitsForOperator(
+  call: FailedCall,
+  obstacle: Obstacle,
+  step: string | undefined,
+): IdempotencyOutcomeUnknownError {
+  call.emit({ type: 'outcome-unknown' });
+  return new IdempotencyOutcomeUnknownError(
+    `"${call.identity.key}" waits for an operator, because ${step === undefined ? 'it' : `its step "${step}"`} ${OBSTACLES[obstacle]}. ` +
+      'Find it with unfinished(), and ask the provider. Then call resolveStep(), so that the method goes on.',
+    subjectOf(call),
+  );
+}
+
+export function journalUnavailable(call: FailedCall, cause: unknown): StoreUnavailableError {
+  return new StoreUnavailableError(
+    `The idempotency store did not respond for the steps of "${call.identity.key}". Retry with the same key.`,
+    { ...subjectOf(call), outcome: 'unknown', cause },
   );
 }
 

@@ -1,6 +1,7 @@
 // The event types of idempotent calls, and the listeners that `IdempotencyService` emits them to.
 
 import { emitSafely, type LockSubject, type LossReason } from '../../core/index.js';
+import type { UnfinishedReason } from './saved-call.js';
 
 /** An event of an idempotent call. Label metrics with `label`, never with `key`. */
 export type IdempotencyEvent = { readonly key: string; readonly label: string } & IdempotencyHappening;
@@ -36,7 +37,7 @@ export type IdempotencyHappening =
   | { readonly type: 'class-not-registered'; readonly className: string }
   | {
       readonly type: 'store-unanswered';
-      readonly step: 'claim' | 'renew' | 'settle';
+      readonly step: 'claim' | 'renew' | 'settle' | 'journal';
       readonly cause: unknown;
     }
   /**
@@ -44,8 +45,19 @@ export type IdempotencyHappening =
    * `key` and `label` are `idempotency-store`.
    */
   | { readonly type: 'records-lost'; readonly intactAgoMs: number }
-  /** A call of `resolve()` or `forget()` has changed the record. */
-  | { readonly type: 'repaired'; readonly by: 'resolve' | 'forget' }
+  /** A call of one of these methods has changed the record or its steps. */
+  | { readonly type: 'repaired'; readonly by: 'resolve' | 'resolveStep' | 'forget' }
+  /** A recovery has finished the call. With `cause`, the call has ended without an effect, as after a decline. */
+  | { readonly type: 'recovered'; readonly cause?: unknown }
+  /** `key` and `label` are `idempotency-recovery` if the call could not be read, or its method is unknown here. */
+  | { readonly type: 'recovery-failed'; readonly cause: unknown }
+  /** No recovery will finish the call. The event is repeated every hour, on one replica. */
+  | {
+      readonly type: 'unfinished';
+      readonly method: string;
+      readonly step: string | undefined;
+      readonly reason: UnfinishedReason;
+    }
   /** Expired records were deleted. `key` and `label` are `idempotency-purge`. */
   | { readonly type: 'purged'; readonly records: number }
   | { readonly type: 'purge-failed'; readonly cause: unknown };

@@ -12,6 +12,8 @@ import type { ResultClasses } from '../serialization/typed-json.js';
 import type { IdempotencyStore, IsolationLevel } from './idempotency-store.js';
 import type { PairedLock } from './paired-lock.js';
 import { asFingerprint, NO_FINGERPRINT } from './record-identity.js';
+import type { MethodWithSteps } from './recovery.js';
+import type { AttemptTransactionOptions, StepOptions } from './step-options.js';
 
 /** What `runOnce()` runs once for each key. */
 export type IdempotentWork<T> = (attempt: Attempt) => Promise<T> | T;
@@ -41,10 +43,51 @@ export interface Attempt {
   readonly signal: AbortSignal;
   /** @throws {IdempotencyLeaseLostError} another attempt may be running by now */
   assertOwned(): void;
+  /**
+   * True if an earlier attempt has left a done step or a committed transaction. Skip the checks before the first step
+   * then: the call's own writes would fail them, and its later steps would be lost.
+   */
+  readonly resumed: boolean;
+  /**
+   * Runs an effect outside your database, such as a charge, and stores its result. A rerun gets that result instead.
+   * From now on, a failure leaves the call unfinished, unless the error is a refusal.
+   *
+   * @example
+   * await idempotency.runOnce('payout:42', {}, (attempt) =>
+   *   attempt.step('pay', { id: '42' }, (input, idempotencyKey) => bank.pay({ ...input, idempotencyKey }), { onUnknown: 'rerun' }),
+   * );
+   *
+   * @param name unique within the call, and the same in every attempt
+   * @param input all that the request depends on. If a rerun has another, the call waits for an operator
+   * @param request gets the input, and the idempotency key for the provider
+   */
+  step<Input, T>(
+    name: string,
+    input: Input,
+    request: (input: Input, key: string) => Promise<T> | T,
+    options: StepOptions<NoInferring<T>>,
+  ): Promise<T>;
+  /**
+   * Runs a fenced transaction that commits once in this call. A rerun gets its result instead.
+   *
+   * @param name unique within the call, and the same in every attempt
+   * @param work gets TypeORM's `EntityManager`, or the `tx` of a `FencedDatabase`. Give the parameter that type
+   */
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the core knows no ORM, and `unknown` would force a cast
+  transaction<T, Manager = any>(
+    name: string,
+    work: (manager: Manager) => PromiseLike<T> | T,
+    options?: AttemptTransactionOptions,
+  ): Promise<T>;
 }
+
+/** As `NoInfer`, which TypeScript has only since 5.4. */
+type NoInferring<T> = [T][T extends unknown ? 0 : never];
 
 /** Options of one call of `runOnce()`. */
 export interface RunOnceOptions<T> extends IdempotencyDefaults {
+  /** @internal Null for a method without `@CurrentAttempt()`, which cannot have steps. */
+  readonly steps?: MethodWithSteps | null | undefined;
   /** @internal The lock that `around` acquires. */
   readonly pairedLock?: PairedLock | undefined;
   /**
@@ -60,7 +103,8 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly comparesAllVersions?: boolean;
   /**
    * What to do if an earlier attempt has an unknown outcome: it crashed, lost its lock, or failed halfway
-   * with an error of this library.
+   * with an error of this library. Any other error frees the record, also a provider's timeout, so call a provider in
+   * `attempt.step()`. Once a step has begun, its `onUnknown` decides instead.
    *
    * - `'rerun'` (default): run again. This is safe if you forward the idempotency key to every service that
    *   the work calls.
@@ -202,6 +246,7 @@ export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
   readonly transactional: TransactionalOptions | undefined;
   readonly signal: AbortSignal | undefined;
   readonly pairedLock: PairedLock | undefined;
+  readonly steps: MethodWithSteps | null | undefined;
   /** How long the store retains a record without a result after its lease has expired. */
   readonly keepMs: number;
   /** The option `around`, or a function that only calls the work. */
@@ -226,6 +271,7 @@ const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
   fingerprint: 'any',
   minRetryMs: 'any',
   pairedLock: 'any',
+  steps: 'any',
   equivalentFingerprints: 'any',
   comparesAllVersions: 'any',
   onCrash: ON_CRASH_RULE,
@@ -290,6 +336,7 @@ export function resolveOptions<T>(
     transactional: transactionalOf(options, store),
     signal: options.signal,
     pairedLock: options.pairedLock,
+    steps: options.steps,
     runAround: options.around ?? withNothingAround,
   };
 }

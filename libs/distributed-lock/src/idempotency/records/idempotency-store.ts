@@ -144,6 +144,15 @@ export type RecordEnding =
   /** The outcome is unknown, and an operator must resolve it. */
   | { readonly kind: 'abandoned'; readonly keepMs: number };
 
+/**
+ * Frees a record that was taken over, once the journal has proven that no attempt had an effect. `freed` would leave it
+ * lapsed, whereas an abandoned record that expires at once is absent.
+ */
+export const FREED_AFTER_TAKEOVER: RecordEnding = { kind: 'abandoned', keepMs: 0 };
+
+/** The `maxAttempts` of a claim whose attempts the journal counts. */
+export const UNLIMITED_ATTEMPTS = 1_000_000;
+
 /** Replaces the result of a record that its owner has completed. The record's expiry does not change. */
 export interface FinalAnswer {
   readonly kind: 'answered';

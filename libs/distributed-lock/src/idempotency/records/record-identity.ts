@@ -57,6 +57,9 @@ export interface RecordIdentity {
   readonly label: string;
   /** The key that the work forwards to other services: see `Attempt.idempotencyKey`. */
   readonly idempotencyKey: string;
+  readonly tenant: string | null | undefined;
+  readonly operation: string | undefined;
+  readonly caller: string | undefined;
   /** Other records in which released versions stored this call. Undefined for almost all calls. */
   readonly former?: readonly RecordIdentity[];
   readonly needsFingerprint?: boolean | undefined;
@@ -79,13 +82,13 @@ export function identify(call: string | IdempotentCall, keys: KeySpace): RecordI
   const tenant = keys.tenantOf(labelled.key, namedTenant(given));
   const qualified = keys.within(tenant, labelled.key);
   // The spread comes last: V8 makes a new hidden class for each object that gets a property after a leading spread.
-  const identity = { needsFingerprint, ...identityOf(labelled, qualified, operation, caller) };
+  const identity = { needsFingerprint, ...identityOf(labelled, qualified, tenant, operation, caller) };
   const verbatim = keys.withinVerbatim(tenant, formerKey ? exactKey(formerKey).key : labelled.key);
   const shared = given.formerlyShared;
   const formerCaller = shared ? shared.caller : caller;
   if (verbatim === qualified && formerOperation === operation && formerCaller === caller) return identity;
   const former = [...new Set([qualified, verbatim])].map((one) => ({
-    ...identityOf(labelled, one, formerOperation, formerCaller),
+    ...identityOf(labelled, one, tenant, formerOperation, formerCaller),
     shared,
     needsFingerprint,
   }));
@@ -95,6 +98,7 @@ export function identify(call: string | IdempotentCall, keys: KeySpace): RecordI
 function identityOf(
   { key, template }: LabelledKey,
   qualified: string,
+  tenant: string | null | undefined,
   operation: string | undefined,
   caller: string | undefined,
 ): RecordIdentity {
@@ -103,7 +107,8 @@ function identityOf(
   const id = sha256(parts);
   // A client's key may be personal data, and two clients may send the same one. Other services get the digest instead.
   const readable = operation === undefined && caller === undefined && qualified.length <= MAX_READABLE_LENGTH;
-  return { id, key, label: operation ?? template, idempotencyKey: readable ? qualified : id };
+  const idempotencyKey = readable ? qualified : id;
+  return { id, key, tenant, operation, caller, label: operation ?? template, idempotencyKey };
 }
 
 /** Called for each part: JSON.stringify() is several times as fast for a string as for an array of strings. */

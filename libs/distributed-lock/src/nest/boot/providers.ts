@@ -32,6 +32,7 @@ import {
 } from '../diagnostics/unguarded-entities.js';
 import { testNestMetadata } from '../framework/metadata-test.js';
 import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '../framework/nest-internals.js';
+import { startRecovery } from '../idempotent/recoverable.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { bindLocks, idempotencyOf, STRICTNESS } from '../methods/app-services.js';
 import { chainOf, isOwn } from '../methods/method-source.js';
@@ -99,9 +100,10 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
       for (const warning of this.#audit().flatMap(({ warnings }) => warnings)) raise(warning);
   }
 
-  /** By now GraphQL schemas are built. */
-  onApplicationBootstrap(): void {
+  /** By now GraphQL schemas are built, and the migrations of the boot have run. `audit` never gets here. */
+  async onApplicationBootstrap(): Promise<void> {
     wrapFieldResolvers(this.modules, this.#checked);
+    await startRecovery(providersOf(this.modules), this.locks);
   }
 
   /** The locks of all methods with `@Locked`. Those whose keys are made by a function are not known before a call. */

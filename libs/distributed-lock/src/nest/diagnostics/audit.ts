@@ -164,7 +164,9 @@ function noFence({ guards, unguarded, filled, nodes, method }: Facts): Warning |
     return name ? [name] : [];
   });
   const isWriting = calls.some((name) => REPOSITORY_WRITES.has(name));
-  const hasToken = filled.some(({ filling }) => filling !== '@IdempotencyKey');
+  const hasToken = filled.some(
+    ({ filling }) => filling !== '@IdempotencyKey' && filling !== '@CurrentAttempt',
+  );
   const isFenced = guards.length > 0 || hasToken || calls.some((name) => FENCED_CALLS.has(name));
   const isLock = method.options.permits === undefined && method.templates.length > 0;
   if (!isWriting || isFenced || !isLock) return undefined;

@@ -6,7 +6,12 @@ import { randomUUID } from 'node:crypto';
 import type { ExecutionContext } from '@nestjs/common';
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from '../../idempotency/index.js';
+import {
+  fingerprintOf,
+  fingerprintOfRequest,
+  isInRecoverableCall,
+  type IdempotentCall,
+} from '../../idempotency/index.js';
 import {
   argumentsIdentifyUser,
   fingerprintIn01,
@@ -202,7 +207,12 @@ export class CallIdentity {
   }
 
   #byArguments(): RecordAddress {
-    const { options } = this.method;
+    const { options, label } = this.method;
+    if (!options.caller && isInRecoverableCall())
+      throw new LockConfigInvalidError(
+        `${label} did not run. Its record belongs to the current user, and the recovery of its caller would have no user. Give it ` +
+          "a business key, such as @Idempotent('mail:<id>'), or the option caller.",
+      );
     const sender = this.#sender();
     const caller = this.#declaredCaller(this.args) ?? sender;
     const key = this.#keyOfArguments(sender === undefined ? this.args : this.#withUserId(this.args));

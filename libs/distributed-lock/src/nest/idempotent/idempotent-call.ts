@@ -34,6 +34,7 @@ import { pairedLockOf } from './adjacent-lock.js';
 import { CallIdentity } from './call-identity.js';
 import { finalErrorsOfRoute } from './http-failure.js';
 import { LateResultCodec } from './late-result.js';
+import { stepsOf } from './recoverable.js';
 import { ResponseRecorder } from './stored-response.js';
 
 type Options = RunOnceOptions<unknown>;
@@ -77,12 +78,14 @@ export class IdempotentMethodCall {
     );
     if (isBoundToCredentials) warnOfUnnamedCaller(method);
     const pairedLock = pairedLockOf(this.call, this.#args, locksFor(method, self), app.service);
+    const steps = this.call.plan.attemptParameters.length > 0 ? stepsOf(method, self, this.#args, app) : null;
     // Uses Object.assign(), because V8 is several times slower at a spread with further properties after it.
     const optionsWith = (classes: Options['classes'], finalErrors: FinalErrors): Options =>
       Object.assign<Options, object, Options>({}, method.options, {
         classes,
         finalErrors,
-        waitMs: method.options.waitMs ?? (failsFast ? 0 : undefined),
+        steps,
+        waitMs: steps?.recovery ? 0 : (method.options.waitMs ?? (failsFast ? 0 : undefined)),
         minRetryMs: failsFast && method.options.waitMs === undefined ? REQUEST_RETRY_MS : 0,
         fingerprint,
         equivalentFingerprints,
@@ -161,7 +164,9 @@ function untilOutcomeIsUnknown(work: () => Promise<unknown>): () => Promise<unkn
 
 /** A call without its optional key still needs a record for these parameters. It gets a random key. */
 function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
-  return Boolean(method.options.transactional) || plan.keyParameters.length > 0;
+  return (
+    Boolean(method.options.transactional) || plan.keyParameters.length + plan.attemptParameters.length > 0
+  );
 }
 
 const WITHOUT_RECORD: BodyRunner = { runBody: (body) => body() };

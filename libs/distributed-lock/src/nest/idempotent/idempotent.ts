@@ -39,12 +39,12 @@ interface NoPromise {
  * Runs the method once for each key. A retry gets the stored result. On a class, it covers all mutations and all POST, PUT, PATCH and
  * DELETE routes.
  *
- * After a crash the method runs again, unless `onCrash` says otherwise. So pass the key on to the services that it calls: see
- * `@IdempotencyKey()`.
+ * After a crash the method runs again, unless `onCrash` says otherwise. So call other services in
+ * steps: see `@CurrentAttempt()`.
  *
  * With `@Locked` on the same method, in either order, a retry is replayed even while the lock is busy.
  *
- * When a call rejects with one of the errors below, the method did not run.
+ * When a call rejects with one of the errors below, except `IdempotencyUnfinishedError`, the method did not run.
  *
  * @example
  * class Payouts {
@@ -68,6 +68,7 @@ interface NoPromise {
  * @throws {IdempotencyKeyReusedError} from a call (422): the key came before, with other data
  * @throws {IdempotencyKeyInvalidError} from a call (400): the client sent no valid key
  * @throws {IdempotencyOutcomeUnknownError} from a call (503): an earlier one crashed, and may not be repeated
+ * @throws {IdempotencyUnfinishedError} from a call (503): it failed after a step had begun, and a retry or a recovery continues it
  * @throws {IdempotencyResultOmittedError} from a call (500): an earlier one did the work, and its result was not stored
  * @throws {StoreUnavailableError | ShuttingDownError} from a call (503): it can be sent again later
  * @throws {LockConfigInvalidError} when the class is loaded: the key names no parameter, or the method returns a stream
@@ -125,6 +126,7 @@ const RULES: OptionRules<IdempotentOptions> = {
   fingerprint: 'function',
   transactional: 'flag',
   sharedKey: 'flag',
+  recover: 'flag',
   required: 'flag',
   header: 'any',
   name: 'any',

@@ -184,6 +184,11 @@ export interface IdempotencyModuleOptions {
    * or `{ headers, user, context, data }` on other transports.
    */
   readonly caller?: CallerOfRequest;
+  /**
+   * For `recover` in an application with tenants. It must call `run` so that `forRoot({ tenant })` returns this tenant,
+   * and return its result.
+   */
+  readonly enterTenant?: (tenant: string, run: () => unknown) => unknown;
   /** Receives idempotency events, as `LockEvents` does. Errors that it throws are ignored. */
   readonly onEvent?: IdempotencyListener;
   /**
@@ -210,6 +215,7 @@ export interface AppIdempotency {
   readonly service: IdempotencyService;
   readonly finalResults: FinalResults;
   readonly caller: CallerOfRequest | undefined;
+  readonly enterTenant?: IdempotencyModuleOptions['enterTenant'];
   /** See {@link allowDirectCalls}. */
   allowsDirectCalls?: boolean;
 }
@@ -248,7 +254,7 @@ export async function openIdempotency(locks: LockService, setting: IdempotencySe
 export function provideIdempotency(
   locks: LockService,
   { namespace, tenant, scope, clock }: IdempotencySetting,
-  { store, defaults, encryption, caller, onEvent }: IdempotencyModuleOptions,
+  { store, defaults, encryption, caller, enterTenant, onEvent }: IdempotencyModuleOptions,
 ): IdempotencyService {
   const storage = { store: storeOf(store), defaults, encryption, clock };
   const service = new IdempotencyService({
@@ -262,7 +268,7 @@ export function provideIdempotency(
   service.subscribe(warnOfOmittedResult);
   service.subscribe(({ type, label }) => type === 'replayed' && locks.noteRepeat(label));
   service.subscribe((event) => reportRecordLoss(event, locks));
-  idempotencies.set(locks, { service, finalResults: new FinalResults(storage), caller });
+  idempotencies.set(locks, { service, finalResults: new FinalResults(storage), caller, enterTenant });
   return service;
 }
 

@@ -1,5 +1,5 @@
-// Defines the parameter decorators `@CurrentLease()`, `@IdempotencyKey()` and `@CurrentManager()`, and records their
-// positions. `@Locked` and `@Idempotent` read the positions to fill the parameters.
+// Defines the parameter decorators `@CurrentLease()`, `@CurrentAttempt()`, `@IdempotencyKey()` and `@CurrentManager()`,
+// and records their positions. `@Locked` and `@Idempotent` read the positions to fill the parameters.
 
 import 'reflect-metadata';
 
@@ -26,6 +26,24 @@ import { LockConfigInvalidError } from '../../core/index.js';
  */
 export function CurrentLease(): ParameterDecorator {
   return filledWith('@CurrentLease');
+}
+
+/**
+ * Gives an `@Idempotent` method its attempt, for `attempt.step()` and `attempt.transaction()`. The library always fills
+ * the parameter, even if a caller passes something.
+ *
+ * @example
+ * class Payouts {
+ *   @ Idempotent('payout:<id>', { recover: true })
+ *   async pay(id: string, @ CurrentAttempt() attempt?: Attempt): Promise<void> {
+ *     await attempt!.step('pay', { id }, (input, idempotencyKey) => bank.pay({ ...input, idempotencyKey }), { onUnknown: 'rerun' });
+ *   }
+ * }
+ *
+ * @throws {LockConfigInvalidError} at boot: the method has no `@Idempotent`, or the store has no journal table
+ */
+export function CurrentAttempt(): ParameterDecorator {
+  return filledWith('@CurrentAttempt');
 }
 
 /**
@@ -69,11 +87,12 @@ export function CurrentManager(): ParameterDecorator {
 }
 
 /** What the library puts into a parameter, by the name of the decorator. */
-export type Filling = '@CurrentLease' | '@IdempotencyKey' | '@CurrentManager';
+export type Filling = '@CurrentLease' | '@CurrentAttempt' | '@IdempotencyKey' | '@CurrentManager';
 
 /** The method decorator that each parameter decorator requires. */
 export const FILLED_BY = {
   '@CurrentLease': '@Locked',
+  '@CurrentAttempt': '@Idempotent',
   '@IdempotencyKey': '@Idempotent',
   '@CurrentManager': '@Idempotent',
 } as const satisfies Record<Filling, string>;

@@ -1,7 +1,7 @@
 // Runs one call of a decorated method along its `MethodPlan`. The wrappers that `wrapMethod()` installs call `enter()`.
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import type { Attempt } from '../../idempotency/index.js';
+import { Recovery, type Attempt } from '../../idempotency/index.js';
 import type { BodyRunner, MethodPlan, Step } from './method-plan.js';
 import type { DecoratedMethod } from './method-source.js';
 import { ScheduledCall } from './scheduled-call.js';
@@ -35,6 +35,7 @@ export function enter(
       : invoke(plan, position, self, own, progress);
   const last = args.at(-1);
   if (last instanceof Progress) return start(args.slice(0, -1), last);
+  if (last instanceof Recovery) return last.enter(() => start(args.slice(0, -1), DIRECT_CALL));
   if (last instanceof ScheduledCall) return last.run(args.slice(0, -1), (own) => start(own, TICK));
   return start(args, DIRECT_CALL);
 }
@@ -73,6 +74,7 @@ function invoke(
 function withFilledParameters(plan: MethodPlan, args: readonly unknown[], attempt: Attempt): unknown[] {
   const all = [...args];
   for (const index of plan.keyParameters) all[index] = attempt.idempotencyKey;
+  for (const index of plan.attemptParameters) all[index] = attempt;
   for (const index of plan.managerParameters) all[index] = attempt.manager;
   return all;
 }

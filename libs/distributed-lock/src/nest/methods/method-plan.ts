@@ -57,6 +57,8 @@ export interface MethodPlan {
   readonly hasForeignAboveIdempotent: boolean;
   /** Positions of `@IdempotencyKey()`. */
   readonly keyParameters: readonly number[];
+  /** Positions of `@CurrentAttempt()`. */
+  readonly attemptParameters: readonly number[];
   /** Positions of `@CurrentManager()`. */
   readonly managerParameters: readonly number[];
 }
@@ -93,6 +95,7 @@ export function planOf(decorators: readonly DecoratedMethod[]): MethodPlan {
     adjacentPair: fromBottom.length === 2 && !hasForeignStep() ? fromBottom : undefined,
     hasForeignAboveIdempotent,
     keyParameters: positionsOf(owner, name, '@IdempotencyKey'),
+    attemptParameters: positionsOf(owner, name, '@CurrentAttempt'),
     managerParameters: positionsOf(owner, name, '@CurrentManager'),
   };
 }

@@ -25,8 +25,14 @@ export interface IdempotentOptions extends Omit<
   | 'minRetryMs'
   | 'around'
   | 'pairedLock'
+  | 'steps'
   | 'signal'
 > {
+  /**
+   * Lets a replica finish an unfinished call, even if no client retries. The arguments are stored while the call is
+   * unfinished, so pass ids. It needs `@CurrentAttempt()`, a business key and a singleton service. Default false.
+   */
+  readonly recover?: boolean;
   /**
    * The operation name, which is part of the stored key. When you rename a method or route, set the old name
    * here, or retries run again. Default: `POST /route/:id` for a header key, none for an explicit key,

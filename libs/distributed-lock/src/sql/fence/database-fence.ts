@@ -77,8 +77,8 @@ interface DatabaseFenceOptions<Entity> {
  */
 export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData> implements Fence {
   readonly raisesAtOnce: number;
-  protected readonly database: SqlDatabase;
-  protected readonly own: OwnConnections;
+  readonly database: SqlDatabase;
+  readonly own: OwnConnections;
   protected readonly rows: FenceRows;
   protected readonly raisedAt = new WeakMap<Lease, number>();
   /** The raises that `upFor()` has in flight. */

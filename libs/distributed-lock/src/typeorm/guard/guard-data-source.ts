@@ -27,7 +27,7 @@ import {
   readOptions,
   type Strictness,
 } from '../../core/index.js';
-import { knownClassesOf } from '../../idempotency/index.js';
+import { knownClassesOf, markerDatabasesOf } from '../../idempotency/index.js';
 import { fenceTable, IDLE_LIMIT_RULE, TenantKeys, StaleSessions } from '../../sql/fence/index.js';
 import { SessionWatch } from '../../sql/transaction/index.js';
 import {
@@ -55,6 +55,8 @@ import { currentPersistCall, isUnfenced } from './calls/call-context.js';
 import { bypassQueryCacheUnderLocks } from './calls/query-cache.js';
 import { trackHttpRequests, trackQuery } from './calls/request-reads.js';
 import { DataSourceFence } from './fence/data-source-fence.js';
+import { markersOf } from './guarded-transactions.js';
+import type { TransactionGuard } from './pinned-transaction.js';
 import { RunnerGuard } from './guarded-runner.js';
 import { GuardExpressions } from './expression/guard-expression.js';
 import { keepsItsValues, PreparedStatements } from './hooks/prepared-statements.js';
@@ -169,12 +171,8 @@ const RULES = {
 type GuardSettings = Settings<GuardOptions, typeof RULES> & { readonly trustsRereads: boolean };
 
 /** The guards of one DataSource, for the rest of this package. */
-export interface DataSourceGuard {
-  readonly dataSource: DataSource;
-  readonly fence: DataSourceFence;
-  readonly transactions: Transactions;
+export interface DataSourceGuard extends TransactionGuard {
   readonly reads: FencedReads;
-  readonly idleLimits: IdleLimits;
   /** Undefined for an entity that is not fenced. */
   entityOf(metadata: EntityMetadata): FencedEntity | undefined;
   /** Called with the key of each lock, before it is acquired. */
@@ -246,12 +244,14 @@ function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options
     dataSources: () => [{ dataSource }],
     onReplay: guard.noteReplayed,
   });
+  const removeMarkers = markerDatabasesOf(locks.fences).add(markersOf(guard, options.tenant));
   const stopTracking = trackHttpRequests();
   const destroy = dataSource.destroy.bind(dataSource);
   override(dataSource, 'destroy', async () => {
     removeFence();
     locks.fences.keyChecks.delete(guard.checkKey);
     removeEntities();
+    removeMarkers();
     stopTracking();
     guardedNow.delete(dataSource);
     await guard.fence.close();

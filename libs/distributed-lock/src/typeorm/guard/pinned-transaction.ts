@@ -1,12 +1,21 @@
 // Opens or joins a transaction and pins the fence in it. `fencedTransaction()` and transactional idempotent calls use
 // it.
 
-import type { EntityManager, QueryRunner } from 'typeorm';
+import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 
 import { type Lease } from '../../core/index.js';
 import { maxIdleMs, requireLevel, runPinned } from '../../sql/fence/index.js';
-import type { DataSourceGuard } from './guard-data-source.js';
-import type { Isolation } from './transactions/transactions.js';
+import type { DataSourceFence } from './fence/data-source-fence.js';
+import type { IdleLimits } from './transactions/idle-transactions.js';
+import type { Isolation, Transactions } from './transactions/transactions.js';
+
+/** The parts of a DataSource's guard that its transactions need. */
+export interface TransactionGuard {
+  readonly dataSource: DataSource;
+  readonly fence: DataSourceFence;
+  readonly transactions: Transactions;
+  readonly idleLimits: IdleLimits;
+}
 
 export interface PinnedTransactionOptions {
   /** The locks whose fence is pinned. */
@@ -25,7 +34,7 @@ export interface PinnedTransactionOptions {
  * @throws {LockConfigInvalidError} the transaction of `manager` has another isolation level
  */
 export async function pinnedTransaction<T>(
-  guard: DataSourceGuard,
+  guard: TransactionGuard,
   { leases, isolation, idleLimitMs = Infinity, manager: joined }: PinnedTransactionOptions,
   work: (manager: EntityManager, runner: QueryRunner) => Promise<T>,
 ): Promise<T> {

@@ -5,11 +5,13 @@ import { IDEMPOTENCY_WARNINGS } from './idempotency.js';
 import { LOCK_WARNINGS } from './locks.js';
 import { SCHEDULING_WARNINGS } from './scheduling.js';
 import { SETUP_WARNINGS } from './setup.js';
+import { STEP_WARNINGS } from './steps.js';
 
 export const WARNINGS = {
   ...SETUP_WARNINGS,
   ...LOCK_WARNINGS,
   ...IDEMPOTENCY_WARNINGS,
+  ...STEP_WARNINGS,
   ...DATABASE_WARNINGS,
   ...SCHEDULING_WARNINGS,
 };
@@ -19,6 +21,7 @@ export const WARNING_GROUPS = {
   'Options, stores and the boot': SETUP_WARNINGS,
   Locks: LOCK_WARNINGS,
   'Idempotent calls': IDEMPOTENCY_WARNINGS,
+  'Steps and unfinished calls': STEP_WARNINGS,
   'Databases and transactions': DATABASE_WARNINGS,
   'Scheduled jobs and leaders': SCHEDULING_WARNINGS,
 };

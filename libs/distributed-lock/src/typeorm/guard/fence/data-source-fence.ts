@@ -79,6 +79,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     this.tracker = {
       runIdempotent: (key, work) => options.transactions.barOpen(key, work),
       outerTransactions: () => options.transactions.outerOfCall(),
+      isInTransaction: () => options.transactions.enclosing().some((one) => !one.implicit && !one.isLeaked),
       resumeRules: this.resumeRules,
     };
     this.#selfTest = new SelfTest({ ...options, rows: this.rows });

@@ -2,6 +2,7 @@
 // `RunnerGuard` calls it for each statement.
 
 import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce, warn } from '../../../core/index.js';
+import { noteWrite } from '../../../idempotency/index.js';
 import { tieRecords } from '../../../sql/transaction/index.js';
 import type { Statement } from '../connection/statement.js';
 import type { Transactions } from './transactions.js';
@@ -25,6 +26,9 @@ export class IdempotentWrites {
     // Most statements have nothing to do with an idempotent call.
     if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
     this.#trackOuter(statement);
+    noteWrite(() =>
+      statement.isAuxiliary || statement.isUnfenced ? undefined : statement.writes[0]?.table.join('.'),
+    );
     const place = this.transactions.placeOf(runner);
     if (place === 'apart') this.#warnOnce(statement);
     if (place === 'beside')

@@ -1,22 +1,35 @@
 // Runs a transactional idempotent call in a transaction of the application's DataSource, which also completes its
-// record. `typeormIdempotencyStore()` creates it.
+// record. `typeormIdempotencyStore()` creates it, and the guard for the markers of `attempt.transaction()`.
 
 import type { DataSource, QueryRunner } from 'typeorm';
 
-import { contextLeases, LockConfigInvalidError } from '../core/index.js';
-import type { IsolationLevel } from '../idempotency/index.js';
+import { contextLeases, LockConfigInvalidError } from '../../core/index.js';
+import type { IsolationLevel } from '../../idempotency/index.js';
 import {
   type RecordStatements,
   type RecordTransaction,
+  SqlMarkers,
   SqlRecordTransactions,
-} from '../stores/sql/idempotency-table/index.js';
-import { dialectOf } from './database/index.js';
-import { type DataSourceGuard, guardOf, pinnedTransaction } from './guard/index.js';
+} from '../../stores/sql/idempotency-table/index.js';
+import { dialectOf, realDataSource } from '../database/index.js';
+import { pinnedTransaction, type TransactionGuard } from './pinned-transaction.js';
+
+/** @param tenant the tenant that owns the database */
+export function markersOf(guard: TransactionGuard, tenant: string | undefined): SqlMarkers {
+  const { dataSource, fence } = guard;
+  return new SqlMarkers({
+    fence,
+    tenant,
+    is: (given) => 'createQueryRunner' in given && realDataSource(given as DataSource) === dataSource,
+    transactions: (statements) => new GuardedTransactions(dataSource, statements, () => guard),
+  });
+}
 
 export class GuardedTransactions extends SqlRecordTransactions {
   constructor(
     private readonly dataSource: DataSource,
     statements: RecordStatements,
+    private readonly findGuard: () => TransactionGuard | undefined,
   ) {
     super(statements);
   }
@@ -59,8 +72,8 @@ export class GuardedTransactions extends SqlRecordTransactions {
     return pinnedTransaction(guard, { leases, isolation, idleLimitMs: Math.min(...limits) }, runCall);
   }
 
-  #guard(): DataSourceGuard {
-    const guard = guardOf(this.dataSource);
+  #guard(): TransactionGuard {
+    const guard = this.findGuard();
     if (guard) return guard;
     throw new LockConfigInvalidError(
       'transactional needs a guarded DataSource, whose transactions can be followed: the one that ' +

@@ -1,0 +1,49 @@
+// The warnings about steps and unfinished calls, sorted by code.
+
+import type { Values, WarningEntries } from './entry.js';
+
+export const STEP_WARNINGS = {
+  CALL_UNFINISHED: {
+    title: 'A call is unfinished, and no recovery will finish it',
+    message: ({ method, step, reason }: Values<'method' | 'step' | 'reason'>) =>
+      `A call of ${method} is unfinished at its step "${step}", and no recovery will finish it (${reason}).`,
+    fix: 'Find it with unfinished() and ask the provider. Then call resolveStep(), or retry the call. See docs/steps.md.',
+    level: 'error',
+  },
+  ERROR_FREES_RECORD: {
+    title: 'An error has freed the record of a method with onCrash',
+    message: ({ label }: Values<'label'>) =>
+      `"${label}" has failed, and a retry will run it again: onCrash applies only to crashes. After a timeout, the provider may have acted.`,
+    fix: 'Call the provider in attempt.step(), with onUnknown. See docs/steps.md.',
+  },
+  RECOVERY_FAILED: {
+    title: 'A recovery has failed',
+    message: ({ label, why }: Values<'label' | 'why'>) => `The recovery of ${label} has failed: ${why}`,
+    fix: 'It is tried again after a pause, unless it waits for an operator. If it keeps failing, see unfinished().',
+  },
+  REFUSAL_CLASS_UNKNOWN: {
+    title: 'A method catches a refusal whose class a rerun cannot restore',
+    message: ({ label, className }: Values<'label' | 'className'>) =>
+      `"${label}" caught a ${className} from a step, and went on. A rerun gets that refusal again as a plain Error, so instanceof would fail.`,
+    fix: ({ className }: Values<'className'>) =>
+      `Register the class: @Idempotent(key, { classes: { ${className}: { type: ${className} } } }).`,
+  },
+  STEP_RESULT_OMITTED: {
+    title: 'The result of a step cannot be stored',
+    message: ({ label, step, why }: Values<'label' | 'step' | 'why'>) =>
+      `The result of the step "${step}" of "${label}" cannot be stored, so a rerun would need an operator: ${why}`,
+    fix: 'Return plain data from the step, such as { id }.',
+  },
+  STEP_SKIPPED: {
+    title: 'A rerun did not reach a step that is done',
+    message: ({ label, step }: Values<'label' | 'step'>) =>
+      `A rerun of "${label}" returned without reaching its done step "${step}". If the step was renamed, it has run twice.`,
+    fix: 'Return early only if attempt.resumed is false, and rename a step only when no call is unfinished.',
+  },
+  WRITE_BEFORE_STEP: {
+    title: 'A rerun would repeat a write',
+    message: ({ label, table }: Values<'label' | 'table'>) =>
+      `"${label}" writes to ${table}, and then begins a step. If that step fails, the rerun repeats the write.`,
+    fix: 'Write inside attempt.transaction(name, (manager) => …), which commits once.',
+  },
+} satisfies WarningEntries;

@@ -1,0 +1,129 @@
+// The journal entry of one call, as the owner of its record sees and writes it. The steps of an attempt use it, and so do
+// the changes of an operator.
+
+import type { JournalPosition } from '../records/journal-store.js';
+import type { Journals } from './journals.js';
+import {
+  closed,
+  hasEffect,
+  type SavedCall,
+  type SavedJournal,
+  type SavedStep,
+} from '../records/saved-call.js';
+
+/**
+ * - `written`: the store has this state.
+ * - `adopted`: the store had the entry of an earlier attempt. It has replaced this state, and nothing was written.
+ * - `stale`: a newer attempt has the entry.
+ */
+export type WriteOutcome = 'written' | 'adopted' | 'stale';
+
+interface Owner extends Omit<JournalPosition, 'version'> {
+  readonly keepMs: number;
+  readonly timeoutMs: number;
+  readonly onAdopted?: () => void;
+}
+
+export class CallJournal {
+  call: SavedCall | undefined;
+  steps = new Map<string, SavedStep>();
+  /** True if the store shows the entry as open, or may. */
+  mayBeOpen = false;
+  /** True if a write of this attempt or an earlier one may still arrive at the store. */
+  mayGetLateWrite = false;
+  /**
+   * The version of the latest write. It stays 0 until the store has responded: a higher one would overwrite an entry
+   * that an unconfirmed write has taken over, and that this attempt has not seen.
+   */
+  #version = 0;
+  #hasSeenEntry = false;
+  /** The bodies that were sent with version 0. */
+  readonly #firstBodies: string[] = [];
+  #dueInMs = 0;
+  #latest: Promise<unknown> | undefined;
+  /** The write that waits for the one in flight. Concurrent steps share it. */
+  #next: Promise<WriteOutcome> | undefined;
+
+  constructor(
+    private readonly journals: Journals,
+    private readonly owner: Owner,
+  ) {}
+
+  /** Whether the call has had an effect, or may have. */
+  get isOpen(): boolean {
+    return this.call?.mayHaveCommitted === true || this.hasStepWithEffect;
+  }
+
+  get hasStepWithEffect(): boolean {
+    for (const step of this.steps.values()) if (hasEffect(step)) return true;
+    return false;
+  }
+
+  /** Whether this attempt has sent a write. */
+  get isUsed(): boolean {
+    return this.#firstBodies.length > 0;
+  }
+
+  get saved(): SavedJournal {
+    return { call: this.call, steps: [...this.steps] };
+  }
+
+  update(changes: Partial<SavedCall>): void {
+    this.call &&= { ...this.call, ...changes };
+  }
+
+  /** Writes the state as it is when the earlier writes have ended. An open entry is due after `dueInMs`. */
+  write(dueInMs: number): Promise<WriteOutcome> {
+    this.#dueInMs = dueInMs;
+    if (this.#next) return this.#next;
+    const send = (): Promise<WriteOutcome> => {
+      this.#next = undefined;
+      return this.#send();
+    };
+    return (this.#latest = this.#next = (this.#latest ?? Promise.resolve()).then(send, send));
+  }
+
+  /** For a call whose record is done. The entry stays only if it has to reject a late write, or counts refusals. */
+  close(): Promise<boolean> {
+    const { id, fence, keepMs } = this.owner;
+    const { saved } = this;
+    const isNeeded = this.mayGetLateWrite || closed(saved).steps.length > 0;
+    return this.journals.close({ id, fence, version: this.#version }, saved, isNeeded ? keepMs : 0);
+  }
+
+  async #send(): Promise<WriteOutcome> {
+    const { journals, isOpen } = this;
+    const { id, fence, keepMs, timeoutMs } = this.owner;
+    const forMs = isOpen ? this.#dueInMs : keepMs;
+    const body = await journals.encode(id, isOpen ? this.saved : closed(this.saved));
+    await journals.open();
+    const version = this.#hasSeenEntry ? (this.#version += 1) : 0;
+    if (version === 0) this.#firstBodies.push(body);
+    this.mayBeOpen ||= isOpen;
+    const write = { id, fence, version, isOpen, body, forMs };
+    const stored = await journals
+      .send((journal, space) => journal.put(space, write, timeoutMs), timeoutMs)
+      .catch((error: unknown) => {
+        this.mayGetLateWrite = true;
+        throw error;
+      });
+    if (stored.fence !== fence || stored.version !== version) {
+      this.mayBeOpen = true;
+      return 'stale';
+    }
+    this.mayBeOpen = stored.isOpen;
+    const isForeign = version === 0 && !this.#firstBodies.includes(stored.body);
+    if (isForeign) this.#adopt(await journals.decode(stored));
+    this.#hasSeenEntry = true;
+    if (isForeign) return 'adopted';
+    // Another body is that of an unconfirmed write of this attempt.
+    return version > 0 || stored.body === body ? 'written' : this.#send();
+  }
+
+  #adopt({ call, steps }: SavedJournal): void {
+    this.call = call;
+    this.steps = new Map(steps);
+    this.mayGetLateWrite = true;
+    this.owner.onAdopted?.();
+  }
+}

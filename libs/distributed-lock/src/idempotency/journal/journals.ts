@@ -1,0 +1,100 @@
+// The journal entries of one application: encodes, encrypts and sends them. `IdempotencyService` has one `Journals`.
+
+import { LockConfigInvalidError, runOutside, sha256, withinTime, type Clock } from '../../core/index.js';
+import type { ResultEncryption } from '../records/idempotency-options.js';
+import type { IdempotencyStore } from '../records/idempotency-store.js';
+import type { JournalEntry, JournalPosition, JournalStore } from '../records/journal-store.js';
+import { closed, type SavedJournal } from '../records/saved-call.js';
+
+/** For requests that no call waits for. */
+export const BACKGROUND_TIMEOUT_MS = 5_000;
+
+/** The first character of a body. */
+const PLAIN = 'p';
+const ENCRYPTED = 'e';
+const SPACE_LENGTH = 22;
+
+type Request<T> = (journal: JournalStore, space: string, timeoutMs: number) => Promise<T>;
+
+interface JournalsOptions {
+  readonly store: IdempotencyStore;
+  readonly namespace?: string | undefined;
+  readonly encryption?: ResultEncryption | undefined;
+}
+
+export class Journals {
+  readonly #space: string;
+  #opening: Promise<void> | undefined;
+  #isOpen = false;
+
+  /** @param onOpen called once, when the application has begun to use steps */
+  constructor(
+    private readonly options: JournalsOptions,
+    private readonly clock: Clock,
+    private readonly onOpen?: () => void,
+  ) {
+    this.#space = sha256(options.namespace ?? '').slice(0, SPACE_LENGTH);
+  }
+
+  /**
+   * Undefined once the journal is open.
+   *
+   * @throws {LockConfigInvalidError} the store has no journal, or its table is missing
+   */
+  open(): Promise<void> | undefined {
+    if (this.#isOpen) return undefined;
+    return (this.#opening ??= runOutside(async () => {
+      await this.#journal.open();
+      this.#isOpen = true;
+      this.onOpen?.();
+    }).finally(() => (this.#opening = undefined)));
+  }
+
+  /** Needs no table, so programs without steps may call it. */
+  async get(id: string, timeoutMs = BACKGROUND_TIMEOUT_MS): Promise<JournalEntry | null> {
+    const { journal } = this.options.store;
+    if (!journal) return null;
+    return withinTime(this.clock, timeoutMs, () => journal.get(this.#space, id, timeoutMs));
+  }
+
+  /** Opens the journal, and sends one request to it. */
+  async send<T>(request: Request<T>, timeoutMs = BACKGROUND_TIMEOUT_MS): Promise<T> {
+    if (!this.#isOpen) await this.open();
+    return withinTime(this.clock, timeoutMs, () => request(this.#journal, this.#space, timeoutMs));
+  }
+
+  /** Closes an entry whose call is over. Returns false if a newer attempt has it, and keeps it open. */
+  async close({ id, fence, version }: JournalPosition, saved: SavedJournal, forMs: number): Promise<boolean> {
+    const body = await this.encode(id, closed(saved));
+    const write = { id, fence, version: version + 1, isOpen: false, body, forMs };
+    return !(await this.send((journal, space, timeoutMs) => journal.put(space, write, timeoutMs))).isOpen;
+  }
+
+  async encode(id: string, saved: SavedJournal): Promise<string> {
+    const { encryption } = this.options;
+    const text = JSON.stringify(saved);
+    const isEmpty = !saved.call && saved.steps.length === 0;
+    return encryption && !isEmpty ? ENCRYPTED + (await encryption.encrypt(text, id)) : PLAIN + text;
+  }
+
+  async decode({ id, body }: JournalEntry): Promise<SavedJournal> {
+    const { encryption } = this.options;
+    if (body.startsWith(PLAIN)) return JSON.parse(body.slice(1)) as SavedJournal;
+    if (!body.startsWith(ENCRYPTED))
+      throw new LockConfigInvalidError('A newer version has written the steps of this call.');
+    if (!encryption)
+      throw new LockConfigInvalidError(
+        'The steps of this call are encrypted, and no encryption is configured here.',
+      );
+    return JSON.parse(await encryption.decrypt(body.slice(1), id)) as SavedJournal;
+  }
+
+  get #journal(): JournalStore {
+    const { journal, kind } = this.options.store;
+    if (journal) return journal;
+    throw new LockConfigInvalidError(
+      `Steps need an idempotency store with a journal, and "${kind}" has none. Implement IdempotencyStore.journal, or use ` +
+        'Redis or a SQL database.',
+    );
+  }
+}

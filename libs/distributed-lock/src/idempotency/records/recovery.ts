@@ -1,0 +1,53 @@
+// One repetition of an unfinished call by the library. The sweep creates it, and the repeated call finds it again.
+
+import { contextChain } from '../../core/index.js';
+import type { SavedCall } from './saved-call.js';
+
+const BRAND = Symbol.for('nestjs-distributed-lock/recovery');
+
+/**
+ * It reaches our decorators in two ways: as a hidden last argument, and through the async context. A foreign decorator
+ * may drop either. A recovery that passed for a client's call could begin a payment that nobody has asked for.
+ */
+export class Recovery {
+  /** Also true for instances from another copy of the package. */
+  static [Symbol.hasInstance](value: unknown): boolean {
+    return typeof value === 'object' && value !== null && BRAND in value;
+  }
+
+  readonly [BRAND] = true;
+  over = false;
+  #obsolete: Error | undefined;
+
+  /** @param id the id of the call's record */
+  constructor(
+    readonly id: string,
+    readonly call: SavedCall,
+  ) {}
+
+  /** Thrown if the call has moved on since the sweep saw it. */
+  get obsolete(): Error {
+    return (this.#obsolete ??= new Error('The call no longer needs this recovery.'));
+  }
+
+  isFor({ callId, args, waiting }: SavedCall): boolean {
+    return callId === this.call.callId && args === this.call.args && !waiting;
+  }
+
+  enter<T>(work: () => T): T {
+    return contextChain.run(this, work);
+  }
+}
+
+/** What `@Idempotent` says about a method with `@CurrentAttempt()`. */
+export interface MethodWithSteps {
+  readonly isRecoverable: boolean;
+  /** Set if the library repeats the call. */
+  readonly recovery: Recovery | undefined;
+  /**
+   * Called before the method runs.
+   *
+   * @throws {LockConfigInvalidError} the call could not be recovered
+   */
+  describe(): Pick<SavedCall, 'method' | 'args'>;
+}

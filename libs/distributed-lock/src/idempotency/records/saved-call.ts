@@ -1,0 +1,127 @@
+// The format of a journal entry's body, and what follows from it. docs/formats.md describes it for operators.
+
+/** `unknown`: a request may have been sent. `refused`: it is proven that none has had an effect. */
+export type StepState = 'unknown' | 'done' | 'refused';
+
+export interface SavedStep {
+  readonly state: StepState;
+  /** Part of the provider's key. */
+  readonly refusals: number;
+  /** The fingerprint of the input. Without it, a rerun may have any input. */
+  readonly input?: string | undefined;
+  /** The key that the provider got. */
+  readonly key?: string | undefined;
+  /** Wall clock: when the first request with this key began, and when the latest began or failed. */
+  readonly firstSentAtMs?: number;
+  readonly lastSentAtMs?: number;
+  /** Typed JSON. A done step has none if its result could not be stored. */
+  readonly result?: string | undefined;
+  readonly refusal?: SavedError | undefined;
+  /** The method caught the refusal and went on, so a rerun must get it again. */
+  readonly isCaught?: boolean;
+}
+
+export interface SavedError {
+  readonly className: string;
+  /** Typed JSON of the message and the error's own properties. */
+  readonly properties: string;
+}
+
+/** Why no attempt may continue a call until an operator has decided. */
+export type Obstacle = 'unknown-step' | 'input-changed' | 'result-omitted' | 'max-attempts';
+
+/** An unfinished call, apart from its steps. */
+export interface SavedCall {
+  /** Random. It tells this call from a later one with the same key, and names its markers. */
+  readonly callId: string;
+  /** The stored name of the method. For `runOnce()`, the label of the record. */
+  readonly method: string;
+  readonly label: string;
+  readonly key: string;
+  readonly tenant: string | null | undefined;
+  readonly operation: string | undefined;
+  readonly caller: string | undefined;
+  readonly fingerprint: string;
+  /** Typed JSON. Only with `recover`. */
+  readonly args?: string | undefined;
+  readonly leaseMs: number;
+  readonly retentionMs: number;
+  readonly keepMs: number;
+  /** True if its next claim would abandon a lapsed record. */
+  readonly rejectsTakeover?: boolean | undefined;
+  /** Wall clock: when its first step began. */
+  readonly begunAtMs: number;
+  /** True once a second attempt has taken it over. */
+  readonly isContinued?: boolean | undefined;
+  /** The attempts before the latest progress. They do not count for `maxAttempts`. */
+  readonly earlierAttempts: number;
+  /** The recoveries that have failed since the latest attempt of a client. */
+  readonly recoveries: number;
+  /** A transaction of the call has been committed, or may have been. */
+  readonly mayHaveCommitted?: boolean | undefined;
+  /** Set while the call waits: after a refusal for a client's retry, and otherwise for an operator. */
+  readonly waiting?: { readonly reason: Obstacle | 'refused'; readonly step: string | undefined } | undefined;
+  readonly lastError?: string | undefined;
+}
+
+/** A closed entry has no `call`, and of its steps only the counts of refusals. */
+export interface SavedJournal {
+  readonly call?: SavedCall | undefined;
+  readonly steps: readonly (readonly [name: string, step: SavedStep])[];
+}
+
+export function hasEffect({ state }: SavedStep): boolean {
+  return state !== 'refused';
+}
+
+/** The counts outlive the call, because the provider remembers the keys that it has refused. */
+export function closed({ steps }: SavedJournal): SavedJournal {
+  return {
+    steps: steps
+      .filter(([, { refusals }]) => refusals > 0)
+      .map(([name, { refusals }]) => [name, { state: 'refused', refusals }]),
+  };
+}
+
+/** The step that an operator has to look at. Undefined if the call has only run a transaction. */
+export function currentStepOf({ call, steps }: SavedJournal): string | undefined {
+  return call?.waiting?.step ?? (steps.find(([, { state }]) => state === 'unknown') ?? steps.at(-1))?.[0];
+}
+
+const MAX_SWEEP_PERIOD_MS = 5_000;
+const MAX_DOUBLINGS = 8;
+/** How often a call that nothing will recover is reported again. */
+export const REMINDER_MS = 60 * 60_000;
+
+export function sweepPeriodMs(leaseMs: number): number {
+  return Math.min(leaseMs, MAX_SWEEP_PERIOD_MS);
+}
+
+/** The pause before the next recovery. It doubles with each one that has failed. */
+export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
+  return recoveries === 0 ? 0 : sweepPeriodMs(leaseMs) * 2 ** Math.min(recoveries - 1, MAX_DOUBLINGS);
+}
+
+/**
+ * Why no recovery will finish a call.
+ *
+ * - `no-recover`: the method has no `recover`, so only a client's retry continues it.
+ * - `refused`: a step was refused after another was done. Only a client's retry tries it again.
+ * - `gave-up`: its recoveries have failed for `retentionMs`.
+ * - `unknown-step`: `onUnknown` has left a step to an operator.
+ * - `input-changed`: a rerun gave a done or unknown step another input.
+ * - `result-omitted`: a rerun needs the result of a done step, which could not be stored.
+ * - `max-attempts`: it has crashed or lost its lock `maxAttempts` times without progress.
+ */
+export type UnfinishedReason = 'no-recover' | 'refused' | 'gave-up' | Obstacle;
+
+/** Undefined if a recovery will come. Only the pauses count for `retentionMs`, so a downtime does not use it up. */
+export function reasonToWait(call: SavedCall): UnfinishedReason | undefined {
+  if (call.waiting) return call.waiting.reason;
+  if (call.args === undefined) return 'no-recover';
+  const doublings = Math.min(call.recoveries, MAX_DOUBLINGS + 1);
+  const periods = 2 ** doublings - 1 + (call.recoveries - doublings) * 2 ** MAX_DOUBLINGS;
+  return call.recoveries > 1 && periods * sweepPeriodMs(call.leaseMs) > call.retentionMs
+    ? 'gave-up'
+    : undefined;
+}

@@ -1,0 +1,87 @@
+// The options of `attempt.step()` and `attempt.transaction()`, and their validation.
+
+import { convertOptions, LockConfigInvalidError, numberRules, type OptionRules } from '../../core/index.js';
+import type { IsolationLevel } from './idempotency-store.js';
+
+/**
+ * What a look-up has found at the provider.
+ *
+ * - `{ completed }`: the request had its effect, and this is the step's result.
+ * - `{ refused }`: the provider refused it. The step throws this error as a refusal.
+ * - `'rerun'`: the provider never got it. The step sends it again.
+ * - `'reject'`: the provider cannot tell. The call waits for an operator.
+ */
+export type StepVerdict<T> = 'rerun' | 'reject' | { readonly completed: T } | { readonly refused: unknown };
+
+/** Options of `attempt.step()`. Durations are milliseconds. */
+export interface StepOptions<T> {
+  /**
+   * What a rerun does with a step whose outcome is unknown, as after a timeout or a crash.
+   *
+   * - `'rerun'`: send it again with the same key. Only for a provider that honours the key, or an effect that may repeat.
+   * - `'reject'`: leave it to an operator.
+   * - A function that looks the key up at the provider. If it throws, the step stays unknown.
+   */
+  readonly onUnknown: 'rerun' | 'reject' | ((key: string) => StepVerdict<T> | Promise<StepVerdict<T>>);
+  /**
+   * True if the error proves that this request had no effect, such as a decline or a rate limit. The next request gets
+   * a new key. It is not asked if an earlier request with the key has an unknown outcome. Default: no error does.
+   */
+  readonly isRefusal?: (error: unknown) => boolean;
+  /**
+   * True if the provider stores this error under the key. It then proves that earlier requests with the key had no
+   * effect either. Default: no error does.
+   */
+  readonly isStoredRefusal?: (error: unknown) => boolean;
+  /** How long the provider remembers a key. After that, `'rerun'` acts as `'reject'`. Default 23 hours. */
+  readonly keyTtlMs?: number;
+  /**
+   * How long a request may take to show at the provider. Until then, a look-up that finds no effect proves nothing.
+   * Default: the call's `leaseMs`.
+   */
+  readonly inFlightMs?: number;
+  /** The provider's key until the first refusal. Default `<idempotencyKey>:<name>`. */
+  readonly key?: string;
+}
+
+/** Options of `attempt.transaction()`. */
+export interface AttemptTransactionOptions {
+  /** A guarded `DataSource` or a `FencedDatabase`. Default: the one that the call's locks protect, or the only one. */
+  readonly database?: object;
+  /** The isolation level. Default: that of the DataSource or database. */
+  readonly isolation?: IsolationLevel;
+}
+
+/** Stripe remembers a key for at least 24 hours. */
+export const KEY_TTL_MS = 23 * 60 * 60 * 1_000;
+
+const DURATION_RULES = numberRules<'keyTtlMs' | 'inFlightMs'>({
+  keyTtlMs: { type: 'duration', default: KEY_TTL_MS, atLeast: 0, infinite: true },
+  inFlightMs: { type: 'duration', default: 0, atLeast: 0 },
+});
+
+const STEP_RULES: OptionRules<StepOptions<unknown>> = {
+  ...DURATION_RULES,
+  onUnknown: 'any',
+  isRefusal: 'function',
+  isStoredRefusal: 'function',
+  key: 'any',
+};
+
+/** @throws {LockConfigInvalidError} names the option and what it takes */
+export function readStepOptions<T>(given: StepOptions<T> | undefined): StepOptions<T> {
+  const options = convertOptions(given ?? ({} as StepOptions<T>), STEP_RULES, 'attempt.step()');
+  const { onUnknown, key, isRefusal, isStoredRefusal, keyTtlMs, inFlightMs } = options;
+  if (onUnknown !== 'rerun' && onUnknown !== 'reject' && typeof onUnknown !== 'function')
+    throw new LockConfigInvalidError(
+      `attempt.step() needs the option onUnknown, and got ${String(onUnknown)}. Write 'rerun' if the provider honours the key, ` +
+        "a function that looks the key up, or 'reject' to leave an unknown outcome to an operator.",
+    );
+  if (key !== undefined && (typeof key !== 'string' || key === ''))
+    throw new LockConfigInvalidError('attempt.step(): key must be text that is not empty.');
+  if ([isRefusal, isStoredRefusal].some((one) => one !== undefined && typeof one !== 'function'))
+    throw new LockConfigInvalidError('attempt.step(): isRefusal and isStoredRefusal must be functions.');
+  if (keyTtlMs !== undefined) DURATION_RULES.keyTtlMs.check(keyTtlMs);
+  if (inFlightMs !== undefined) DURATION_RULES.inFlightMs.check(inFlightMs);
+  return options;
+}

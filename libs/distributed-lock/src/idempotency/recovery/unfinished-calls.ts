@@ -1,0 +1,284 @@
+// Lists the unfinished calls, and changes them for an operator. `IdempotencyService`, the command line and the dashboard
+// call it.
+
+import { newOwnerId, sha256, withinTime, type Clock } from '../../core/index.js';
+import { CallJournal } from '../journal/call-journal.js';
+import { BACKGROUND_TIMEOUT_MS, type Journals } from '../journal/journals.js';
+import {
+  currentStepOf,
+  reasonToWait,
+  type SavedCall,
+  type SavedJournal,
+  type StepState,
+  type UnfinishedReason,
+} from '../records/saved-call.js';
+import {
+  FREED_AFTER_TAKEOVER,
+  UNLIMITED_ATTEMPTS,
+  type IdempotencyStore,
+  type RecordEnding,
+  type StoredRecord,
+  type StoredResult,
+} from '../records/idempotency-store.js';
+import type { JournalEntry } from '../records/journal-store.js';
+import type { MarkerDatabases } from '../steps/markers.js';
+
+/** A call that has had an effect, or may have, and has no result. Pass it to `resolveStep()` in place of a key. */
+export interface UnfinishedCall {
+  /** The id of its record. */
+  readonly id: string;
+  /** Empty if the call cannot be read here, as without the right `encryption`. `lastError` then says why. */
+  readonly key: string;
+  readonly tenant?: string | null;
+  readonly operation?: string;
+  readonly caller?: string;
+  /** E.g. `BillingService.pay`. For `runOnce()`, the template of the key. */
+  readonly method: string;
+  /**
+   * - `lapsed`: a retry or a recovery continues it.
+   * - `running`: one is doing so now, or its first attempt has run for longer than `leaseMs`.
+   * - `refused`: a step was refused after another was done. Only a client's retry tries it again.
+   * - `abandoned`: it waits for an operator.
+   */
+  readonly state: 'lapsed' | 'running' | 'refused' | 'abandoned';
+  /** Why no recovery will finish it. Undefined if one will come. */
+  readonly reason: UnfinishedReason | undefined;
+  /** The step that it waits at, or else the latest. Undefined if it has only run a transaction. */
+  readonly step: string | undefined;
+  /** The key that the provider got in that step. */
+  readonly stepKey: string | undefined;
+  readonly steps: Readonly<Record<string, StepState>>;
+  /** The time since its first step began. */
+  readonly ageMs: number;
+  /** The recoveries that have failed since the latest attempt of a client. */
+  readonly recoveries: number;
+  /** The error of the latest attempt. Undefined after a crash. */
+  readonly lastError: string | undefined;
+  /** Changes whenever a step does. */
+  readonly revision: string;
+}
+
+/** The result of a step as typed JSON. Without one, a done step keeps its own. */
+export type StepOutcome = 'no-effect' | { readonly result: string | undefined };
+
+/** `moved-on`: the revision is not the given one. `absent`: the call is not unfinished, or has no such step. */
+export type ChangeOutcome = 'changed' | 'running' | 'moved-on' | 'absent';
+
+const PAGE_SIZE = 100;
+const REVISION_LENGTH = 8;
+const UNDEFINED_AS_TYPED_JSON = '{"$":"undefined"}';
+
+export class UnfinishedCalls {
+  constructor(
+    private readonly store: IdempotencyStore,
+    private readonly journals: Journals,
+    private readonly markers: MarkerDatabases,
+    private readonly clock: Clock,
+  ) {}
+
+  /** The oldest first. A page may be short or empty before the last one, whose `next` is empty. */
+  async page(cursor = '', limit = PAGE_SIZE): Promise<{ calls: UnfinishedCall[]; next: string }> {
+    const { entries, next } = await this.journals.send((journal, space, timeoutMs) =>
+      journal.list(space, cursor, limit, timeoutMs),
+    );
+    const calls = await Promise.all(entries.map((entry) => this.#viewOf(entry, entry.ageMs)));
+    return { calls: calls.filter((call) => call !== null), next };
+  }
+
+  async all(): Promise<UnfinishedCall[]> {
+    let { calls, next } = await this.page();
+    while (next !== '') {
+      const page = await this.page(next);
+      calls = calls.concat(page.calls);
+      next = page.next;
+    }
+    return calls;
+  }
+
+  /** Null unless the call is unfinished. */
+  async get(id: string): Promise<UnfinishedCall | null> {
+    const entry = await this.journals.get(id);
+    return entry?.isOpen ? this.#viewOf(entry, undefined) : null;
+  }
+
+  /** Sets the outcome of one step. The next attempt goes on from there. */
+  resolveStep(id: string, name: string, outcome: StepOutcome, revision?: string): Promise<ChangeOutcome> {
+    return this.#change(id, revision, ({ call, steps }) => {
+      const step = steps.get(name);
+      if (!step) return false;
+      const { refusals, key } = step;
+      if (outcome === 'no-effect') {
+        steps.set(name, { state: 'refused', refusals: refusals + Number(step.state !== 'refused') });
+        return true;
+      }
+      const acceptsInput = call?.waiting?.reason === 'input-changed' && call.waiting.step === name;
+      const result = outcome.result ?? step.result ?? UNDEFINED_AS_TYPED_JSON;
+      steps.set(name, { state: 'done', refusals, key, result, input: acceptsInput ? undefined : step.input });
+      return true;
+    });
+  }
+
+  /** Lets the next sweep try again, also if the call waits or its recoveries have stopped. */
+  recoverNow(id: string, revision?: string): Promise<ChangeOutcome> {
+    return this.#change(id, revision, ({ steps }) => {
+      for (const [name, step] of steps)
+        if (step.refusal && !step.isCaught) steps.set(name, { ...step, refusal: undefined });
+      return true;
+    });
+  }
+
+  /** Deletes a record. An unfinished call only loses its unknown steps. They keep their keys, in case they had an effect. */
+  async forget(id: string): Promise<'forgotten' | 'running' | 'absent'> {
+    const entry = await this.journals.get(id);
+    if (entry?.isOpen) {
+      const outcome = await this.#change(id, undefined, ({ steps }) => {
+        for (const [name, { state, refusals }] of steps)
+          if (state === 'unknown') steps.set(name, { state: 'refused', refusals });
+        return true;
+      });
+      if (outcome !== 'absent') return outcome === 'changed' ? 'forgotten' : 'running';
+      await this.close(entry); // Its record is done. Without the record, a sweep would repeat the call.
+    }
+    return this.#send((timeoutMs) => this.store.forget(id, timeoutMs));
+  }
+
+  /** Completes a record whose outcome is unknown. An unfinished call ends with it. */
+  async resolve(id: string, result: StoredResult, keepMs: number): Promise<'resolved' | 'refused'> {
+    const entry = await this.journals.get(id);
+    // Its record may have expired, and only a lapsed one can be resolved.
+    if (entry?.isOpen && !(await this.readRecord(id))) await this.#change(id, undefined, () => true);
+    const response = await this.#send((timeoutMs) => this.store.resolve(id, result, keepMs, timeoutMs));
+    // If this fails, or the entry has changed, a sweep closes it.
+    if (response === 'resolved' && entry?.isOpen) await this.close(entry).catch(() => undefined);
+    return response;
+  }
+
+  /** Closes the entry of a call whose record is done, and then deletes its markers. */
+  async close(entry: JournalEntry): Promise<void> {
+    const saved = await this.journals.decode(entry);
+    if (saved.call && (await this.journals.close(entry, saved, saved.call.keepMs)))
+      await this.markers.removeAll(saved.call.callId, saved.call.tenant);
+  }
+
+  readRecord(id: string): Promise<StoredRecord | null> {
+    return this.#send((timeoutMs) => this.store.read(id, timeoutMs));
+  }
+
+  /** Claims the record as an attempt does. So no attempt runs meanwhile, and a stale owner can no longer write. */
+  async #change(
+    id: string,
+    revision: string | undefined,
+    apply: (journal: Pick<CallJournal, 'call' | 'steps'>) => boolean,
+  ): Promise<ChangeOutcome> {
+    const [entry, record] = await Promise.all([this.journals.get(id), this.readRecord(id)]);
+    if (!entry?.isOpen || record?.state === 'done') return 'absent';
+    if (record?.state === 'running') return 'running';
+    const shown = await this.journals.decode(entry);
+    const call = shown.call as SavedCall;
+    if (revision !== undefined && revision !== revisionOf(shown)) return 'moved-on';
+    if (!apply({ call, steps: new Map(shown.steps) })) return 'absent';
+    // A method with `onCrash: 'reject'` abandons the record, and no claim is granted then.
+    if (record?.state === 'abandoned') await this.#send((timeoutMs) => this.store.forget(id, timeoutMs));
+    const { fingerprint, leaseMs, keepMs, label } = call;
+    const ownerId = newOwnerId();
+    const claim = {
+      id,
+      ownerId,
+      fingerprint,
+      leaseMs,
+      keepMs,
+      label,
+      takeOver: true,
+      maxAttempts: UNLIMITED_ATTEMPTS,
+    };
+    const claimed = await this.#send((timeoutMs) => this.store.claim(claim, timeoutMs));
+    if (claimed.kind !== 'claimed') return 'running';
+    const journal = new CallJournal(this.journals, {
+      id,
+      fence: claimed.fence,
+      keepMs,
+      timeoutMs: BACKGROUND_TIMEOUT_MS,
+    });
+    let ending: RecordEnding = { kind: 'lapsed', countsAttempt: false };
+    try {
+      if ((await journal.write(0)) === 'stale' || revisionOf(journal.saved) !== revisionOf(shown))
+        return 'moved-on';
+      apply(journal);
+      journal.update({ waiting: undefined, recoveries: 0, earlierAttempts: claimed.attempt - 1 });
+      if ((await journal.write(0)) === 'stale') return 'moved-on';
+      if (!journal.isOpen || call.rejectsTakeover) ending = FREED_AFTER_TAKEOVER;
+      return 'changed';
+    } finally {
+      // If this fails, the record lapses with its lease.
+      await this.#send((timeoutMs) => this.store.settle(id, ownerId, ending, timeoutMs)).catch(
+        () => undefined,
+      );
+    }
+  }
+
+  async #viewOf(entry: JournalEntry, storedAgeMs: number | undefined): Promise<UnfinishedCall | null> {
+    const record = await this.readRecord(entry.id);
+    if (record?.state === 'done') return null;
+    let saved: SavedJournal = { steps: [] };
+    let unreadable: string | undefined;
+    try {
+      saved = await this.journals.decode(entry);
+    } catch (error) {
+      unreadable = (error as Error).message;
+    }
+    const { call, steps } = saved;
+    const ageMs = storedAgeMs ?? Math.max(0, this.clock.wallMs() - (call?.begunAtMs ?? Infinity));
+    if (record?.state === 'running' && (!call || isHealthy(call, record, ageMs))) return null;
+    const step = currentStepOf(saved);
+    return {
+      id: entry.id,
+      key: call?.key ?? '',
+      tenant: call?.tenant,
+      operation: call?.operation,
+      caller: call?.caller,
+      method: call?.method ?? record?.label ?? '',
+      state: stateOf(call, record),
+      reason: call && reasonOf(call, record),
+      step,
+      stepKey: steps.find(([name]) => name === step)?.[1].key,
+      steps: Object.fromEntries(steps.map(([name, { state }]) => [name, state])),
+      ageMs,
+      recoveries: call?.recoveries ?? 0,
+      lastError: unreadable ?? call?.lastError,
+      revision: revisionOf(saved),
+    };
+  }
+
+  #send<T>(command: (timeoutMs: number) => Promise<T>): Promise<T> {
+    return withinTime(this.clock, BACKGROUND_TIMEOUT_MS, () => command(BACKGROUND_TIMEOUT_MS));
+  }
+}
+
+/** Why no recovery will finish the call. A version of the method without steps may have abandoned its record. */
+export function reasonOf(call: SavedCall, record: StoredRecord | null): UnfinishedReason | undefined {
+  return record?.state === 'abandoned' && !call.waiting ? 'unknown-step' : reasonToWait(call);
+}
+
+/** Whether a running call is in its first attempt, and has not run for long. */
+function isHealthy(call: SavedCall, { attempt }: StoredRecord, ageMs: number): boolean {
+  const hasFailed = call.isContinued ?? (call.lastError !== undefined || attempt - call.earlierAttempts > 1);
+  return !hasFailed && ageMs < call.leaseMs;
+}
+
+function stateOf(call: SavedCall | undefined, record: StoredRecord | null): UnfinishedCall['state'] {
+  if (record?.state === 'running' || record?.state === 'abandoned') return record.state;
+  if (!call?.waiting) return 'lapsed';
+  return call.waiting.reason === 'refused' ? 'refused' : 'abandoned';
+}
+
+function revisionOf({ call, steps }: SavedJournal): string {
+  const outcomes = steps.map(([name, { state, refusals, lastSentAtMs }]) => [
+    name,
+    state,
+    refusals,
+    lastSentAtMs,
+  ]);
+  return Buffer.from(sha256(JSON.stringify([call?.callId, outcomes])), 'base64url')
+    .toString('hex')
+    .slice(0, REVISION_LENGTH);
+}

@@ -1,0 +1,30 @@
+// Finds the idempotent call that the running code belongs to, through the async context. That may be the context of
+// another caller, so these functions only serve to warn or to reject.
+
+import { contextChain } from '../../core/index.js';
+import { AttemptBody } from '../compatibility/deprecated.js';
+import { Recovery } from '../records/recovery.js';
+
+/** The recovery that has called the running code, unless an idempotent method lies between. */
+export function currentRecovery(): Recovery | undefined {
+  const part = contextChain.parts.find(
+    (one) => !one.over && (one instanceof Recovery || one instanceof AttemptBody),
+  );
+  return part instanceof Recovery ? part : undefined;
+}
+
+export function isInRecoverableCall(): boolean {
+  return contextChain.parts.some((part) => part instanceof AttemptBody && part.isRecoverable && !part.over);
+}
+
+/**
+ * Tells the innermost idempotent call of a statement. It warns if a step follows a write, since a rerun would repeat it.
+ *
+ * @param table returns the table that the statement writes, if any
+ */
+export function noteWrite(table: () => string | undefined): void {
+  for (let frame = contextChain.current; frame; frame = frame.outer) {
+    const { part } = frame;
+    if (part instanceof AttemptBody && !part.over) return part.steps?.noteWrite(table);
+  }
+}

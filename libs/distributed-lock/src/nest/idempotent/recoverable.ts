@@ -1,0 +1,141 @@
+// Connects the methods that have `@CurrentAttempt()` with the journal: stores the arguments of those with `recover`, and
+// repeats their calls. `DecoratedProviders` calls it at boot, and `IdempotentMethodCall` for each call.
+
+import { LockConfigInvalidError, type LockService } from '../../core/index.js';
+import {
+  currentRecovery,
+  fromTypedJson,
+  knownClassesOf,
+  toTypedJson,
+  type MethodWithSteps,
+  type Recovery,
+} from '../../idempotency/index.js';
+import { isGraphQlMethod, isHttpHandler, type NestProvider } from '../framework/nest-internals.js';
+import { idempotencyOf, locksFor, standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
+import { positionsOf } from '../methods/filled-parameters.js';
+import { chainOf, type Method } from '../methods/method-source.js';
+import { storedNameOf } from '../methods/provider-identity.js';
+import { decoratedMethodsOf } from '../methods/wrap-method.js';
+import { isIdempotent, type IdempotentMethod } from '../requests/idempotent-method.js';
+
+const MAX_ARGUMENTS_LENGTH = 64 * 1_024;
+
+/** For one call of a method with `@CurrentAttempt()`. */
+export function stepsOf(
+  method: IdempotentMethod,
+  self: unknown,
+  args: readonly unknown[],
+  app: AppIdempotency,
+): MethodWithSteps {
+  const name = storedNameOf(method, self);
+  if (!method.options.recover)
+    return { isRecoverable: false, recovery: undefined, describe: () => ({ method: name }) };
+  const locks = locksFor(method, self);
+  // No boot has found an object that a test has created.
+  if (locks === standaloneLocks()) register(method, self, locks, app);
+  const recovery = currentRecovery();
+  return {
+    isRecoverable: true,
+    recovery: recovery?.call.method === name ? recovery : undefined,
+    describe: () => ({ method: name, args: savedArguments(method, args, locks) }),
+  };
+}
+
+function savedArguments(method: IdempotentMethod, args: readonly unknown[], locks: LockService): string {
+  // A crash would roll that transaction back, and the recovery would commit this method's part of it alone.
+  if (locks.fences.isInTransaction())
+    throw new LockConfigInvalidError(
+      `${method.label} did not run: with recover, call it outside a transaction.`,
+    );
+  const own = args.map((one, index) => (method.filledParameters.includes(index) ? undefined : one));
+  while (own.length > 0 && own.at(-1) === undefined) own.pop();
+  try {
+    const text = toTypedJson(own, {
+      classes: method.options.classes,
+      known: knownClassesOf(locks),
+      toReturn: true,
+    });
+    if (text.length <= MAX_ARGUMENTS_LENGTH) return text;
+    throw new RangeError(`They have more than ${MAX_ARGUMENTS_LENGTH} characters as JSON.`);
+  } catch (cause) {
+    throw new LockConfigInvalidError(
+      `${method.label} did not run, because recover cannot store its arguments. Pass ids and plain data. ${(cause as Error).message}`,
+      { cause },
+    );
+  }
+}
+
+/**
+ * Opens the journal if a method has steps, which also starts the sweeps.
+ *
+ * @throws {LockConfigInvalidError} a method cannot have `recover`, or the journal has no table
+ */
+export async function startRecovery(providers: Iterable<NestProvider>, locks: LockService): Promise<void> {
+  const app = idempotencyOf(locks);
+  if (!app) return;
+  let hasSteps = false;
+  for (const provider of providers) {
+    for (const [method, self] of idempotentMethodsOf(provider)) {
+      hasSteps ||= hasAttempt(method);
+      if (!method.options.recover) continue;
+      if (!provider.isDependencyTreeStatic() || provider.isTransient)
+        throw cannotRecover(
+          method,
+          'its provider is request-scoped or transient. Move the method to a singleton',
+        );
+      register(method, self, locks, app);
+    }
+  }
+  if (hasSteps) await app.service.journals.open();
+}
+
+function idempotentMethodsOf({ instance, metatype, inject }: NestProvider): [IdempotentMethod, unknown][] {
+  const isObject = typeof instance === 'object' && instance !== null;
+  const selves: [owner: unknown, self: unknown][] = isObject
+    ? [[Object.getPrototypeOf(instance), instance]]
+    : [];
+  if (typeof metatype === 'function' && !inject) selves.push([metatype, metatype]);
+  return selves.flatMap(([owner, self]) =>
+    chainOf(owner)
+      .flatMap((one) => decoratedMethodsOf(one).filter(isIdempotent))
+      .map((method): [IdempotentMethod, unknown] => [method, self]),
+  );
+}
+
+function register(method: IdempotentMethod, self: unknown, locks: LockService, app: AppIdempotency): void {
+  const obstacle = obstacleOf(method, locks.hasTenants && !app.enterTenant);
+  if (obstacle) throw cannotRecover(method, obstacle);
+  const { classes, leaseMs, tenant: fixedTenant } = method.options;
+  const repeat = async (recovery: Recovery): Promise<unknown> => {
+    const { args = '[]', tenant } = recovery.call;
+    const revived = fromTypedJson(args, classes, knownClassesOf(locks)) as unknown[];
+    // Default values apply to the parameters that the caller left out, even if a decorator passes the hidden argument on.
+    revived.length = Math.max(revived.length, method.requestIndex - 1);
+    const target = Reflect.get(method.owner, method.name) as Method;
+    const run = (): unknown => Reflect.apply(target, self, [...revived, recovery]);
+    return await (tenant && fixedTenant === undefined && app.enterTenant
+      ? app.enterTenant(tenant, run)
+      : run());
+  };
+  app.service.sweeps.add(storedNameOf(method, self), repeat, leaseMs);
+}
+
+function obstacleOf(method: IdempotentMethod, cannotEnterTenant: boolean): string | undefined {
+  if (isHttpHandler(method) || isGraphQlMethod(method))
+    return 'a request cannot be repeated. Move the work and the option to a service';
+  if (!hasAttempt(method)) return 'only steps are recovered. Add @CurrentAttempt(), and call attempt.step()';
+  if (!method.keyOf) return "it needs a business key, such as 'payment:<id>'";
+  if (method.options.transactional)
+    return 'a step cannot run in a transaction. Remove transactional, and write in attempt.transaction()';
+  return cannotEnterTenant && method.options.tenant === undefined
+    ? 'a recovery would not know its tenant. Set forRoot({ idempotency: { enterTenant } })'
+    : undefined;
+}
+
+function hasAttempt({ owner, name }: IdempotentMethod): boolean {
+  return positionsOf(owner, name, '@CurrentAttempt').length > 0;
+}
+
+function cannotRecover({ label }: IdempotentMethod, why: string): LockConfigInvalidError {
+  return new LockConfigInvalidError(`${label} cannot have recover: ${why}.`);
+}
