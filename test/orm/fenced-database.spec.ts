@@ -174,8 +174,9 @@ describeOnDatabases(['postgres'], 'FencedDatabase', () => {
   });
 
   it('reports a COMMIT that it could not see', async () => {
-    const { locks, db, client, key } = await setUp();
-    const call = locks.withLock(key, () => db.transaction((tx) => client.execute(tx, 'SELECT 1; COMMIT')));
+    const { locks, db, key } = await setUp();
+    const pastTheGuard = (tx: unknown) => Reflect.apply(pg.Client.prototype.query, tx, ['COMMIT']);
+    const call = locks.withLock(key, () => db.transaction(pastTheGuard));
     await expect(call).rejects.toThrow('ended early');
   });
 
