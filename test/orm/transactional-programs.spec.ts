@@ -13,7 +13,7 @@ import { Bank } from './bank.js';
 import { driver, drizzle, kysely, type Library, prisma } from './libraries.js';
 import { type Application, programs, Run } from './transactional-programs.js';
 
-const PROGRAMS = Number(process.env['PROGRAMS'] ?? 25);
+const PROGRAMS = Number(process.env['PROGRAMS'] ?? 60);
 const SEED = Number(process.env['SEED'] ?? 1);
 const POOL_SIZE = 16;
 

@@ -19,28 +19,38 @@ type Block = Extract<Step, { body: unknown }>;
 const block = (kind: Block['do'], ...body: Step[]): Step => ({ do: kind, body });
 const WRITE: Step = { do: 'write' };
 const PAUSE: Step = { do: 'pause' };
+const THROW: Step = { do: 'throw' };
+const RESUME: Step = { do: 'resume' };
+
+const ORDERS = {
+  plain: (mode: Propagation, body: Step[]) => block(mode, ...body),
+  lockAbove: (mode: Propagation, body: Step[]) => block('lock', block(mode, ...body)),
+  lockBelow: (mode: Propagation, body: Step[]) => block(mode, block('lock', ...body)),
+  once: (mode: Propagation, body: Step[]) => block('once', block(mode, ...body)),
+};
 
 function steps(depth: number): fc.Arbitrary<Step[]> {
-  const simple = fc.constantFrom<Step>(WRITE, WRITE, WRITE, PAUSE, { do: 'resume' });
+  const simple = fc.constantFrom<Step>(WRITE, WRITE, WRITE, PAUSE, RESUME);
   if (depth === 0) return fc.array(simple, { minLength: 1, maxLength: 2 });
   const inner = steps(depth - 1);
   const mode = fc.constantFrom(Propagation.Required, Propagation.Nested, ...Object.values(Propagation));
-  const call = fc
-    .tuple(mode, fc.constantFrom('plain', 'lock above', 'lock below', 'once'), inner, fc.boolean())
-    .map(([propagation, order, body, fails]) => {
-      const all: Step[] = fails ? [...body, { do: 'throw' }] : body;
-      const method = {
-        plain: block(propagation, ...all),
-        'lock above': block('lock', block(propagation, ...all)),
-        'lock below': block(propagation, block('lock', ...all)),
-        once: block('once', block(propagation, ...all)),
-      }[order];
-      return fails ? block('catch', method) : method;
-    });
+  const order = fc.constantFrom(...Object.values(ORDERS));
+  const call = fc.tuple(order, mode, inner).map(([wrap, one, body]) => wrap(one, body));
+  const failing = fc
+    .tuple(order, mode, inner)
+    .map(([wrap, one, body]) => block('catch', wrap(one, [...body, THROW])));
+  // One branch fails, and the other continues right after the rollback.
+  const branching = fc.tuple(order, mode, inner).map(([wrap, one, body]) => {
+    const failed = block('catch', wrap(one, [block('spawn', PAUSE, ...body), THROW]));
+    return block('catch', failed, RESUME);
+  });
   const late = inner.map((body) => block('spawn', PAUSE, ...body));
   const open = fc.tuple(mode, inner).map(([one, body]) => block('spawn', block(one, PAUSE, ...body)));
   const locked = inner.map((body) => block('lock', ...body));
-  return fc.array(fc.oneof(simple, call, call, late, open, locked), { minLength: 1, maxLength: 2 });
+  return fc.array(fc.oneof(simple, call, call, failing, branching, late, open, locked), {
+    minLength: 1,
+    maxLength: 2,
+  });
 }
 
 export const programs = steps(4);
