@@ -42,6 +42,15 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
     ...SINGLE_SAVES,
   },
   {
+    name: 'a write that waits for a row outlasts its lock',
+    file: 'typeorm/guard/transactions/waiting-writes.ts',
+    instead: 'reasonToCancel: () => lossOf(locks),',
+    write: 'reasonToCancel: () => undefined,',
+    test: 'the next owner enters: update',
+    spec: 'test/guarantees/guarded-writes/waiting-writes.spec.ts',
+    on: 'postgres',
+  },
+  {
     name: 'an ORM transaction ignores a newer owner',
     file: 'orm/adapter-fence.ts',
     instead: 'throw rejection;',

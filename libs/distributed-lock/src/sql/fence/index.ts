@@ -21,4 +21,5 @@ export {
 } from './session-marks.js';
 export { STALE_GRACE_MS, StaleSessions } from './stale-sessions.js';
 export { staleWriteEvent } from './stale-write-event.js';
+export type { DirectConnection, StatementCancellation } from './statement-cancellation.js';
 export { TenantKeys } from './tenant-keys.js';

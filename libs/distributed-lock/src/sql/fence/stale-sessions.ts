@@ -6,6 +6,7 @@ import { OwnConnections, storedKey, type OwnSession, type SqlDatabase, type SqlS
 import { fenceTable } from './fence-table.js';
 import { type MarkedSession, markedToken, type Owner } from './session-marks.js';
 import { SlowStatements } from './slow-statements.js';
+import { StatementCancellation } from './statement-cancellation.js';
 
 const POLL_MS = 200;
 const QUERY_TIMEOUT_MS = 2_000;
@@ -62,6 +63,8 @@ const TERMINATE =
  * poolers do not show which session blocks; see `IdleLimits`.
  */
 export class StaleSessions {
+  /** For a stale owner in this process. It shares the connection and the timer, and also serves MariaDB and MySQL. */
+  readonly cancellation: StatementCancellation;
   /** Separate from the connections of the fence, which may all be waiting. */
   readonly #own: OwnConnections;
   readonly #slow = new SlowStatements(POLL_MS);
@@ -74,6 +77,7 @@ export class StaleSessions {
     private readonly events: LockEventHub,
   ) {
     this.#own = new OwnConnections(database, 1);
+    this.cancellation = new StatementCancellation(database.dialect, this.#own, this.#slow);
     this.#isPostgres = database.dialect === 'postgres';
     this.#fenceTable = fenceTable(database);
   }

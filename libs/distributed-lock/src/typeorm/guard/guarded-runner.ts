@@ -14,7 +14,8 @@
 //    them.
 // 6. Check: reject a write to a fenced table that has neither a guard nor a stamp. Send the stamps and probes that it
 //    needs.
-// 7. Send: pass the statement to TypeORM, which ends its turn in the queue. The database evaluates the guard.
+// 7. Send: pass the statement to TypeORM, which ends its turn in the queue. The database evaluates the guard. A
+//    guarded write that still waits when its lock is lost is cancelled.
 // 8. Handle the response: update the state of the transaction, and settle the records and locks that waited for its
 //    end. If the guard has failed, throw FENCED_OUT and prevent the transaction from committing.
 
@@ -35,6 +36,7 @@ import { PostgresResponses } from './transactions/postgres-responses.js';
 import { Rollbacks } from './transactions/rollbacks.js';
 import { TransactionOwners } from './transactions/transaction-owners.js';
 import type { Isolation } from './transactions/transactions.js';
+import { WaitingWrites } from './transactions/waiting-writes.js';
 import type { BuilderGuards } from './writes/builder-guards.js';
 import type { GuardDependencies } from './writes/guard-dependencies.js';
 import type { StatementCheck } from './writes/statement-check.js';
@@ -69,6 +71,7 @@ export class RunnerGuard {
   readonly #poolWaits: PoolWaits;
   readonly #responses: PostgresResponses | undefined;
   readonly #owners: TransactionOwners;
+  readonly #waitingWrites: WaitingWrites;
 
   constructor(
     private readonly shared: GuardDependencies,
@@ -76,6 +79,7 @@ export class RunnerGuard {
   ) {
     this.#idempotentWrites = new IdempotentWrites(shared.transactions);
     this.#owners = new TransactionOwners(shared.dialect, options.staleSessions, shared.policy.observing);
+    this.#waitingWrites = new WaitingWrites(shared, options.idleLimits, options.staleSessions.cancellation);
     this.#rollbacks = new Rollbacks(shared.policy);
     this.#poolWaits = new PoolWaits(shared.dataSource, shared.transactions);
     if (shared.dialect === 'postgres') this.#responses = new PostgresResponses(shared.transactions);
@@ -110,9 +114,12 @@ export class RunnerGuard {
       if (ready) await ready;
       for (const step of this.options.check.stampsBefore(statement))
         await bypassQueue(runner, () => step.run(runner));
+      const locks = this.#waitingWrites.locksOf(statement);
+      const connecting = locks && this.#waitingWrites.connect(statement, locks);
+      if (connecting) await connecting;
       const response = this.#send(statement, send);
       statement.passTurn();
-      const result = await response;
+      const result = await (locks ? this.#waitingWrites.watch(statement, locks, response) : response);
       transactions.afterStatement(statement);
       const { transaction } = statement;
       if (transaction?.isActive && (transaction.owners.size > 0 || transaction.end.hasParticipants))

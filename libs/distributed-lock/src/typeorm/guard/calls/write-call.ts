@@ -3,6 +3,7 @@
 
 import type { QueryRunner } from 'typeorm';
 
+import type { Lease } from '../../../core/index.js';
 import { CallSite } from '../hooks/call-site.js';
 import { ContextSlot } from '../hooks/context-slot.js';
 import type { WriteToken } from '../expression/guard-expression.js';
@@ -15,6 +16,8 @@ export class WriteCall {
   readonly reported = new Set<string>();
   /** The multi-key locks whose fences an earlier guard of this call has checked. */
   readonly checkedLocks = new Set<object>();
+  /** For each row or set of criteria: the locks whose tokens its guard carries. */
+  readonly locks: (readonly Lease[])[] = [];
   over = false;
   /** True when the call failed. */
   rolledBack = false;

@@ -20,6 +20,7 @@ import { RolledBackAtCommitError } from '../../../sql/fence/index.js';
 import { IdempotentCall, isServerRejection } from '../../../sql/transaction/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
+import { currentWriteCall } from '../calls/write-call.js';
 import { ConnectionState } from '../connection/connection-state.js';
 import type { Statement } from '../connection/statement.js';
 import { GuardedTransaction as Transaction, type Isolation } from '../connection/transaction.js';
@@ -317,6 +318,7 @@ export class Transactions {
             { key, store },
           ),
       );
+    if (leases.length === tokens.length) currentWriteCall()?.locks.push(leases);
     // Of several locks, only the database knows which one protects the row. But what was locked together is needed together.
     const transaction = this.of(runner);
     for (const needed of leases.map(neededWith)) {

@@ -7,7 +7,7 @@ import { LockConfigInvalidError } from '../../../core/index.js';
 import { rowsMatched } from '../../../sql/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import type { Stamp } from '../calls/call-context.js';
-import { currentStatement } from '../calls/write-call.js';
+import { currentStatement, WriteCall } from '../calls/write-call.js';
 import type { WriteToken } from '../expression/guard-expression.js';
 import { positional } from '../hooks/typeorm-hooks.js';
 import type { AttemptedWrite } from '../policy/violations.js';
@@ -136,7 +136,11 @@ export class FencedReads {
   ) {}
 
   /** Null when there is no such row. @throws {FencedOutError} a newer owner has the lock, also when there is no row */
-  async read(entity: FencedEntity, id: unknown, manager: EntityManager): Promise<ObjectLiteral | null> {
+  read(entity: FencedEntity, id: unknown, manager: EntityManager): Promise<ObjectLiteral | null> {
+    return new WriteCall('readAndFence()', entity.name).run(() => this.#read(entity, id, manager));
+  }
+
+  async #read(entity: FencedEntity, id: unknown, manager: EntityManager): Promise<ObjectLiteral | null> {
     const { dialect, transactions, fence } = this.shared;
     const where = requireId(entity, id);
     const tokens = this.#tokensFor(entity, where);

@@ -1,0 +1,77 @@
+// Cancels a running statement of the application from a connection of our own. The TypeORM guard uses it for writes
+// that outlast their lock.
+
+import { runOutside } from '../../core/index.js';
+import type { SqlSession } from '../connection.js';
+import type { Dialect } from '../dialect.js';
+import type { OwnConnections } from '../own-connections.js';
+import { cut, type ServerConnection } from '../server-connection.js';
+import { driverCode } from '../transient.js';
+import type { SlowStatements } from './slow-statements.js';
+
+/** A connection of `pg` or `mysql2` that leads straight to the server, so it knows the id of its session. */
+export type DirectConnection = ServerConnection & { readonly threadId?: number };
+
+interface RunningStatement {
+  readonly sql: string;
+  connection(): Promise<DirectConnection>;
+  /** The error that the statement is to fail with. Undefined while it may go on. */
+  reasonToCancel(): Error | undefined;
+}
+
+const TIMEOUT_MS = 2_000;
+const CANCELLED = /^(?:57014|ER_QUERY_INTERRUPTED)$/;
+/** The server shows only the beginning of a statement. MySQL shows it with the values in place of each `?`. */
+const BEGINNING = /^[^?]{0,60}/;
+
+// A load balancer may send our own connection to another server, where the id is that of another session.
+const CANCEL_ON_POSTGRES = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity
+  WHERE pid = $1 AND usename = session_user AND datname = current_database() AND state = 'active' AND strpos(query, $2) > 0`;
+const FIND_ON_MYSQL = 'SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = ? AND INSTR(INFO, ?) > 0';
+
+export class StatementCancellation {
+  constructor(
+    private readonly dialect: Dialect,
+    private readonly own: OwnConnections,
+    private readonly slow: SlowStatements,
+  ) {}
+
+  /**
+   * Settles as `response` does. While that is slow and there is a reason, it tries to cancel the statement. Only an error of the
+   * server confirms that. So a statement that has finished first keeps its result.
+   */
+  async watch<T>(response: Promise<T>, statement: RunningStatement): Promise<T> {
+    let reason: Error | undefined;
+    let attempt: Promise<void> | undefined;
+    let unconfirmed = 0;
+    const cancel = async (session: SqlSession, isRunning: () => boolean): Promise<void> => {
+      const connection = await statement.connection();
+      if (!isRunning()) return;
+      unconfirmed += 1;
+      await this.#cancel(session, connection, statement.sql);
+      unconfirmed -= 1;
+    };
+    try {
+      return await this.slow.watch(response, async (isRunning) => {
+        reason ??= statement.reasonToCancel();
+        if (!reason) return;
+        await runOutside(() => this.own.run(TIMEOUT_MS, (session) => (attempt = cancel(session, isRunning))));
+      });
+    } catch (error) {
+      throw reason && CANCELLED.test(driverCode(error)) ? reason : error;
+    } finally {
+      // A cancellation that is still on its way would hit the next user of the connection.
+      if (attempt) await attempt.catch(() => undefined); // it stays unconfirmed
+      if (unconfirmed > 0) cut(await statement.connection());
+    }
+  }
+
+  async #cancel(session: SqlSession, connection: DirectConnection, sql: string): Promise<void> {
+    const [beginning] = BEGINNING.exec(sql) ?? [];
+    if (this.dialect === 'postgres')
+      return void (await session.query(CANCEL_ON_POSTGRES, [connection.processID, beginning]));
+    const id = Number(connection.threadId);
+    const found = (await session.query(FIND_ON_MYSQL, [id, beginning])) as readonly unknown[];
+    if (found.length > 0) await session.query(`KILL QUERY ${id}`);
+  }
+}

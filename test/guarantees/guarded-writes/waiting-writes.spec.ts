@@ -1,0 +1,189 @@
+// A guarded write that waits for a row does not outlast its lock: it would block the next owner, and commit later.
+import type { EntityManager, QueryRunner } from 'typeorm';
+
+import { type Lease, type LockOptions } from 'nestjs-distributed-lock';
+import { readAndFence } from 'nestjs-distributed-lock/typeorm';
+
+import { describeOnDatabases } from '../../support/databases.js';
+import { until } from '../../support/eventually.js';
+import { Opened } from '../../support/opened.js';
+import { elsewhere, type Owner, Owners } from '../../support/owners.js';
+import { processNumberOfPostgres, startPooler, threadNumberOfMysql } from '../../support/pooler.js';
+import { startProxy } from '../../support/servers/tcp-proxy.js';
+import { Bill, ENTITIES } from './single-saves-model.js';
+
+type Write = (manager: EntityManager, id: string) => Promise<unknown>;
+
+const save: Write = (m, id) => m.save(Bill, { id, paid: 1 });
+const update: Write = (m, id) => m.update(Bill, { id }, { paid: 1 });
+
+const WRITES: Record<string, Write> = {
+  'save()': save,
+  'save() with its transaction': (m, id) => m.save(Bill, { id, paid: 1 }, { transaction: true }),
+  'update()': update,
+  'update() in a transaction': (m, id) => m.transaction((inner) => update(inner, id)),
+  'upsert()': (m, id) => m.upsert(Bill, { id, paid: 1 }, ['id']),
+  'delete()': (m, id) => m.delete(Bill, { id }),
+  'remove()': (m, id) => m.remove(m.create(Bill, { id })),
+  'readAndFence()': (m, id) => readAndFence(Bill, id, { manager: m }),
+};
+
+const SHORT = { ttlMs: 120_000, maxHoldMs: 1_000 };
+const LONG = { ttlMs: 120_000 };
+const LOST = { code: 'LEASE_LOST', outcome: 'unknown' };
+
+describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a row', (start, dialect) => {
+  const opened = new Opened();
+  let owners: Owners;
+  let owner: Owner;
+  let successor: Owner;
+  let outsider: Owner;
+  /** An unrelated transaction, which has locked the row. */
+  let report: QueryRunner;
+  let lastId = 0;
+  let id: string;
+
+  beforeAll(async () => {
+    owners = await Owners.on(await start(), ENTITIES);
+    [owner, successor, outsider] = [await add(), await add(), await owners.add({ plain: true })];
+  });
+  beforeEach(async () => {
+    id = `bill-${++lastId}`;
+    await outsider.dataSource.query(`INSERT INTO bill (id) VALUES ('${id}')`);
+    report = outsider.dataSource.createQueryRunner();
+    await report.startTransaction();
+    await report.query(`SELECT id FROM bill WHERE id = '${id}' FOR UPDATE`);
+  });
+  afterEach(async () => {
+    if (report.isTransactionActive) await report.rollbackTransaction();
+    await report.release();
+  });
+  afterAll(() => owners.stop());
+
+  async function add(source: object = {}): Promise<Owner> {
+    const added = await owners.add({}, source);
+    await added.locks.withLock('bill:self-test', () => undefined);
+    return added;
+  }
+
+  /** An owner whose connections pass through the server that `listen` starts. */
+  async function behind<T extends { port: number; stop(): Promise<void> }>(
+    listen: (port: number) => Promise<T>,
+  ): Promise<[Owner, T]> {
+    const url = new URL(owners.database.place.replace('mariadb:', 'mysql:'));
+    const server = opened.server(await listen(Number(url.port)));
+    url.port = String(server.port);
+    const remote = await add({ url: url.href });
+    opened.atEnd(() => remote.stop());
+    return [remote, server];
+  }
+
+  const settled = (promise: Promise<unknown>) => promise.catch((error: unknown) => error);
+  const untilLost = ({ signal }: Lease) => until('the lock is lost', () => signal.aborted);
+  const stored = () => outsider.repository(Bill).findOneBy({ id });
+
+  /** Resolves when the write has begun, with the results of the locked call and of the write itself. */
+  function begin(write: Write, options: LockOptions, by = owner) {
+    return new Promise<{ lease: Lease; call: Promise<unknown>; written: Promise<unknown> }>(
+      (resolve, reject) => {
+        const call: Promise<unknown> = settled(
+          by.locks.withLock(`bill:${id}`, options, async (lease) => {
+            const written = write(by.dataSource.manager, id);
+            void Promise.resolve().then(() => resolve({ lease, call, written: settled(written) }));
+            return written;
+          }),
+        );
+        void call.then(reject);
+      },
+    );
+  }
+
+  const forceRelease = ({ key, token }: Lease) =>
+    owner.locks.forceRelease(key, { token, reason: 'it hangs' });
+  const enter = () =>
+    elsewhere(() => successor.locks.withLock(`bill:${id}`, { waitMs: 20_000 }, () => 'entered'));
+
+  it.each(Object.entries(WRITES))(
+    'is cancelled after maxHoldMs, and the next owner enters: %s',
+    async (_name, write) => {
+      const { call, written } = await begin(write, SHORT);
+
+      expect(await enter()).toBe('entered');
+      expect(await call).toMatchObject({ ...LOST, reason: 'max-hold' });
+      expect(await written).toMatchObject(LOST);
+      await report.commitTransaction();
+      expect(await stored()).toMatchObject({ paid: 0 });
+    },
+  );
+
+  it('is cancelled after a forced release', async () => {
+    const { lease, written } = await begin(update, LONG);
+    await forceRelease(lease);
+
+    // On PostgreSQL, the forced release terminates the session first.
+    expect(await written).toMatchObject({ outcome: 'unknown' });
+    expect(await enter()).toBe('entered');
+    await report.commitTransaction();
+    expect(await stored()).toMatchObject({ paid: 0 });
+  });
+
+  it('goes on if only the lock of another row is lost', async () => {
+    const other = await owners.hold(owner, `bill:other-${id}`);
+    const { written } = await other.run(() => begin(update, LONG));
+    await forceRelease(other);
+    // The first write is checked several times before a second one reaches its limit.
+    id += '-second';
+    await outsider.repository(Bill).insert({ id });
+    await report.query(`SELECT id FROM bill WHERE id = '${id}' FOR UPDATE`);
+    const { written: cancelled } = await begin(update, SHORT);
+    expect(await cancelled).toMatchObject(LOST);
+    await report.commitTransaction();
+
+    expect(await written).toMatchObject({ affected: 1 });
+  });
+
+  it('is not sent if its lock ends while it waits for the pool', async () => {
+    await report.commitTransaction();
+    const small = await add({ poolSize: 1 });
+    const busy = small.dataSource.createQueryRunner();
+    await busy.connect();
+    const { lease, written } = await begin(update, SHORT, small);
+    await untilLost(lease);
+    await busy.release();
+
+    expect(await written).toMatchObject(LOST);
+    expect(await stored()).toMatchObject({ paid: 0 });
+  });
+
+  it('has an unknown outcome if the cancellation is not confirmed', async () => {
+    let isSent = false;
+    const [remote, proxy] = await behind((port) =>
+      startProxy(
+        port,
+        (chunk) => void (isSent ||= /UPDATE .bill. SET/.test(String(chunk)) && chunk.includes(id)),
+      ),
+    );
+    const { lease, call, written } = await begin(update, SHORT, remote);
+    await until('the write is sent', () => isSent);
+    proxy.freeze();
+    await untilLost(lease);
+    await report.commitTransaction();
+    await until('the write has committed', async () => (await stored())?.paid === 1);
+    proxy.thaw();
+
+    expect(await call).toMatchObject(LOST);
+    expect(await written).toMatchObject({ affected: 1 });
+  });
+
+  it('is rolled back behind a pooler, where save() keeps its transaction', async () => {
+    const [pooled] = await behind((port) =>
+      startPooler(port, dialect === 'postgres' ? processNumberOfPostgres : threadNumberOfMysql),
+    );
+    const { lease, written } = await begin(save, SHORT, pooled);
+    await untilLost(lease);
+    await report.commitTransaction();
+
+    expect(await written).toMatchObject(LOST);
+    expect(await stored()).toMatchObject({ paid: 0 });
+  });
+});
