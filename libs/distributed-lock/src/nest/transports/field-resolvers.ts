@@ -43,7 +43,11 @@ export function wrapFieldResolvers(modules: ModulesContainer, owners: Iterable<o
       };
       field.resolve = (...args) =>
         runHandler(
-          { ...shared, getArgs: () => args } as ExecutionContext,
+          {
+            ...shared,
+            getArgs: () => args,
+            getArgByIndex: (index: number) => args[index],
+          } as ExecutionContext,
           () => resolve(...args),
           toClientError,
         );
