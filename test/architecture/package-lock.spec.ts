@@ -10,4 +10,9 @@ describe('the repository', () => {
     );
     expect(addresses).toEqual([]);
   });
+
+  it('accepts any version under the name mysql, because projects install mysql2 under it', () => {
+    const { peerDependencies } = JSON.parse(readFileSync(join(REPOSITORY, 'package.json'), 'utf8'));
+    expect(peerDependencies.mysql).toBe('*');
+  });
 });

@@ -113,11 +113,8 @@ async function scratchDataSource(real: DataSource): Promise<DataSource> {
     value: { type: Number },
     deletedAt: { type: Date, deleteDate: true, nullable: true },
   };
-  const { type, driver, connectorPackage } = real.options as {
-    type: string;
-    driver?: unknown;
-    connectorPackage?: string;
-  };
+  const { type, driver } = real.options as { readonly type: string; readonly driver?: unknown };
+  const connectorPackage = driver ? 'mysql2' : undefined; // otherwise TypeORM logs a warning about a given driver
   const entities = [new EntitySchema({ name: ENTITY, columns })];
   const options = { type, driver, connectorPackage, database: ':memory:', entities } as DataSourceOptions;
   const dataSource = new (prototype.constructor as typeof DataSource)(options);
