@@ -99,11 +99,17 @@ describeWithServers(['postgres'], 'A guarded statement of PostgreSQL with prepar
   it('fails once in a transaction when a column that it returns has another type, and writes nothing', () =>
     withOwners(at(server.port), async (owners) => {
       const owner = await prepare(owners);
-      await pay(owner, 1);
+      const payInTransaction = (paid: number) =>
+        owner.locks.withLock('invoice:1', () =>
+          owner.dataSource.transaction(async (manager) =>
+            manager.save(Invoice, { ...(await manager.findOneByOrFail(Invoice, { id: '1' })), paid }),
+          ),
+        );
+      await payInTransaction(1);
       await owner.dataSource.query('ALTER TABLE invoice ALTER COLUMN version TYPE bigint');
-      await expect(pay(owner, 2)).rejects.toThrow('cached plan');
+      await expect(payInTransaction(2)).rejects.toThrow('cached plan');
       expect(await paidBy(owner)).toBe(1);
-      await pay(owner, 2);
+      await payInTransaction(2);
       expect(await paidBy(owner)).toBe(2);
     }));
 
