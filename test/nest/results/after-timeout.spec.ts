@@ -140,7 +140,8 @@ describeOnEachAdapter('a retry with a business key and encryption, after a timeo
   it('gets the entity only as its first user', async () => {
     timeout.failsOnResult = true;
     expect(await app().send('/shared', as('ann'))).toMatchObject({ status: 408 });
-    for (const _ of ['before the first replay', 'after it']) {
+    // Before the first replay, and after it.
+    for (let round = 0; round < 2; round += 1) {
       expect((await app().send('/shared', as('bob'))).text).toContain('IDEMPOTENCY_RESULT_OMITTED');
       expect(await app().send('/shared', as('ann'))).toMatchObject({ status: 201, text: '{"id":1}' });
     }

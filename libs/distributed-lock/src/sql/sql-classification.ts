@@ -164,7 +164,7 @@ function firstWordOf(tokens: Iterable<Token>): string {
 /** Splits at semicolons, but not at those in the body of a routine or a trigger. */
 function commandsOf(dialect: Dialect, tokens: readonly Token[]): readonly Command[] {
   const commands: Command[] = [];
-  for (let start = 0, end = 0; start < tokens.length; start = end + 1) {
+  for (let start = 0, end: number; start < tokens.length; start = end + 1) {
     end = semicolonFrom(tokens, start);
     if (end === start) continue;
     const head = new Command(dialect, tokens.slice(start, end));
