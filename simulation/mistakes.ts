@@ -397,7 +397,7 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a repeated run outwaits the record of its predecessor',
     file: 'core/scheduling/ticks.ts',
-    instead: 'execution.isScheduled = true;',
+    instead: 'execution.scheduledRun = tick;',
     write: '',
     among: { ...DEPLOYMENT, ttlMs: 15_000, calmAtMs: 90_000 },
   },

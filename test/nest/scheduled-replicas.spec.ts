@@ -4,6 +4,7 @@ import { Test, type TestingModule } from '@nestjs/testing';
 import { CronJob } from 'cron';
 import {
   DistributedLockModule,
+  IdempotencyKey,
   Idempotent,
   Locked,
   LockService,
@@ -11,6 +12,7 @@ import {
   memoryStore,
   ScheduledJobs,
   type IdempotencyStore,
+  type IdempotentOptions,
   type LockedOptions,
   type LockStore,
 } from 'nestjs-distributed-lock';
@@ -309,5 +311,111 @@ describe('a job that calls a locked method', () => {
     }
     await replica(Bare, Writer);
     expect(log).toEqual([expect.stringContaining('Bare.delegates is scheduled and only calls Writer.write')]);
+  });
+});
+
+describe('an idempotent step of a job', () => {
+  function billing(options: IdempotentOptions, afterStep: () => unknown = () => undefined) {
+    class Billing {
+      @Cron(EACH_MINUTE)
+      @Locked('fees')
+      async daily() {
+        await this.charge('42');
+        await this.charge('42');
+        await afterStep();
+      }
+
+      @Idempotent('fee:<customer>', options)
+      async charge(customer: string, @IdempotencyKey() key?: string) {
+        runs.push(key);
+        return customer;
+      }
+    }
+    return Billing;
+  }
+
+  it('warns once when it gets the record of an earlier tick, and not for that of its own tick', async () => {
+    await replica(billing({}));
+    await advance(10_000);
+    expect(log).toEqual([]);
+    await advance(2 * MINUTE);
+    expect([runs, log]).toEqual([
+      ['fee:42'],
+      [expect.stringMatching(/RUN_REPLAYED.*fee:<customer>.*perTick/)],
+    ]);
+  });
+
+  it('runs in every tick with perTick, and forwards a key of that tick', async () => {
+    await replica(billing({ perTick: true }));
+    await replica(billing({ perTick: true }));
+    await advance(MINUTE + 10_000);
+    expect([runs, log]).toEqual([['fee:42@2026-03-02T09:01:00.000Z', 'fee:42@2026-03-02T09:02:00.000Z'], []]);
+  });
+
+  it('is not repeated with perTick when another replica repeats the tick', async () => {
+    const first = await replica(billing({ perTick: true }, hang));
+    await advance(10_000);
+    let repeats = 0;
+    await replica(billing({ perTick: true }, () => (repeats += 1)));
+    await stop(first);
+    await advance(20_000);
+    expect([runs.length, repeats]).toEqual([1, 1]);
+  });
+
+  it('is rejected with perTick outside a scheduled run', async () => {
+    const type = billing({ perTick: true });
+    await expect((await replica(type)).get(type).charge('42')).rejects.toMatchObject({
+      code: 'IDEMPOTENCY_KEY_INVALID',
+      message: expect.stringContaining('outside a scheduled run') as string,
+    });
+  });
+
+  it('warns, or runs in every tick with perTick, if it is the scheduled method itself', async () => {
+    class Jobs {
+      @Cron(EACH_MINUTE)
+      @Idempotent()
+      @Locked('a')
+      async fixed() {
+        runs.push('fixed');
+      }
+
+      @Cron(EACH_MINUTE)
+      @Idempotent({ perTick: true })
+      @Locked('b')
+      async ticking() {
+        runs.push('ticking');
+      }
+    }
+    await replica(Jobs);
+    await advance(MINUTE + 10_000);
+    expect(runs.sort()).toEqual(['fixed', 'ticking', 'ticking']);
+    expect(log).toEqual([expect.stringMatching(/RUN_REPLAYED.*Jobs.fixed/)]);
+  });
+
+  it('warns at boot if the scheduled method has @Idempotent instead of @Locked', async () => {
+    class Jobs {
+      @Cron(EACH_MINUTE)
+      @Idempotent()
+      async report() {}
+    }
+    await replica(Jobs);
+    expect(log).toEqual([expect.stringMatching(/JOB_IDEMPOTENT_NOT_LOCKED.*Jobs.report/)]);
+  });
+});
+
+describe('a job that only some replicas may run', () => {
+  it('works in every tick if the others disable it', async () => {
+    for (const disabled of [true, false, true]) {
+      class Reports {
+        @Cron(EACH_MINUTE, { disabled })
+        @Locked('report')
+        async write() {
+          runs.push(disabled);
+        }
+      }
+      await replica(Reports);
+    }
+    await advance(3 * MINUTE + 10_000);
+    expect([runs, log]).toEqual([[false, false, false, false], []]);
   });
 });

@@ -63,6 +63,7 @@ export { globalSlot } from './runtime/global-slots.js';
 export { contextWasKept, isContextKept, KEEP_CONTEXT_ADVICE, keepContext } from './context/keep-context.js';
 export { KeySpace, type KeySpaceOptions } from './keys/key-space.js';
 export {
+  isObjectId,
   keyPartText,
   matchKey,
   parseKeyTemplate,
@@ -208,6 +209,8 @@ export {
   RetainedLocks,
 } from './acquisition/retained-locks.js';
 export { ERROR_TRAILERS, errorFieldsOf } from './runtime/remote-errors.js';
+export type { ScheduledRun } from './context/execution.js';
+export { callUserFunction } from './runtime/user-functions.js';
 export { currentRequest, runInRequest, type RequestScope } from './context/request-scope.js';
 export { currentExecution, Execution } from './context/execution.js';
 export { Lifecycle, shuttingDown } from './context/lifecycle.js';

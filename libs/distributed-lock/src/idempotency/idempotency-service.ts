@@ -30,10 +30,12 @@ import {
   checkNumbersIn,
   Strictness,
   type StrictVersion,
+  type ScheduledRun,
 } from '../core/index.js';
 import { ClaimedWork } from './attempts/claimed-work.js';
 import { Claiming, retryClaim } from './attempts/claiming.js';
 import { encodeResult, replay } from './attempts/results.js';
+import { keyedByTick, warnIfOfEarlierTick } from './attempts/scheduled-calls.js';
 import { TransactionWithClaim } from './attempts/transaction-with-claim.js';
 import { LocalCall, LocalCalls } from './claims/local-calls.js';
 import { RecordLeases, type OwnedRecord, type RunOnceCall } from './claims/owned-record.js';
@@ -400,10 +402,11 @@ export class IdempotencyService {
 
   #callOf<T>(key: string | IdempotentCall, options: RunOnceOptions<T> = {}): RunOnceCall<T> {
     const resolved = resolveOptions(options, this.#defaults, this.#store);
+    const run = currentExecution()?.scheduledRun;
     // A scheduled run may be repeating that of a crashed replica, whose record stays claimed for up to a lease.
-    const outwaitsLease = options.waitMs === undefined && currentExecution()?.isScheduled;
-    const identity = identify(key, this.#keys);
-    return {
+    const outwaitsLease = options.waitMs === undefined && run !== undefined;
+    const identity = identify(options.perTick ? keyedByTick(key, run) : key, this.#keys);
+    const call: RunOnceCall<T> = {
       identity,
       options: outwaitsLease ? { ...resolved, waitMs: resolved.waitMs + resolved.leaseMs } : resolved,
       store: this.#store,
@@ -418,8 +421,21 @@ export class IdempotencyService {
       lifecycle: this.#lifecycle,
       graceOver: this.#lifecycle.graceOver,
       fences: this.#fences,
-      emit: (details) => this.#listeners.emit(identity, details),
+      emit: (details) => {
+        this.#listeners.emit(identity, details);
+        if (run && !options.perTick && details.type === 'replayed')
+          this.#checkReplay(call as RunOnceCall, run);
+      },
     };
+    return call;
+  }
+
+  #checkReplay(call: RunOnceCall, run: ScheduledRun): void {
+    void warnIfOfEarlierTick(run, this.#clock, {
+      label: call.identity.label,
+      retentionMs: call.options.retentionMs,
+      readRecord: () => this.#send(call, (id, timeoutMs) => this.#store.read(id, timeoutMs)),
+    });
   }
 
   async #send<A>(

@@ -14,6 +14,11 @@ interface OwnLease {
   readonly ttlMs: number;
 }
 
+/** One run of a schedule. */
+export interface ScheduledRun {
+  readonly plannedAt: Date;
+}
+
 /** An entry of the async context that belongs to an execution: the execution itself, or a lease. */
 interface ContextPart {
   readonly over: boolean;
@@ -30,8 +35,8 @@ export class Execution {
   over = false;
   /** True if the call was made inside another execution. */
   readonly isNested: boolean;
-  /** True for a scheduled run and the calls in it. No client will retry them. */
-  isScheduled: boolean;
+  /** Set for a scheduled run and the calls in it. No client will retry them. */
+  scheduledRun: ScheduledRun | undefined;
   #running = 0;
   #wasCutShort = false;
   #termination: LeaseLostError | undefined;
@@ -50,7 +55,7 @@ export class Execution {
   ) {
     const parent = currentExecution();
     this.isNested = parent !== undefined;
-    this.isScheduled = parent?.isScheduled ?? false;
+    this.scheduledRun = parent?.scheduledRun;
     this.#detach = parent?.onTerminate(lease ? this.#afterFirstTtl(lease) : (error) => this.terminate(error));
   }
 

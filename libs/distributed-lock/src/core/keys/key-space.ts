@@ -2,6 +2,7 @@
 // before a store or a fence sees it.
 
 import { LockConfigInvalidError, LockKeyInvalidError } from '../runtime/errors.js';
+import { callUserFunction } from '../runtime/user-functions.js';
 import { canonicalText, escapeValue, hasLoneSurrogate, requireKey } from './key-text.js';
 import { tenantResolverOf } from './scope.js';
 
@@ -71,7 +72,7 @@ export class KeySpace {
       if (typeof named === 'string') throw noTenants(named);
       return undefined;
     }
-    const tenant = named === undefined ? this.#currentTenant() : named;
+    const tenant = named === undefined ? callUserFunction(this.#currentTenant, [], tenantFunction) : named;
     if (named === null || isName(tenant)) return tenant;
     throw new LockKeyInvalidError(
       `It is unknown which tenant "${key}" belongs to: the function in forRoot({ tenant }) returned no name. Nothing was locked. ` +
@@ -90,6 +91,13 @@ export function qualifyKey(
   const owned =
     tenant === undefined ? key : `~${tenant === null ? '' : escapeValue(canonicalText(tenant))}:${key}`;
   return namespace === undefined ? owned : `${escapeValue(namespace)}:${owned}`;
+}
+
+function tenantFunction(): [name: string, fix: string] {
+  return [
+    'The function in forRoot({ tenant })',
+    'It also runs outside requests, such as in jobs. Give such calls { tenant: … }, or { tenant: null }.',
+  ];
 }
 
 function noTenants(named: string): LockConfigInvalidError {

@@ -16,9 +16,9 @@ import { isUnsafeNumber, noteRendered } from './unsafe-numbers.js';
 
 /**
  * A value for `<name>` in a key. Strings must not be empty, numbers must be finite. 1 and '1' give the same
- * key.
+ * key, and so do a MongoDB `ObjectId` and its hex string.
  */
-export type KeyPart = string | number | bigint | boolean;
+export type KeyPart = string | number | bigint | boolean | { toHexString(): string };
 
 /** `<id>`, `<invoice.id>` or `<0>`: where a value comes from. */
 export interface Placeholder {
@@ -109,14 +109,21 @@ function renderValue(
   value: unknown,
   spelling?: 'verbatim',
 ): string {
-  const text = textOf(value);
+  const text = textOf(isObjectId(value) ? value.toHexString() : value);
   if (text === null || hasLoneSurrogate(text)) {
     throw new LockKeyInvalidError(
       `The lock key "${template.text}" needs a value for <${source}>, and got ${describeValue(value)}. ` +
-        'The method did not run. Correct the placeholder, or pass a non-empty string, a finite number, a bigint or a boolean.',
+        'The method did not run. Correct the placeholder, or pass a non-empty string, a finite number, a bigint, a boolean or an ObjectId.',
     );
   }
   return escapeValue(spelling && typeof value === 'string' ? value : text);
+}
+
+/** Whether any copy of the package `bson` has made the value. Before version 5, its type is spelled `ObjectID`. */
+export function isObjectId(value: unknown): value is { toHexString(): string } {
+  if (typeof value !== 'object' || value === null) return false;
+  const { _bsontype: type, toHexString } = value as Record<string, unknown>;
+  return (type === 'ObjectId' || type === 'ObjectID') && typeof toHexString === 'function';
 }
 
 /** The normalized text of `value`, if `key` contains it other than as part of a longer number. Otherwise null. */

@@ -169,7 +169,7 @@ class TickRun {
     const { locks, tick } = this;
     // The work is nested in the tick, but the tick's leases are not in its context: they protect no rows.
     const { execution } = (leases[0] as Lease).hold;
-    execution.isScheduled = true;
+    execution.scheduledRun = tick;
     const failure = await failureOf(execution.run(this.work));
     const isShutDown =
       execution.isCutShort || (failure !== undefined && this.#isShutdownError(failure.error));

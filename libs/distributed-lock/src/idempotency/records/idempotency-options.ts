@@ -121,13 +121,19 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly onlyDelegates?: boolean;
   /**
+   * `true` adds the planned time of the current scheduled run to the key. The work then runs in every tick,
+   * and only once if another replica repeats that tick. A call outside a scheduled run is rejected. Default
+   * false.
+   */
+  readonly perTick?: boolean;
+  /**
    * The errors that are stored and replayed. After any other, a retry runs the work again. Default: on an
    * HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. Under a business key, a 404
    * is stored only with `onCrash: 'reject'`.
    */
   readonly finalErrors?: FinalErrors;
   /**
-   * The classes allowed in the result, besides TypeORM entities and the `Decimal` of Prisma or decimal.js. A
+   * The classes allowed in the result, besides TypeORM entities, `ObjectId` and the `Decimal` of Prisma or decimal.js. A
    * result with instances of other classes is not stored. Not needed over HTTP.
    */
   readonly classes?: ResultClasses;
@@ -276,6 +282,7 @@ const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
   comparesAllVersions: 'any',
   onCrash: ON_CRASH_RULE,
   onlyDelegates: 'flag',
+  perTick: 'flag',
   finalErrors: 'any',
   classes: 'any',
   around: 'any',

@@ -20,10 +20,23 @@ export function classNameOf(instance: object): string {
 
 /** @param instances one of each class */
 export function adviceFor(instances: readonly object[]): string {
+  const document = instances.map(documentAdvice).find((advice) => advice !== undefined);
+  if (document) return document;
   const hidden = instances.find((instance) => entryFor(instance) === undefined);
   return hidden
     ? `Return plain data, or register ${classNameOf(hidden)} in classes with store and revive functions: its properties cannot restore it.`
     : `Return plain data, or write classes: { ${instances.map(entryFor).join(', ')} }.`;
+}
+
+/** The documents of these ORMs refer to their model and connection, so no entry in `classes` can restore them. */
+function documentAdvice(instance: object): string | undefined {
+  if ('$__' in instance && 'toObject' in instance)
+    return 'It is a Mongoose document. Return document.toObject(), or query with lean().';
+  if ('dataValues' in instance && '_previousDataValues' in instance)
+    return 'It is a Sequelize model. Return model.get({ plain: true }), or query with raw: true.';
+  if ('__helper' in instance && '__gettersDefined' in instance)
+    return 'It is a MikroORM entity. Return wrap(entity).toObject().';
+  return undefined;
 }
 
 /** Whether copying the enumerable properties restores the instance. */
@@ -31,6 +44,7 @@ export function consistsOfProperties(instance: object): boolean {
   const values = Object.values(instance);
   const hasMethods = Reflect.ownKeys(Object.getPrototypeOf(instance) as object).length > 1;
   return (
+    documentAdvice(instance) === undefined &&
     !hasPrivateFields(typeOf(instance)) &&
     Reflect.ownKeys(instance).length === values.length &&
     values.every((value) => typeof value !== 'function') &&

@@ -5,6 +5,7 @@ import { globalSlot } from '../../core/index.js';
 import { decimalClassNamed, decimalClassOf } from './decimals.js';
 import { EntityClasses, type NamedSource } from './entities.js';
 import type { KnownClass } from './known-class.js';
+import { objectIdClassNamed, objectIdClassOf } from './object-ids.js';
 
 export interface EntityProvider {
   /** Called again whenever a class is not found, because a DataSource may be initialised late. */
@@ -31,11 +32,21 @@ export class KnownClasses {
   }
 
   classOf(value: object): KnownClass | undefined {
-    return decimalClassOf(value) ?? this.#entities?.classOf(value) ?? this.#readEntities().classOf(value);
+    return (
+      decimalClassOf(value) ??
+      objectIdClassOf(value) ??
+      this.#entities?.classOf(value) ??
+      this.#readEntities().classOf(value)
+    );
   }
 
   named(name: string): KnownClass | undefined {
-    return decimalClassNamed(name) ?? this.#entities?.named(name) ?? this.#readEntities().named(name);
+    return (
+      decimalClassNamed(name) ??
+      objectIdClassNamed(name) ??
+      this.#entities?.named(name) ??
+      this.#readEntities().named(name)
+    );
   }
 
   noteReplayed(instance: object): void {

@@ -15,6 +15,7 @@ import { chainOf, readMethodSource } from '../methods/method-source.js';
 import { storedNameOf } from '../methods/provider-identity.js';
 import { ScheduledCall, type PlannedRun } from '../methods/scheduled-call.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
+import { isIdempotent } from '../requests/idempotent-method.js';
 import { Job, type JobIdentity } from './job.js';
 
 type Place = Pick<LockedMethod, 'owner' | 'name' | 'method'>;
@@ -44,6 +45,7 @@ export function oncePerTick(
   }
   if (!method) {
     unlessItThrows(() => warnIfOnlyCallsLocked(place, instance));
+    warnIfKeyIsFixed(place);
     return scheduled;
   }
   const locks = locksFor(method, instance);
@@ -145,6 +147,13 @@ function warnIfOnlyCallsLocked(place: Place, instance: object): void {
   const first = callees[0]?.[0];
   if (!first || !callees.every((decorators) => decorators.length > 0 && decorators.every(isLocked))) return;
   warn('JOB_NOT_LOCKED', { method: labelOf(place.owner, place.name), callee: first.label });
+}
+
+/** A schedule passes no useful arguments, so only a function can give each run of an `@Idempotent` job its own key. */
+function warnIfKeyIsFixed({ owner, name }: Place): void {
+  const method = decoratedMethodsOf(owner, name).find(isIdempotent);
+  if (!method || method.options.fingerprint || (method.keyOf && !method.keyOf.parsedTemplate)) return;
+  if (method.options.retentionMs === undefined) warn('JOB_IDEMPOTENT_NOT_LOCKED', { method: method.label });
 }
 
 /** Matches method calls, except for logging, provider lookups and error handling. */

@@ -4,6 +4,7 @@
 import { type KeyTemplate, warn } from '../../core/index.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';
 import { isLocked } from '../locked/locked-call.js';
+import { withComputedDefaults } from '../methods/method-key.js';
 import { readMethodSource, type DecoratedMethod } from '../methods/method-source.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 
@@ -26,6 +27,9 @@ export function warnOfMethod(method: DecoratedMethod): void {
   for (const template of templatesOf(method)) {
     const meant = missedPlaceholder(template, method);
     if (meant) warn('KEY_PLACEHOLDER_MISSED', { place, template: template.text, meant });
+    const parameters = readMethodSource(method)?.parameters;
+    for (const { source } of withComputedDefaults(template, { ...method, parameters }))
+      warn('KEY_DEFAULT_UNKNOWN', { place, placeholder: source });
   }
   if (isLocked(method)) warnOfSeconds(place, 'ttlMs', method.options.ttlMs);
   if (isIdempotent(method)) warnOfSeconds(place, 'leaseMs', method.options.leaseMs);

@@ -5,7 +5,7 @@ import { randomUUID } from 'node:crypto';
 
 import type { ExecutionContext } from '@nestjs/common';
 
-import { LockConfigInvalidError } from '../../core/index.js';
+import { callUserFunction, LockConfigInvalidError } from '../../core/index.js';
 import {
   fingerprintOf,
   fingerprintOfRequest,
@@ -22,12 +22,12 @@ import {
 import { isContextOfNest, isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
 import { TokenHeader } from '../locked/accept-fencing-token.js';
 import { standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
-import type { KeyOf } from '../methods/method-key.js';
+import { GETS_ARGUMENTS, type KeyOf } from '../methods/method-key.js';
 import { storedNameOf } from '../methods/provider-identity.js';
 import {
   anyUserIdOf,
   credentialsOf,
-  requireName,
+  nameByFunction,
   requireSender,
   senderOf,
   userIdOf,
@@ -263,7 +263,9 @@ export class CallIdentity {
   /** The result of the method's `caller` option. */
   #declaredCaller(args: readonly unknown[]): string | undefined {
     const { caller } = this.method.options;
-    return typeof caller === 'function' ? requireName(this.method, caller(...(args as never[]))) : undefined;
+    return typeof caller === 'function'
+      ? nameByFunction(this.method, '@Idempotent', caller, args)
+      : undefined;
   }
 
   /** Who sent the current request, unless the method has a `caller` option. */
@@ -287,7 +289,11 @@ export class CallIdentity {
   #fingerprint({ args, request }: CallData, hashes?: FileHashes): string | undefined {
     const { fingerprint, classes } = this.method.options;
     if (fingerprint === false) return undefined;
-    if (fingerprint) return fingerprintOf(fingerprint(...(args as never[])), { classes });
+    const describe = (): [string, string] => [
+      `The fingerprint function of ${this.method.label}`,
+      GETS_ARGUMENTS,
+    ];
+    if (fingerprint) return fingerprintOf(callUserFunction(fingerprint, args, describe), { classes });
     if (request) return fingerprintOfHttpRequest(this.method, request, hashes);
     return fingerprintOf(this.#clientKey === undefined ? this.#ownArguments(args) : this.handled?.payload, {
       classes,

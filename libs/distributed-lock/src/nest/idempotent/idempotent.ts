@@ -134,6 +134,7 @@ const RULES: OptionRules<IdempotentOptions> = {
   scope: 'any',
   onCrash: ON_CRASH_RULE,
   onlyDelegates: 'flag',
+  perTick: 'flag',
   finalErrors: 'any',
   classes: 'any',
 };

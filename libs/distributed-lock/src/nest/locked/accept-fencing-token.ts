@@ -6,6 +6,7 @@ import { defer, isObservable, Observable, of } from 'rxjs';
 import { mergeMap } from 'rxjs/operators';
 
 import {
+  callUserFunction,
   beginReceivedTokens,
   globalSlot,
   labelledKey,
@@ -20,7 +21,7 @@ import {
   type TokenOrigin,
 } from '../../core/index.js';
 import { locksFor, standaloneLocks } from '../methods/app-services.js';
-import { keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
+import { GETS_ARGUMENTS, keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
 import type { MethodCall } from '../methods/method-plan.js';
 import {
   isStaticOwner,
@@ -196,7 +197,9 @@ function tokenOf(
   header: TokenHeader | undefined,
 ): number | undefined {
   const { label, required, from } = method;
-  const given = from ? from(...(args as never[])) : valueOf(header, label);
+  const given = from
+    ? callUserFunction(from, args, () => [`The function from of ${label}`, GETS_ARGUMENTS])
+    : valueOf(header, label);
   if (given !== undefined && given !== null) return readToken(given, label);
   if (!required) return undefined;
   throw new TokenRequiredError(

@@ -2,6 +2,7 @@
 // `@Idempotent` and `@AcceptFencingToken` call it when a class is loaded.
 
 import {
+  callUserFunction,
   isList,
   isLockKey,
   LockConfigInvalidError,
@@ -17,6 +18,7 @@ import {
   type Placeholder,
 } from '../../core/index.js';
 import type { DecoratedMethod, Parameter } from './method-source.js';
+import { hasComputedDefault, valueWithDefaults } from './parameter-defaults.js';
 
 /**
  * The key of a decorator: a template such as `'invoice:<id>'`, a `lockKey()`, or a function of the method's
@@ -60,7 +62,7 @@ export function keyOfMethod(source: KeySource, method: KeyedMethod): KeyOf {
   const keyOf: KeyOf = (args, spelling) => ({
     key: renderKey(
       template,
-      (one) => valueAt(args[indexes.get(one) as number], one, template, method),
+      (one) => valueAt(args, indexes.get(one) as number, one, template, method),
       spelling,
     ),
     template: template.text,
@@ -68,14 +70,26 @@ export function keyOfMethod(source: KeySource, method: KeyedMethod): KeyOf {
   return Object.assign(keyOf, { parsedTemplate: template });
 }
 
+/** The placeholders whose value may come from a default that the key cannot know. */
+export function withComputedDefaults(template: KeyTemplate, method: KeyedMethod): Placeholder[] {
+  return template.placeholders.filter(({ path: [head, ...path] }) =>
+    hasComputedDefault(
+      method.parameters?.find(({ name }, i) => name === head || String(i) === head)?.pattern,
+      path,
+    ),
+  );
+}
+
 /** @throws {LockKeyInvalidError} the value is unusable, and a nearby property was probably meant */
 function valueAt(
-  argument: unknown,
+  args: readonly unknown[],
+  index: number,
   { path, source }: Placeholder,
   { text }: KeyTemplate,
   method: KeyedMethod,
 ): unknown {
-  const value = path.slice(1).reduce(property, argument);
+  const argument = args[index];
+  const value = valueWithDefaults(method.parameters?.[index]?.pattern, argument, path.slice(1));
   if (value !== undefined && (typeof value !== 'object' || value === null)) return value;
   const meant = likelyPath(argument, path);
   if (!meant) return value;
@@ -116,9 +130,15 @@ export function keysOfMethod(source: KeysSource, method: KeyedMethod): KeyOf<Key
   return (args) => each.map((keyOf) => keyOf(args));
 }
 
+/** The likely fix for a function in the options of a decorator. */
+export const GETS_ARGUMENTS =
+  "It gets the method's arguments in their order, without their default values and without this. Check that it " +
+  'declares the same parameters, and handles those that may be missing.';
+
 function keysOfFunction(source: (...args: never[]) => unknown, { label }: KeyedMethod): KeyOf<KeysInput> {
+  const describe = (): [string, string] => [`The key function of ${label}`, GETS_ARGUMENTS];
   return (args) => {
-    const keys = source(...(args as never[]));
+    const keys = callUserFunction(source, args, describe);
     for (const key of [keys].flat()) {
       if (typeof key === 'string' || isLabelled(key)) continue;
       throw new LockKeyInvalidError(

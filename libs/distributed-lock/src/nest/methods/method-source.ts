@@ -49,6 +49,8 @@ export interface Parameter {
   /** Null when it is destructured. */
   readonly name: string | null;
   readonly rest: boolean;
+  /** Its syntax tree, with its default values. */
+  readonly pattern?: Pattern;
 }
 
 /**
@@ -79,7 +81,12 @@ export function readMethodSource(place: MethodPlace): MethodSource | undefined {
   const found = methodInClass(place) ?? ownSource(place.method);
   if (!found) return undefined;
   const { params, async, generator, body } = found;
-  return { parameters: params.map(parameterOf), async, generator, body };
+  return {
+    parameters: params.map((pattern) => ({ ...parameterOf(pattern), pattern })),
+    async,
+    generator,
+    body,
+  };
 }
 
 /**

@@ -13,6 +13,7 @@ import { from, lastValueFrom, type Observable } from 'rxjs';
 import { toArray } from 'rxjs/operators';
 
 import {
+  callUserFunction,
   isList,
   type KeysInput,
   LockConfigInvalidError,
@@ -57,7 +58,10 @@ export class LockInterceptor implements NestInterceptor {
   }
 
   async intercept(context: ExecutionContext, next: CallHandler<unknown>): Promise<Observable<unknown>> {
-    const keys = await this.keysOf(context);
+    const keys = await callUserFunction(this.keysOf, [context], () => [
+      `The key function of the LockInterceptor of ${context.getClass().name}.${context.getHandler().name}`,
+      'It gets the ExecutionContext before any pipe has run. Return [] for a request that needs no lock.',
+    ]);
     if (isList(keys) && keys.length === 0) return next.handle();
     // An interceptor may emit a promise and complete before its work is done.
     const handle = async (): Promise<unknown[]> =>

@@ -3,7 +3,7 @@
 
 import { AsyncResource } from 'node:async_hooks';
 
-import { LockConfigInvalidError } from '../../core/index.js';
+import { callUserFunction, LockConfigInvalidError } from '../../core/index.js';
 import type { AppIdempotency, CallerOfRequest } from '../methods/app-services.js';
 import type { CallerRequest } from '../transports/transport.js';
 import type { IdempotentMethod } from './idempotent-method.js';
@@ -43,7 +43,7 @@ export function requireSender(
   { caller }: AppIdempotency,
   request: CallerRequest,
 ): string | undefined {
-  if (caller) return requireName(method, caller(request as never));
+  if (caller) return nameByFunction(method, 'forRoot({ idempotency: { caller } })', caller, [request]);
   return request.user ? requireName(method, userIdOf(request)) : undefined;
 }
 
@@ -96,8 +96,28 @@ export function credentialsOf({ user, headers = {} }: CallerRequest): readonly u
   return [...values, Object(user) === user ? fields : user];
 }
 
+/**
+ * Calls a `caller` function of the application.
+ *
+ * @param place where the application has set it
+ * @throws {LockConfigInvalidError} as {@link requireName}
+ */
+export function nameByFunction(
+  method: IdempotentMethod,
+  place: string,
+  caller: (...args: never[]) => unknown,
+  args: readonly unknown[],
+): string {
+  const name = callUserFunction(caller, args, () => [
+    `The caller function in ${place}, called for ${method.label},`,
+    "It gets the request if the client sends the key, and otherwise the method's arguments. If it reads request.user, " +
+      "a guard must set that first. On a public route, write @Idempotent({ caller: 'anybody' }).",
+  ]);
+  return requireName(method, name);
+}
+
 /** @throws {LockConfigInvalidError} `caller` is a value that several callers may share */
-export function requireName({ label }: IdempotentMethod, caller: unknown): string {
+function requireName({ label }: IdempotentMethod, caller: unknown): string {
   const name = nameFrom(caller);
   if (name !== undefined) return name;
   throw new LockConfigInvalidError(

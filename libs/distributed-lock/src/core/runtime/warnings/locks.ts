@@ -9,6 +9,13 @@ export const LOCK_WARNINGS = {
       `${method}: it calls fetch() without a timeout, so one unresponsive server keeps the lock for an hour.`,
     fix: 'Write fetch(url, { signal: lease.signal }).',
   },
+  KEY_DEFAULT_UNKNOWN: {
+    title: 'A key names a parameter whose default value is computed',
+    message: ({ place, placeholder }: Values<'place' | 'placeholder'>) =>
+      `${place}: <${placeholder}> has a default value that is no literal. The key is made before the method runs, so a call ` +
+      'that omits the value fails with LOCK_KEY_INVALID.',
+    fix: 'Write the default as a literal, always pass the value, or use a key function with the same default.',
+  },
   KEY_NOT_CANONICAL: {
     title: 'A key spells an integer id differently from its row',
     message: ({ key, column }: Values<'key' | 'column'>) =>

@@ -16,6 +16,12 @@ export const SCHEDULING_WARNINGS = {
     fix: 'Let it call original.apply(this, args), or write it below @Locked.',
     level: 'error',
   },
+  JOB_IDEMPOTENT_NOT_LOCKED: {
+    title: 'A scheduled method has one idempotency record for all its runs',
+    message: ({ method }: Values<'method'>) =>
+      `${method} is scheduled, and its @Idempotent key is the same in every run. So it does nothing until its record has expired.`,
+    fix: 'To run it once per tick, replace @Idempotent with @Locked.',
+  },
   JOB_NOT_LOCKED: {
     title: 'A scheduled method only calls a locked method',
     message: ({ method, callee }: Values<'method' | 'callee'>) =>
@@ -67,6 +73,12 @@ export const SCHEDULING_WARNINGS = {
     title: 'Unfinished scheduled runs could not be looked up',
     message: ({ reason }: Values<'reason'>) => `Could not look for unfinished scheduled runs: ${reason}.`,
     fix: 'Check the store. The next boot looks again.',
+  },
+  RUN_REPLAYED: {
+    title: 'A scheduled run got the result of an earlier one',
+    message: ({ call }: Values<'call'>) =>
+      `A scheduled run called ${call}, which did nothing: it replayed a result from before this tick.`,
+    fix: 'If it should work in every tick, give it { perTick: true }, or put the period into its key.',
   },
   RUN_SHARED: {
     title: 'Two methods share their scheduled runs',

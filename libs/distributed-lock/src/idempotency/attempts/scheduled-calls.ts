@@ -1,0 +1,63 @@
+// Idempotent calls inside a scheduled run: keys them by their tick, and warns if one gets the record of an earlier
+// tick. `IdempotencyService` calls it.
+
+import { exactKey, warnOnce, type Clock, type ScheduledRun } from '../../core/index.js';
+import { IdempotencyKeyInvalidError } from '../records/idempotency-errors.js';
+import type { StoredRecord } from '../records/idempotency-store.js';
+import type { IdempotentCall } from '../records/record-identity.js';
+
+/** A replica that repeats an interrupted run finds records of the same tick, and its clock may be this far behind. */
+const CLOCK_SKEW_MS = 100;
+
+/**
+ * The call with the planned time of its tick appended to the key, as in `fee:42@2026-03-02T06:00:00.000Z`.
+ *
+ * @throws {IdempotencyKeyInvalidError} the call is not part of a scheduled run
+ */
+export function keyedByTick(call: string | IdempotentCall, run: ScheduledRun | undefined): IdempotentCall {
+  const {
+    key: given,
+    operation,
+    caller,
+    tenant,
+    scope,
+  }: IdempotentCall = typeof call === 'string' ? { key: call } : call;
+  const { key, template } = exactKey(given);
+  if (!run) {
+    throw new IdempotencyKeyInvalidError(
+      `${operation ?? `"${key}"`} has perTick, and was called outside a scheduled run. The work did not start. Put @Locked on the ` +
+        '@Cron or @Interval method that calls it. If other code calls it too, remove perTick, and put the period into the key.',
+    );
+  }
+  return {
+    key: { key: `${key}@${run.plannedAt.toISOString()}`, template },
+    operation,
+    caller,
+    tenant,
+    scope,
+  };
+}
+
+/** The labels of the calls that each run has checked. One read for each is enough, however many keys it has. */
+const checked = new WeakMap<ScheduledRun, Set<string>>();
+
+interface Replay {
+  readonly label: string;
+  readonly retentionMs: number;
+  readonly readRecord: () => Promise<StoredRecord | null>;
+}
+
+/** The age of a record follows from its expiry, so it does not depend on the clock of the replica that stored it. */
+export async function warnIfOfEarlierTick(
+  run: ScheduledRun,
+  clock: Clock,
+  { label, retentionMs, readRecord }: Replay,
+): Promise<void> {
+  const labels = checked.get(run) ?? new Set();
+  if (labels.has(label)) return;
+  checked.set(run, labels.add(label));
+  const record = await readRecord().catch(() => null); // The next tick checks again.
+  if (record?.state !== 'done') return;
+  const storedAtMs = clock.wallMs() - (retentionMs - record.expiresInMs);
+  if (storedAtMs < run.plannedAt.getTime() - CLOCK_SKEW_MS) warnOnce('RUN_REPLAYED', { call: label });
+}

@@ -1,0 +1,70 @@
+// Reads the default values of a method's parameters from its source. A key is computed before the method runs, so
+// JavaScript has not applied them yet. method-key.ts applies those that are literals, and the boot warns of the others.
+
+import type { AnyNode, AssignmentProperty, Pattern, Property } from 'acorn';
+
+import { property } from '../../core/index.js';
+
+/** A default that only running the method's code could tell. */
+const COMPUTED = Symbol('computed');
+
+/** The value at `path` in an argument, after the literal defaults of its parameter. */
+export function valueWithDefaults(
+  pattern: Pattern | undefined,
+  argument: unknown,
+  path: readonly string[],
+): unknown {
+  if (pattern?.type === 'AssignmentPattern') {
+    const value = argument === undefined ? literalOf(pattern.right) : argument;
+    return value === COMPUTED ? undefined : valueWithDefaults(pattern.left, value, path);
+  }
+  const [name, ...rest] = path;
+  if (name === undefined) return argument;
+  return valueWithDefaults(partOf(pattern, name), property(argument, name), rest);
+}
+
+/** Whether the value at `path` may come from a default that is no literal. */
+export function hasComputedDefault(pattern: Pattern | undefined, path: readonly string[]): boolean {
+  if (pattern?.type === 'AssignmentPattern')
+    return literalOf(pattern.right) === COMPUTED || hasComputedDefault(pattern.left, path);
+  const [name, ...rest] = path;
+  return pattern !== undefined && name !== undefined && hasComputedDefault(partOf(pattern, name), rest);
+}
+
+/** The pattern that a destructured parameter has for one property. */
+function partOf(pattern: Pattern | undefined, name: string): Pattern | undefined {
+  if (pattern?.type !== 'ObjectPattern') return undefined;
+  return pattern.properties.find(
+    (one): one is AssignmentProperty => one.type === 'Property' && nameOf(one) === name,
+  )?.value;
+}
+
+function nameOf({ key, computed }: Property | AssignmentProperty): string | undefined {
+  if (key.type === 'Literal') return String(key.value);
+  return key.type === 'Identifier' && !computed ? key.name : undefined;
+}
+
+function literalOf(node: AnyNode): unknown {
+  switch (node.type) {
+    case 'Literal':
+      return node.value;
+    case 'TemplateLiteral':
+      return node.expressions.length === 0 ? node.quasis[0]?.value.cooked : COMPUTED;
+    case 'SequenceExpression': // Coverage tools put a counter before the value.
+      return literalOf(node.expressions.at(-1) as AnyNode);
+    case 'UnaryExpression': {
+      const operand = literalOf(node.argument);
+      if (typeof operand !== 'number' && typeof operand !== 'bigint') return COMPUTED;
+      if (node.operator === '!') return !operand; // Minifiers write true as !0.
+      return node.operator === '-' ? -operand : COMPUTED;
+    }
+    case 'ObjectExpression': {
+      const entries = node.properties.map((one) =>
+        one.type === 'Property' ? [nameOf(one) ?? COMPUTED, literalOf(one.value)] : [COMPUTED],
+      );
+      return entries.flat().includes(COMPUTED) ? COMPUTED : Object.fromEntries(entries);
+    }
+    default:
+      return COMPUTED;
+  }
+}
