@@ -3,7 +3,6 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Test, type TestingModule } from '@nestjs/testing';
 import {
   DistributedLockModule,
-  hasCode,
   IdempotencyService,
   LockEvents,
   LockService,
@@ -173,14 +172,7 @@ describe('a purge under way when the application closes', () => {
     const purging = service.purge(locks, { batchSize: 10, pauseMs: 60_000 });
     while (purge.mock.calls.length === 0) await sleep(1);
     const closing = app.close();
-    const isRejected = async (): Promise<boolean> =>
-      service
-        .runOnce('k', {}, () => 1)
-        .then(
-          () => false,
-          (error: unknown) => hasCode(error, 'SHUTTING_DOWN'),
-        );
-    while (!(await isRejected())) await sleep(1);
+    while (!locks.lifecycle.closing.aborted) await sleep(1);
     expect(store.close).not.toHaveBeenCalled();
     endBatch(10);
     await expect(purging).resolves.toBe(10);

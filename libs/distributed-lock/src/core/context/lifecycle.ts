@@ -10,6 +10,8 @@ import { callingRequest, currentRequest, type RequestScope } from './request-sco
 
 /** How long a rejection is delayed after a drain, so that a consumer is closed before it has failed its next job. */
 const REJECTION_DELAY_MS = 1_000;
+/** Running work may await such a call through a queue that loses its context, and the drain would then wait in vain. */
+const MAX_WAIT_FOR_DRAIN_MS = 4_000;
 const FETCHED = { over: false };
 
 /** The work that one drain waits for. */
@@ -70,7 +72,7 @@ export class Lifecycle {
    * Await the result before asking for {@link admission}. It delays a call that would be rejected, unless a client waits
    * for it and can retry elsewhere. Otherwise a consumer would fail its whole backlog in a moment.
    *
-   * The delay lasts until the drain has ended, when calls may be admitted again.
+   * The delay lasts until the drain has ended, when calls may be admitted again, or for a few seconds.
    *
    * @param mayWait false shortens the delay, for a call that is not meant to wait
    */
@@ -163,8 +165,8 @@ export class Lifecycle {
   /** It uses the system's clock: nobody advances a manual one after the application has closed. */
   async #delay(signals: readonly AbortSignal[], mayWait: boolean, isOwed: boolean): Promise<void> {
     const { ended, drained } = this.#period;
-    if (mayWait || isOwed)
-      await pause(systemClock, { timeoutMs: Infinity, signals: [...signals, ended.signal] });
+    const timeoutMs = isOwed ? Infinity : MAX_WAIT_FOR_DRAIN_MS;
+    if (mayWait || isOwed) await pause(systemClock, { timeoutMs, signals: [...signals, ended.signal] });
     if (ended.signal.aborted) await drained; // Its first caller resumes.
     if (!isOwed || this.#isClosed) await pause(systemClock, { timeoutMs: REJECTION_DELAY_MS, signals });
   }
