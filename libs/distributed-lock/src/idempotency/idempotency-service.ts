@@ -434,7 +434,7 @@ export class IdempotencyService {
     void warnIfOfEarlierTick(run, this.#clock, {
       label: call.identity.label,
       retentionMs: call.options.retentionMs,
-      readRecord: () => this.#send(call, (id, timeoutMs) => this.#store.read(id, timeoutMs)),
+      readRecord: () => this.#store.read(call.identity.id, commandTimeoutMs(call.options.leaseMs)),
     });
   }
 
