@@ -27,7 +27,10 @@ export const trusting = (url: string, keyPrefix?: string): StoreUrl => ({
 
 export async function boot(store: DistributedLockOptions['store'], options: DistributedLockOptions = {}) {
   const app = await Test.createTestingModule({
-    imports: [DistributedLockModule.forRoot({ store, shutdownGraceMs: 0, ...options }), TerminusModule],
+    imports: [
+      DistributedLockModule.forRoot({ store, bootWaitMs: 0, shutdownGraceMs: 0, ...options }),
+      TerminusModule,
+    ],
     providers: [LockHealthIndicator],
   }).compile();
   apps.push(app);

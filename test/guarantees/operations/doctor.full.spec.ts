@@ -24,7 +24,10 @@ afterAll(async () => void (await Promise.all(servers.map((server) => server.stop
 /** What `doctor` says: one line for each finding. */
 async function doctor(...args: string[]): Promise<string[]> {
   const { said, complained } = await runCommand(['doctor', ...args]);
-  return `${said}${complained}`.trimEnd().split('\n');
+  return `${said}${complained}`
+    .trimEnd()
+    .split('\n')
+    .filter((line) => !/^Note: .* connection limit/.test(line));
 }
 
 describeWithServers(['postgres', 'pgbouncer'], 'The doctor, at PostgreSQL', () => {

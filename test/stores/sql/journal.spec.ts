@@ -84,7 +84,7 @@ describeOnEachDatabase('the table of the journal', (start) => {
     await journal.open();
     await journal.put(space, writeOf('a'), TIMEOUT_MS);
     await createLockTables(runner, ONLY);
-    expect((await runCommand(['doctor'], urlOf(database))).said).toMatch(/all is well\.\n$/);
+    expect((await runCommand(['doctor'], urlOf(database))).said).toMatch(/all is well\.\n(?!.*journal)/s);
     expect(await storeWith().journal!.get(space, 'a', TIMEOUT_MS)).toMatchObject({ body: 'card 4242' });
 
     await dropLockTables(runner, ONLY);

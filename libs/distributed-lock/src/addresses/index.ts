@@ -1,6 +1,7 @@
 export { parseStoreAddress, STORE_ADDRESSES, type RedisPlace, type StoreAddress } from './store-address.js';
 export type { Login as StoreLogin } from './server-list.js';
 export {
+  type ConnectionTerms,
   type InspectionTerms,
   type OwnFence,
   type ServerReport,

@@ -30,6 +30,17 @@ export interface InspectionTerms {
   readonly keeps: 'locks' | 'fences';
   /** The `minReplicas` of `redisStore()`. Default 0. */
   readonly minReplicas?: number;
+  /** @internal Asks a database to compare its connection limit with these numbers. */
+  readonly connections?: ConnectionTerms;
+}
+
+/** The deployment that connects to a database. An absent pool size has its default. */
+export interface ConnectionTerms {
+  readonly replicas: number | undefined;
+  readonly poolSize: number | undefined;
+  readonly appPoolSize: number | undefined;
+  /** Whether the guarded tables are in this database. */
+  readonly hasFence: boolean;
 }
 
 /** The result of inspecting one server. */
@@ -56,6 +67,8 @@ export interface StoreUrlOptions {
   readonly minReplicas?: number;
   /** etcd, ZooKeeper, Consul: added to every fencing token. */
   readonly tokenOffset?: number;
+  /** SQL: the most connections of the lock store's pool, and as many for the idempotency store. Default 4. */
+  readonly poolSize?: number;
 }
 
 /** A store URL with options. */

@@ -21,6 +21,10 @@ export interface CliArgs {
   readonly token: number | undefined;
   readonly reason: string | undefined;
   readonly minReplicas: number;
+  /** For `doctor`: how many replicas of the application run at most, and the pool sizes of each. */
+  readonly replicas?: number;
+  readonly poolSize?: number;
+  readonly appPoolSize?: number;
   /** For `schema`: the PostgreSQL schema, and whether to drop the tables. */
   readonly schema: string | undefined;
   readonly down: boolean;
@@ -39,6 +43,9 @@ const OPTIONS = {
   token: text,
   reason: text,
   'min-replicas': text,
+  replicas: text,
+  'pool-size': text,
+  'app-pool-size': text,
   schema: text,
   down: { type: 'boolean' },
   json: { type: 'boolean' },
@@ -68,6 +75,9 @@ export function parseCliArgs(argv: readonly string[]): CliArgs {
     tokenOffset: wholeNumber('token-offset', values['token-offset']),
     token: wholeNumber('token', values.token),
     minReplicas: wholeNumber('min-replicas', values['min-replicas']) ?? 0,
+    replicas: wholeNumber('replicas', values.replicas),
+    poolSize: wholeNumber('pool-size', values['pool-size']),
+    appPoolSize: wholeNumber('app-pool-size', values['app-pool-size']),
     schema: values.schema,
     down: values.down ?? false,
     json: json ?? false,

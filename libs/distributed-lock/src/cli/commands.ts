@@ -43,6 +43,9 @@ Write ids in KEY and PREFIX as they are: 'invoice:GTC/2025/0003'. KEY may also b
   --tenant T          the tenant that the key belongs to
   --fence URL         the database with the guarded tables. It rejects stale writes from the release on
   --min-replicas N    for doctor: as in redisStore({ minReplicas })
+  --replicas N        for doctor: the most replicas of your application that run at once, also during a deploy
+  --pool-size N       for doctor: the poolSize of the store and of the guard, if you set it
+  --app-pool-size N   for doctor: the size of your application's own pool. Default: 10
   --schema NAME       for schema: the PostgreSQL schema of the tables
   --down              for schema: the SQL that drops the tables
   --json              for programs
@@ -257,7 +260,8 @@ const GUARDED_ONLY =
  */
 const MAX_CLOCK_SKEW_MS = 5_000;
 
-async function doctor({ minReplicas, fence = '' }: CliArgs, store: OpenStore): Promise<CommandResult> {
+async function doctor(args: CliArgs, store: OpenStore): Promise<CommandResult> {
+  const { minReplicas, fence = '', replicas, poolSize, appPoolSize } = args;
   const findings: string[] = [];
   const { at, address, database } = store;
   await store.locks.open().catch((error: unknown) => {
@@ -268,18 +272,25 @@ async function doctor({ minReplicas, fence = '' }: CliArgs, store: OpenStore): P
     await store.locks.probe(address).catch((error: unknown) => {
       findings.push(`${address} cannot grant locks: ${rootCauseMessage(error)}.`);
     });
-  const inspected = await reportsAt(at, { keeps: 'locks', minReplicas }).catch((error: unknown) => {
-    if (findings.length === 0) throw error;
-    return []; // a missing permission that is already reported also fails the inspection
-  });
-  findings.push(...findingsIn(inspected));
-  if (database) findings.push(...findingsIn(await reportsAt(database, { keeps: 'fences' })));
+  const connections = { replicas, poolSize, appPoolSize, hasFence: !database || fence === args.store };
+  const inspected = await reportsAt(at, { keeps: 'locks', minReplicas, connections }).catch(
+    (error: unknown) => {
+      if (findings.length === 0) throw error;
+      return []; // a missing permission that is already reported also fails the inspection
+    },
+  );
+  const ofFence = connections.hasFence ? undefined : { ...connections, hasFence: true };
+  const reports = [
+    ...inspected,
+    ...(database ? await reportsAt(database, { keeps: 'fences', connections: ofFence }) : []),
+  ];
+  findings.push(...findingsIn(reports));
   const inspectedAddresses = [address, ...(database ? [withoutPassword(fence)] : [])].join(' and ');
   const text =
     findings.length > 0
       ? findings.map((each) => `- ${each}`).join('\n')
       : `${inspectedAddresses}: all is well.`;
-  const notes = inspected.flatMap((report) => report.notes ?? []);
+  const notes = reports.flatMap((report) => report.notes ?? []);
   return {
     text: [text, ...notes.map((note) => `Note: ${note}`)].join('\n'),
     data: { findings, ...(notes.length > 0 && { notes }) },

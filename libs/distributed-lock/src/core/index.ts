@@ -189,7 +189,12 @@ export {
   type WarningValues,
 } from './runtime/warnings/index.js';
 export { warnDeprecated } from './runtime/deprecation.js';
-export { connectionFailure, rootCauseMessage, sanitizedError } from './store/connection-errors.js';
+export {
+  connectionFailure,
+  isServerAway,
+  rootCauseMessage,
+  sanitizedError,
+} from './store/connection-errors.js';
 export type {
   CommitHook,
   OuterTransaction,

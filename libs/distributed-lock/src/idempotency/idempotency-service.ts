@@ -31,6 +31,7 @@ import {
   Strictness,
   type StrictVersion,
   type ScheduledRun,
+  commandTimeoutMs,
 } from '../core/index.js';
 import { ClaimedWork } from './attempts/claimed-work.js';
 import { Claiming, retryClaim } from './attempts/claiming.js';

@@ -9,6 +9,7 @@ import {
   readOptions,
   type OptionRules,
   LockConfigInvalidError,
+  NumberRule,
   SHUTDOWN_GRACE_RULE,
   valueRule,
   type Clock,
@@ -55,6 +56,11 @@ export interface DistributedLockOptions {
   readonly idempotency?: IdempotencyModuleOptions;
   /** `false` excludes this process from leader elections, so `@Leading` methods do not run. Default true. */
   readonly campaign?: boolean;
+  /**
+   * How long the boot waits for a store that is unavailable. A wrong password or certificate fails at once.
+   * Default 30 000.
+   */
+  readonly bootWaitMs?: number;
   /** How long running work may continue at shutdown before its locks are released. Default 10 000. */
   readonly shutdownGraceMs?: number;
   /** Replaces clocks and timers, for tests. */
@@ -132,6 +138,7 @@ export const MODULE_RULES = {
     purgeEveryMs: PURGE_PERIOD_RULE,
   } satisfies OptionRules<IdempotencyModuleOptions>,
   campaign: valueRule('flag', true),
+  bootWaitMs: new NumberRule('bootWaitMs', { type: 'duration', default: 30_000, atLeast: 0, infinite: true }),
   shutdownGraceMs: SHUTDOWN_GRACE_RULE.named('shutdownGraceMs'),
   clock: 'any',
   filter: valueRule('flag', true),
@@ -155,6 +162,7 @@ export function checkOptions(given: DistributedLockOptions = {}): DistributedLoc
     throw invalidOption('stores.default has the name of the option store. Write it there, or rename it');
   }
   if (options.namespace === '') throw invalidOption('namespace is empty. Omit it or give it a name');
+  if (options.bootWaitMs != null) MODULE_RULES.bootWaitMs.check(options.bootWaitMs);
   if (options.shutdownGraceMs != null) MODULE_RULES.shutdownGraceMs.check(options.shutdownGraceMs);
   return options;
 }

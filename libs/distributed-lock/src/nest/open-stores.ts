@@ -13,8 +13,14 @@ import {
   type Strictness,
 } from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
+import { waitingForStores } from './late-stores.js';
 import { openIdempotency, type IdempotencyModuleOptions } from './methods/app-services.js';
-import { invalidOption, type DistributedLockOptions, type StoreSource } from './module-options.js';
+import {
+  invalidOption,
+  MODULE_RULES,
+  type DistributedLockOptions,
+  type StoreSource,
+} from './module-options.js';
 
 /** Creates the `LockService`, and opens its stores. */
 export async function openLocks(options: DistributedLockOptions): Promise<LockService> {
@@ -28,12 +34,17 @@ export async function openLocks(options: DistributedLockOptions): Promise<LockSe
   try {
     if (source === undefined) checkMissingStore(locks.strict);
     const records = (await recordsFrom(unlessUnset(idempotency?.store))) ?? main.records;
-    await locks.open();
+    const patiently = waitingForStores(options.bootWaitMs ?? MODULE_RULES.bootWaitMs.default);
+    await patiently(() => locks.open());
     const isWanted = records !== undefined || idempotency !== undefined;
-    await openIdempotency(locks, {
-      ...options,
-      idempotency: isWanted ? { ...idempotency, store: records } : undefined,
-    });
+    await openIdempotency(
+      locks,
+      {
+        ...options,
+        idempotency: isWanted ? { ...idempotency, store: records } : undefined,
+      },
+      patiently,
+    );
     return locks;
   } catch (error) {
     await locks.close(0);
@@ -89,6 +100,7 @@ const URL_RULES: OptionRules<StoreUrl> = {
   allowEviction: 'flag',
   minReplicas: 'number',
   tokenOffset: 'number',
+  poolSize: 'number',
 };
 
 function readUrl(source: string | StoreUrl): StoreUrl {

@@ -37,6 +37,7 @@ interface AdapterFenceOptions {
   readonly templates: readonly KeyTemplate[];
   readonly tenant: string | undefined;
   readonly idleLimitMs: number | false | undefined;
+  readonly poolSize: number | undefined;
   readonly isOpen: () => boolean;
   readonly verify: () => Promise<void>;
   readonly nesting: Nesting<unknown>;

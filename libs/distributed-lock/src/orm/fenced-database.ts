@@ -25,7 +25,7 @@ import {
   type IsolationLevel,
   markerDatabasesOf,
 } from '../idempotency/index.js';
-import { FENCE_TABLE, IDLE_LIMIT_RULE } from '../sql/fence/index.js';
+import { FENCE_TABLE, IDLE_LIMIT_RULE, FENCE_POOL_SIZE_RULE } from '../sql/fence/index.js';
 import { type SqlDatabase, sqlDatabase, type SqlSession, type SqlSource } from '../sql/index.js';
 import { type RecordTableStore, SqlMarkers } from '../stores/sql/idempotency-table/index.js';
 import { hasMethod, type TransactionAdapter } from './adapter.js';
@@ -56,6 +56,11 @@ export interface FencedDatabaseOptions<Tx> {
    * terminated, so a frozen owner blocks its successors. Default: two thirds of `ttlMs`.
    */
   readonly idleLimitMs?: number | false;
+  /**
+   * The most connections on which the fence stores tokens. One is usually enough, and each lock that waits
+   * for the open transaction of its previous owner needs another. Default 10.
+   */
+  readonly poolSize?: number;
 }
 
 /** Options of {@link FencedDatabase.transaction}. */
@@ -97,6 +102,7 @@ const RULES: OptionRules<FencedDatabaseOptions<unknown>> = {
   idempotency: 'any',
   tenant: 'any',
   idleLimitMs: IDLE_LIMIT_RULE,
+  poolSize: FENCE_POOL_SIZE_RULE,
 };
 const CALL_RULES = {
   isolation: 'any',
@@ -153,6 +159,7 @@ export class FencedDatabase<Tx> {
       locks,
       tenant,
       idleLimitMs,
+      poolSize: options.poolSize,
       templates: templatesOf(options.keys),
       isOpen: () => !this.#isClosed,
       verify: () => this.open(),

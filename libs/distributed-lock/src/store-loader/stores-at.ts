@@ -19,6 +19,7 @@ const SUPPORTED_BY: Readonly<Record<Exclude<keyof StoreUrlOptions, 'tls'>, reado
     allowEviction: ['redis', 'redlock'],
     minReplicas: ['redis'],
     tokenOffset: ['etcd', 'zookeeper', 'consul'],
+    poolSize: ['postgres', 'mysql', 'sqlite'],
   };
 
 /**

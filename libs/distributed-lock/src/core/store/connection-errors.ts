@@ -1,7 +1,7 @@
 // Turns a driver's connection error into a message with advice and without secrets. The stores call it when they
 // connect.
 
-import { StoreUnavailableError } from '../runtime/errors.js';
+import { hasCode, StoreUnavailableError } from '../runtime/errors.js';
 
 type Secrets = readonly (string | undefined)[];
 
@@ -18,9 +18,11 @@ interface DriverError {
 /** Limits how many nested causes of an error are read, because they can form a cycle. */
 const MAX_CAUSES = 8;
 
+const UNAVAILABLE = 'is unavailable';
+
 /** Patterns match the code and message of the root cause. The first match wins. */
 const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: string])[] = [
-  [/ECONNREFUSED|ENOTFOUND|EAI_AGAIN/, 'is unavailable', 'Check that it is running and the URL is correct'],
+  [/ECONNREFUSED|ENOTFOUND|EAI_AGAIN/, UNAVAILABLE, 'Check that it is running and the URL is correct'],
   [
     /certificate|_CERT\b/i,
     'failed the TLS certificate check',
@@ -51,7 +53,7 @@ const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: s
     'has no such database',
     'Create it, or correct its name',
   ],
-  [/no (?:cluster )?leader/i, 'is unavailable', 'Check that its servers have a leader'],
+  [/no (?:cluster )?leader/i, UNAVAILABLE, 'Check that its servers have a leader'],
   [/cluster support disabled/, 'is not in cluster mode', 'Connect with redis:// or rediss://'],
 ];
 
@@ -89,15 +91,29 @@ export function connectionFailure(
   cause: unknown,
   secrets: Secrets = [],
 ): StoreUnavailableError {
-  const evidence = `${String(causeChain(cause).at(-1)?.code)} ${rootCauseMessage(cause)}`;
   const [
     ,
-    problem = 'is unavailable',
+    problem = UNAVAILABLE,
     advice = 'Check that it is running, and whether it requires TLS or a client certificate',
-  ] = DIAGNOSES.find(([pattern]) => pattern.test(evidence)) ?? [];
+  ] = diagnosisOf(cause) ?? [];
   return new StoreUnavailableError(`${server} ${problem}: ${rootCauseMessage(cause, secrets)}. ${advice}.`, {
     cause: sanitizedError(cause, secrets),
   });
+}
+
+/**
+ * True if a later attempt may succeed without a change of the settings. A proxy whose server has not started resets
+ * the connection, also in the middle of a TLS handshake.
+ */
+export function isServerAway(error: unknown): boolean {
+  if (!hasCode(error, 'STORE_UNAVAILABLE')) return false;
+  const [, problem = UNAVAILABLE] = diagnosisOf(error) ?? [];
+  return problem === UNAVAILABLE || causeChain(error).at(-1)?.code === 'ECONNRESET';
+}
+
+function diagnosisOf(error: unknown): (typeof DIAGNOSES)[number] | undefined {
+  const evidence = `${String(causeChain(error).at(-1)?.code)} ${rootCauseMessage(error)}`;
+  return DIAGNOSES.find(([pattern]) => pattern.test(evidence));
 }
 
 function causeChain(error: unknown, remaining: number = MAX_CAUSES): DriverError[] {

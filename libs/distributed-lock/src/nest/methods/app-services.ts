@@ -237,13 +237,17 @@ export function idempotencyOf(locks: LockService): AppIdempotency | undefined {
  *
  * @throws {LockConfigInvalidError} an option is invalid
  */
-export async function openIdempotency(locks: LockService, setting: IdempotencySetting): Promise<void> {
+export async function openIdempotency(
+  locks: LockService,
+  setting: IdempotencySetting,
+  patiently: (open: () => Promise<void>) => Promise<void>,
+): Promise<void> {
   if (!setting.idempotency) return;
   const purgeEveryMs = PURGE_PERIOD_RULE.named('idempotency.purgeEveryMs').resolve(
     setting.idempotency.purgeEveryMs,
   );
   const service = provideIdempotency(locks, setting, setting.idempotency);
-  await service.open().catch(async (error: unknown) => {
+  await patiently(() => service.open()).catch(async (error: unknown) => {
     await service.close({ graceMs: 0 });
     throw error;
   });

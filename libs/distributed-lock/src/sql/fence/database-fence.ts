@@ -15,6 +15,7 @@ import {
   matchKey,
   nextSequenceNumber,
   type TokenCheck,
+  NumberRule,
 } from '../../core/index.js';
 import {
   countdown,
@@ -33,7 +34,13 @@ import type { TenantKeys } from './tenant-keys.js';
 import { TokenAcceptance } from './token-acceptance.js';
 
 /** Batches need one connection. The others are opened on demand, for raises that wait for a locked row. */
-const POOL_SIZE = 10;
+export const FENCE_POOL_SIZE_RULE = new NumberRule('poolSize', {
+  type: 'number',
+  whole: true,
+  default: 10,
+  atLeast: 1,
+  atMost: Infinity,
+});
 
 /**
  * The timeout for reading the newest owner, which only events need. It also limits the lock wait of a health probe.
@@ -60,6 +67,7 @@ interface DatabaseFenceOptions<Entity> {
   readonly locks: LockService;
   readonly tenantKeys: TenantKeys;
   readonly staleSessions: StaleSessions;
+  readonly poolSize: number | undefined;
   /** The purge stops once this is false. */
   readonly isOpen: () => boolean;
   /** How a migration creates the table, for error messages. */
@@ -91,7 +99,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   constructor(options: DatabaseFenceOptions<Entity>) {
     this.#options = options;
     this.database = options.database;
-    this.own = new OwnConnections(this.database, POOL_SIZE);
+    this.own = new OwnConnections(this.database, FENCE_POOL_SIZE_RULE.resolve(options.poolSize));
     this.rows = new FenceRows(this.database, options.isOpen);
     this.#raises = new FenceRaises(this.database, this.own, this.rows);
     this.raisesAtOnce = this.#raises.atOnce;

@@ -28,7 +28,13 @@ import {
   type Strictness,
 } from '../../core/index.js';
 import { knownClassesOf, markerDatabasesOf } from '../../idempotency/index.js';
-import { fenceTable, IDLE_LIMIT_RULE, TenantKeys, StaleSessions } from '../../sql/fence/index.js';
+import {
+  fenceTable,
+  IDLE_LIMIT_RULE,
+  TenantKeys,
+  StaleSessions,
+  FENCE_POOL_SIZE_RULE,
+} from '../../sql/fence/index.js';
 import { SessionWatch } from '../../sql/transaction/index.js';
 import {
   dialectOf,
@@ -123,6 +129,11 @@ export interface GuardOptions {
    */
   readonly idleLimitMs?: number | false;
   /**
+   * The most connections on which the fence stores tokens. One is usually enough, and each lock that waits
+   * for the open transaction of its previous owner needs another. Default 10.
+   */
+  readonly poolSize?: number;
+  /**
    * The tenant that owns this database. An outage then affects only that tenant's locks. Default: all tenants
    * need it.
    */
@@ -161,6 +172,7 @@ const RULES = {
   replicaReads: valueRule(['refuse', 'allow'], 'refuse'),
   readBeforeLock: valueRule(['warn', 'refuse'], 'warn'),
   idleLimitMs: IDLE_LIMIT_RULE,
+  poolSize: FENCE_POOL_SIZE_RULE,
   tenant: 'any',
   preparedStatements: valueRule('flag', false),
   singleStatementSave: valueRule('flag', true),
@@ -284,6 +296,7 @@ function install(
     readBeforeLock,
     trustsRereads,
     idleLimitMs = mode === 'observe' ? false : undefined,
+    poolSize,
     tenant,
     preparedStatements,
     singleStatementSave,
@@ -317,6 +330,7 @@ function install(
     transactions,
     idleLimits,
     staleSessions,
+    poolSize,
     resume,
     currentManager,
     onAcquire: fenceOnAcquire,

@@ -81,6 +81,12 @@ export const SETUP_WARNINGS = {
       'stay taken until their ttl expires.',
     fix: 'Call app.enableShutdownHooks() in main.ts.',
   },
+  STORE_LATE: {
+    title: 'The boot waits for a store',
+    message: ({ reason, waitMs }: Values<'reason' | 'waitMs'>) =>
+      `The boot waits up to ${waitMs} ms for a store. ${reason}`,
+    fix: 'To wait for another time, set bootWaitMs.',
+  },
   STORE_MISSING: {
     title: 'No store is set',
     message: 'No store is set, so the locks are in memory, and no other process sees them.',

@@ -16,6 +16,7 @@ import {
 } from '../../../sql/index.js';
 import { DEFAULT_IDEMPOTENCY_TABLE, journalTableOf } from '../idempotency-table/index.js';
 import { PROCESS_TABLE } from '../lease-table/index.js';
+import { connectionBudget } from './connection-budget.js';
 
 const QUERY_TIMEOUT_MS = 5_000;
 
@@ -36,11 +37,11 @@ const SETTINGS: Readonly<Record<Dialect, string>> = {
 export async function inspectDatabase(
   database: SqlDatabase,
   address: string,
-  { keeps }: Pick<InspectionTerms, 'keeps'>,
+  terms: InspectionTerms,
 ): Promise<ServerReport> {
   const own = new OwnConnections(database, 1);
   try {
-    return await own.run(QUERY_TIMEOUT_MS, (session) => inspect(session, database, address, keeps));
+    return await own.run(QUERY_TIMEOUT_MS, (session) => inspect(session, database, address, terms));
   } finally {
     await own.close();
   }
@@ -50,7 +51,7 @@ async function inspect(
   session: OwnSession,
   database: SqlDatabase,
   address: string,
-  keeps: InspectionTerms['keeps'],
+  { keeps, connections }: InspectionTerms,
 ): Promise<ServerReport> {
   const dialect = database.dialect;
   const sentAtMs = systemClock.wallMs();
@@ -90,7 +91,10 @@ async function inspect(
       );
   }
   const note = keeps === 'locks' && (await journalNote(session, database, isWritable));
-  return { address, findings, clockAheadMs, ...(note && { notes: [`${address} ${note}`] }) };
+  const notes = note ? [`${address} ${note}`] : [];
+  const budget = connections && (await connectionBudget(session, database, keeps, connections));
+  if (budget) (budget.isExceeded ? findings : notes).push(`${address} ${budget.text}`);
+  return { address, findings, clockAheadMs, ...(notes.length > 0 && { notes }) };
 }
 
 /** Undefined if the table of the journal is usable. */

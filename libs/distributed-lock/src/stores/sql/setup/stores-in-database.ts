@@ -5,13 +5,17 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { StoresAt, StoresAtOptions } from '../../../addresses/index.js';
 import { applyRules, hasCode, valueRule } from '../../../core/index.js';
 import { type DatabaseAddress, databaseAt } from '../../../sql/drivers/index.js';
-import { countdown } from '../../../sql/index.js';
+import { countdown, POOL_SIZE_RULE } from '../../../sql/index.js';
 import { recordTableStore } from '../idempotency-table/index.js';
 import { ForceReleaseFence } from './force-release-fence.js';
 import { inspectDatabase } from './inspect-database.js';
 import { lockStoreIn } from './sql-stores.js';
 
-const RULES = { createTables: valueRule('flag', false), migrationMs: valueRule('duration', 10_000) };
+const RULES = {
+  createTables: valueRule('flag', false),
+  migrationMs: valueRule('duration', 10_000),
+  poolSize: POOL_SIZE_RULE,
+};
 
 /**
  * Makes the stores for the address of a database, as `storesAt()` and `forRoot({ store: 'postgres://…' })`
@@ -22,12 +26,12 @@ const RULES = { createTables: valueRule('flag', false), migrationMs: valueRule('
  * if (address.kind === 'postgres') await storesInDatabase(address).locks.open?.();
  */
 export function storesInDatabase(place: DatabaseAddress, options: StoresAtOptions = {}): StoresAt {
-  const { createTables, migrationMs, tls } = applyRules(options, RULES);
+  const { createTables, migrationMs, tls, poolSize } = applyRules(options, RULES);
   const database = { ...databaseAt(place, tls), createsTables: createTables || place.kind === 'sqlite' };
   return {
-    locks: opensWhenMigrated(lockStoreIn(database), migrationMs),
+    locks: opensWhenMigrated(lockStoreIn(database, { poolSize }), migrationMs),
     records() {
-      const store = recordTableStore(database);
+      const store = recordTableStore(database, { poolSize });
       if (store.journal) opensWhenMigrated(store.journal, migrationMs);
       return opensWhenMigrated(store, migrationMs);
     },

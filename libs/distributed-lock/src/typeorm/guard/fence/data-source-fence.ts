@@ -50,6 +50,7 @@ interface DataSourceFenceOptions extends ResumeOptions {
   readonly transactions: Transactions;
   readonly idleLimits: IdleLimits;
   readonly staleSessions: StaleSessions;
+  readonly poolSize: number;
   /** True: the fence is raised before the body of the lock runs. False: before its first statement here. */
   readonly onAcquire: boolean;
   /** Called with each lease that protects rows of this DataSource. */
