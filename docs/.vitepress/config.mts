@@ -124,6 +124,7 @@ export default defineConfig({
         items: [
           page('Locking', '/locking'),
           page('Idempotency', '/idempotency'),
+          page('Payments and steps', '/steps'),
           page('HTTP', '/http'),
           page('Fencing with TypeORM', '/fencing-tokens'),
           page('Fencing with other ORMs', '/fenced-transactions'),
@@ -213,6 +214,7 @@ export default defineConfig({
             items: [
               page('Locks', '/edge-cases/locks'),
               page('Idempotency', '/edge-cases/idempotency'),
+              page('Steps', '/edge-cases/steps'),
               page('HTTP', '/edge-cases/http'),
               page('Fencing', '/edge-cases/fencing'),
               page('Other ORMs', '/edge-cases/other-orms'),
