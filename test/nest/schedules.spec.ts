@@ -21,6 +21,8 @@ function Monitored(handsOnArguments = true): MethodDecorator {
 class Jobs {
   /** By method, what this process held while it ran. */
   readonly seen: Record<string, string[][]> = {};
+  /** Of each run of `stalled()`. A run that counts as a direct call has none. */
+  readonly plannedTimes: (number | undefined)[] = [];
 
   constructor(private readonly locks: LockService) {}
 
@@ -54,6 +56,13 @@ class Jobs {
   @Locked('dropped')
   async dropped(): Promise<void> {
     return this.#note('dropped');
+  }
+
+  @Cron(CronExpression.EVERY_SECOND, { name: 'stalled' })
+  @Locked('stalled')
+  async stalled(plannedAt: Date): Promise<void> {
+    this.plannedTimes.push(plannedAt?.getTime());
+    return this.#note('stalled');
   }
 
   locksOf(job: string): string[] {
@@ -110,6 +119,26 @@ describe('a scheduled method with @Locked', () => {
     expect(byHand()).toBe(2);
     await registry.getCronJob('above').fireOnTick();
     await eventually(() => expect(byHand()).toBe(3));
+  });
+
+  it('runs a tick once if `cron` fires twice for it, after a stall', async () => {
+    const missed = jest.spyOn(console, 'warn').mockImplementation(() => undefined);
+    const job = registry.getCronJob('stalled');
+    const getTimeout = job.cronTime.getTimeout.bind(job.cronTime);
+    const before = job.lastDate();
+    // The next time passes while `cron` computes its timeout, just after the timer has fired.
+    const stall = jest.spyOn(job.cronTime, 'getTimeout').mockImplementation(() => {
+      if (job.lastDate() === before) return getTimeout();
+      stall.mockRestore();
+      return -5;
+    });
+    await eventually(() =>
+      expect(missed).toHaveBeenCalledWith(expect.stringMatching(/"stalled".*Executing immediately/)),
+    );
+    missed.mockRestore();
+    const runs = jobs.seen['stalled']?.length ?? 0;
+    await eventually(() => expect(jobs.seen['stalled']?.length).toBeGreaterThan(runs));
+    expect(jobs.plannedTimes).toEqual([...new Set(jobs.plannedTimes)].filter((time) => time !== undefined));
   });
 
   it('says so if another decorator keeps it from knowing that a schedule has called it', async () => {

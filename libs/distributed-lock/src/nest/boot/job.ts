@@ -79,10 +79,19 @@ export class Job {
     const { everyMs } = this.definition;
     if (everyMs !== undefined) return this.#run(currentSlot(everyMs, systemClock.wallMs()), args, undefined);
     const job = requireCronJob(timer);
-    if ((job.lastDate() ?? null) === (this.#lastDates.get(job) ?? null))
-      return this.definition.runDirectly(args);
-    this.#lastDates.set(job, job.lastDate());
+    if (!this.#isFiredByTimer(job)) return this.definition.runDirectly(args);
     return this.#run(currentRun(job.cronTime, systemClock.wallMs()), args, 'timer');
+  }
+
+  /**
+   * Only a timer changes `lastDate()`. If `cron` misses its next deadline while it handles a timer, it calls the job
+   * twice in a row with one date. So a date counts as seen only after the current call stack has ended.
+   */
+  #isFiredByTimer(job: CronJob): boolean {
+    const lastDate = job.lastDate() ?? null;
+    if (lastDate === (this.#lastDates.get(job) ?? null)) return false;
+    void Promise.resolve().then(() => this.#lastDates.set(job, lastDate));
+    return true;
   }
 
   #run(planned: PlannedRun, args: Args, origin: Tick['origin']): Promise<void> {
