@@ -26,6 +26,7 @@ import {
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import request from 'supertest';
 
+import { handleWatcher } from '../../libs/distributed-lock/test/open-handles.js';
 import { eventually } from '../support/eventually.js';
 
 @Controller()
@@ -82,15 +83,7 @@ async function boot(shutdownGraceMs = 60_000, asynchronous = false): Promise<Boo
   return { app, store, closed };
 }
 
-/** What keeps the process alive now and did not before. */
-function addedSince(before: readonly string[]): string[] {
-  const left = [...before];
-  return process.getActiveResourcesInfo().filter((kind) => {
-    const i = left.indexOf(kind);
-    if (i >= 0) left.splice(i, 1);
-    return i < 0;
-  });
-}
+const watchHandles = handleWatcher();
 
 /** True once the application takes no new locks. */
 async function rejectsCalls(app: INestApplication): Promise<boolean> {
@@ -175,18 +168,18 @@ describe('an application that closes', () => {
   });
 
   it('leaves no timer and no handle behind', async () => {
-    const before = process.getActiveResourcesInfo();
+    const openHandles = watchHandles();
     const { app } = await boot(20);
     await Promise.all(
       Array.from({ length: 20 }, (_, i) => app.get(LockService).withLock(`key:${i}`, () => sleep(1))),
     );
     await app.get(LockService).acquire('never released');
     await app.close();
-    expect(addedSince(before)).toEqual([]);
+    expect(openHandles()).toEqual([]);
   });
 
   it('runs 1 000 calls of one locked method on one key in turn, and leaves no timer and no listener', async () => {
-    const before = process.getActiveResourcesInfo();
+    const openHandles = watchHandles();
     const added = jest.spyOn(AbortSignal.prototype, 'addEventListener');
     const removed = jest.spyOn(AbortSignal.prototype, 'removeEventListener');
     const { app } = await boot();
@@ -194,7 +187,7 @@ describe('an application that closes', () => {
     const results = await Promise.all(Array.from({ length: 1_000 }, () => work.countUp()));
     expect(results).toEqual(Array.from({ length: 1_000 }, (_, i) => i + 1));
     expect(app.get(LockService).busy).toBe(false);
-    expect(addedSince(before)).toEqual([]);
+    expect(openHandles()).toEqual([]);
     expect(added).toHaveBeenCalled();
     const left = new Set(added.mock.calls.map(([, listener]) => listener));
     for (const [, listener] of removed.mock.calls) left.delete(listener);
@@ -205,11 +198,11 @@ describe('an application that closes', () => {
 
   it('is kept alive by a lock that it holds, and by nothing of ours once the lock is released', async () => {
     const { app } = await boot();
-    const before = process.getActiveResourcesInfo();
+    const openHandles = watchHandles();
     const lease = await app.get(LockService).acquire('held');
-    expect(addedSince(before)).toContain('Timeout');
+    expect(openHandles()).toContain('Timeout');
     await lease.release();
-    await eventually(() => expect(addedSince(before)).toEqual([])); // callers are counted for a turn of the event loop
+    await eventually(() => expect(openHandles()).toEqual([])); // callers are counted for a turn of the event loop
     await app.close();
   });
 });

@@ -18,6 +18,7 @@ import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { createIdempotencyTable, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
 import type { DataSource } from 'typeorm';
 
+import { handleWatcher } from '../../../libs/distributed-lock/test/open-handles.js';
 import { describeWithServers } from '../../support/servers/index.js';
 import { bareStore } from '../../support/bare-store.js';
 import { claimOn, done, newId, settle, stateOf, take } from '../../support/record-steps.js';
@@ -37,10 +38,7 @@ function tableLike(purge: IdempotencyStore['purge']): IdempotencyStore & { reado
   return { ...bareStore(memoryIdempotencyStore()), purge, close: jest.fn(() => Promise.resolve()) };
 }
 
-/** Those that keep the process alive. */
-function timers(): number {
-  return process.getActiveResourcesInfo().filter((kind) => kind === 'Timeout').length;
-}
+const watchHandles = handleWatcher();
 
 function eventsOf(app: TestingModule): ApplicationEvent[] {
   const seen: ApplicationEvent[] = [];
@@ -141,9 +139,9 @@ describe('the regular purge', () => {
   });
 
   it('keeps no process alive', async () => {
-    const before = timers();
+    const openHandles = watchHandles();
     const app = await appWith({ store: tableLike(() => Promise.resolve(0)) });
-    expect(timers()).toBeLessThanOrEqual(before);
+    expect(openHandles()).not.toContain('Timeout');
     await app.close();
   });
 
@@ -163,7 +161,7 @@ describe('the regular purge', () => {
 
 describe('a purge under way when the application closes', () => {
   it('stops after its batch, before the store is closed, and leaves nothing behind', async () => {
-    const before = timers();
+    const openHandles = watchHandles();
     let endBatch!: (records: number) => void;
     const purge = jest.fn(() => new Promise<number>((resolve) => (endBatch = resolve)));
     const store = tableLike(purge);
@@ -180,7 +178,7 @@ describe('a purge under way when the application closes', () => {
     expect(store.close).toHaveBeenCalledTimes(1);
     expect(purge).toHaveBeenCalledTimes(1);
     expect(locks.busy).toBe(false);
-    expect(timers()).toBeLessThanOrEqual(before);
+    expect(openHandles()).not.toContain('Timeout');
   });
 
   it('does not wait out the pause between two batches', async () => {

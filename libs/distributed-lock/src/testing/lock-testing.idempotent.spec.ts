@@ -1,6 +1,7 @@
 import { Injectable } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 
+import { handleWatcher } from '../../test/open-handles.js';
 import { IdempotencyService } from '../idempotency/index.js';
 import { Idempotent, Locked, type IdempotencyModuleOptions } from '../nest/index.js';
 import { memoryIdempotencyStore } from '../stores/memory/index.js';
@@ -30,10 +31,7 @@ class Reports {
   }
 }
 
-/** Those that keep the process alive. */
-function timers(): number {
-  return process.getActiveResourcesInfo().filter((kind) => kind === 'Timeout').length;
-}
+const watchHandles = handleWatcher();
 
 describe('LockTesting.install() and @Idempotent', () => {
   let payouts: Payouts;
@@ -86,7 +84,7 @@ describe('LockTesting.install() and @Idempotent', () => {
   });
 
   it('ends with uninstall(): what runs then is not waited for, and leaves no timer', async () => {
-    const before = timers();
+    const openHandles = watchHandles();
     let end!: () => void;
     payouts.work = () => new Promise((resolve) => (end = resolve));
     const rejection = expect(payouts.pay('1')).rejects.toMatchObject({
@@ -96,7 +94,7 @@ describe('LockTesting.install() and @Idempotent', () => {
     await LockTesting.uninstall();
     end();
     await rejection;
-    expect(timers()).toBeLessThanOrEqual(before);
+    expect(openHandles()).not.toContain('Timeout');
     await expect(payouts.pay('2')).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
   });
 
