@@ -1,4 +1,4 @@
-import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 import { Opened } from '../support/opened.js';
@@ -81,38 +81,51 @@ const APPLICATION = `
   console.log(JSON.stringify({ responses, charges, stale, claimed, health: locks.status, measured, warnsOfReplicas }));
 `;
 
+/** What the application prints if all is well. */
+export const PAID_ONCE = {
+  responses: ['PAID', 'PAID'],
+  charges: 1,
+  stale: 'FENCED_OUT',
+  claimed: 0,
+  health: 'up',
+  measured: true,
+  warnsOfReplicas: false,
+};
+
 const VERSIONS = {
   lowest: (range: string) => /\d+\.\d+\.\d+/.exec(range)?.[0],
   newest: (range: string) => range.split('||').at(-1)?.trim(),
 };
+
+/** The version to install of each peer, at one end of its range. */
+export function peersAt(end: keyof typeof VERSIONS, { source }: PackedLibrary) {
+  const { peerDependencies } = JSON.parse(readFileSync(join(source, 'package.json'), 'utf8'));
+  const ranges = Object.entries<string>(peerDependencies).filter(([, range]) => range !== '*');
+  return Object.fromEntries(ranges.map(([name, range]) => [name, VERSIONS[end](range)]));
+}
+
+/** Installs the library with these peers in a new project, and returns what the application prints. */
+export async function payWith(peers: object, { folder, tarball }: PackedLibrary, opened: Opened) {
+  const project = mkdtempSync(join(folder, 'peers-'));
+  writeFileSync(join(project, 'package.json'), '{}');
+  writeFileSync(join(project, 'main.mjs'), APPLICATION);
+  const packages = Object.entries(peers).map(([name, version]) => `${name}@${version}`);
+  // The peers also constrain each other through optional peers that are not used here.
+  npm(['install', '--legacy-peer-deps', '--ignore-scripts', '--no-audit', tarball, ...packages], project);
+  const urls = {
+    REDIS: opened.server(await startRedis()).url,
+    DATABASE: opened.server(await startPostgres()).url,
+  };
+  return JSON.parse(run(process.execPath, ['main.mjs'], project, urls));
+}
 
 export function describePeerRanges(packed: () => PackedLibrary): void {
   describeWithServers(['redis', 'postgres'], 'peer ranges', () => {
     const opened = new Opened();
 
     it.each(['lowest', 'newest'] as const)('works with the %s version of each peer', async (end) => {
-      const { folder, source, tarball } = packed();
-      const { peerDependencies } = JSON.parse(readFileSync(join(source, 'package.json'), 'utf8'));
-      const peers = Object.entries<string>(peerDependencies)
-        .filter(([, range]) => range !== '*')
-        .map(([name, range]) => `${name}@${VERSIONS[end](range)}`);
-      const project = join(folder, end);
-      mkdirSync(project);
-      writeFileSync(join(project, 'package.json'), '{}');
-      writeFileSync(join(project, 'main.mjs'), APPLICATION);
-      // The peers also constrain each other through optional peers that are not used here.
-      npm(['install', '--legacy-peer-deps', '--ignore-scripts', '--no-audit', tarball, ...peers], project);
-      const urls = {
-        REDIS: opened.server(await startRedis()).url,
-        DATABASE: opened.server(await startPostgres()).url,
-      };
-      expect(JSON.parse(run(process.execPath, ['main.mjs'], project, urls))).toEqual({
-        responses: ['PAID', 'PAID'],
-        charges: 1,
-        stale: 'FENCED_OUT',
-        claimed: 0,
-        health: 'up',
-        measured: true,
+      expect(await payWith(peersAt(end, packed()), packed(), opened)).toEqual({
+        ...PAID_ONCE,
         warnsOfReplicas: end === 'lowest',
       });
     });
