@@ -1,0 +1,95 @@
+// Decides which specs of the full suite a CI run includes. ci-specs.mjs prints them for `.ci/run`.
+import { createHash } from 'node:crypto';
+
+/** These run every time, besides those that the guarantees need. Each is a spec or a folder. */
+export const ALWAYS = [
+  'test/architecture',
+  'test/compatibility',
+  'test/orm',
+  'test/packaging/nest-versions.full.spec.ts',
+  'test/typeorm/typeorm-0.3.full.spec.ts',
+];
+
+/** These can take many minutes each, so they are left out of the rotation. */
+export const TOO_LONG = [
+  'simulation/simulation.full.spec.ts',
+  'test/demo/database-locks.full.spec.ts',
+  'test/demo/embedded.full.spec.ts',
+  'test/demo/lock-servers.full.spec.ts',
+  'test/demo/servers.full.spec.ts',
+  'test/guarantees/races/random-owners.full.spec.ts',
+  'test/packaging/orm-recipes.full.spec.ts',
+  'test/packaging/package.full.spec.ts',
+  'test/soak',
+];
+
+/** Two for each of Jest's workers. */
+export const ROTATED_SPECS = 6;
+
+/** @typedef {{ text: string, tests: string[] }} Guarantee */
+
+/**
+ * Reads the rows of each table whose first column is "Guarantee".
+ *
+ * @param {string} markdown
+ * @returns {Guarantee[]} `tests` has the specs and folders that a row names in its last column
+ */
+export function guaranteesIn(markdown) {
+  const tables = markdown.match(/^\| *Guarantee *\|.*\n(?:\|.*\n?)+/gm) ?? [];
+  const rows = tables.flatMap((table) => table.trim().split('\n').slice(2));
+  return rows.map((row) => {
+    const cells = row.split(/(?<!\\)\|/).slice(1, -1);
+    const names = cells.at(-1)?.match(/(?<=`)(?:[\w./-]+spec\.ts|test\/[\w/-]+)(?=`)/g) ?? [];
+    return { text: cells[0]?.trim() ?? '', tests: [...names] };
+  });
+}
+
+/**
+ * The full specs of every run. A guarantee adds the first test that it names, unless another of its tests runs already.
+ *
+ * @param {readonly Guarantee[]} guarantees
+ * @param {readonly string[]} specs the paths of all specs
+ * @throws if a guarantee names no test, or one that does not exist
+ */
+export function requiredSpecs(guarantees, specs) {
+  const required = new Set(ALWAYS.flatMap((name) => specsNamed(name, specs)).filter(isFull));
+  for (const { text, tests } of guarantees) {
+    const named = tests.map((name) => specsNamed(name, specs));
+    const missing = tests.find((_, i) => named[i]?.length === 0);
+    if (missing) throw new Error(`The guarantee "${text}" names ${missing}, which does not exist.`);
+    if (!named[0]) throw new Error(`The guarantee "${text}" names no test. Name a spec in its last column.`);
+    if (named.flat().some((spec) => !isFull(spec) || required.has(spec))) continue;
+    for (const spec of named[0]) required.add(spec);
+  }
+  return [...required].sort();
+}
+
+/**
+ * A sample of the other full specs. The same commit always gets the same sample.
+ *
+ * @param {string} commit
+ * @param {readonly string[]} required
+ * @param {readonly string[]} specs the paths of all specs
+ */
+export function rotatedSpecs(commit, required, specs) {
+  const excluded = new Set([...required, ...TOO_LONG.flatMap((name) => specsNamed(name, specs))]);
+  /** @param {string} spec */
+  const rank = (spec) => createHash('sha256').update(`${commit} ${spec}`).digest().readUInt32BE();
+  const others = specs.filter((spec) => isFull(spec) && !excluded.has(spec));
+  return others.sort((a, b) => rank(a) - rank(b)).slice(0, ROTATED_SPECS);
+}
+
+/**
+ * @param {string} name a folder, or the end of a spec's path
+ * @param {readonly string[]} specs
+ */
+export function specsNamed(name, specs) {
+  return specs.filter(
+    (spec) => `/${spec}`.endsWith(`/${name}`) || spec.startsWith(`${name.replace(/\/$/, '')}/`),
+  );
+}
+
+/** @param {string} spec */
+function isFull(spec) {
+  return spec.endsWith('.full.spec.ts');
+}
