@@ -32,7 +32,7 @@ describe('the simulation detects a change that breaks the rule that', () => {
     const store = mistake.file.startsWith('stores/redis/') ? 'redis' : 'memory';
     const found = firstBroken(await WORLDS[store]([mistake]), mistake);
     expect(found).toBeDefined();
-    if (found) expect(honest[store].live(found.story).broken).toBeUndefined();
+    expect(honest[store].live(found!.story).broken).toBeUndefined();
   });
 
   it('at least 25 rules are tried', () => {

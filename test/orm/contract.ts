@@ -220,13 +220,14 @@ export function transactions(bank: Bank): void {
   it('allows savepoints', async () => {
     const { locks, db, client } = await bank.replica();
     const { id, key, balance } = await bank.account();
+    const errors: unknown[] = [];
     const work = async (tx: unknown) => {
       await deposit(client, tx, id, 1);
       if (client.nested) {
         const inner = client.nested(tx, (own) =>
           deposit(client, own, id, 10).then(() => Promise.reject(DECLINED)),
         );
-        await expect(inner).rejects.toBe(DECLINED);
+        errors.push(await inner.catch((error: unknown) => error));
       } else {
         await client.execute(tx, 'SAVEPOINT mine');
         await deposit(client, tx, id, 10);
@@ -235,7 +236,7 @@ export function transactions(bank: Bank): void {
       await deposit(client, tx, id, 100);
     };
     await locks.withLock(key, () => db.transaction(work));
-    expect(await balance()).toBe(101);
+    expect([await balance(), errors]).toEqual([101, client.nested ? [DECLINED] : []]);
   });
 
   it('rejects a statement that would end the transaction, even if the work swallows that', async () => {

@@ -112,9 +112,10 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
     await outsider.run('INSERT INTO box (id) VALUES (1)');
     await outsider.run('INSERT INTO boxed (id, box) VALUES (2, 1)');
     const removed = outsider.run('DELETE FROM box WHERE id = 1');
-    if (seesCascades(dialect))
-      await expect(removed).rejects.toThrow(/nothing was changed: DELETE of table boxed/);
-    else await removed;
+    const outcome = await removed.then(() => 'removed', String);
+    expect(outcome).toMatch(
+      seesCascades(dialect) ? /nothing was changed: DELETE of table boxed/ : /^removed$/,
+    );
     const left = await plain.dataSource.query<unknown[]>('SELECT id FROM boxed');
     expect(left).toHaveLength(seesCascades(dialect) ? 1 : 0);
   });

@@ -110,16 +110,18 @@ describeOnEachDatabase('Migrations', (start, dialect) => {
     await dataSource.destroy();
   });
 
+  async function lockTablesOf(runner: QueryRunner) {
+    const found: boolean[] = [];
+    for (const name of ['lock_lease', 'lock_fence', 'idempotency_record'])
+      found.push(await runner.hasTable(name));
+    return found.join();
+  }
+
   it('create the tables of locks, fences and records in the transaction of the migration, and drop them', async () => {
     const migrations = [LockTables1700000000001];
     const dataSource = await database.connect({ migrations });
     const runner = dataSource.createQueryRunner();
-    const tables = async () => {
-      const found: boolean[] = [];
-      for (const name of ['lock_lease', 'lock_fence', 'idempotency_record'])
-        found.push(await runner.hasTable(name));
-      return found.join();
-    };
+    const tables = () => lockTablesOf(runner);
     await dataSource.runMigrations();
     expect(await tables()).toBe('true,true,true');
     for (const sql of createLockTablesSql(dialect)) await runner.query(sql);
@@ -128,15 +130,21 @@ describeOnEachDatabase('Migrations', (start, dialect) => {
     for (const sql of createLockTablesSql(dialect)) await runner.query(sql);
     expect(await tables()).toBe('true,true,true');
     for (const sql of dropLockTablesSql(dialect)) await runner.query(sql);
-    if (dialect !== 'mysql') {
-      await createLockTables(runner);
-      expect(await tables()).toBe('true,true,true');
-      await dropLockTables(runner);
-      expect(await tables()).toBe('false,false,false');
-    }
     await runner.release();
     await dataSource.destroy();
   });
+
+  if (dialect !== 'mysql')
+    it('create and drop those tables through a query runner', async () => {
+      const dataSource = await database.connect();
+      const runner = dataSource.createQueryRunner();
+      await createLockTables(runner);
+      expect(await lockTablesOf(runner)).toBe('true,true,true');
+      await dropLockTables(runner);
+      expect(await lockTablesOf(runner)).toBe('false,false,false');
+      await runner.release();
+      await dataSource.destroy();
+    });
 
   it('return readable SQL with complete statements, and run nothing', () => {
     const sql = [

@@ -144,7 +144,11 @@ describe.each(sessionLocks)('with $title, the connection to the server', (kind) 
       await eventually(() => lease.extend(LONG_TTL_MS));
       await expectTaken(other, key);
       lease.assertHeld();
-      await lease.release().catch((error: unknown) => expect(error).toMatchObject({ outcome: 'committed' }));
+      const outcome = await lease.release().then(
+        () => 'committed',
+        (error: { outcome?: string }) => error.outcome,
+      );
+      expect(outcome).toBe('committed');
       const next = await other.acquire(key, { waitMs: 60_000 });
       expect(next.token).toBeGreaterThan(lease.token);
       await Promise.all([next.release(), fresh.close(0)]);

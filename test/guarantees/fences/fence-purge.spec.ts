@@ -305,34 +305,38 @@ describeOnEachDatabase('Fence rows of keys that are no longer locked', (start, d
     await expect(then).rejects.toMatchObject({ code: 'FENCED_OUT' });
   });
 
-  it('are removed while their keys are locked again, and every new owner can write', async () => {
+  /** Locks and writes 25 keys whose fence rows can be purged, while `during` runs. */
+  async function writeAll(during: () => Promise<unknown>): Promise<unknown[]> {
     const ids = Array.from({ length: 25 }, () => `${++lastId}`);
     await seed(owner, ...ids);
     for (const id of ids) await owner.locks.withLock(`invoice:${id}`, () => undefined);
     await purge();
     await purge();
-    const writeAll = async (during: () => Promise<unknown>): Promise<unknown[]> => {
-      const done = during();
-      const outcomes = await Promise.all(
-        ids.map((id) =>
-          elsewhere(() =>
-            owner.locks.withLock(`invoice:${id}`, () =>
-              owner.repository(Invoice).update({ id }, { paid: 1 }),
-            ),
-          ).then(
-            () => 'written',
-            (error: { code?: string }) => error.code,
-          ),
+    const done = during();
+    const outcomes = await Promise.all(
+      ids.map((id) =>
+        elsewhere(() =>
+          owner.locks.withLock(`invoice:${id}`, () => owner.repository(Invoice).update({ id }, { paid: 1 })),
+        ).then(
+          () => 'written',
+          (error: { code?: string }) => error.code,
         ),
-      );
-      await done;
-      return outcomes;
-    };
+      ),
+    );
+    await done;
+    return outcomes;
+  }
+
+  it('are removed while their keys are locked again, and every new owner can write', async () => {
     expect(new Set(await writeAll(purge))).toEqual(new Set(['written']));
-    const careless = async (): Promise<void> => {
-      for (let i = 0; i < 50; i += 1)
-        await owner.dataSource.query('DELETE FROM lock_fence').catch(() => undefined);
-    };
-    if (dialect !== 'sqlite') expect(await writeAll(careless)).toContain('FENCED_OUT');
   });
+
+  if (dialect !== 'sqlite')
+    it('shut out new owners if a plain DELETE removes them', async () => {
+      const careless = async (): Promise<void> => {
+        for (let i = 0; i < 50; i += 1)
+          await owner.dataSource.query('DELETE FROM lock_fence').catch(() => undefined);
+      };
+      expect(await writeAll(careless)).toContain('FENCED_OUT');
+    });
 });

@@ -122,8 +122,11 @@ describeOnEachDatabase('The fence', (start, dialect) => {
       const wrong = owner.repository(Invoice).update({ id: 'case-A' }, { paid: 1 });
       await expect(wrong).rejects.toMatchObject({ code: 'FENCED_OUT' });
       const right = owner.repository(Invoice).update({ id: 'case-a' }, { paid: 1 });
-      if (isCaseSensitive) await right;
-      else await expect(right).rejects.toMatchObject({ code: 'FENCED_OUT' }); // it finds case-A
+      const outcome = await right.then(
+        () => 'written',
+        (error: { code?: string }) => error.code,
+      );
+      expect(outcome).toBe(isCaseSensitive ? 'written' : 'FENCED_OUT'); // a collation that ignores case finds case-A
     });
   });
 

@@ -33,10 +33,11 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
 
   it('is one statement on PostgreSQL, and a stamp and a read in one transaction elsewhere', async () => {
     await lease.run(() => readAndFence(Invoice, { id }));
-    if (dialect === 'postgres') return expect(statements).toHaveLength(1);
     const begin = dialect === 'sqlite' ? 'BEGIN' : 'START';
     const verbs = statements.map((sql) => sql.split(' ')[0]);
-    expect(verbs).toEqual([begin, 'UPDATE', 'SELECT', 'COMMIT']);
+    expect(verbs).toEqual(
+      dialect === 'postgres' ? [expect.any(String)] : [begin, 'UPDATE', 'SELECT', 'COMMIT'],
+    );
   });
 
   it('returns an entity that can be saved under the same lock, and not later', async () => {

@@ -49,12 +49,18 @@ function appWith(defaults: IdempotencyDefaults, options: IdempotentOptions = {})
 }
 
 describe('options of idempotent calls', () => {
-  it.each(WRONG)('rejects %s = %p at boot, for all calls and for one method', async (name, value) => {
-    const options = { [name]: value } as IdempotencyDefaults;
-    const sentence = new RegExp(`${name} is .*\\. Write`);
-    if (name !== 'onCrash') await expect(appWith(options)).rejects.toThrow(sentence);
-    await expect(appWith({}, options)).rejects.toThrow(sentence);
+  const sentenceAbout = (name: string) => new RegExp(`${name} is .*\\. Write`);
+
+  it.each(WRONG)('rejects %s = %p at boot, for one method', async (name, value) => {
+    await expect(appWith({}, { [name]: value })).rejects.toThrow(sentenceAbout(name));
   });
+
+  it.each(WRONG.filter(([name]) => name !== 'onCrash'))(
+    'rejects %s = %p at boot, for all calls',
+    async (name, value) => {
+      await expect(appWith({ [name]: value })).rejects.toThrow(sentenceAbout(name));
+    },
+  );
 
   it.each(WRONG)('rejects %s = %p of a single call, which does not run', async (name, value) => {
     const service = new IdempotencyService({ store: memoryIdempotencyStore() });

@@ -110,18 +110,21 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
     let key: string;
     beforeEach(() => (key = `${isolation} ${randomUUID()}`));
 
-    it('begins at that level', async () => {
-      const level = LEVEL_IN_FORCE[dialect];
-      if (level === null)
-        return expect(await owner.service.runOnce(key, { transactional }, effect(key))).toBe('effect');
-      const rows = await owner.service.runOnce(key, { transactional }, async (attempt) => {
-        await effect(key)(attempt);
-        if (dialect === 'mysql') await managerOf(attempt).query(`SELECT sleep(${SHOWN_AFTER_S})`);
-        return managerOf(attempt).query<object[]>(level);
+    const level = LEVEL_IN_FORCE[dialect];
+    if (level === null)
+      it('is accepted', async () => {
+        expect(await owner.service.runOnce(key, { transactional }, effect(key))).toBe('effect');
       });
-      const found = String(Object.values(rows[0] ?? {})[0]);
-      expect(found.toUpperCase()).toBe(isolation);
-    });
+    else
+      it('begins at that level', async () => {
+        const rows = await owner.service.runOnce(key, { transactional }, async (attempt) => {
+          await effect(key)(attempt);
+          if (dialect === 'mysql') await managerOf(attempt).query(`SELECT sleep(${SHOWN_AFTER_S})`);
+          return managerOf(attempt).query<object[]>(level);
+        });
+        const found = String(Object.values(rows[0] ?? {})[0]);
+        expect(found.toUpperCase()).toBe(isolation);
+      });
 
     it('completes a body that outlasts its lease, whose snapshot is then older than a renewal', async () => {
       const lease = new OutlastedLease(owner);

@@ -83,27 +83,31 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
       expect(statements.slice(commit + 1).filter((statement) => !statement.startsWith('SET '))).toEqual([]);
     });
 
-    it('rejects a write outside its transaction, unless that is declared as intended', async () => {
-      const beside = replica.service.runOnce(key, { transactional }, async (attempt) => {
+    const writeBeside = () =>
+      replica.service.runOnce(key, { transactional }, async (attempt) => {
         await write(managerOf(attempt), key, 'inside');
         await write(replica.dataSource, key, 'beside');
       });
-      if (dialect === 'sqlite') {
-        await beside; // one connection for all: there is no beside
-        return expect(await place.effectsOf(key)).toEqual(['beside', 'inside']);
-      }
-      await expect(beside).rejects.toMatchObject({
-        code: 'OUTSIDE_TRANSACTION',
-        message: expect.stringMatching(/@CurrentManager\(\) manager.*keepContext\(queue\)/) as string,
+
+    if (dialect === 'sqlite')
+      it('includes every write, because all share one connection', async () => {
+        await writeBeside();
+        expect(await place.effectsOf(key)).toEqual(['beside', 'inside']);
       });
-      expect(await place.effectsOf(key)).toEqual([]);
-      await replica.service.runOnce(key, { transactional }, async (attempt) => {
-        await write(managerOf(attempt), key, 'inside');
-        await unfenced('an audit trail', () => write(replica.dataSource, key, 'beside'));
-        await replica.dataSource.query('SELECT k FROM effect');
+    else
+      it('rejects a write outside its transaction, unless that is declared as intended', async () => {
+        await expect(writeBeside()).rejects.toMatchObject({
+          code: 'OUTSIDE_TRANSACTION',
+          message: expect.stringMatching(/@CurrentManager\(\) manager.*keepContext\(queue\)/) as string,
+        });
+        expect(await place.effectsOf(key)).toEqual([]);
+        await replica.service.runOnce(key, { transactional }, async (attempt) => {
+          await write(managerOf(attempt), key, 'inside');
+          await unfenced('an audit trail', () => write(replica.dataSource, key, 'beside'));
+          await replica.dataSource.query('SELECT k FROM effect');
+        });
+        expect(await place.effectsOf(key)).toEqual(['beside', 'inside']);
       });
-      expect(await place.effectsOf(key)).toEqual(['beside', 'inside']);
-    });
 
     if (dialect !== 'sqlite')
       it('lets pass what has a lock or a transaction of its own: a queue may have started it there', async () => {
@@ -162,21 +166,23 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
     });
 
     it('rejects a duplicate immediately as in progress, and gives the result to one that waits', async () => {
+      // On SQLite, a claim inside the transaction makes the duplicate wait for the only writer.
+      const isImmediate = dialect !== 'sqlite' || claim === 'first';
       let repeated!: Promise<string>;
       let waiting!: Promise<unknown>;
       await replica.service.runOnce(key, { transactional, waitMs: 0 }, async (attempt) => {
         const call = (waitMs: number): Promise<unknown> =>
           elsewhere(() => other.service.runOnce(key, { transactional, waitMs }, effect(key, 'two')));
         repeated = codeOf(call(0));
-        if (dialect !== 'sqlite' || claim === 'first') {
-          expect(await repeated).toBe('IDEMPOTENCY_IN_PROGRESS');
-        }
+        if (isImmediate) await repeated;
         waiting = call(LONG_WAIT_MS);
         waiting.catch(() => undefined);
         return effect(key, 'one')(attempt);
       });
       expect(await waiting).toBe('one');
-      expect(['IDEMPOTENCY_IN_PROGRESS', 'resolved: "one"']).toContain(await repeated);
+      expect(['IDEMPOTENCY_IN_PROGRESS', ...(isImmediate ? [] : ['resolved: "one"'])]).toContain(
+        await repeated,
+      );
       expect(await place.effectsOf(key)).toEqual(['one']);
     });
 

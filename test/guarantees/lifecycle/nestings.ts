@@ -154,8 +154,9 @@ export function testNestings(entry: Entry) {
     const isComplete = (cell: Cell) =>
       cluster.count(cell, 'outer', 'committed') > 0 && cluster.count(cell, 'inner', 'committed') > 0;
     expect(failing((cell) => victim.results.get(cell) !== 'paid' || isComplete(cell))).toEqual([]);
-    if (entry === 'cron' && fault.repeatsTick) expect(failing((cell) => other.results.has(cell))).toEqual([]);
-    if (entry === 'cron' && name === 'a shutdown') expect(other.results.size).toBe(0);
+    const mustRepeat = entry === 'cron' && fault.repeatsTick;
+    const mustNotRepeat = entry === 'cron' && name === 'a shutdown';
+    expect(failing((cell) => (other.results.has(cell) ? !mustNotRepeat : !mustRepeat))).toEqual([]);
 
     // Nothing stays held, so a retry succeeds without waiting.
     expect(victim.openTransactions).toBe(0);
@@ -168,8 +169,8 @@ export function testNestings(entry: Entry) {
           'running',
         ]);
     }
-    if (entry !== 'leader')
-      expect([...victim.locks.overview().held, ...other.locks.overview().waiting]).toEqual([]);
+    const inUse = [...victim.locks.overview().held, ...other.locks.overview().waiting];
+    expect(inUse.filter(({ key }) => !(entry === 'leader' && key.endsWith('-entry')))).toEqual([]);
     expect(await Promise.all(cells.map((cell) => other.pay(cell)))).toEqual(cells.map(() => 'paid'));
     expect(failing(isComplete)).toEqual([]);
 

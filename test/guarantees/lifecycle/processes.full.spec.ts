@@ -63,8 +63,8 @@ describeWithServers(['redis', 'postgres'], 'nested calls in real processes', () 
 
         for (const cell of cells) {
           const { id, outer, inner } = cell;
-          if (reported !== 'paid' || outer === 'idempotent')
-            expect(await other.get<Methods>(id).outer()).toBe('paid');
+          const isRetried = reported !== 'paid' || outer === 'idempotent';
+          expect(isRetried ? await other.get<Methods>(id).outer() : reported).toBe('paid');
           for (const key of lockKeysOf(cell)) expect((await locks.show(key)).holder).toBeNull();
           const rows: { level: string }[] = await dataSource.query(
             'SELECT level FROM effect WHERE namespace = $1 AND cell = $2',

@@ -64,35 +64,37 @@ function reportsWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): voi
     await expect(lease.extend(TTL.ttlMs)).rejects.toMatchObject({ code: 'LEASE_LOST' });
   });
 
-  it('lists what all processes hold and wait for, or says that it cannot', async () => {
-    const [one, other] = [await replica('billing-1'), await replica('billing-2')];
-    const { token } = await one.acquire('invoice:42', { ...TTL, waitMs: 30_000 });
-    if (!LISTS.test(kind)) {
-      await expect(other.list()).rejects.toThrow(
+  if (!LISTS.test(kind))
+    it('says that it cannot list its locks', async () => {
+      const one = await replica('billing-1');
+      await expect(one.list()).rejects.toThrow(
         `keeps no list of its locks. Look up one key: show('invoice:42')`,
       );
-      return;
-    }
-    const gaveUp = new AbortController();
-    const waiting = other.acquire('invoice:42', { waitMs: 60_000, signal: gaveUp.signal });
-    await eventually(async () =>
-      expect(await other.list({ prefix: 'invoice:' })).toMatchObject({
-        held: [
-          { key: 'invoice:42', template: 'invoice:…', holder: { name: 'billing-1', token }, ttlMs: 60_000 },
-        ],
-        waiting: [{ key: 'invoice:42', name: 'billing-2', calls: 1 }],
-      }),
-    );
-    expect(await other.list({ prefix: 'payout:' })).toEqual({ held: [], waiting: [] });
-    const neighbour = await replica('orders-1', 'orders');
-    expect(await neighbour.list()).toEqual({ held: [], waiting: [] });
-    expect((await one.show('invoice:42')).waiting).toMatchObject([{ name: 'billing-2', calls: 1 }]);
-    gaveUp.abort(new Error('enough'));
-    await expect(waiting).rejects.toThrow('enough');
-    // Its holder has not been notified yet, and still reports that it has the lock.
-    await other.forceRelease('invoice:42', { token, reason: 'a test' });
-    expect((await other.list()).held).toEqual([]);
-  });
+    });
+  else
+    it('lists what all processes hold and wait for', async () => {
+      const [one, other] = [await replica('billing-1'), await replica('billing-2')];
+      const { token } = await one.acquire('invoice:42', { ...TTL, waitMs: 30_000 });
+      const gaveUp = new AbortController();
+      const waiting = other.acquire('invoice:42', { waitMs: 60_000, signal: gaveUp.signal });
+      await eventually(async () =>
+        expect(await other.list({ prefix: 'invoice:' })).toMatchObject({
+          held: [
+            { key: 'invoice:42', template: 'invoice:…', holder: { name: 'billing-1', token }, ttlMs: 60_000 },
+          ],
+          waiting: [{ key: 'invoice:42', name: 'billing-2', calls: 1 }],
+        }),
+      );
+      expect(await other.list({ prefix: 'payout:' })).toEqual({ held: [], waiting: [] });
+      const neighbour = await replica('orders-1', 'orders');
+      expect(await neighbour.list()).toEqual({ held: [], waiting: [] });
+      expect((await one.show('invoice:42')).waiting).toMatchObject([{ name: 'billing-2', calls: 1 }]);
+      gaveUp.abort(new Error('enough'));
+      await expect(waiting).rejects.toThrow('enough');
+      // Its holder has not been notified yet, and still reports that it has the lock.
+      await other.forceRelease('invoice:42', { token, reason: 'a test' });
+      expect((await other.list()).held).toEqual([]);
+    });
 }
 
 describe('Who holds it, in memory', () => {

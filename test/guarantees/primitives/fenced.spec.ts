@@ -72,6 +72,20 @@ describeOnEachDatabase('Primitives on a fenced entity', (start, dialect) => {
     await lease.release();
   });
 
+  if (dialect !== 'sqlite')
+    it('is rejected in a transaction if it gets the entity alone', async () => {
+      await successor.dataSource.destroy();
+      successor = await owners.add({ plain: true });
+      const lease = await owners.hold(owner, `invoice:${id}`);
+      const beside = lease.run(() =>
+        owner.dataSource.transaction(() => transition(Invoice, id, 'READY', 'SETTLED')),
+      );
+      await expect(beside).rejects.toMatchObject({ code: 'OUTSIDE_TRANSACTION' });
+      await lease.release();
+      await successor.dataSource.destroy();
+      successor = await owners.add();
+    });
+
   it('takes the entity alone where one guarded DataSource has it, and is part of a transaction by the repository of its manager', async () => {
     await successor.dataSource.destroy();
     successor = await owners.add({ plain: true });
@@ -83,10 +97,6 @@ describeOnEachDatabase('Primitives on a fenced entity', (start, dialect) => {
       });
       await expect(failing).rejects.toThrow('rolled back');
       expect((await row()).status).toBe('READY');
-      if (dialect !== 'sqlite') {
-        const beside = owner.dataSource.transaction(() => transition(Invoice, id, 'READY', 'SETTLED'));
-        await expect(beside).rejects.toMatchObject({ code: 'OUTSIDE_TRANSACTION' });
-      }
       expect(await transition(Invoice, id, 'READY', 'SETTLED')).toBe(true);
     });
     await lease.release();

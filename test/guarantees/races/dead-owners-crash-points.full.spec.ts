@@ -249,7 +249,7 @@ describeWithServers(KINDS, 'An owner that freezes at any statement', () => {
             crashPoints.map(({ id, section }) => again(() => successor.run(section, id, 'NEXT'))),
           );
           // Without the limit it waits for the old owner. On PostgreSQL it has ended its session.
-          if (scene.kind !== 'postgres') expect(entered).toBe(false);
+          expect([false, scene.kind === 'postgres']).toContain(entered);
           scene.thaw();
           await Promise.all([ended, blocked]);
           return scene.statuses();

@@ -106,8 +106,7 @@ export function describeInterleavings(part: 'basic' | 'remaining'): void {
           it(`${what}, at ${isolation}, read ${reads} transaction()`, async () => {
             const played = await playAll({ isolation, reads, begins: 'transaction()', guards: false });
             const lost = played.filter(({ row, committed }) => row.length < committed.length);
-            if (safe) expect(lost).toEqual([]);
-            else expect(lost.length).toBeGreaterThan(5);
+            expect(lost.slice(0, 6)).toHaveLength(safe ? 0 : 6);
           });
         }
       }

@@ -96,8 +96,7 @@ describeOnEachDialect('Twenty locked calls with transactions at once', (start, d
           message: expect.stringContaining(`all ${poolSize} connections of the pool`) as string,
         });
       }
-      if (poolSize === 1) expect(rejected).toHaveLength(ids.length);
-      expect(rejected.length).toBeGreaterThan(0);
+      expect(rejected.length).toBeGreaterThanOrEqual(poolSize === 1 ? ids.length : 1);
       expect(await owner.repository(Invoice).countBy({ paid: 1 })).toBe(ids.length - rejected.length);
     });
 

@@ -249,8 +249,7 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
           () => 'rejected',
         );
         await written.promise;
-        if (how === 'maxHoldMs') lease.lose('max-hold');
-        else {
+        const forceRelease = async () => {
           const { locks } = how === 'forceRelease here' ? owner : other;
           // On MySQL, a holder in another process learns of it at its next renewal.
           const renew = () => dialect === 'mysql' && void lease.extend(LONG.ttlMs).catch(() => undefined);
@@ -259,7 +258,9 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
             released: true,
           });
           stop();
-        }
+        };
+        if (how === 'maxHoldMs') lease.lose('max-hold');
+        else await forceRelease();
         await owners.store.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 1_000);
         await other.locks.withLock(key, LONG, () => add(other.dataSource.manager));
         resume.resolve();

@@ -219,7 +219,8 @@ describeOnEachDialect('An application whose transactions are begun', (start, dia
           await billing.settle(id);
         });
         // All calls share the query runner of SQLite, so the manager must be passed there.
-        await (dialect === 'sqlite' ? expect(call).rejects.toMatchObject(tooLate) : call);
+        const [outcome] = await Promise.allSettled([call]);
+        expect(outcome).toMatchObject(dialect === 'sqlite' ? { reason: tooLate } : { status: 'fulfilled' });
         expect([await status(), await labels(name)]).toEqual(
           dialect === 'sqlite' ? ['READY', 0] : ['SETTLED', 1],
         );

@@ -152,10 +152,14 @@ describeOnEachAdapter('the response that is replayed', { controllers: [Responses
     expect(second.bytes).toEqual(first.bytes);
     expect(second.headers['content-type']).toBe(first.headers['content-type']);
     expectReplay(second);
-    if (path === 'bytes' && adapter === 'Fastify')
-      expect(second.bytes).toEqual(Buffer.from([0, 255, 128, 10]));
     expect(app().calls.count).toBe(1);
   });
+
+  if (adapter === 'Fastify')
+    it('is the raw bytes of a Buffer', async () => {
+      const [, second] = await app().twice('/responses/bytes', { key });
+      expect(second.bytes).toEqual(Buffer.from([0, 255, 128, 10]));
+    });
 
   it.each([
     ['JSON', 'application/json', '{"a":{"b":[1]},"c":"x"}'],

@@ -233,8 +233,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     ['empty', 204, ''],
   ])('is replayed, byte for byte: %s', async (path, status, text) => {
     const [first, second] = await app().twice(`/responses/${path}`, { key });
-    expect(first).toMatchObject({ status, ...(text !== undefined && { text }) });
-    if (path === 'file') expect(first.bytes).toEqual(Buffer.from([0, 255, 128, 101, 110, 100]));
+    expect([first.status, first.bytes]).toEqual([status, Buffer.from(text ?? [0, 255, 128, 101, 110, 100])]);
     expectSame(first, second);
     expect(app().calls.count).toBe(1);
   });

@@ -116,20 +116,18 @@ const key = 'k1';
 
 describeOnEachAdapter('a response that cannot be stored', { controllers: [Responses] }, (app) => {
   it.each([
-    ['large', 201, 'content'],
-    ['large-file', 201, 'content'],
-    ['large-entity', 201, 'content'],
-    ['past-nest', 201, 'content'],
-    ['by-response', 202, 'content'],
-    ['failing-file', undefined, ''],
+    ['large', /^201$/, 'content'.repeat(200)],
+    ['large-file', /^201$/, 'content'.repeat(200)],
+    ['large-entity', /^201$/, 'content'.repeat(200)],
+    ['past-nest', /^201$/, 'content'],
+    ['by-response', /^202$/, 'content'],
+    ['failing-file', /^[45]/, ''], // each adapter has a status of its own
   ])(
     'is sent once, and a retry gets an error that says the work was done: %s',
     async (path, status, text) => {
       const [first, second] = await app().twice(`/responses/${path}`, { key });
       expect(first.text).toContain(text);
-      if (status) expect(first.status).toBe(status);
-      else expect(first.status).toBeGreaterThanOrEqual(400); // each adapter has a status of its own
-      if (path.startsWith('large')) expect(first.text).toContain('content'.repeat(200));
+      expect(String(first.status)).toMatch(status);
       expect(problemOf(second)).toEqual({
         sent: 500,
         type: 'about:blank',

@@ -201,8 +201,8 @@ it("repeats no effect with onCrash: 'reject', in any stack of decorators", async
     expect(await run(program)).toHaveProperty('outcome');
     expect(new Set(effects).size).toBeLessThanOrEqual(1);
     // A retry decorator below @Idempotent is a loop inside the work.
-    if (stack.lastIndexOf('retry') < stack.indexOf('Idempotent'))
-      expect(effects.length).toBeLessThanOrEqual(1);
+    const loops = stack.lastIndexOf('retry') >= stack.indexOf('Idempotent');
+    expect(effects.length).toBeLessThanOrEqual(loops ? Infinity : 1);
   });
   await fc.assert(holds, { seed: SEED, numRuns: Number(process.env['PROGRAMS'] ?? 300) });
 }, 120_000);

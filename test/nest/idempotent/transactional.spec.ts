@@ -153,7 +153,7 @@ class Customers {
   }
 }
 
-describeOnEachDialect('@Idempotent({ transactional }) in an application', (start) => {
+describeOnEachDialect('@Idempotent({ transactional }) in an application', (start, dialect) => {
   let owners: Owners;
   let app: INestApplication<Server>;
   let billing: Billing;
@@ -229,28 +229,35 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
     expect(await dataSource.getRepository(Label).countBy({ name: 'red' })).toBe(1);
   });
 
-  it.each(['besides', 'besidesUnderLock'] as const)(
-    'rejects what an injected repository writes beside the transaction (%s)',
-    async (method) => {
-      const beside = billing[method](method);
-      if (owners.database.dialect === 'sqlite') return expect(await beside).toBeUndefined(); // one connection for all
+  if (dialect === 'sqlite') {
+    it.each(['besides', 'besidesUnderLock', 'inAnotherTransaction'] as const)(
+      'allows every write, because all share one connection (%s)',
+      async (method) => {
+        expect(await billing[method](method)).toBeUndefined();
+      },
+    );
+  } else {
+    it.each(['besides', 'besidesUnderLock'] as const)(
+      'rejects what an injected repository writes beside the transaction (%s)',
+      async (method) => {
+        const beside = billing[method](method);
+        await expect(beside).rejects.toMatchObject({
+          code: 'OUTSIDE_TRANSACTION',
+          message: expect.stringContaining('@CurrentManager() manager') as string,
+        });
+        expect(await dataSource.getRepository(Label).countBy({ name: method })).toBe(0);
+      },
+    );
+
+    it('rejects what another transaction writes under the lock of the call', async () => {
+      const beside = billing.inAnotherTransaction('beside');
       await expect(beside).rejects.toMatchObject({
         code: 'OUTSIDE_TRANSACTION',
-        message: expect.stringContaining('@CurrentManager() manager') as string,
+        message: expect.stringContaining('fencedTransaction(work, { manager })') as string,
       });
-      expect(await dataSource.getRepository(Label).countBy({ name: method })).toBe(0);
-    },
-  );
-
-  it('rejects what another transaction writes under the lock of the call', async () => {
-    const beside = billing.inAnotherTransaction('beside');
-    if (owners.database.dialect === 'sqlite') return expect(await beside).toBeUndefined();
-    await expect(beside).rejects.toMatchObject({
-      code: 'OUTSIDE_TRANSACTION',
-      message: expect.stringContaining('fencedTransaction(work, { manager })') as string,
+      expect(await statusOf('beside')).toBeUndefined();
     });
-    expect(await statusOf('beside')).toBeUndefined();
-  });
+  }
 
   it('gives a repeated request the response that was committed with the effect', async () => {
     const post = () => request(app.getHttpServer()).post('/labels/green').set('Idempotency-Key', 'k1');

@@ -166,7 +166,11 @@ describeWithServers(['etcd'], 'the etcd store on its server', () => {
       for (const ttlMs of [LONG_MS, 1.5 * LONG_MS]) await eventually(() => lease.extend(ttlMs));
       expect((await store.tryAcquire({ ...claim, key }, TIMEOUT_MS)).kind).toBe('busy');
       lease.assertHeld();
-      await lease.release().catch((error: unknown) => expect(error).toMatchObject({ outcome: 'committed' }));
+      const outcome = await lease.release().then(
+        () => 'committed',
+        (error: { outcome?: string }) => error.outcome,
+      );
+      expect(outcome).toBe('committed');
     });
     const response = await store.tryAcquire({ ...claim, key }, TIMEOUT_MS);
     if (response.kind === 'granted') tokens.push(response.token);

@@ -56,8 +56,10 @@ describeWithServers(['redis'], 'the Redis store on its server', () => {
     for (let i = 1; i <= 10; i += 1) {
       const response = await store.tryAcquire({ ...claim, ownerId: `owner ${i}` }, TIMEOUT_MS);
       const token = response.kind === 'granted' ? response.token : 0;
-      if (last > 2_000_000_000_000_000) expect(token).toBe(last + i);
-      else expect(token).toBeGreaterThan(1_700_000_000_000_000);
+      // A counter that is behind the server's clock jumps to that clock.
+      const [least, most] = last > 2e15 ? [last + i, last + i] : [1.7e15 + 1, Infinity];
+      expect(token).toBeGreaterThanOrEqual(least);
+      expect(token).toBeLessThanOrEqual(most);
       expect(await raw.mget(FENCE, OWN_FENCE)).toContain(String(token));
       await store.release({ ...claim, ownerId: `owner ${i}`, keepForMs: 0 }, TIMEOUT_MS);
     }

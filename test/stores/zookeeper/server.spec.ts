@@ -194,7 +194,11 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     for (const ttlMs of [LONG_MS, 1.2 * LONG_MS, 1.2 * LONG_MS]) await eventually(() => lease.extend(ttlMs));
     expect((await store.tryAcquire({ ...claim, key }, TIMEOUT_MS)).kind).toBe('busy');
     lease.assertHeld();
-    await lease.release().catch((error: unknown) => expect(error).toMatchObject({ outcome: 'committed' }));
+    const outcome = await lease.release().then(
+      () => 'committed',
+      (error: { outcome?: string }) => error.outcome,
+    );
+    expect(outcome).toBe('committed');
     const next = await serviceAt().service.acquire(key, { waitMs: 60_000 });
     expect(next.token).toBeGreaterThan(lease.token);
     await next.release();

@@ -193,7 +193,7 @@ describe('runOnce', () => {
     expect(fences[1]).toBeGreaterThan(fences[0] as number);
   });
 
-  it.each<[object, RegExp]>([
+  const WRONG_DEFAULTS: [object, RegExp][] = [
     [{ leaseMs: 0 }, /leaseMs is 0/],
     [{ leaseMs: 'soon' }, /leaseMs is 'soon'/],
     [{ leaseMs: Infinity }, /leaseMs is Infinity/],
@@ -203,14 +203,24 @@ describe('runOnce', () => {
     [{ waitMs: -1 }, /waitMs is -1/],
     [{ maxAttempts: 0 }, /maxAttempts is 0/],
     [{ maxResultBytes: 1.5 }, /maxResultBytes is 1.5/],
-    [{ onCrash: 'retry' }, /onCrash is retry/],
-  ])('rejects %j by name, before anything runs', async (options, message) => {
-    const { calls, events } = bench();
-    const rejection = await outcomeOf(calls.runOnce('k', options, () => 1));
-    expect(rejection).toMatchObject({ code: 'LOCK_CONFIG_INVALID', message: expect.stringMatching(message) });
-    if (!('onCrash' in options)) expect(() => bench({ defaults: options })).toThrow(message);
-    expect(events).toEqual([]);
+  ];
+
+  it.each(WRONG_DEFAULTS)('rejects the default %j by name', (defaults, message) => {
+    expect(() => bench({ defaults })).toThrow(message);
   });
+
+  it.each<[object, RegExp]>([...WRONG_DEFAULTS, [{ onCrash: 'retry' }, /onCrash is retry/]])(
+    'rejects %j by name, before anything runs',
+    async (options, message) => {
+      const { calls, events } = bench();
+      const rejection = await outcomeOf(calls.runOnce('k', options, () => 1));
+      expect(rejection).toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+        message: expect.stringMatching(message),
+      });
+      expect(events).toEqual([]);
+    },
+  );
 });
 
 describe('a body that fails', () => {
@@ -344,8 +354,10 @@ describe('after a crash', () => {
       };
       const result = await outcomeOf(test.calls.runOnce<string>('k', { onCrash }, () => 'run'));
       expect(seen).toEqual(['k', 2]);
-      if (verdict === 'reject') expect(result).toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
-      else expect(result).toBe(verdict === 'rerun' ? 'run' : 'found');
+      const ofWork = verdict === 'rerun' ? 'run' : 'found';
+      expect(result).toEqual(
+        verdict === 'reject' ? expect.objectContaining({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' }) : ofWork,
+      );
       const state = verdict === 'reject' ? 'abandoned' : 'done';
       expect(await test.calls.inspect('k')).toMatchObject({ state });
     }

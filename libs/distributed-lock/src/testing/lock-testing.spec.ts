@@ -152,16 +152,25 @@ describe('time in tests', () => {
       const waiting = locks.withLock('invoice:1', { waitMs: 60_000 }, () => 'in');
       await lease.release();
       await expect(waiting).resolves.toBe('in');
-      if (kind === 'modern') {
-        const held = await locks.acquire('invoice:1', { ttlMs: 3_000 });
-        await jest.advanceTimersByTimeAsync(60_000);
-        held.assertHeld();
-        const late = locks.withLock('invoice:1', { waitMs: 1_000 }, () => 'in');
-        const rejection = expect(late).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
-        await jest.advanceTimersByTimeAsync(1_500);
-        await rejection;
-        await held.release();
-      }
+      expect(locks.busy).toBe(false);
+      expect(jest.getTimerCount()).toBe(0);
+    } finally {
+      jest.useRealTimers();
+    }
+  });
+
+  it('renews and times out on the modern fake timers of the test runner', async () => {
+    jest.useFakeTimers();
+    try {
+      const locks = LockTesting.install();
+      const held = await locks.acquire('invoice:1', { ttlMs: 3_000 });
+      await jest.advanceTimersByTimeAsync(60_000);
+      held.assertHeld();
+      const late = locks.withLock('invoice:1', { waitMs: 1_000 }, () => 'in');
+      const rejection = expect(late).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
+      await jest.advanceTimersByTimeAsync(1_500);
+      await rejection;
+      await held.release();
       expect(locks.busy).toBe(false);
       expect(jest.getTimerCount()).toBe(0);
     } finally {

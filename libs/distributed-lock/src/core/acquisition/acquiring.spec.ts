@@ -89,7 +89,7 @@ describe('a wait that its signal aborts', () => {
     expect(locks.busy).toBe(false);
     expect(clock.armed).toBe(0);
     expect(store.acquires).toHaveLength(where === 'pause' ? store.acquires.length : 1);
-    if (where !== 'pause') expect(await store.taken(KEY)).toBe(false);
+    expect(await store.taken(KEY)).toBe(where === 'pause'); // by the other owner
   });
 
   it('just as it gets its turn sends nothing to the store', async () => {

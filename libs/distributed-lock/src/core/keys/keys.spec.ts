@@ -49,11 +49,14 @@ describe('a rendered key', () => {
 
   it('is the only text that matches its template with these values', () => {
     const near = fc.string({ maxLength: 16, unit: fc.constantFrom(...':%0123456789abcdefABCDEF3xé.~-') });
-    const property = fc.property(templates, near, (template, key) => {
-      const values = matchKey(parseKeyTemplate(template), key);
-      if (values) expect(render(template, values)).toBe(key);
-    });
-    fc.assert(property, { seed, numRuns: 1_000 });
+    const matches = fc
+      .sample(fc.tuple(templates, near), { seed, numRuns: 1_000 })
+      .flatMap(([template, key]) => {
+        const values = matchKey(parseKeyTemplate(template), key);
+        return values ? [{ key, rendered: render(template, values) }] : [];
+      });
+    expect(matches.length).toBeGreaterThan(10);
+    expect(matches.filter(({ key, rendered }) => key !== rendered)).toEqual([]);
   });
 
   it('does not match another template, another spelling, or more than the whole key', () => {

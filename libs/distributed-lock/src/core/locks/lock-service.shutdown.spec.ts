@@ -38,7 +38,7 @@ describe('closing the service', () => {
     pause.open();
     await Promise.all([held, clock.advance(1_000), closing]);
     expect(work).not.toHaveBeenCalled();
-    if (where !== 'busy') expect(await store.taken(KEY)).toBe(false);
+    expect(await store.taken(KEY)).toBe(where === 'busy'); // by the other owner
     expect(clock.armed).toBe(0);
     expect(locks.busy).toBe(false);
     expect(store.closed).toBe(1);

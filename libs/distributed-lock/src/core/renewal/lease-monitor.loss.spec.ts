@@ -100,16 +100,19 @@ describe('the loss of a lease', () => {
   });
 
   it('between the end of the body and the release is reported with its own reason', async () => {
+    const ends: unknown[] = [];
     for (let ticks = 0; ticks < 20; ticks++) {
       const { clock, locks } = lockBench();
       const call = locks.withLock('invoice:1', TTL, () => {
         void later(ticks, () => clock.block(9_000));
         return 'settled';
       });
-      const end = await outcomeOf(call);
-      if (end !== 'settled')
-        expect(end).toMatchObject({ code: 'LEASE_LOST', reason: 'expired', value: 'settled' });
+      ends.push(await outcomeOf(call));
     }
+    // An early stall loses the lease. A late one comes after the release.
+    const lost = ends.filter((end) => end !== 'settled');
+    expect([lost.length > 0, ends.at(-1)]).toEqual([true, 'settled']);
+    expect(lost).toMatchObject(lost.map(() => ({ code: 'LEASE_LOST', reason: 'expired', value: 'settled' })));
   });
 
   it('aborts the signal at once, with the loss as its reason', async () => {

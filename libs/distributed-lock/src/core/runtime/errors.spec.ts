@@ -67,10 +67,8 @@ describe('an error of this library', () => {
   });
 
   it.each(ROWS)('$code is a 4xx only while the work is known not to have run', ({ make }) => {
-    for (const outcome of OUTCOMES) {
-      const { statusCode } = make({ outcome });
-      if (outcome !== 'not-started') expect(statusCode).toBeGreaterThanOrEqual(500);
-    }
+    for (const outcome of ['committed', 'unknown'] as const)
+      expect(make({ outcome }).statusCode).toBeGreaterThanOrEqual(500);
   });
 
   it('has a code of its own, and every exported class is in the contract', () => {

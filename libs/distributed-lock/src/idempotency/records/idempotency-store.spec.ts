@@ -135,8 +135,8 @@ describe('the state machine of a record', () => {
   it.each(rows)('$from, $name', ({ from, state, name, step }) => {
     const next = nextRecordState(state, step);
     const expected = TABLE[from as keyof typeof states][name as keyof typeof steps];
-    if (!expected) expect(next).toBe(state);
-    else expect(next).toEqual(expected);
+    expect(next).toEqual(expected ?? state);
+    expect([state, expected && next]).toContain(next); // a step that changes nothing returns the same object
   });
 
   it('never lets a fence fall, also when the clock was set back', () => {

@@ -67,7 +67,7 @@ describe('toHttpException', () => {
     expect(exception?.getStatus()).toBe(status);
     expect(exception?.problem).toMatchObject({ status, code: error.code, outcome: error.outcome });
     expect(exception?.cause).toBe(error);
-    if (error.outcome === 'unknown') expect(status).toBeGreaterThanOrEqual(500);
+    expect(status).toBeGreaterThanOrEqual(error.outcome === 'unknown' ? 500 : 400);
   });
 
   it.each([

@@ -38,19 +38,29 @@ describe('statements of libsql', () => {
     database.prepare('INSERT INTO t VALUES (1) RETURNING v').all();
   const busy = expect.objectContaining({ code: 'SQLITE_BUSY' });
 
-  it('stay open after they met a busy database, unless they are settled', () => {
-    for (const settled of [false, true]) {
-      const [ours, other] = [connect(), connect()];
-      if (settled) settleStatements(ours);
-      other.exec('BEGIN IMMEDIATE');
-      const blocked = ours.prepare('UPDATE t SET v = 2');
-      expect(() => blocked.run()).toThrow(busy);
-      other.exec('COMMIT');
-      write(ours);
-      if (settled) expect(() => write(other)).not.toThrow();
-      else expect(() => write(other)).toThrow(busy);
-      blocked.run(); // run again, it is reset: the next round begins with nothing open
-    }
+  /** Lets a statement of `ours` meet a busy database, then writes on `ours`. */
+  function blockOnce(ours: ReturnType<typeof connect>, other: ReturnType<typeof connect>) {
+    other.exec('BEGIN IMMEDIATE');
+    const blocked = ours.prepare('UPDATE t SET v = 2');
+    expect(() => blocked.run()).toThrow(busy);
+    other.exec('COMMIT');
+    write(ours);
+    return blocked;
+  }
+
+  it('stay open after they met a busy database', () => {
+    const [ours, other] = [connect(), connect()];
+    const blocked = blockOnce(ours, other);
+    expect(() => write(other)).toThrow(busy);
+    blocked.run(); // resets it, so that nothing stays open
+  });
+
+  it('do not stay open after a busy database if they are settled', () => {
+    const [ours, other] = [connect(), connect()];
+    settleStatements(ours);
+    const blocked = blockOnce(ours, other);
+    expect(() => write(other)).not.toThrow();
+    blocked.run();
   });
 
   it('take the write lock when a transaction begins, and lose no write', () => {
