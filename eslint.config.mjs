@@ -1,6 +1,7 @@
 import eslint from '@eslint/js';
 import prettier from 'eslint-config-prettier';
 import { defineConfig } from 'eslint/config';
+import jest from 'eslint-plugin-jest';
 import globals from 'globals';
 import tseslint from 'typescript-eslint';
 
@@ -91,6 +92,12 @@ export default defineConfig(
       '@typescript-eslint/require-await': 'off',
       '@typescript-eslint/unbound-method': 'off',
     },
+  },
+  {
+    // An assertion that a condition skips lets the test pass without checking anything.
+    files: ['**/*spec.ts', 'test/**/*.ts'],
+    plugins: { jest },
+    rules: { 'jest/no-conditional-expect': 'error' },
   },
   {
     // These print: that is what they are for.

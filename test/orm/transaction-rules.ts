@@ -55,7 +55,7 @@ export function innerCalls(bank: Bank): void {
     expect(await balance()).toBe(2);
   });
 
-  it('rejects the stale owner of an inner lock, also after a savepoint has released its pin', async () => {
+  it('rejects the stale owner of an inner lock', async () => {
     const [{ db, locks, client, id, key, balance }, next] = [await setUp(bank), await bank.replica()];
     const overtake = () => next.locks.withLock(key, () => undefined);
     const stale = (tx: unknown) =>
@@ -65,7 +65,13 @@ export function innerCalls(bank: Bank): void {
         await deposit(client, tx, id, 1);
       });
     await expect(db.transaction(stale, OUTER)).rejects.toMatchObject({ code: 'FENCED_OUT' });
-    if (bank.kind === 'postgres') {
+    expect(await balance()).toBe(0);
+  });
+
+  if (bank.kind === 'postgres')
+    it('rejects the stale owner of an inner lock after a savepoint has released its pin', async () => {
+      const [{ db, locks, client, id, key, balance }, next] = [await setUp(bank), await bank.replica()];
+      const overtake = () => next.locks.withLock(key, () => undefined);
       const unpinned = async (tx: unknown) => {
         await client.execute(tx, 'SAVEPOINT mine');
         const lease = await locks.withLock(key, (own) => client.read(tx, id).then(() => own));
@@ -76,9 +82,8 @@ export function innerCalls(bank: Bank): void {
         await client.write(tx, id, 1);
       };
       await expect(db.transaction(unpinned, OUTER)).rejects.toMatchObject({ code: 'FENCED_OUT' });
-    }
-    expect(await balance()).toBe(0);
-  });
+      expect(await balance()).toBe(0);
+    });
 
   it('rejects a fenced write under an older snapshot, and warns of another', async () => {
     const { db, locks, client, id, key, pay, balance } = await setUp(bank);
@@ -102,15 +107,14 @@ export function innerCalls(bank: Bank): void {
       idempotency.runOnce(key, { onCrash: 'reject' }, () => deposit(client, tx, id, 100));
     await expect(db.transaction((tx) => credit(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
     const inSavepoint = async (tx: unknown) => {
-      if (client.nested) {
-        const inner = client.nested(tx, (own) => credit(own).then(fail));
-        return expect(inner).rejects.toBe(DECLINED);
-      }
+      if (client.nested)
+        return client.nested(tx, (own) => credit(own).then(fail)).catch((error: unknown) => error);
       await client.execute(tx, 'SAVEPOINT mine');
       await credit(tx);
       await client.execute(tx, 'ROLLBACK TO SAVEPOINT mine');
+      return 'rolled back';
     };
-    await db.transaction(inSavepoint, OUTER);
+    expect(await db.transaction(inSavepoint, OUTER)).toBe(client.nested ? DECLINED : 'rolled back');
     expect(await balance()).toBe(0);
     await db.transaction(credit, OUTER);
     await db.transaction(credit, OUTER);

@@ -35,9 +35,7 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     await lease.run(() => readAndFence(Invoice, { id }));
     const begin = dialect === 'sqlite' ? 'BEGIN' : 'START';
     const verbs = statements.map((sql) => sql.split(' ')[0]);
-    expect(verbs).toEqual(
-      dialect === 'postgres' ? [expect.any(String)] : [begin, 'UPDATE', 'SELECT', 'COMMIT'],
-    );
+    expect(verbs).toEqual(dialect === 'postgres' ? ['WITH'] : [begin, 'UPDATE', 'SELECT', 'COMMIT']);
   });
 
   it('returns an entity that can be saved under the same lock, and not later', async () => {

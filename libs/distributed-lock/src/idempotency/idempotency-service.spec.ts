@@ -355,9 +355,8 @@ describe('after a crash', () => {
       const result = await outcomeOf(test.calls.runOnce<string>('k', { onCrash }, () => 'run'));
       expect(seen).toEqual(['k', 2]);
       const ofWork = verdict === 'rerun' ? 'run' : 'found';
-      expect(result).toEqual(
-        verdict === 'reject' ? expect.objectContaining({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' }) : ofWork,
-      );
+      const unknown = expect.objectContaining({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+      expect(result).toEqual(verdict === 'reject' ? unknown : ofWork);
       const state = verdict === 'reject' ? 'abandoned' : 'done';
       expect(await test.calls.inspect('k')).toMatchObject({ state });
     }
