@@ -7,9 +7,9 @@ import type { Plugin } from 'esbuild';
  * them.
  */
 
-/** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for idempotency, for the dashboard, and for metrics. */
+/** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for idempotency, for warnings, for the dashboard, and for metrics. */
 const UNUSED =
-  /(?:world\/(?:deployment|process|record-server|story)|serialization\/typed-json|idempotency\/(?:purging|records\/idempotency-options)|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease))\.ts$/;
+  /(?:world\/(?:deployment|process|record-server|story)|serialization\/typed-json|warnings\/channel|runtime\/strict|keys\/unsafe-numbers|idempotency\/(?:purging|records\/idempotency-options)|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease))\.ts$/;
 
 /** In the place of each thing that such a file exports, there is something that does nothing. */
 export const withoutUnused: Plugin = {

@@ -1,7 +1,9 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
+import { NEWEST_STRICT, STRICT_SETS } from '../strict.js';
 import { WARNING_GROUPS, WARNINGS } from './catalogue.js';
+import type { WarningCode } from './channel.js';
 import type { WarningEntry, WarningText } from './entry.js';
 
 const PAGE = join(__dirname, '../../../../../../docs/warnings.md');
@@ -28,26 +30,29 @@ export class WarningAlerts {
 The events for warnings of the boot follow in \`onApplicationBootstrap\`. Several applications in one process see each other's warnings.
 
 Without Nest, and before the application starts, a warning is a process warning of the type \`LockWarning\`, with the same code. Where an
-entry below names a process warning, that one is emitted instead, also in Nest. \`node --disable-warning=TYPE\` keeps it off stderr.
+entry below names a process warning, that one is emitted instead. In Nest, it is emitted in addition to the log line. \`node --disable-warning=TYPE\` keeps it off stderr.
 
 Errors have [codes of their own](errors.md).
 `;
 
 const PLACEHOLDERS = new Proxy({}, { get: (_, name) => `<${String(name)}>` });
 const render = (text: WarningText) => (typeof text === 'string' ? text : text(PLACEHOLDERS as never));
-const inBackticks = (text: string) => text.replace(/"?<\w+>"?|\S*[<{@_*]\S*\w\S*/g, (code) => `\`${code}\``);
+const wrapped = (text: string) => text.replace(/(.{1,88})(?: |$)/g, '$1\n');
 
 function section([code, { title, message, fix, level, process }]: [string, WarningEntry]) {
   const facts = [
     `${title}.`,
+    STRICT_SETS[NEWEST_STRICT].includes(code as WarningCode) &&
+      '[`strict`](without-strict.md) has a rule for it.',
     level === 'error' && 'It is logged as an error.',
     process &&
       `Process warning: \`${process.type}\`${process.code ? `, with the code \`${process.code}\`` : ''}.`,
   ];
-  const advice = /^(?:Fix: )?<\w+>$/.test(render(fix))
-    ? 'The warning names it for your case.'
-    : inBackticks(render(fix).replace(/^Fix: /, ''));
-  return `### ${code}\n\n${facts.filter(Boolean).join(' ')}\n\n> ${inBackticks(render(message))}\n\n**Fix:** ${advice || 'None is needed.'}\n`;
+  const advice = render(fix).replace(/^Fix: /, '');
+  const isComputed = /^<\w+>$/.test(advice);
+  const text = wrapped(render(message)) + (advice && !isComputed ? `\n${wrapped(`Fix: ${advice}`)}` : '');
+  const about = [...facts, isComputed && 'The fix depends on your case, and follows the message.'];
+  return `### ${code}\n\n${about.filter(Boolean).join(' ')}\n\n\`\`\`text\n${text}\`\`\`\n`;
 }
 
 function page() {
