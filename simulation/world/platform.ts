@@ -53,8 +53,12 @@ export function emitProcessWarning(): void {}
 
 export const isSilenced = (): boolean => false;
 
-/** `keepContext()` is not simulated. */
-export class AsyncResource {}
+/** Neither `keepContext()` nor the shared timer of the system clock is simulated. */
+export class AsyncResource {
+  emitDestroy(): this {
+    return this;
+  }
+}
 export class EventEmitter {}
 
 export const types = {

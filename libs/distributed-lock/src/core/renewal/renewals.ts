@@ -3,6 +3,7 @@
 
 import { runOutside } from '../context/async-context.js';
 import { readInstant, type Clock, type Instant, type Timer } from '../runtime/clock.js';
+import { deadlinesOf } from '../runtime/deadlines.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
 import type { LockClaim, LockStore, RenewalAnswer } from '../store/store.js';
 import { requireRenewalResponses } from '../store/store-responses.js';
@@ -81,7 +82,7 @@ export class Renewals {
     this.#timer?.cancel();
     this.#timerAtMs = dueAtMs;
     const delayMs = Math.max(0, dueAtMs - this.clock.monotonicMs());
-    this.#timer = this.clock.schedule(delayMs, this.#wake);
+    this.#timer = deadlinesOf(this.clock, true).schedule(delayMs, this.#wake);
   }
 
   readonly #wake = (): void => runOutside(() => this.#sendDue());

@@ -55,7 +55,7 @@ export function nextSequenceNumber(): number {
 }
 
 /** Node turns a longer delay into 1 ms, so a lease of a month would be renewed without a pause. */
-const MAX_NODE_DELAY_MS = 2 ** 31 - 1;
+export const MAX_NODE_DELAY_MS = 2 ** 31 - 1;
 
 /** A Node timer that supports longer delays, by chaining several timeouts. */
 class NodeTimer implements Timer {

@@ -2,6 +2,7 @@
 // pause. Also the retry delay for a busy key.
 
 import { systemClock, type Clock, type Timer } from './clock.js';
+import { deadlinesOf, type Scheduler } from './deadlines.js';
 import { nextTurn } from './platform.js';
 
 const NO_SIGNALS: readonly AbortSignal[] = [];
@@ -51,7 +52,7 @@ export function withinTime<Response, Result = Response>(
     };
     const giveUp = (): void => settle(recover, new ResponseTimeoutError(timeoutMs));
     // The command has been sent, so creating the timer does not delay it. onResponseTimeout() explains the nextTurn().
-    const limit = new Wait(clock, { timeoutMs, signals }, (end) => {
+    const limit = new Wait(deadlinesOf(clock), { timeoutMs, signals }, (end) => {
       if (end === 'timed-out') nextTurn(giveUp);
       else if (end === 'aborted') giveUp();
     });
@@ -77,7 +78,7 @@ export function withinTime<Response, Result = Response>(
  */
 export function onResponseTimeout(timeoutMs: number, giveUp: () => void): () => void {
   let hasResponded = false;
-  const timer = systemClock.schedule(timeoutMs, () => nextTurn(() => hasResponded || giveUp()));
+  const timer = deadlinesOf(systemClock).schedule(timeoutMs, () => nextTurn(() => hasResponded || giveUp()));
   timer.unref?.(); // the command's connection keeps the process alive
   return () => {
     hasResponded = true;
@@ -159,7 +160,7 @@ export class Wait {
   #onEnd: ((how: WaitEnd) => void) | undefined;
 
   /** @param onEnd is called once. If one of the signals has aborted already, that is before the constructor returns */
-  constructor(clock: Clock, { timeoutMs, signals }: WaitLimit, onEnd: (how: WaitEnd) => void) {
+  constructor(clock: Scheduler, { timeoutMs, signals }: WaitLimit, onEnd: (how: WaitEnd) => void) {
     this.#signals = signals;
     this.#onEnd = onEnd;
     for (const signal of signals) endWith(signal, this);

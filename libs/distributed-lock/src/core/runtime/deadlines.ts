@@ -1,0 +1,102 @@
+// One Node timer for all deadlines: the timeouts of commands, and the next renewal. Nearly all of them are cancelled,
+// and creating and clearing a timer for each is a large part of the cost of a short lock.
+
+import { type Clock, MAX_NODE_DELAY_MS, systemClock, type Timer } from './clock.js';
+import { AsyncResource } from './platform.js';
+
+export type Scheduler = Pick<Clock, 'schedule'>;
+
+// They are looked up at import, so that a test that fakes them later does not strand the deadlines that are set.
+const { setTimeout: setNodeTimer, clearTimeout: clearNodeTimer } = globalThis;
+const nowMs = performance.now.bind(performance);
+// eslint-disable-next-line @typescript-eslint/unbound-method -- it is only compared
+const scheduleOfSystem = systemClock.schedule;
+/** Jest, Vitest and Sinon mark their timers so. A test may have installed them before the import. */
+const wasFakeAtImport = 'clock' in setNodeTimer || '_isMockFunction' in setNodeTimer;
+
+/**
+ * Schedules timers that are usually cancelled. Another clock, and fake timers, get a timer for each.
+ *
+ * @param keepsAlive false if the caller calls `unref()` on each timer
+ */
+export function deadlinesOf(clock: Clock, keepsAlive = false): Scheduler {
+  if (clock.schedule !== scheduleOfSystem || setTimeout !== setNodeTimer || wasFakeAtImport) return clock;
+  return keepsAlive ? KEEPING_ALIVE : IN_BACKGROUND;
+}
+
+const KEEPING_ALIVE: Scheduler = { schedule: (delayMs, run) => new Deadline(delayMs, run, true) };
+const IN_BACKGROUND: Scheduler = { schedule: (delayMs, run) => new Deadline(delayMs, run, false) };
+
+/** Like a Node timer, it runs in the async context in which it was set. */
+class Deadline extends AsyncResource implements Timer {
+  readonly atMs: number;
+
+  constructor(
+    delayMs: number,
+    readonly run: () => void,
+    readonly keepsAlive: boolean,
+  ) {
+    super('Deadline', { requireManualDestroy: true });
+    this.atMs = nowMs() + delayMs;
+    shared.add(this);
+  }
+
+  cancel(): void {
+    shared.remove(this);
+  }
+
+  /** Test runners ask this when they look for open handles. */
+  hasRef(): boolean {
+    return this.keepsAlive;
+  }
+}
+
+/** It stays armed when a deadline is cancelled. So it fires now and then for nothing, and a command in time never touches it. */
+class SharedTimer {
+  readonly #deadlines = new Set<Deadline>();
+  /** The timer outlives the call that arms it, and must not keep its async context. */
+  readonly #outsideCalls = new AsyncResource('Deadlines').emitDestroy();
+  #timeout: NodeJS.Timeout | undefined;
+  #armedForMs = Infinity;
+  #keepingAlive = 0;
+
+  add(deadline: Deadline): void {
+    this.#deadlines.add(deadline);
+    if (deadline.keepsAlive && this.#keepingAlive++ === 0) this.#timeout?.ref?.();
+    if (deadline.atMs < this.#armedForMs) this.#arm(deadline.atMs);
+  }
+
+  /** False if it has fired or was cancelled before. */
+  remove(deadline: Deadline): boolean {
+    if (!this.#deadlines.delete(deadline)) return false;
+    if (deadline.keepsAlive && --this.#keepingAlive === 0) this.#timeout?.unref?.();
+    deadline.emitDestroy();
+    return true;
+  }
+
+  #arm(atMs: number): void {
+    clearNodeTimer(this.#timeout);
+    this.#armedForMs = atMs;
+    this.#timeout = undefined;
+    if (atMs === Infinity) return;
+    const delayMs = Math.min(Math.max(1, Math.ceil(atMs - nowMs())), MAX_NODE_DELAY_MS);
+    this.#timeout = this.#outsideCalls.runInAsyncScope(() => setNodeTimer(() => this.#fire(), delayMs));
+    if (this.#keepingAlive === 0) this.#timeout.unref?.();
+  }
+
+  #fire(): void {
+    const firedAtMs = nowMs();
+    const due = [...this.#deadlines].filter(({ atMs }) => atMs <= firedAtMs);
+    try {
+      for (const deadline of due.sort((one, other) => one.atMs - other.atMs))
+        deadline.runInAsyncScope(() => this.remove(deadline) && deadline.run());
+    } finally {
+      // If one has thrown, the others are due at once.
+      let earliestMs = Infinity;
+      for (const { atMs } of this.#deadlines) earliestMs = Math.min(earliestMs, atMs);
+      this.#arm(earliestMs);
+    }
+  }
+}
+
+const shared = new SharedTimer();
