@@ -88,9 +88,9 @@ describeOnDatabases(['postgres'], 'outside a lock', (start) => {
       work: unfencedReadAndSave,
       statements: 5,
       comment: '',
-      extraPromises: 17,
+      extraPromises: 16,
     },
-    { name: 'a fenced read', work: fencedRead, statements: 1, comment: GUARD_COMMENT, extraPromises: 3 },
+    { name: 'a fenced read', work: fencedRead, statements: 1, comment: GUARD_COMMENT, extraPromises: 2 },
   ])('$name', ({ work, statements, comment, extraPromises }) => {
     it('sends the same statements as without the guard', async () => {
       sent.take();

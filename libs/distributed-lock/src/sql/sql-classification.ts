@@ -49,7 +49,7 @@ export class ClassifiedSql {
   /** The first keyword, in lower case. */
   readonly verb: string;
   /** True for one statement that is neither control nor setting. Nearly all are, and their first word decides that. */
-  readonly #isOrdinary: boolean;
+  readonly isOrdinary: boolean;
   #readings: readonly (readonly Token[])[] | undefined;
   #parsed: readonly Command[] | undefined;
   #writes: readonly SqlWrite[] | undefined;
@@ -61,7 +61,7 @@ export class ClassifiedSql {
   ) {
     this.verb = firstWordOf(scan(dialect, sql));
     const kind = KINDS.get(this.verb);
-    this.#isOrdinary = kind !== 'control' && kind !== 'setting' && !sql.includes(';');
+    this.isOrdinary = kind !== 'control' && kind !== 'setting' && !sql.includes(';');
   }
 
   /** On MySQL and MariaDB, under the default sql_mode. */
@@ -71,7 +71,7 @@ export class ClassifiedSql {
 
   /** How it changes the state of its session. A text that begins a transaction and also ends it changes nothing. */
   control(isInTransaction: boolean): Control {
-    if (this.#isOrdinary) return null;
+    if (this.isOrdinary) return null;
     const controls = this.#commands.flatMap(({ control }) => control ?? []);
     const end = controls.find((control) => control !== 'begin') ?? null;
     if (isInTransaction && end) return end;
@@ -81,18 +81,18 @@ export class ClassifiedSql {
 
   /** In the order of its statements. */
   get savepoints(): readonly SavepointCommand[] {
-    return this.#isOrdinary ? [] : this.#commands.flatMap(({ savepoint }) => savepoint ?? []);
+    return this.isOrdinary ? [] : this.#commands.flatMap(({ savepoint }) => savepoint ?? []);
   }
 
   /** True if a failure leaves open whether it has rolled back: one statement may have run before another failed. */
   get mayRollBackPartly(): boolean {
-    if (this.#isOrdinary || this.#commands.length < 2) return false;
+    if (this.isOrdinary || this.#commands.length < 2) return false;
     return this.#commands.some(({ control, savepoint }) => (control ?? savepoint?.action) === 'rollback');
   }
 
   /** The level that it sets for the open or the next transaction, such as `repeatable read`. */
   get isolation(): string | undefined {
-    if (this.#isOrdinary) return undefined;
+    if (this.isOrdinary) return undefined;
     let level: string | undefined;
     for (const { control, isolation } of this.#commands)
       level = control === 'commit' || control === 'rollback' ? undefined : (isolation ?? level);
@@ -101,7 +101,7 @@ export class ClassifiedSql {
 
   /** False if it only controls the transaction or the session. Then it takes no snapshot, and locks no row. */
   get usesData(): boolean {
-    return this.#isOrdinary || this.#commands.some((command) => command.usesData);
+    return this.isOrdinary || this.#commands.some((command) => command.usesData);
   }
 
   /** True if it begins with a query, and its text shows no write that belongs to that query. */
@@ -144,7 +144,7 @@ export class ClassifiedSql {
 
   /** True for one statement that reads or writes rows. It spares the scan of the statements that an ORM sends. */
   get #hasOnlyRows(): boolean {
-    return this.#isOrdinary && ['select', 'insert', 'update', 'delete', 'with'].includes(this.verb);
+    return this.isOrdinary && ['select', 'insert', 'update', 'delete', 'with'].includes(this.verb);
   }
 
   get #allReadings(): readonly (readonly Token[])[] {

@@ -57,8 +57,13 @@ interface RunnerGuardOptions {
 
 export class RunnerGuard {
   readonly #interceptors = new MethodLayer<QueryRunner>({
-    query: (runner, original: Query, sql: string, ...rest) =>
-      this.#query(this.#statement(runner, sql), (sent) => original(sent, ...rest)),
+    query: (runner, original: Query, sql: string, ...rest) => {
+      const statement = this.#statement(runner, sql);
+      if (!this.#needsNoStep(statement)) return this.#query(statement, (sent) => original(sent, ...rest));
+      statement.connection.isUsed = true;
+      this.shared.readings.beforeStatement(statement);
+      return original(sql, ...rest);
+    },
     stream: (runner, original: Query, sql: string, ...rest) =>
       this.#stream(this.#statement(runner, sql), (sent) => original(sent, ...rest)),
     startTransaction: (runner, original: Start, isolation) =>
@@ -100,6 +105,14 @@ export class RunnerGuard {
 
   #statement(runner: QueryRunner, sql: string): Statement {
     return new Statement(runner, sql, this.shared.dialect, this.shared.transactions);
+  }
+
+  /** True if no lock, transaction or idempotent call is near, and no fenced table is written. Steps 2 to 8 would then only send it. */
+  #needsNoStep({ leases, connection, classified, sql }: Statement): boolean {
+    const { sqlite, check } = this.options;
+    if (sqlite || leases.length > 0 || this.shared.transactions.hasContext || !connection.isIdle)
+      return false;
+    return classified.isOrdinary && (!check.mentionsFencedTable(sql) || classified.writes.length === 0);
   }
 
   /** Runs steps 2 to 8 of the list at the top of this file. */

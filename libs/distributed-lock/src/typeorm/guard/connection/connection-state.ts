@@ -43,4 +43,9 @@ export class ConnectionState {
   poolWait: Promise<unknown> | undefined;
 
   constructor(readonly runner: QueryRunner) {}
+
+  /** True if no statement waits, and no open or earlier transaction has rules for the next one. */
+  get isIdle(): boolean {
+    return this.queue.isFree && !this.transaction && !this.lastIdempotent && !this.lastRollback;
+  }
 }

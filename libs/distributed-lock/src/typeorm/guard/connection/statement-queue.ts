@@ -13,6 +13,10 @@ export class StatementQueue {
   #isTaken = false;
   #waiting: (() => void)[] | undefined;
 
+  get isFree(): boolean {
+    return !this.#isTaken;
+  }
+
   /** Undefined if the turn was free, so the usual case costs no promise. Each call needs one {@link pass}. */
   take(): Promise<void> | undefined {
     if (this.#isTaken) return new Promise((resolve) => (this.#waiting ??= []).push(resolve));

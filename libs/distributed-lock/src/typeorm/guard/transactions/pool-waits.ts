@@ -58,6 +58,7 @@ export class PoolWaits {
   }
 
   #connect(runner: QueryRunner, connect: () => Promise<unknown>): Promise<unknown> {
+    if (!this.transactions.hasContext) return connect();
     const beside = this.transactions.surrounding(runner).filter((each) => each.runner !== runner);
     if (beside.length === 0) return connect();
     const connecting = connect();

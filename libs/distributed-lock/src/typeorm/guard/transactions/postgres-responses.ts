@@ -24,7 +24,10 @@ export class PostgresResponses {
       if (connection.isObserved) return connecting;
       connection.isObserved = true;
       // This callback is registered first, so it runs before any statement is sent.
-      connecting.then((client) => this.#observe(client, runner)).catch(() => undefined); // the caller gets the error
+      connecting.then(
+        (client) => this.#observe(client, runner),
+        () => undefined,
+      ); // the caller gets the error
       return connecting;
     },
   });
