@@ -39,35 +39,40 @@ const NOTES = `## Special cases
 
 const SINGLE_SAVES = `## Single-statement saves
 
-On PostgreSQL, MariaDB and MySQL, \`save()\` of one row is one UPDATE, without SELECT, BEGIN and COMMIT. The result is TypeORM's, and the
-write has the guarantees of \`update()\`. To turn this off, set \`singleStatementSave: false\`, or pass \`{ transaction: true }\` to one call.
+\`save()\` always reads the row and compares it, as TypeORM does. If one guarded UPDATE follows, and nothing else needs the transaction, BEGIN
+and COMMIT are omitted. The write then has the guarantees of \`update()\`. To keep the transaction, set \`singleStatementSave: false\`, or pass
+\`{ transaction: true }\` to one call.
 
 ${table([
   ['Part', 'Condition'],
-  [
-    'Call',
-    'The lock of the row is the only lock held. No transaction is open. No option is set but `data` or `transaction: false`.',
-  ],
-  [
-    'Object',
-    'It was loaded under the lock, or is a plain object such as `{ id, status }`. No relation is set.',
-  ],
-  [
-    'Columns with a value',
-    'Text, UUID, string enum, integer, decimal, boolean, date or timestamp; on PostgreSQL also float. Other types only if they were loaded as NULL. No transformer or accessor.',
-  ],
+  ['Call', 'The lock of the row is the only lock held. No transaction is open. No option is set but `data`.'],
+  ['Object', 'It is one row that exists. No relation is set, and the object is not frozen.'],
   [
     'Entity',
-    'It has no listener, subscriber, lazy relation, tree or single-table inheritance. On MariaDB and MySQL: no version, update-date or generated column. On PostgreSQL: it is no view, and at boot its table has no rule and no `BEFORE UPDATE` row trigger of your own.',
+    'It has no listener, subscriber, accessor, lazy relation, tree or single-table inheritance. Version, update-date and generated columns need PostgreSQL, and no transformer.',
   ],
   [
     'DataSource',
-    'The guard enforces. There is no `isolationLevel`, custom type parser or `-FOUND_ROWS` flag, and no subscriber of queries or transactions.',
+    'It connects to PostgreSQL, MariaDB or MySQL without a pooler, with autocommit. The guard enforces. There is no `isolationLevel`, and no subscriber of queries or transactions.',
   ],
 ])}
-The UPDATE matches only if the loaded columns still have their values, and each other column in the object changes. A date that was not
-loaded must be NULL. Otherwise \`save()\` starts again the usual way, which costs one more statement. Statement-level triggers fire for that
-one too. [ADR 38](adr/0038-single-statement-saves.md) has the reasons.
+[ADR 38](adr/0038-single-statement-saves.md) has the reasons.
+
+## A write that waits for a row
+
+A guarded write may wait for a row that another transaction has locked. Meanwhile it keeps the next owner out. So when its lock is lost, for
+example at \`maxHoldMs\`, the holder cancels the statement from a connection of its own. It checks for that every 200 ms. The write fails with
+\`LEASE_LOST\`, and the next owner enters. A write that still waits for the connection pool is not sent.
+
+The outcome is \`unknown\`: the write may finish before the cancellation arrives. In these cases nothing is cancelled:
+
+- **The holder is frozen, or cannot reach the database.** The write may commit when it gets the row. The next owner waits for that, or fails with
+  \`STORE_UNAVAILABLE\`, so it never reads before the write.
+- **A pooler or proxy hides the session,** as PgBouncer does. The next owner waits in the same way. \`save()\` keeps its transaction there, and is
+  rolled back. A write outside a transaction, such as \`update()\`, may commit. Limit the wait on the server, with \`lock_timeout\` or
+  \`innodb_lock_wait_timeout\`.
+- **The write has only a received token,** or the guard is in observing mode.
+- **The database is SQLite.** Its busy timeout limits the wait.
 `;
 
 export function writePathsDocument(): string {
