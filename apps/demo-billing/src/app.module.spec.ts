@@ -30,6 +30,8 @@ describe('AppModule', () => {
       const { audit } = app.get<{ audit: readonly Audited[] }>(Symbol.for('nestjs-distributed-lock/audit'));
       expect(Object.fromEntries(audit.map(({ method, warnings }) => [method, warnings]))).toEqual({
         'BillingService.settle': [],
+        'InvoicesService.create': [],
+        'RefundsService.refund': [],
         'StatementsService.snapshot': [],
         'TransfersService.transfer': [],
         'NightlyReport.write': [],

@@ -17,6 +17,9 @@ async function bootstrap(): Promise<void> {
     .build();
   SwaggerModule.setup('api', app, () => SwaggerModule.createDocument(app, api));
 
+  const http = app.getHttpAdapter();
+  http.get('/', (_, response) => void http.redirect(response, 302, '/api'));
+
   const { port, host } = app.get<ConfigType<typeof appConfig>>(appConfig.KEY);
   await app.listen(port, host);
   const url = await app.getUrl();

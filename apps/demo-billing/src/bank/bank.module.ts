@@ -2,15 +2,18 @@ import { Module } from '@nestjs/common';
 import { TypeOrmModule } from '@nestjs/typeorm';
 
 import { BankAccount } from './bank-account.entity.js';
+import { BankController } from './bank.controller.js';
 import { ExchangeRates } from './exchange-rates.js';
 import { NightlyReport } from './nightly-report.js';
 import { Rate } from './rate.entity.js';
 import { Report } from './report.entity.js';
+import { SampleAccounts } from './sample-accounts.js';
 import { TransfersService } from './transfers.service.js';
 
 /** What goes on beside the invoices: transfers, a report each night, and one process that reads exchange rates. */
 @Module({
   imports: [TypeOrmModule.forFeature([BankAccount, Report, Rate])],
-  providers: [TransfersService, NightlyReport, ExchangeRates],
+  controllers: [BankController],
+  providers: [TransfersService, NightlyReport, ExchangeRates, SampleAccounts],
 })
 export class BankModule {}

@@ -1,4 +1,4 @@
-// Invoices, payments and statements. Locks and idempotency records come from the root module.
+// Invoices, payments, refunds and statements. Locks and idempotency records come from the root module.
 import { Module } from '@nestjs/common';
 import { TypeOrmModule } from '@nestjs/typeorm';
 
@@ -6,7 +6,10 @@ import { GatewayModule } from '../gateway/gateway.module.js';
 import { BillingService } from './billing.service.js';
 import { Invoice } from './invoice.entity.js';
 import { InvoicesController } from './invoices.controller.js';
+import { InvoicesService } from './invoices.service.js';
 import { PaymentsController } from './payments.controller.js';
+import { ReceiptMailer } from './receipt-mailer.js';
+import { RefundsService } from './refunds.service.js';
 import { SampleInvoices } from './sample-invoices.js';
 import { StatementRenderer } from './statement-renderer.js';
 import { StatementsService } from './statements.service.js';
@@ -14,6 +17,14 @@ import { StatementsService } from './statements.service.js';
 @Module({
   imports: [TypeOrmModule.forFeature([Invoice]), GatewayModule],
   controllers: [PaymentsController, InvoicesController],
-  providers: [BillingService, StatementsService, StatementRenderer, SampleInvoices],
+  providers: [
+    InvoicesService,
+    BillingService,
+    RefundsService,
+    ReceiptMailer,
+    StatementsService,
+    StatementRenderer,
+    SampleInvoices,
+  ],
 })
 export class BillingModule {}

@@ -1,60 +1,110 @@
-import { Test } from '@nestjs/testing';
-import { getRepositoryToken } from '@nestjs/typeorm';
+import { IdempotencyService } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { GatewayUnreachableError, PayoutGateway } from '../gateway/payout-gateway.js';
+import { startBilling, type BillingFixture } from '../../test/billing-fixture.js';
+import { CardDeclinedError, GatewayUnreachableError } from '../gateway/payment-gateway.js';
 import { BillingService } from './billing.service.js';
-import { Invoice } from './invoice.entity.js';
 
 LockTesting.setup(); // or once for all specs, in Jest's setupFilesAfterEnv
 
 describe('BillingService', () => {
-  const invoice = { id: '42', amountMinor: 1250n, currency: 'EUR', status: 'READY', settledAt: null };
-  const invoices = { findOneByOrFail: jest.fn(), update: jest.fn() };
-  const gateway = { send: jest.fn() };
-  let service: BillingService;
+  let billing: BillingFixture;
+  afterEach(() => billing.close());
 
-  beforeEach(async () => {
-    jest.resetAllMocks();
-    invoices.findOneByOrFail.mockResolvedValue(invoice);
-    const module = await Test.createTestingModule({
-      providers: [
-        BillingService,
-        { provide: getRepositoryToken(Invoice), useValue: invoices },
-        { provide: PayoutGateway, useValue: gateway },
-      ],
-    }).compile();
-    service = module.get(BillingService);
-  });
+  const settle = (card?: string) => billing.app.get(BillingService).settle('42', card);
+  const sentKeys = () => billing.gateway.charge.mock.calls.map(([charge]) => charge.idempotencyKey);
 
-  it('charges with the fencing token of the lock, and marks the invoice as settled', async () => {
-    await expect(service.settle('42')).resolves.toMatchObject({ invoiceId: '42', amount: '12.50 EUR' });
-    expect(gateway.send.mock.calls).toMatchObject([
-      [{ amountMinor: 1250n, fencingToken: LockTesting.tokenOf('invoice:42') }],
-    ]);
-    expect(invoices.update.mock.calls).toMatchObject([[{ id: '42' }, { status: 'SETTLED' }]]);
-  });
+  describe('at a gateway with idempotency keys', () => {
+    beforeEach(async () => void (billing = await startBilling('READY')));
 
-  it('returns the stored receipt to a retry', async () => {
-    const receipt = await service.settle('42');
-    await expect(service.settle('42')).resolves.toEqual(receipt);
-    expect(gateway.send).toHaveBeenCalledTimes(1);
-  });
-
-  it('repeats the idempotency key after a gateway timeout', async () => {
-    gateway.send.mockRejectedValueOnce(new GatewayUnreachableError());
-    await expect(service.settle('42')).rejects.toThrow(GatewayUnreachableError);
-    await service.settle('42');
-    const [first, second] = gateway.send.mock.calls.map(([charge]) => charge.idempotencyKey);
-    expect([typeof first, second]).toEqual(['string', first]);
-  });
-
-  it('does not charge after it has lost the lock', async () => {
-    invoices.findOneByOrFail.mockImplementation(async () => {
-      await LockTesting.lose('invoice:42');
-      return invoice;
+    it('charges with the fencing token of the lock, books the payment and mails the receipt', async () => {
+      const receipt = await settle();
+      expect(receipt).toMatchObject({ invoiceId: '42', amount: '100.00 EUR' });
+      expect(billing.gateway.charge.mock.calls).toMatchObject([
+        [
+          {
+            amountMinor: 10_000n,
+            fencingToken: LockTesting.tokenOf('invoice:42'),
+            idempotencyKey: 'payout:42',
+          },
+        ],
+      ]);
+      expect(await billing.invoice()).toMatchObject({ status: 'SETTLED', chargeId: 'ch_1' });
+      expect(billing.mailer.send.mock.calls).toEqual([[receipt]]);
     });
-    await expect(service.settle('42')).rejects.toMatchObject({ code: 'LEASE_LOST' });
-    expect(gateway.send).not.toHaveBeenCalled();
+
+    it('returns the stored receipt to a retry', async () => {
+      const receipt = await settle();
+      await expect(settle()).resolves.toEqual(receipt);
+      expect(sentKeys()).toHaveLength(1);
+    });
+
+    it('finishes a payment after a timeout without a retry, with the same key', async () => {
+      billing.gateway.charge.mockRejectedValueOnce(new GatewayUnreachableError());
+      await expect(settle()).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
+      await expect(settle('another card')).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
+      expect(await LockTesting.recover()).toEqual([]);
+      expect(sentKeys()).toEqual(['payout:42', 'payout:42']);
+      expect(await billing.invoice()).toMatchObject({ status: 'SETTLED' });
+    });
+
+    it.each(['charge', 'book', 'receipt'])(
+      'charges and mails once after a crash after "%s"',
+      async (step) => {
+        LockTesting.interruptAfter(step);
+        await expect(settle()).rejects.toMatchObject({ code: 'IDEMPOTENCY_LEASE_LOST' });
+        expect(await LockTesting.recover()).toEqual([]);
+        expect(sentKeys()).toHaveLength(1);
+        expect(await billing.invoice()).toMatchObject({ status: 'SETTLED' });
+        expect(billing.mailer.send.mock.calls).toEqual([[await settle()]]);
+      },
+    );
+
+    it('books a decline, and charges the next card under a new key', async () => {
+      billing.gateway.charge.mockRejectedValueOnce(new CardDeclinedError('declined'));
+      await expect(settle('bad')).rejects.toThrow(CardDeclinedError);
+      expect(await billing.invoice()).toMatchObject({ status: 'DECLINED' });
+      await settle('good');
+      expect(sentKeys()).toEqual(['payout:42', 'payout:42#2']);
+      expect(await billing.invoice()).toMatchObject({ status: 'SETTLED' });
+    });
+
+    it('books a decline that only the recovery sees', async () => {
+      billing.gateway.charge
+        .mockRejectedValueOnce(new GatewayUnreachableError())
+        .mockRejectedValueOnce(new CardDeclinedError('declined'));
+      await expect(settle('bad')).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
+      expect(await LockTesting.recover()).toEqual([]);
+      expect(await billing.invoice()).toMatchObject({ status: 'DECLINED' });
+      await expect(settle('good')).resolves.toMatchObject({ invoiceId: '42' });
+    });
+
+    it('does not charge after it has lost the lock', async () => {
+      const invoice = await billing.invoice();
+      jest.spyOn(billing.invoices, 'findOneByOrFail').mockImplementationOnce(async () => {
+        await LockTesting.lose('invoice:42');
+        return invoice;
+      });
+      await expect(settle()).rejects.toMatchObject({ code: 'LEASE_LOST' });
+      expect(sentKeys()).toEqual([]);
+    });
+  });
+
+  describe('at a gateway without idempotency keys', () => {
+    it('leaves a crash during the charge to an operator, and books what the operator has found', async () => {
+      billing = await startBilling('READY', { gatewayHasKeys: false });
+      LockTesting.interruptAfter('charge', { outcome: 'unknown' });
+      await expect(settle()).rejects.toMatchObject({ code: 'IDEMPOTENCY_LEASE_LOST' });
+      const calls = await LockTesting.recover();
+      expect(calls).toMatchObject([{ reason: 'unknown-step', step: 'charge' }]);
+      await expect(settle()).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+
+      await billing.app
+        .get(IdempotencyService)
+        .resolveStep('payout:42', 'charge', { completed: { chargeId: 'ch_9' } });
+      expect(await LockTesting.recover()).toEqual([]);
+      expect(await billing.invoice()).toMatchObject({ status: 'SETTLED', chargeId: 'ch_9' });
+      expect(sentKeys()).toHaveLength(1);
+    });
   });
 });

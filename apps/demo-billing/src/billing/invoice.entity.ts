@@ -1,7 +1,12 @@
 import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, Entity, PrimaryColumn } from 'typeorm';
 
-export type InvoiceStatus = 'READY' | 'SETTLED';
+/** `DECLINED`: the latest card was declined. The invoice is still due. */
+export const INVOICE_STATUSES = ['READY', 'DECLINED', 'SETTLED'] as const;
+export type InvoiceStatus = (typeof INVOICE_STATUSES)[number];
+
+/** Whole minor units are stored as text, since a driver may hand out a large number as a float. */
+const MINOR_UNITS = { to: (minor?: bigint) => minor?.toString(), from: (text: string) => BigInt(text) };
 
 /** Its rows are protected by the lock `invoice:<id>`: the database rejects a stale write. */
 @Entity('demo_billing_invoice')
@@ -16,10 +21,7 @@ export class Invoice {
   @Column('text')
   customer!: string;
 
-  /** Whole minor units. As text, since a driver may hand out a large number as a float. */
-  @Column('text', {
-    transformer: { to: (minor: bigint) => String(minor), from: (text: string) => BigInt(text) },
-  })
+  @Column('text', { transformer: MINOR_UNITS })
   amountMinor!: bigint;
 
   @Column('text')
@@ -34,6 +36,17 @@ export class Invoice {
   /** When it was noted as settled, in ISO 8601. */
   @Column('text', { nullable: true })
   settledAt!: string | null;
+
+  /** The gateway's id of the charge that paid it. */
+  @Column('text', { nullable: true })
+  chargeId!: string | null;
+
+  @Column({ type: String, default: '0', transformer: MINOR_UNITS })
+  refundedMinor!: bigint;
+
+  /** The sum of the refunds that have begun, and that the gateway has not confirmed yet. */
+  @Column({ type: String, default: '0', transformer: MINOR_UNITS })
+  refundPendingMinor!: bigint;
 
   /** The statement that was issued last. */
   @Column('text', { nullable: true })

@@ -1,6 +1,7 @@
-// Reads a tenant's invoices, and issues their statements.
-import { Controller, Get, Param, Post, Query, Req, UseGuards } from '@nestjs/common';
+// Creates and reads a tenant's invoices, and issues their statements.
+import { Body, Controller, Get, Param, Post, Query, Req, UseGuards } from '@nestjs/common';
 import {
+  ApiConflictResponse,
   ApiCreatedResponse,
   ApiOkResponse,
   ApiOperation,
@@ -10,10 +11,12 @@ import {
 import { InjectRepository } from '@nestjs/typeorm';
 import { MoreThan, Repository } from 'typeorm';
 
+import { amountField, dateField, textField } from '../http/body-fields.js';
 import { ApiInvoiceId, ApiTenant } from './invoice-api.js';
 import { InvoiceOwnerGuard, type TenantRequest } from './invoice-owner.guard.js';
-import { InvoiceDto, invoiceDto } from './invoice.dto.js';
+import { InvoiceDto, invoiceDto, NewInvoiceDto } from './invoice.dto.js';
 import { Invoice } from './invoice.entity.js';
+import { InvoicesService } from './invoices.service.js';
 import { StatementsService } from './statements.service.js';
 
 const PAGE_SIZE = 100;
@@ -24,8 +27,23 @@ const PAGE_SIZE = 100;
 export class InvoicesController {
   constructor(
     @InjectRepository(Invoice) private readonly invoices: Repository<Invoice>,
+    private readonly service: InvoicesService,
     private readonly statements: StatementsService,
   ) {}
+
+  @Post()
+  @ApiOperation({ summary: 'Create an invoice' })
+  @ApiCreatedResponse({ type: InvoiceDto, description: 'The invoice. A retry gets the same one.' })
+  @ApiConflictResponse({ description: 'Another invoice has this id.' })
+  async create(@Req() { tenant }: Required<TenantRequest>, @Body() body: NewInvoiceDto): Promise<InvoiceDto> {
+    const invoice = await this.service.create(textField(body, 'id'), {
+      tenant,
+      customer: textField(body, 'customer'),
+      ...amountField(body, textField(body, 'currency')),
+      dueDate: dateField(body, 'dueDate'),
+    });
+    return invoiceDto(invoice);
+  }
 
   @Get()
   @ApiOperation({ summary: `List invoices, ${PAGE_SIZE} at a time` })

@@ -1,29 +1,72 @@
-// Payments over HTTP. The client sends an `Idempotency-Key`, and repeats it in each retry.
-import { Controller, Param, Post, UseGuards } from '@nestjs/common';
-import { ApiCreatedResponse, ApiOperation } from '@nestjs/swagger';
-import { Idempotent } from 'nestjs-distributed-lock';
+// Payments and refunds over HTTP. The client sends an `Idempotency-Key`, and repeats it in each retry.
+import { createHash } from 'node:crypto';
 
+import { Body, Controller, Param, Post, UseGuards } from '@nestjs/common';
+import {
+  ApiBody,
+  ApiConflictResponse,
+  ApiCreatedResponse,
+  ApiOperation,
+  ApiPaymentRequiredResponse,
+} from '@nestjs/swagger';
+import { InjectRepository } from '@nestjs/typeorm';
+import { IdempotencyKey, Idempotent } from 'nestjs-distributed-lock';
+import { Repository } from 'typeorm';
+
+import { amountField, textField } from '../http/body-fields.js';
 import { BillingService } from './billing.service.js';
 import { ApiInvoiceId, ApiTenant } from './invoice-api.js';
 import { InvoiceOwnerGuard, type TenantRequest } from './invoice-owner.guard.js';
+import { Invoice } from './invoice.entity.js';
+import { NewPaymentDto, NewRefundDto, RefundDto } from './payment.dto.js';
 import { Receipt } from './receipt.js';
+import { RefundsService } from './refunds.service.js';
+
+/** Two tenants may choose the same key. */
+const caller = ({ tenant }: TenantRequest): string | undefined => tenant;
 
 @Controller('invoices')
 @UseGuards(InvoiceOwnerGuard)
 @ApiTenant()
 export class PaymentsController {
-  constructor(private readonly billing: BillingService) {}
+  constructor(
+    @InjectRepository(Invoice) private readonly invoices: Repository<Invoice>,
+    private readonly billing: BillingService,
+    private readonly refunds: RefundsService,
+  ) {}
 
   /**
    * There are two records. This one recognises the client's retry by its key. The one in `settle()` recognises the
-   * invoice, so a second key for the same invoice also gets the receipt, and no second charge.
+   * invoice, so a second key for the same invoice causes no second charge.
    */
   @Post(':id/pay')
-  @Idempotent({ caller: ({ tenant }: TenantRequest) => tenant }) // two tenants may choose the same key
+  @Idempotent({ caller })
   @ApiOperation({ summary: 'Pay an invoice' })
   @ApiInvoiceId()
+  @ApiBody({ type: NewPaymentDto, required: false })
   @ApiCreatedResponse({ type: Receipt, description: 'The invoice is paid.' })
-  async pay(@Param('id') id: string): Promise<Receipt> {
-    return this.billing.settle(id);
+  @ApiPaymentRequiredResponse({ description: 'The card was declined. Send another one, with a new key.' })
+  async pay(@Param('id') id: string, @Body() body?: NewPaymentDto): Promise<Receipt> {
+    return this.billing.settle(id, body?.card === undefined ? undefined : textField(body, 'card'));
+  }
+
+  /** An invoice may have many refunds, so the client's key tells them apart. */
+  @Post(':id/refunds')
+  @Idempotent({ caller })
+  @ApiOperation({ summary: 'Refund a part of a paid invoice' })
+  @ApiInvoiceId()
+  @ApiCreatedResponse({ type: RefundDto, description: 'The money is back on the card.' })
+  @ApiConflictResponse({ description: 'The invoice is not paid, or less than this amount is left.' })
+  async refund(
+    @Param('id') id: string,
+    @Body() body: NewRefundDto,
+    @IdempotencyKey() key?: string,
+  ): Promise<RefundDto> {
+    const { currency } = await this.invoices.findOneOrFail({
+      select: { id: true, currency: true },
+      where: { id },
+    });
+    const refundId = `re_${createHash('sha256').update(key!).digest('hex').slice(0, 16)}`;
+    return this.refunds.refund(id, refundId, amountField(body, currency));
   }
 }

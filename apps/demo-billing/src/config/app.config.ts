@@ -6,12 +6,14 @@ import { envFlag, envInteger, envRequiredInProduction, envText } from './environ
 export interface AppConfig {
   readonly host: string;
   readonly port: number;
-  /** Without it, a sandbox in this process accepts all payments. */
+  /** Without it, a sandbox in this process takes the payments. */
   readonly gatewayUrl: string | undefined;
   readonly gatewayTimeoutMs: number;
+  /** Whether the gateway honours idempotency keys. If not, a payment with an unknown outcome waits for an operator. */
+  readonly gatewayHasKeys: boolean;
   /** How long a payment takes in the sandbox. */
   readonly sandboxDelayMs: number;
-  /** Protects the dashboard. Without it, the dashboard is open. */
+  /** Protects the dashboard and the company's accounts. Without it, they are open. */
   readonly operatorPassword: string | undefined;
   /** Whether this replica runs scheduled jobs and takes part in leader elections. */
   readonly runJobs: boolean;
@@ -26,6 +28,7 @@ export const appConfig = registerAs('app', (): AppConfig => ({
   port: envInteger('PORT', 3000),
   gatewayUrl: envRequiredInProduction('GATEWAY_URL'),
   gatewayTimeoutMs: envInteger('GATEWAY_TIMEOUT_MS', 5_000),
+  gatewayHasKeys: envFlag('GATEWAY_HAS_KEYS', true),
   sandboxDelayMs: envInteger('SANDBOX_DELAY_MS', 5_000),
   operatorPassword: envRequiredInProduction('OPERATOR_PASSWORD'),
   runJobs: envFlag('RUN_JOBS', true),

@@ -12,8 +12,12 @@ import { envInteger, envText } from './environment.js';
 export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
   const inDatabase = storesIn(databaseUrl());
   return {
+    strict: '0.5',
     store: envText('LOCK_STORE') ?? inDatabase.locks,
-    idempotency: { store: envText('RECORD_STORE') ?? inDatabase.records },
+    idempotency: {
+      store: envText('RECORD_STORE') ?? inDatabase.records,
+      defaults: { leaseMs: envInteger('RECORD_LEASE_MS', 30_000) },
+    },
     defaults: { ttlMs: envInteger('LOCK_TTL_MS', 15_000), waitMs: envInteger('LOCK_WAIT_MS', 10_000) },
     namespace: 'billing',
     campaign: appConfig().runJobs,

@@ -1,4 +1,4 @@
-// Protects the lock dashboard with HTTP Basic authentication: the user `operator`, and OPERATOR_PASSWORD.
+// Protects the lock dashboard and the company's accounts with HTTP Basic authentication: the user `operator`, and OPERATOR_PASSWORD.
 import { createHash, timingSafeEqual } from 'node:crypto';
 import type { IncomingMessage, ServerResponse } from 'node:http';
 

@@ -1,5 +1,6 @@
+import { ACCOUNTS, OPENING_CENTS } from '../../../demo-billing/src/bank/sample-accounts.js';
 import type { LedgerReport } from '../gateway/charge.js';
-import { ACCOUNTS, OPENING_CENTS, type BankStatement } from '../storage/bank-book.js';
+import type { BankStatement } from '../storage/bank-book.js';
 import { RunJournal } from '../run/run-journal.js';
 import { accountJson } from './account-json.js';
 import { accountText } from './account-text.js';

@@ -1,5 +1,6 @@
+import { ACCOUNTS, OPENING_CENTS } from '../../../demo-billing/src/bank/sample-accounts.js';
 import { formatMoney } from '../../../demo-billing/src/money/money.js';
-import { ACCOUNTS, OPENING_CENTS, type BankStatement } from '../storage/bank-book.js';
+import type { BankStatement } from '../storage/bank-book.js';
 
 /** What the company has in all its accounts together. No transfer may change that. */
 export const ALL_CENTS = ACCOUNTS.length * OPENING_CENTS;

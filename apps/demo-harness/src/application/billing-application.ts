@@ -47,6 +47,7 @@ function appSettings({ gatewayAddress, hasJobs = false }: AppOptions): AppConfig
     port: 0,
     gatewayUrl: gatewayAddress,
     gatewayTimeoutMs: GATEWAY_TIMEOUT_MS,
+    gatewayHasKeys: true,
     sandboxDelayMs: 0,
     operatorPassword: undefined, // the harness listens on the loopback interface only
     runJobs: hasJobs,
@@ -60,6 +61,7 @@ function lockSettings(
   onEvent: IdempotencyListener | undefined,
 ): DistributedLockOptions {
   return {
+    strict: '0.5',
     store: () => lockStore(storage.locks),
     defaults: { ttlMs: leaseMs, waitMs },
     idempotency: {

@@ -1,4 +1,4 @@
-import type { ChargeRequest } from '../../../demo-billing/src/gateway/payout-gateway.js';
+import type { ChargeRequest } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import type { Money } from '../../../demo-billing/src/money/money.js';
 
 /** Money that has moved. */

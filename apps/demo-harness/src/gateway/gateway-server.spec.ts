@@ -7,18 +7,18 @@ import { HttpGateway } from '../../../demo-billing/src/gateway/http-gateway.js';
 import { GatewayServer } from './gateway-server.js';
 import { Ledger } from './ledger.js';
 import {
-  ChargeRejectedError,
+  RequestRejectedError,
   GatewayUnreachableError,
-  PayoutGateway,
+  PaymentGateway,
   StaleTokenError,
-} from '../../../demo-billing/src/gateway/payout-gateway.js';
+} from '../../../demo-billing/src/gateway/payment-gateway.js';
 
 describe('the payment gateway', () => {
   const folder = mkdtempSync(join(tmpdir(), 'gateway-'));
   const ledger = new Ledger(join(folder, 'ledger.jsonl'));
   const server = new GatewayServer(ledger, ['lost']);
   let address: string;
-  let gateway: PayoutGateway;
+  let gateway: PaymentGateway;
 
   beforeAll(async () => {
     address = await server.listen();
@@ -37,27 +37,32 @@ describe('the payment gateway', () => {
   };
 
   it('charges the amount to the last cent', async () => {
-    await gateway.send({ ...money, invoiceId: '請求書 1/a:b', fencingToken: 1, idempotencyKey: 'payout:1' });
+    await gateway.charge({
+      ...money,
+      invoiceId: '請求書 1/a:b',
+      fencingToken: 1,
+      idempotencyKey: 'payout:1',
+    });
     expect(await chargesOf('請求書 1/a:b')).toEqual([
       { ...money, invoiceId: '請求書 1/a:b', chargeId: expect.any(String) },
     ]);
   });
 
   it('rejects a former owner', async () => {
-    await gateway.send({ ...money, invoiceId: 'A', fencingToken: 2, idempotencyKey: 'payout:A' });
-    const late = gateway.send({ ...money, invoiceId: 'A', fencingToken: 1, idempotencyKey: 'payout:A' });
+    await gateway.charge({ ...money, invoiceId: 'A', fencingToken: 2, idempotencyKey: 'payout:A' });
+    const late = gateway.charge({ ...money, invoiceId: 'A', fencingToken: 1, idempotencyKey: 'payout:A' });
     await expect(late).rejects.toThrow(StaleTokenError);
   });
 
   it('loses the first response on demand: the caller does not know, and a second call is not charged', async () => {
     const charge = { ...money, invoiceId: 'lost', fencingToken: 1, idempotencyKey: 'payout:lost' };
-    await expect(gateway.send(charge)).rejects.toThrow(GatewayUnreachableError);
-    await gateway.send(charge);
+    await expect(gateway.charge(charge)).rejects.toThrow(GatewayUnreachableError);
+    await gateway.charge(charge);
     expect(await chargesOf('lost')).toHaveLength(1);
   });
 
   it('lists its ledger in pages', async () => {
-    for (const invoiceId of ['P1', 'P2', 'P3']) await gateway.send({ ...money, invoiceId });
+    for (const invoiceId of ['P1', 'P2', 'P3']) await gateway.charge({ ...money, invoiceId });
     const response = await fetch(`${address}/ledger?after=${ledger.report().charges.length - 3}&limit=2`);
     expect(parseLedgerReport(await response.text()).charges.map(({ invoiceId }) => invoiceId)).toEqual([
       'P1',
@@ -67,7 +72,7 @@ describe('the payment gateway', () => {
 
   it('is reported as unreachable, not as having rejected the call', async () => {
     const unreachable = new HttpGateway('http://127.0.0.1:1', 5_000);
-    await expect(unreachable.send({ ...money, invoiceId: 'B' })).rejects.toThrow(GatewayUnreachableError);
+    await expect(unreachable.charge({ ...money, invoiceId: 'B' })).rejects.toThrow(GatewayUnreachableError);
   });
 
   it.each([
@@ -87,8 +92,8 @@ describe('the payment gateway', () => {
   });
 
   it('distinguishes a key that names another payment from one that can be retried', async () => {
-    await gateway.send({ ...money, invoiceId: 'C', idempotencyKey: 'payout:C' });
-    const other = gateway.send({ ...money, amountMinor: 1n, invoiceId: 'C', idempotencyKey: 'payout:C' });
-    await expect(other).rejects.toThrow(ChargeRejectedError);
+    await gateway.charge({ ...money, invoiceId: 'C', idempotencyKey: 'payout:C' });
+    const other = gateway.charge({ ...money, amountMinor: 1n, invoiceId: 'C', idempotencyKey: 'payout:C' });
+    await expect(other).rejects.toThrow(RequestRejectedError);
   });
 });

@@ -3,7 +3,7 @@ import { createServer, type IncomingMessage, type Server, type ServerResponse } 
 import type { AddressInfo } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import type { ChargeRequest } from '../../../demo-billing/src/gateway/payout-gateway.js';
+import type { ChargeRequest } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import { parseChargeRequest, toJson } from './charge.js';
 import type { ChargeResponse, Ledger } from './ledger.js';
 

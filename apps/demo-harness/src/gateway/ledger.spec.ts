@@ -2,7 +2,7 @@ import { appendFileSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-import type { ChargeRequest } from '../../../demo-billing/src/gateway/payout-gateway.js';
+import type { ChargeRequest } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import { Ledger } from './ledger.js';
 
 describe('the ledger of the gateway', () => {

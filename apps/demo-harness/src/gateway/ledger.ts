@@ -9,7 +9,7 @@ import {
   writeSync,
 } from 'node:fs';
 
-import type { ChargeRequest } from '../../../demo-billing/src/gateway/payout-gateway.js';
+import type { ChargeRequest } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import { parseChargeRequest, toJson, type Charge, type LedgerReport } from './charge.js';
 
 export type ChargeResponse =

@@ -35,15 +35,7 @@ export interface Term {
   readonly lastRow: number;
 }
 
-/** What the company has in the beginning, and must have in the end. */
-export const OPENING_CENTS = 1_000_000;
-export const ACCOUNTS = ['operations', 'payroll', 'taxes', 'reserve', 'refunds', 'rent'] as const;
-
 const LATEST = 12;
-
-export async function openAccounts(database: DataSource): Promise<void> {
-  await database.getRepository(BankAccount).insert(ACCOUNTS.map((id) => ({ id, cents: OPENING_CENTS })));
-}
 
 export async function clearJobs(database: DataSource): Promise<void> {
   await database.getRepository(Report).clear();

@@ -1,10 +1,12 @@
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 import { DataSource, In, type DataSourceOptions } from 'typeorm';
 
+import { BankAccount } from '../../../demo-billing/src/bank/bank-account.entity.js';
+import { openAccounts } from '../../../demo-billing/src/bank/sample-accounts.js';
 import { Invoice, type InvoiceStatus } from '../../../demo-billing/src/billing/invoice.entity.js';
 import { SCHEMA } from '../../../demo-billing/src/database/schema.js';
 import type { InvoiceLine } from '../invoices/invoice-line.js';
-import { clearJobs, openAccounts, readBank, type BankStatement } from './bank-book.js';
+import { clearJobs, readBank, type BankStatement } from './bank-book.js';
 import { batchesOf } from './batches.js';
 import { bareServer, invoiceDatabase, lockDatabase } from './data-source-options.js';
 import { withRetries } from './with-retries.js';
@@ -106,7 +108,7 @@ async function layOut(database: DataSource, invoices: readonly InvoiceLine[]): P
   }
   await database.runMigrations();
   await insert(database, invoices);
-  await openAccounts(database);
+  await openAccounts(database.getRepository(BankAccount));
 }
 
 async function insert(database: DataSource, invoices: readonly InvoiceLine[]): Promise<void> {

@@ -3,8 +3,9 @@ import { TypeOrmModule } from '@nestjs/typeorm';
 
 import { BankAccount } from '../../../demo-billing/src/bank/bank-account.entity.js';
 import { Invoice } from '../../../demo-billing/src/billing/invoice.entity.js';
+import { ReceiptMailer } from '../../../demo-billing/src/billing/receipt-mailer.js';
 import { HttpGateway } from '../../../demo-billing/src/gateway/http-gateway.js';
-import { PayoutGateway } from '../../../demo-billing/src/gateway/payout-gateway.js';
+import { PaymentGateway } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import { GATEWAY_TIMEOUT_MS, type AppOptions } from '../application/app-options.js';
 import { invoiceDatabase } from '../storage/data-source-options.js';
 import { lockStore } from '../storage/lock-store.js';
@@ -29,7 +30,8 @@ export class UnsafeBillingModule {
       providers: [
         UnsafeBillingService,
         UnsafeTransfersService,
-        { provide: PayoutGateway, useFactory: () => new HttpGateway(gatewayAddress, GATEWAY_TIMEOUT_MS) },
+        ReceiptMailer,
+        { provide: PaymentGateway, useFactory: () => new HttpGateway(gatewayAddress, GATEWAY_TIMEOUT_MS) },
         {
           provide: BareTtlLock,
           useFactory: () => new BareTtlLock(lockStore(storage.locks), times, onAcquired),

@@ -17,8 +17,9 @@ export class UnsafeTransfersService {
     const [first, second] = [from, to].sort();
     return this.lock.run(`account:${first}`, () =>
       this.lock.run(`account:${second}`, async () => {
-        const payer = await this.accounts.findOneByOrFail({ id: from });
-        const payee = await this.accounts.findOneByOrFail({ id: to });
+        const payer = await this.accounts.findOneBy({ id: from });
+        const payee = await this.accounts.findOneBy({ id: to });
+        if (!payer || !payee || payer.cents < cents) return;
         payer.cents -= cents;
         payee.cents += cents;
         await this.accounts.save([payer, payee]);

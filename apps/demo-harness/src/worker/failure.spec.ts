@@ -12,10 +12,10 @@ import {
 } from 'nestjs-distributed-lock';
 
 import {
-  ChargeRejectedError,
+  RequestRejectedError,
   GatewayUnreachableError,
   StaleTokenError,
-} from '../../../demo-billing/src/gateway/payout-gateway.js';
+} from '../../../demo-billing/src/gateway/payment-gateway.js';
 import { describeFailure, rejecterOf } from './failure.js';
 
 const lost = (more: object = {}) => new LeaseLostError('lost', { key: 'k', reason: 'expired', ...more });
@@ -48,7 +48,7 @@ describe('a failed attempt', () => {
     [new IdempotencyKeyReusedError('other data', {}), true],
     [new IdempotencyOutcomeUnknownError('ask an operator', {}), true],
     [new UnfencedWriteError('no token', {}), true],
-    [new ChargeRejectedError('no such currency'), true],
+    [new RequestRejectedError('no such currency'), true],
   ])('by %s is delivered again or given up', (error, permanent) => {
     expect(describeFailure(error).permanent).toBe(permanent);
   });

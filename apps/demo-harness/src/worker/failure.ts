@@ -1,6 +1,6 @@
 import { isLockError, type LeaseLostError, type LockErrorCode } from 'nestjs-distributed-lock';
 
-import { ChargeRejectedError, StaleTokenError } from '../../../demo-billing/src/gateway/payout-gateway.js';
+import { RequestRejectedError, StaleTokenError } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import type { Failure, Rejecter } from './messages.js';
 
 /** Mistakes in the program, or nothing without an operator: they are there at the next try as well. */
@@ -23,7 +23,7 @@ export function describeFailure(error: unknown): Failure {
   return {
     code: isLockError(error) ? error.code : name,
     message: message.split('\n')[0] as string,
-    permanent: isLockError(error) ? PERMANENT.has(error.code) : error instanceof ChargeRejectedError,
+    permanent: isLockError(error) ? PERMANENT.has(error.code) : error instanceof RequestRejectedError,
   };
 }
 

@@ -1,6 +1,6 @@
 import { randomInt } from 'node:crypto';
 
-import { ACCOUNTS } from '../storage/bank-book.js';
+import { ACCOUNTS } from '../../../demo-billing/src/bank/sample-accounts.js';
 import { rejecterOf } from './failure.js';
 import type { Rejecter } from './messages.js';
 import type { Biller } from './worker-desk.js';

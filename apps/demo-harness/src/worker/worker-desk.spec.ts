@@ -4,7 +4,7 @@ import {
   type IdempotencyHappening,
 } from 'nestjs-distributed-lock';
 
-import { StaleTokenError } from '../../../demo-billing/src/gateway/payout-gateway.js';
+import { StaleTokenError } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import { FaultPoints } from './fault-points.js';
 import type { FromWorker } from './messages.js';
 import { WorkerDesk, type DeskNews } from './worker-desk.js';

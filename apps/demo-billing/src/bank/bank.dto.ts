@@ -1,0 +1,21 @@
+// The requests and responses of the bank controller.
+import { ApiProperty } from '@nestjs/swagger';
+
+export class AccountDto {
+  @ApiProperty({ example: 'operations' })
+  readonly id!: string;
+
+  @ApiProperty({ example: '10000.00 EUR' })
+  readonly balance!: string;
+}
+
+export class TransferDto {
+  @ApiProperty({ example: 'operations' })
+  readonly from!: string;
+
+  @ApiProperty({ example: 'payroll' })
+  readonly to!: string;
+
+  @ApiProperty({ example: '250.00', description: 'In euros.' })
+  readonly amount!: string;
+}
