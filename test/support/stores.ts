@@ -131,6 +131,7 @@ async function onRedis(): Promise<RecordPlace> {
 async function inDatabase(kind: DatabaseKind): Promise<RecordPlace> {
   const database = await databases[kind].start();
   await createIdempotencyTable(database.source());
+  await createLockTables(database.source(), { only: 'journal' });
   return {
     connect: () => typeormIdempotencyStore({ dataSource: database.source() }),
     place: database.place,

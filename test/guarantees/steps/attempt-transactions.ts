@@ -1,0 +1,188 @@
+import {
+  type Attempt,
+  IdempotencyService,
+  LockService,
+  memoryIdempotencyStore,
+} from 'nestjs-distributed-lock';
+
+import { logWarningsWith } from '../../../libs/distributed-lock/src/core/index.js';
+import { eventually } from '../../support/eventually.js';
+import { connectionTo, deliver, dropRequest } from './faulty-store.js';
+import { Declined, failing, Provider, told, WITH_KEYS } from './provider.js';
+
+/** One account in a database, as one ORM sees it. */
+export interface Books {
+  readonly locks: LockService;
+  readonly database: object;
+  readonly key: string;
+  /** Returns whatever the ORM does. */
+  add(manager: never, amount: number): PromiseLike<unknown>;
+  inOwnTransaction<T>(work: (manager: never) => PromiseLike<T>): Promise<T>;
+  balance(): Promise<number>;
+  readonly admin: { query(sql: string): Promise<unknown[]> };
+}
+
+const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
+
+const warnings: string[] = [];
+logWarningsWith(({ code }) => warnings.push(code));
+
+/** The rules of `attempt.transaction()`, which every ORM must follow. The records are not in its database. */
+export function attemptTransactionRules(open: () => Promise<Books>): void {
+  async function setUp() {
+    const books = await open();
+    const { locks, key } = books;
+    const connection = connectionTo(memoryIdempotencyStore());
+    const calls = new IdempotencyService({ store: connection.store, locks });
+    const provider = new Provider();
+    const call = { key, operation: expect.getState().currentTestName };
+    const classes = { Declined: { type: Declined } };
+    const run = <T>(work: (attempt: Attempt) => Promise<T>) =>
+      calls.runOnce<T>(call, { classes, around: (inner) => locks.withLock(key, inner) }, work);
+    const charge = ({ step }: Attempt, card = 'visa') => step('charge', { card }, provider.charge, WITH_KEYS);
+    const book = ({ transaction }: Attempt, amount = 100, name = 'book') =>
+      transaction(name, (manager: never) => books.add(manager, amount));
+    const markers = async () => (await books.admin.query('SELECT id FROM idempotency_record')).length;
+    const expectNoMarkers = () => eventually(async () => expect(await markers()).toBe(0));
+    await books.admin.query('DELETE FROM idempotency_record');
+    warnings.length = 0;
+    return {
+      ...books,
+      ...connection,
+      calls,
+      call,
+      provider,
+      run,
+      charge,
+      book,
+
+      markers,
+      expectNoMarkers,
+    };
+  }
+
+  it('commits once, and keeps its marker for as long as the call is unfinished', async () => {
+    const { run, charge, book, balance, markers, expectNoMarkers } = await setUp();
+    const hiccup = failing(2);
+    const pay = async (attempt: Attempt) => {
+      await charge(attempt);
+      await Promise.all([book(attempt), book(attempt, 1, 'fee')]);
+      await attempt.step('mail', {}, hiccup, { onUnknown: 'rerun' });
+    };
+    expect([await told(run(pay)), await told(run(pay)), await markers()]).toEqual([
+      UNFINISHED,
+      UNFINISHED,
+      2,
+    ]);
+    expect([await told(run(pay)), await balance(), warnings.includes('WRITE_BEFORE_STEP')]).toEqual([
+      'ok',
+      101,
+      false,
+    ]);
+    await expectNoMarkers();
+  });
+
+  it('replays its result', async () => {
+    const { run, database } = await setUp();
+    const [hiccup, work] = [failing(), jest.fn(() => ({ at: new Date(1), total: 2n }))];
+    const pay = ({ transaction }: Attempt) =>
+      transaction('book', work, { database }).then((value) => (hiccup(), value));
+    expect([await told(run(pay)), await run(pay), work.mock.calls.length]).toEqual([
+      UNFINISHED,
+      { at: new Date(1), total: 2n },
+      1,
+    ]);
+  });
+
+  it('runs again after a rollback, which alone does not make the call unfinished', async () => {
+    const { run, add, balance, calls } = await setUp();
+    const deadlock = failing();
+    const pay = ({ transaction }: Attempt) =>
+      transaction('book', (manager: never) => add(manager, 100).then(deadlock));
+    expect([await told(run(pay)), await balance(), await calls.unfinished()]).toEqual([
+      'connection terminated',
+      0,
+      [],
+    ]);
+    expect([await told(run(pay)), await balance()]).toEqual(['ok', 100]);
+  });
+
+  it('belongs to one call, so a later one with the same key commits again', async () => {
+    const { run, book, balance, calls, call } = await setUp();
+    const pay = (attempt: Attempt) => book(attempt).then(() => 'booked');
+    await run(pay);
+    await calls.forget(call);
+    await run(pay);
+    expect(await balance()).toBe(200);
+  });
+
+  it('makes a rerun resumed, even if the store has missed the result of the step before it', async () => {
+    const { run, charge, book, balance, puts, provider } = await setUp();
+    const hiccup = failing();
+    const pay = async (attempt: Attempt) => {
+      if ((await balance()) > 0 && !attempt.resumed) return;
+      await charge(attempt);
+      await book(attempt).then(hiccup);
+    };
+    puts.push(deliver, dropRequest, dropRequest);
+    expect([await told(run(pay)), await told(run(pay))]).toEqual([UNFINISHED, 'ok']);
+    expect([await balance(), provider.charges.length]).toEqual([100, 1]);
+  });
+
+  it('does not keep a declined call unfinished', async () => {
+    const { run, charge, book, balance, calls, expectNoMarkers } = await setUp();
+    const pay = (card: string) => async (attempt: Attempt) => {
+      await book(attempt, 10, 'reserve');
+      await charge(attempt, card).catch(async () => {
+        await book(attempt, -10, 'release');
+        throw new Error('payment required');
+      });
+    };
+    expect([await told(run(pay('bad'))), await balance(), await calls.unfinished()]).toEqual([
+      'payment required',
+      0,
+      [],
+    ]);
+    expect([await told(run(pay('visa'))), await balance()]).toEqual(['ok', 10]);
+    await expectNoMarkers();
+  });
+
+  it('does not run while a step is unknown', async () => {
+    const { run, charge, book, balance, provider } = await setUp();
+    provider.faults.push('timeout');
+    expect([
+      await told(run((attempt) => charge(attempt).catch(() => book(attempt)))),
+      await balance(),
+    ]).toEqual([UNFINISHED, 0]);
+  });
+
+  it('commits nothing once its lock has a newer owner', async () => {
+    const { run, charge, book, balance, locks, key } = await setUp();
+    const pay = async (attempt: Attempt) => {
+      await charge(attempt);
+      const [{ hold, qualifiedKey, ownerId }] = locks.leases as [LockService['leases'][number]];
+      await hold.lockStore.release({ key: qualifiedKey, ownerId, keepForMs: 0 }, 5_000);
+      const successor = new LockService({ stores: { default: hold.lockStore } });
+      await successor.withLock(key, (lease) => locks.fences.raise(lease, []));
+      await book(attempt);
+    };
+    expect([await told(run(pay)), await balance()]).toEqual(['FENCED_OUT', 0]);
+  });
+
+  it('cannot contain a step, and neither can a transaction of the application', async () => {
+    const { run, charge, provider, inOwnTransaction } = await setUp();
+    await expect(run((attempt) => attempt.transaction('book', () => charge(attempt)))).rejects.toThrow(
+      'inside a transaction',
+    );
+    await expect(run((attempt) => inOwnTransaction(() => charge(attempt)))).rejects.toThrow(
+      'inside a transaction',
+    );
+    expect(provider.keys).toEqual([]);
+  });
+
+  it('is advised for a plain write that a step follows', async () => {
+    const { run, charge, add, inOwnTransaction } = await setUp();
+    await run((attempt) => inOwnTransaction((manager) => add(manager, 1)).then(() => charge(attempt)));
+    expect(warnings).toEqual(['WRITE_BEFORE_STEP']);
+  });
+}

@@ -1,0 +1,355 @@
+import { AsyncLocalStorage } from 'node:async_hooks';
+
+import { Controller, Injectable, Logger, Post, Scope, type Type } from '@nestjs/common';
+import { Test } from '@nestjs/testing';
+import {
+  type Attempt,
+  CurrentAttempt,
+  DistributedLockModule,
+  type DistributedLockOptions,
+  IdempotencyService,
+  Idempotent,
+  type IdempotentOptions,
+  Locked,
+  LockService,
+  memoryStore,
+} from 'nestjs-distributed-lock';
+import { LockTesting, ManualClock } from 'nestjs-distributed-lock/testing';
+
+import { connectionTo, sharedStore } from './faulty-store.js';
+import { failing, Provider, told, WITH_KEYS } from './provider.js';
+
+type Body = (attempt: Attempt, id: string, card: string) => Promise<unknown>;
+const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
+const [SWEEP_MS, LEASE_MS, HOUR_MS] = [5_000, 30_000, 3_600_000];
+const unchanged: MethodDecorator = () => undefined;
+
+function billingWith(body: Body, options: IdempotentOptions = {}, above = unchanged, key = 'payment:<id>') {
+  @Injectable()
+  class Billing {
+    @above
+    @Idempotent(key, { recover: true, ...options })
+    @Locked('invoice:<id>', { waitMs: 0 })
+    async pay(id: string, card = 'visa', @CurrentAttempt() attempt?: Attempt) {
+      return body(attempt!, id, card);
+    }
+  }
+  return Billing;
+}
+
+const logged: string[] = [];
+const codes = () => logged.flatMap((line) => /^\[(\w+)\]/.exec(line)?.[1] ?? []);
+beforeEach(() => {
+  logged.length = 0;
+  for (const level of ['warn', 'error'] as const)
+    jest.spyOn(Logger.prototype, level).mockImplementation((line) => void logged.push(String(line)));
+});
+
+function deployment(options: Partial<DistributedLockOptions> = {}) {
+  const clock = new ManualClock();
+  const [records, store] = [sharedStore(clock), memoryStore({ clock })];
+  const provider = new Provider();
+  const booked: string[] = [];
+  const body: Body = async (attempt, id, card) => {
+    await attempt.step('charge', { card }, provider.charge, WITH_KEYS);
+    booked.push(id);
+  };
+  async function boot(Billing = billingWith(body), more: Type[] = []) {
+    const connection = connectionTo(records);
+    const idempotency = { ...options.idempotency, store: connection.store };
+    const locks = DistributedLockModule.forRoot({ store, clock, ...options, idempotency });
+    const app = await Test.createTestingModule({ imports: [locks], providers: [Billing, ...more] }).compile();
+    await app.init();
+    const pay = (id = '1', card?: string) => told(app.get(Billing).pay(id, card));
+    return { ...connection, app, pay, calls: app.get(IdempotencyService), locks: app.get(LockService) };
+  }
+  return { clock, provider, booked, body, boot };
+}
+
+describe('a recovery', () => {
+  it('finishes a call that has failed, without a retry', async () => {
+    const { boot, provider, booked, clock } = deployment();
+    const { pay, calls } = await boot();
+    provider.faults.push('timeout');
+    expect(await pay()).toBe(UNFINISHED);
+    expect(await calls.unfinished()).toMatchObject([{ method: 'Billing.pay', reason: undefined }]);
+    await clock.advance(SWEEP_MS);
+    expect([booked, provider.charges, await calls.unfinished()]).toEqual([['1'], [{ card: 'visa' }], []]);
+    expect([await pay(), booked.length]).toEqual(['ok', 1]);
+  });
+
+  it('runs once on one of the replicas that survive a crash', async () => {
+    const { boot, provider, booked, clock } = deployment();
+    const crashing = await boot(
+      billingWith(({ step }, _, card) =>
+        step(
+          'charge',
+          { card },
+          (...request) =>
+            provider.charge(...request).then(() => new Promise(() => (crashing.state.isCut = true))),
+          WITH_KEYS,
+        ),
+      ),
+    );
+    const [{ calls }] = [await boot(), await boot()];
+    void crashing.pay();
+    await clock.advance(0);
+    for (const lease of crashing.locks.leases) void lease.release();
+    await clock.advance(LEASE_MS + 2 * SWEEP_MS);
+    expect([booked, provider.keys.length, provider.charges.length, await calls.unfinished()]).toEqual([
+      ['1'],
+      2,
+      1,
+      [],
+    ]);
+  });
+
+  it('ends cleanly with a decline, and the next card is charged', async () => {
+    const { boot, provider, clock } = deployment();
+    const { pay, calls } = await boot();
+    provider.faults.push('timeout');
+    await pay('1', 'bad');
+    await clock.advance(10 * SWEEP_MS);
+    expect([provider.keys.length, await calls.unfinished(), codes()]).toEqual([2, [], []]);
+    expect(await pay()).toBe('ok');
+  });
+
+  it("backs off, stops after retentionMs, and is due at once after a client's retry", async () => {
+    const { boot, body, clock } = deployment();
+    let runs = 0;
+    const failAlways: Body = (...args) => ((runs += 1), body(...args).then(failing()));
+    const { pay, calls } = await boot(billingWith(failAlways, { retentionMs: HOUR_MS }));
+    await pay();
+    await clock.advance(60_000);
+    expect(runs - 1).toBe(4); // at once, and after pauses of 5, 10 and 20 seconds
+    await pay('1', 'amex');
+    await clock.advance(SWEEP_MS);
+    expect(runs - 1).toBe(5);
+    await clock.advance(3 * HOUR_MS);
+    expect(runs - 1).toBe(14);
+    expect(await calls.unfinished()).toMatchObject([{ reason: 'gave-up', recoveries: 10 }]);
+    expect(codes().filter((code) => code === 'CALL_UNFINISHED')).toHaveLength(3);
+  });
+
+  it('takes a limited batch at a time, and none after the shutdown has begun', async () => {
+    const { boot, body, clock, provider } = deployment();
+    let [running, isRecovering] = [0, false];
+    const slow: Body = async (...args) => {
+      if (isRecovering)
+        await new Promise((resolve) => ((running += 1), clock.schedule(4 * SWEEP_MS, () => resolve(0))));
+      return body(...args);
+    };
+    const { pay, locks, calls } = await boot(billingWith(slow));
+    for (let id = 0; id < 40; id += 1) await (provider.faults.push('lost'), pay(String(id)));
+    isRecovering = true;
+    await clock.advance(3 * SWEEP_MS);
+    expect(running).toBe(16);
+    void locks.lifecycle.drain(HOUR_MS);
+    await clock.advance(20 * SWEEP_MS);
+    expect([running, (await calls.unfinished()).length]).toEqual([16, 24]);
+  });
+
+  it('costs an idle application one request per sweep, and one without steps none', async () => {
+    const { boot, clock } = deployment();
+    @Injectable()
+    class Plain {
+      @Idempotent('payment:<0>')
+      async pay(_id: string) {}
+    }
+    const [idle, plain] = [await boot(), await boot(Plain as never)];
+    await clock.advance(2 * SWEEP_MS);
+    expect([...new Set(idle.sent)]).toEqual(['open', 'takeDue']);
+    expect(idle.sent.length).toBeLessThanOrEqual(5);
+    expect([await plain.pay(), plain.sent]).toEqual(['ok', ['claim', 'settle']]);
+  });
+
+  it('goes on after an operator has resolved the step, also if the method has onCrash', async () => {
+    const { boot, provider, booked, clock } = deployment();
+    const body: Body = async ({ step }, id) => {
+      booked.push(`${id}: ${(await step('charge', {}, provider.charge, { onUnknown: 'reject' })).id}`);
+    };
+    const { pay, calls } = await boot(billingWith(body, { onCrash: 'reject' }));
+    provider.faults.push('timeout');
+    await pay();
+    await clock.advance(10 * SWEEP_MS);
+    expect([booked, codes()]).toEqual([[], ['CALL_UNFINISHED']]);
+    await calls.resolveStep('payment:1', 'charge', { completed: { id: 'ch1' } });
+    await clock.advance(SWEEP_MS);
+    expect([booked, provider.keys.length]).toEqual([['1: ch1'], 1]);
+  });
+
+  it('outlasts a busy lock, and a retry is not told that nothing has started', async () => {
+    const { boot, provider, booked, clock } = deployment();
+    const { pay, locks } = await boot();
+    provider.faults.push('timeout');
+    await pay();
+    const lease = await locks.acquire('invoice:1');
+    const retry = pay();
+    await clock.advance(2 * SWEEP_MS);
+    expect(await retry).toBe(UNFINISHED);
+    await lease.release();
+    await clock.advance(6 * SWEEP_MS);
+    expect(booked).toEqual(['1']);
+  });
+
+  it('stops after maxAttempts crashes without progress', async () => {
+    const { boot, clock } = deployment();
+    let requests = 0;
+    const loseLock = () => {
+      requests += 1;
+      for (const lease of locks.leases) lease.lose('taken-over');
+      throw new Error('timeout');
+    };
+    const body: Body = ({ step }) => step('charge', {}, loseLock, WITH_KEYS);
+    const { pay, locks, calls } = await boot(billingWith(body, { maxAttempts: 3 }));
+    expect(await pay()).toBe('LEASE_LOST');
+    await clock.advance(HOUR_MS);
+    expect([requests, await calls.unfinished()]).toMatchObject([3, [{ reason: 'max-attempts' }]]);
+  });
+
+  const dropping: MethodDecorator = (_, __, descriptor: PropertyDescriptor) => {
+    const original = descriptor.value;
+    descriptor.value = function (id: string, card: string) {
+      return original.call(this, `${id}0`, card);
+    };
+  };
+  it.each<[string, (body: Body) => ReturnType<typeof billingWith>]>([
+    ['another key template', (body) => billingWith(body, {}, unchanged, 'charge:<id>')],
+    ['a decorator that changes and drops arguments', (body) => billingWith(body, {}, dropping)],
+    ['no recover', (body) => billingWith(body, { recover: false })],
+  ])('runs nothing, and says so, after a deploy with %s', async (_, next) => {
+    const { boot, body, provider, clock } = deployment();
+    const old = await boot();
+    provider.faults.push('timeout');
+    await old.pay();
+    old.calls.sweeps.stop();
+    const { calls } = await boot(next(body));
+    await clock.advance(3 * SWEEP_MS);
+    expect([provider.keys.length, (await calls.unfinished()).length, codes()]).toEqual([
+      1,
+      1,
+      ['RECOVERY_FAILED'],
+    ]);
+  });
+
+  it('runs in the tenant of its call', async () => {
+    const tenants = new AsyncLocalStorage<string>();
+    const idempotency = { enterTenant: (tenant: string, run: () => unknown) => tenants.run(tenant, run) };
+    const { boot, body, provider, clock } = deployment({ tenant: () => tenants.getStore(), idempotency });
+    const seen: unknown[] = [];
+    const { pay, calls } = await boot(
+      billingWith((...args) => body(...args).then(() => seen.push(tenants.getStore()))),
+    );
+    provider.faults.push('timeout', 'timeout');
+    for (const tenant of ['nord', 'süd']) await tenants.run(tenant, pay);
+    expect((await calls.unfinished()).map(({ tenant }) => tenant).sort()).toEqual(['nord', 'süd']);
+    await clock.advance(SWEEP_MS);
+    expect([seen.sort(), provider.charges.length]).toEqual([['nord', 'süd'], 2]);
+  });
+
+  it.each([
+    ['with recover', {}, undefined, true],
+    ['without recover', { recover: false }, undefined, false],
+    ['with encryption', {}, { encrypt: btoa, decrypt: atob }, false],
+  ])(
+    'can read arguments in the store only while the call is unfinished: %s',
+    async (_, options, given, isReadable) => {
+      const encryption = given && {
+        encrypt: (text: string) => given.encrypt(text),
+        decrypt: (text: string) => given.decrypt(text),
+      };
+      const { boot, body, provider, clock } = deployment({ idempotency: { encryption } });
+      const { pay, calls } = await boot(billingWith(body, options));
+      provider.faults.push('timeout');
+      await pay('1', 'card-4242');
+      const [call] = await calls.unfinished();
+      const hasCard = async () => (await calls.journals.get(call!.id))!.body.includes('card-4242');
+      expect(await hasCard()).toBe(isReadable);
+      await pay('1', 'card-4242');
+      await clock.advance(0);
+      expect(await hasCard()).toBe(false);
+    },
+  );
+});
+
+describe('a method that cannot be recovered', () => {
+  @Injectable()
+  class NoAttempt {
+    @Idempotent('payment:<0>', { recover: true })
+    async pay(_id: string) {}
+  }
+  @Injectable()
+  class NoKey {
+    @Idempotent({ recover: true })
+    async pay(_id: string, @CurrentAttempt() _attempt?: Attempt) {}
+  }
+  @Injectable({ scope: Scope.REQUEST })
+  class Scoped {
+    @Idempotent('payment:<0>', { recover: true })
+    async pay(_id: string, @CurrentAttempt() _attempt?: Attempt) {}
+  }
+  @Controller()
+  class Route {
+    @Post()
+    @Idempotent({ recover: true })
+    async pay(@CurrentAttempt() _attempt?: Attempt) {}
+  }
+
+  it.each([
+    [NoAttempt, 'Add @CurrentAttempt()'],
+    [NoKey, 'needs a business key'],
+    [Scoped, 'request-scoped'],
+    [Route, 'a request cannot be repeated'],
+  ])('fails the boot: %p', (type, advice) =>
+    expect(deployment().boot(type as never)).rejects.toThrow(advice),
+  );
+
+  it('fails the boot with tenants and without enterTenant', () =>
+    expect(deployment({ tenant: () => 'nord' }).boot()).rejects.toThrow('enterTenant'));
+
+  it('does not run with arguments that cannot be stored, or with a nested call that needs the user', async () => {
+    @Injectable()
+    class Mails {
+      @Idempotent()
+      async send(_id: string) {}
+    }
+    const { boot } = deployment();
+    const Billing = billingWith((_, id): Promise<void> => app.get(Mails).send(id));
+    const { app } = await boot(Billing, [Mails]);
+    await expect(
+      app.get(Billing).pay(
+        '1',
+        new (class Card {
+          number = 1;
+        })() as never,
+      ),
+    ).rejects.toThrow('Pass ids');
+    await expect(app.get(Billing).pay('1')).rejects.toThrow('would have no user');
+  });
+});
+
+describe('LockTesting', () => {
+  beforeEach(() => void LockTesting.install());
+  afterEach(() => LockTesting.uninstall());
+
+  it.each([
+    ['done', 1],
+    ['unknown', 2],
+  ] as const)(
+    'interrupts a call with a step that is %s, and recovers it without its context',
+    async (outcome, requests) => {
+      const [provider, user] = [new Provider(), new AsyncLocalStorage<string>()];
+      const reached: unknown[] = [];
+      const Billing = billingWith(({ step }) =>
+        step('charge', {}, provider.charge, WITH_KEYS).finally(() => reached.push(user.getStore())),
+      );
+      await user.run('alice', async () => {
+        LockTesting.interruptAfter('charge', { outcome });
+        expect([await told(new Billing().pay('1')), reached]).toEqual(['IDEMPOTENCY_LEASE_LOST', []]);
+        LockTesting.expectIdle();
+        expect(await LockTesting.recover()).toEqual([]);
+      });
+      expect([reached, provider.keys.length, provider.charges.length]).toEqual([[undefined], requests, 1]);
+    },
+  );
+});

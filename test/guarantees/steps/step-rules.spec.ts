@@ -1,0 +1,333 @@
+import {
+  type Attempt,
+  IdempotencyService,
+  type IdempotencyServiceOptions,
+  type RunOnceOptions,
+} from 'nestjs-distributed-lock';
+import { ManualClock } from 'nestjs-distributed-lock/testing';
+
+import { logWarningsWith } from '../../../libs/distributed-lock/src/core/index.js';
+import { deferred } from '../../support/deferred.js';
+import {
+  connectionTo,
+  deliver,
+  deliverTwice,
+  dropRequest,
+  dropResponse,
+  sharedStore,
+} from './faulty-store.js';
+import { Declined, failing, Provider, told, WITH_KEYS } from './provider.js';
+
+const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
+const UNAVAILABLE = 'STORE_UNAVAILABLE';
+const LEASE_MS = 30_000;
+
+const warnings: string[] = [];
+logWarningsWith(({ code }) => warnings.push(code));
+let keys = 0;
+
+function setUp(options: Partial<IdempotencyServiceOptions> = {}) {
+  warnings.length = 0;
+  const clock = new ManualClock();
+  const shared = sharedStore(clock);
+  const key = `payment-${(keys += 1)}`;
+  const replica = () => {
+    const connection = connectionTo(shared);
+    const calls = new IdempotencyService({ store: connection.store, clock, ...options });
+    const run = <T>(work: (attempt: Attempt) => Promise<T> | T, given: RunOnceOptions<T> = {}) =>
+      calls.runOnce({ key, operation: key }, { waitMs: 0, ...given }, work);
+    return { ...connection, calls, run };
+  };
+  const provider = new Provider();
+  const charge = ({ step }: Attempt, card = 'visa', name = 'charge') =>
+    step(name, { card }, provider.charge, WITH_KEYS);
+  return { ...replica(), replica, clock, provider, charge };
+}
+
+describe('requests to the store', () => {
+  it('are none more for a first attempt without steps', async () => {
+    const { run, sent } = setUp();
+    await run(() => 'done');
+    expect(sent).toEqual(['claim', 'settle']);
+  });
+
+  it('are two for a step, and one that nobody waits for', async () => {
+    const { run, sent, charge, clock } = setUp();
+    await run((attempt) => charge(attempt));
+    await clock.advance(0);
+    expect(sent).toEqual(['claim', 'open', 'put', 'put', 'settle', 'put']);
+  });
+
+  it('are shared by concurrent steps', async () => {
+    const { run, sent, charge } = setUp();
+    await run((attempt) =>
+      Promise.all(Array.from({ length: 20 }, (_, i) => charge(attempt, 'visa', `item:${i}`))),
+    );
+    expect(sent.slice(0, sent.indexOf('settle'))).toEqual(['claim', 'open', 'put', 'put']);
+  });
+});
+
+describe('a store that fails', () => {
+  it.each([dropRequest, dropResponse])('before a step keeps its request from being sent', async (fault) => {
+    const { run, puts, provider, charge, calls } = setUp();
+    puts.push(fault);
+    await expect(run((attempt) => charge(attempt))).rejects.toMatchObject({
+      code: UNAVAILABLE,
+      outcome: 'unknown',
+    });
+    expect([provider.keys, await calls.unfinished()]).toEqual([[], []]);
+  });
+
+  it('after a step lets the method go on', async () => {
+    const { run, puts, charge } = setUp();
+    puts.push(deliver, dropRequest);
+    expect(await run((attempt) => charge(attempt))).toEqual({ id: 'ch1' });
+  });
+
+  it('hides a refusal that it has not stored, since a rerun could still charge', async () => {
+    const { run, puts, charge, provider } = setUp();
+    provider.faults.push('rate-limit');
+    puts.push(deliver, dropRequest, dropRequest);
+    const swallowing = (attempt: Attempt) => charge(attempt).catch(() => 'declined');
+    expect(await told(run(swallowing))).toBe(UNFINISHED);
+    expect(await run(swallowing)).toEqual({ id: 'ch1' });
+  });
+
+  it.each([dropResponse, deliverTwice])(
+    'never makes a takeover overwrite the steps that it has not seen',
+    async (fault) => {
+      const { run, puts, charge, provider } = setUp();
+      const hiccup = failing();
+      const pay = (attempt: Attempt) => charge(attempt).then(hiccup);
+      await told(run(pay));
+      puts.push(fault);
+      await told(run(pay));
+      expect([await told(run(pay)), provider.keys.length]).toEqual(['ok', 1]);
+    },
+  );
+});
+
+describe('a stale owner', () => {
+  it('sends no request if its first write arrives after a successor has finished', async () => {
+    const { run, puts, replica, charge, provider, clock, calls } = setUp();
+    const [reached, resumed] = [deferred(), deferred()];
+    puts.push((send) => (reached.resolve(), resumed.promise.then(send)));
+    const stale = told(run((attempt) => charge(attempt)));
+    await reached.promise;
+    clock.block(2 * LEASE_MS);
+    await replica().run((attempt) => charge(attempt));
+    resumed.resolve();
+    await stale;
+    expect([provider.keys.length, await calls.unfinished()]).toEqual([1, []]);
+  });
+
+  it('sends no request if it was paused after its write', async () => {
+    const { run, puts, charge, provider, clock } = setUp();
+    puts.push((send) => send().finally(() => clock.block(2 * LEASE_MS)));
+    expect(await told(run((attempt) => charge(attempt)))).toBe('IDEMPOTENCY_LEASE_LOST');
+    expect(provider.keys).toEqual([]);
+  });
+
+  it('cannot undo what an operator has decided', async () => {
+    const { run, replica, clock } = setUp();
+    const [sent, responded] = [deferred(), deferred()];
+    const request = () => (sent.resolve(), responded.promise.then(() => Promise.reject(new Declined())));
+    const pay = ({ step }: Attempt) =>
+      step<object, string>('charge', {}, request, { ...WITH_KEYS, onUnknown: 'reject' });
+    const stale = told(run(pay));
+    await sent.promise;
+    const other = replica();
+    clock.block(2 * LEASE_MS);
+    const [call] = await other.calls.unfinished();
+    expect(await other.calls.resolveStep(call!, 'charge', { completed: 'ch1' })).toBe('resolved');
+    responded.resolve();
+    expect([await stale, await other.run(pay)]).toEqual(['IDEMPOTENCY_LEASE_LOST', 'ch1']);
+  });
+
+  it('begins no step after its attempt has ended, as behind a timeout', async () => {
+    const { run, charge, provider } = setUp();
+    const timedOut = deferred();
+    let work!: Promise<string>;
+    const around = (inner: () => Promise<unknown>) => (
+      (work = told(inner())),
+      Promise.reject(new Error('too slow'))
+    );
+    await told(run<unknown>((attempt) => timedOut.promise.then(() => charge(attempt)), { around }));
+    timedOut.resolve();
+    expect([await work, provider.keys]).toEqual(['IDEMPOTENCY_LEASE_LOST', []]);
+  });
+});
+
+describe('a method that catches the error of a step', () => {
+  it('can neither pay by other means nor complete while that step is unknown', async () => {
+    const { run, charge, provider } = setUp();
+    provider.faults.push('timeout', 'timeout');
+    expect(
+      await told(run((attempt) => charge(attempt).catch(() => charge(attempt, 'wallet', 'wallet')))),
+    ).toBe(UNFINISHED);
+    expect(await told(run((attempt) => charge(attempt).catch(() => 'failed')))).toBe(UNFINISHED);
+    expect(provider.charges).toEqual([{ card: 'visa' }]);
+  });
+
+  it('may try that step again', async () => {
+    const { run, charge, provider } = setUp();
+    provider.faults.push('timeout');
+    expect(await run((attempt) => charge(attempt).catch(() => charge(attempt)))).toEqual({ id: 'ch1' });
+  });
+
+  it.each([
+    ['its class', { Declined: { type: Declined } }, true, []],
+    ['a warning', undefined, false, ['REFUSAL_CLASS_UNKNOWN']],
+  ])('gets a caught refusal again in a rerun, with %s', async (_, classes, keepsClass, warned) => {
+    const { run, charge, provider } = setUp();
+    const hiccup = failing();
+    const caught: Error[] = [];
+    const pay = (attempt: Attempt) =>
+      charge(attempt, 'bad')
+        .catch((error: Error) => (caught.push(error), charge(attempt, 'wallet', 'wallet')))
+        .then(hiccup);
+    expect([await told(run(pay, { classes })), await told(run(pay, { classes }))]).toEqual([
+      UNFINISHED,
+      'ok',
+    ]);
+    expect(caught[1]).toMatchObject({ message: 'declined', code: 'card_declined' });
+    expect([caught[1] instanceof Declined, provider.keys.length]).toEqual([keepsClass, 2]);
+    expect(warnings.filter((code) => code !== 'CALL_UNFINISHED')).toEqual(warned);
+  });
+});
+
+describe('a call', () => {
+  it('is listed as refused if a refusal follows a done step, and a retry tries only that step', async () => {
+    const { run, charge, provider, calls } = setUp();
+    let card = 'bad';
+    const pay = (attempt: Attempt) => charge(attempt, 'visa', 'fee').then(() => charge(attempt, card));
+    expect(await told(run(pay))).toBe(UNFINISHED);
+    expect(await calls.unfinished()).toMatchObject([{ state: 'refused', step: 'charge' }]);
+    card = 'amex';
+    expect([await told(run(pay)), provider.keys.length]).toEqual(['ok', 3]);
+  });
+
+  it('is resumed only after a done step, and warns if it skips one', async () => {
+    const { run, charge, provider } = setUp();
+    provider.faults.push('timeout');
+    const seen: boolean[] = [];
+    const pay = async (attempt: Attempt) => {
+      if (seen.push(attempt.resumed) < 3) await charge(attempt).then(failing());
+    };
+    expect([await told(run(pay)), await told(run(pay)), await told(run(pay))]).toEqual([
+      UNFINISHED,
+      UNFINISHED,
+      'ok',
+    ]);
+    expect([seen, warnings.includes('STEP_SKIPPED')]).toEqual([[false, false, true], true]);
+  });
+
+  it('waits for the steps that it has not awaited, and fails with them', async () => {
+    const { run, charge, provider } = setUp();
+    expect(await told(run((attempt) => void charge(attempt, 'bad')))).toBe('card_declined');
+    expect([await told(run((attempt) => void charge(attempt))), provider.charges.length]).toEqual(['ok', 1]);
+  });
+
+  it('needs an operator for a rerun if the result of its step could not be stored', async () => {
+    class Charge {
+      id = 'ch1';
+    }
+    const { run, calls } = setUp();
+    const request = jest.fn(() => new Charge());
+    const hiccup = failing();
+    const pay = ({ step }: Attempt) =>
+      step('charge', {}, request, WITH_KEYS).then(({ id }) => (hiccup(), id));
+    expect([await told(run(pay)), await told(run(pay))]).toEqual([UNFINISHED, 'IDEMPOTENCY_OUTCOME_UNKNOWN']);
+    const [call] = await calls.unfinished();
+    expect([call?.reason, warnings[0]]).toEqual(['result-omitted', 'STEP_RESULT_OMITTED']);
+    await expect(calls.resolveStep(call!, 'charge', { completed: new Charge() })).rejects.toThrow(
+      'cannot store',
+    );
+    await calls.resolveStep(call!, 'charge', { completed: { id: 'ch1' } });
+    expect([await run(pay), request.mock.calls.length]).toEqual(['ch1', 1]);
+  });
+
+  it('does not store an error as final once a step has begun', async () => {
+    const { run, charge } = setUp();
+    const hiccup = failing();
+    const finalErrors = { describe: () => 'final', revive: () => new Error('final') };
+    const pay = () => told(run((attempt) => charge(attempt).then(hiccup), { finalErrors }));
+    expect([await pay(), await pay()]).toEqual([UNFINISHED, 'ok']);
+  });
+
+  it('does not trust a rate limit under a key that its version without steps may have sent', async () => {
+    const { run, provider } = setUp();
+    provider.faults.push('timeout', 'rate-limit');
+    await told(run(({ idempotencyKey }) => provider.charge({}, idempotencyKey)));
+    const pay = () =>
+      told(
+        run(({ step, idempotencyKey: key }) => step('charge', {}, provider.charge, { ...WITH_KEYS, key })),
+      );
+    expect([await pay(), await pay(), provider.charges.length]).toEqual([UNFINISHED, 'ok', 1]);
+  });
+
+  it("with onCrash 'reject' goes on after resolveStep()", async () => {
+    const { run, charge, provider, calls } = setUp();
+    provider.faults.push('timeout');
+    const pay = () => told(run((attempt) => charge(attempt), { onCrash: 'reject' }));
+    expect([await pay(), await pay()]).toEqual([UNFINISHED, 'IDEMPOTENCY_OUTCOME_UNKNOWN']);
+    await calls.resolveStep((await calls.unfinished())[0]!, 'charge', { completed: { id: 'ch1' } });
+    expect([await pay(), provider.keys.length]).toEqual(['ok', 1]);
+  });
+
+  it.each([['reject' as const], [() => 'rerun' as const]])(
+    'without steps warns when an error frees its record despite onCrash',
+    async (onCrash) => {
+      const { run } = setUp();
+      expect([await told(run(failing(), { onCrash })), await told(run(() => 1, { onCrash }))]).toEqual([
+        'connection terminated',
+        'ok',
+      ]);
+      expect(warnings).toEqual(['ERROR_FREES_RECORD']);
+    },
+  );
+});
+
+describe('a step that is written wrongly', () => {
+  const request = jest.fn();
+  it.each<[string, (attempt: Attempt) => Promise<unknown>, string]>([
+    ['no onUnknown', ({ step }) => step('charge', {}, request, {} as never), 'needs the option onUnknown'],
+    [
+      'no options',
+      ({ step }) => step('charge', {}, request, undefined as never),
+      'needs the option onUnknown',
+    ],
+    [
+      'no input',
+      ({ step }) => step('charge', request, WITH_KEYS as never, undefined as never),
+      'write step(name, input',
+    ],
+    [
+      'an input that is no data',
+      ({ step }) => step('charge', { request }, request, WITH_KEYS),
+      'can be compared',
+    ],
+    ['no name', ({ step }) => step('', {}, request, WITH_KEYS), 'must be a name'],
+    [
+      'a negative duration',
+      ({ step }) => step('charge', {}, request, { ...WITH_KEYS, inFlightMs: -1 }),
+      'inFlightMs',
+    ],
+    ['no database', ({ transaction }) => transaction('book', request), 'needs a guarded DataSource'],
+  ])('is rejected before it runs: %s', async (_, work, advice) => {
+    const { run, calls } = setUp();
+    await expect(run(work)).rejects.toThrow(advice);
+    expect([request.mock.calls, await calls.unfinished()]).toEqual([[], []]);
+  });
+
+  it('is rejected if its name is in use, or its method has returned', async () => {
+    const { run, charge, provider } = setUp();
+    const pay = async (attempt: Attempt) => {
+      await charge(attempt);
+      await expect(charge(attempt)).rejects.toThrow('name is in use');
+      return () => charge(attempt, 'visa', 'late');
+    };
+    await expect((await run(pay))()).rejects.toThrow('not running');
+    expect(provider.keys).toHaveLength(1);
+  });
+});
