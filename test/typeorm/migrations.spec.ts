@@ -154,11 +154,51 @@ describeOnEachDatabase('Migrations', (start, dialect) => {
     ];
     expect(sql.every((statement) => /^(?:CREATE|ALTER|DROP) /.test(statement))).toBe(true);
     expect(addLockTokenColumnSql('postgres', 'billing.invoice')).toEqual([
-      'ALTER TABLE "billing"."invoice" ADD COLUMN "lockToken" bigint NOT NULL DEFAULT 0',
+      'ALTER TABLE "billing"."invoice" ADD COLUMN IF NOT EXISTS "lockToken" bigint NOT NULL DEFAULT 0',
     ]);
     expect(createLockTablesSql('postgres', { schema: 'billing' }).join()).toMatch(
       /"billing"."lock_lease".*"billing"."lock_fence"/s,
     );
+  });
+
+  it('each run twice in a row, on a schema that already has their change', async () => {
+    const runner = (await database.connect()).createQueryRunner();
+    await runner.query('CREATE TABLE twice (id integer PRIMARY KEY)');
+    const twice = async (...helpers: (() => Promise<void>)[]) => {
+      for (const helper of helpers) for (let run = 0; run < 2; run += 1) await helper();
+      return [
+        await runner.hasColumn('twice', 'lockToken'),
+        await runner.hasTable('lock_fence'),
+        await runner.hasTable('idempotency_record_journal'),
+      ];
+    };
+    const up = await twice(
+      () => createLockTables(runner),
+      () => createLockTables(runner, { only: 'journal' }),
+      () => addLockTokenColumn(runner, 'twice'),
+      () => installWriteTrigger(runner, 'twice'),
+    );
+    const down = await twice(
+      () => removeWriteTrigger(runner, 'twice'),
+      () => dropLockTokenColumn(runner, 'twice'),
+      () => dropLockTables(runner, { only: 'journal' }),
+      () => dropLockTables(runner),
+    );
+    await runner.release();
+    expect([up, down]).toEqual([
+      [true, true, true],
+      [false, false, false],
+    ]);
+  });
+
+  it('leave the column of a missing table to the migration of its entity, and reject an unknown table', async () => {
+    const columns = { id: { type: Number, primary: true }, lockToken: lockTokenColumn('later:<id>') };
+    const dataSource = await database.connect({ entities: [new EntitySchema({ name: 'later', columns })] });
+    const runner = dataSource.createQueryRunner();
+    await addLockTokenColumn(runner, 'later');
+    await dropLockTokenColumn(runner, 'later');
+    await expect(addLockTokenColumn(runner, 'latter')).rejects.toThrow('found no table "latter"');
+    await runner.release();
   });
 
   it('find a table whose name needs quotes', async () => {

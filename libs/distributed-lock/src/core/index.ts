@@ -48,6 +48,7 @@ export {
   type LockHolder,
   type LossReason,
   type Outcome,
+  RESET_ADVICE,
 } from './runtime/errors.js';
 export {
   LockEventHub,

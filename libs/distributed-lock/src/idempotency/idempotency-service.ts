@@ -177,6 +177,12 @@ export class IdempotencyService {
     return this.#store.kind;
   }
 
+  /** @internal For `LockTesting`. False if the store cannot delete all its records. */
+  async resetForTest(): Promise<boolean> {
+    await this.#store.resetForTest?.();
+    return this.#store.resetForTest !== undefined;
+  }
+
   /** The keys of the calls in progress in this process. */
   get runningKeys(): readonly string[] {
     return this.#running.keys;

@@ -64,3 +64,4 @@ export {
   postgresIdleLimit,
   withMysqlLockLimit,
 } from './waiting-limits.js';
+export { isMissingTable, resetTable, withResetAdvice } from './test-resets.js';

@@ -4,6 +4,7 @@ import { NumberRule, systemClock, withinTime, onResponseTimeout } from '../core/
 import type { OwnSession, SqlDatabase, SqlPool } from './connection.js';
 import { prepareMysqlSession } from './drivers/index.js';
 import { cut, type ServerConnection } from './server-connection.js';
+import { withResetAdvice } from './test-resets.js';
 import { countdown, driverCode, isReadOnly, retryTransient } from './transient.js';
 
 export interface OwnConnectionOptions {
@@ -120,7 +121,7 @@ async function inOwnSession<T>(
     if (remainingMs() < 0) throw new Error('no time was left when there was a connection to the database');
     return await work(session);
   } catch (error) {
-    if (!isReadOnly(error)) throw error;
+    if (!isReadOnly(error)) throw withResetAdvice(error);
     cut(connection);
     if (!isReused) throw error;
   } finally {

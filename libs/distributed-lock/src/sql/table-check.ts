@@ -7,6 +7,7 @@ import {
   LockError,
   rootCauseMessage,
   sanitizedError,
+  RESET_ADVICE,
 } from '../core/index.js';
 import type { SqlDatabase } from './connection.js';
 import type { TablePlace } from './dialect.js';
@@ -61,7 +62,7 @@ export async function requireUsableTable(
     // MySQL also denies access to a table that does not exist.
     if (DENIED.test(driverCode(error)))
       advice = `Grant the privileges listed in node_modules/nestjs-distributed-lock/docs/store/. If it is missing, create it in a migration: ${creator}. ${schemaHint(database)}`;
-    return rootCauseMessage(error);
+    return rootCauseMessage(error).replace(`. ${RESET_ADVICE}`, ''); // At boot, no test has run yet.
   });
   if (problem === null) return;
   const creation = cause ? `, and creating it failed: ${cause.message}` : '';

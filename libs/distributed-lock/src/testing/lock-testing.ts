@@ -24,6 +24,7 @@ import {
   type DistributedLockOptions,
   type StaticLockOptions,
 } from '../nest/index.js';
+import { resetDatabase, type ResetTarget } from './reset-database.js';
 import { TestBench, type LockTestingOptions, type TestKeyOptions } from './test-bench.js';
 
 type IdempotencyOptions = Pick<DistributedLockOptions, 'idempotency'>;
@@ -244,6 +245,24 @@ export class LockTesting {
    */
   static async reset(): Promise<void> {
     await LockTesting.#bench?.reset();
+  }
+
+  /**
+   * For end-to-end suites that empty their database between tests. It calls {@link reset}, and runs `empty` without
+   * guards. Then it deletes the application's fencing tokens, idempotency records and unfinished calls, and creates those
+   * of the library's tables that were dropped. Records in Redis stay.
+   *
+   * @example
+   * declare const app: import('@nestjs/common').INestApplication;
+   * beforeEach(() => LockTesting.resetDatabase(app, () => dataSource.synchronize(true)));
+   *
+   * @param app the application or testing module, or its `LockService`
+   * @param empty drops or empties your tables. Omit it if that is already done
+   * @throws {LockConfigInvalidError} `NODE_ENV` is `production`
+   */
+  static async resetDatabase(app: ResetTarget, empty?: () => unknown): Promise<void> {
+    await LockTesting.reset();
+    await resetDatabase(app, empty);
   }
 
   static #begin(options: LockTestingOptions): TestBench {

@@ -120,6 +120,10 @@ export class TestRecordStore implements IdempotencyStore {
     this.#store = memoryIdempotencyStore({ clock: this.clock });
   }
 
+  resetForTest(): Promise<void> {
+    return Promise.resolve(this.forgetAll());
+  }
+
   async claim(claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {
     return this.#available.claim(claim, timeoutMs);
   }

@@ -87,6 +87,12 @@ export interface Fence {
   beforeAcquire?(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>): void;
   /** @deprecated Use {@link barOpenTransactions}. Called before each idempotent call, which it prevents by throwing. */
   requireOutside?(key: string): void;
+  /** @internal For `LockTesting`: deletes all tokens, and creates the table if a test has dropped it. */
+  resetForTest?(): Promise<void>;
+  /** @internal For `LockTesting`: lets `work` write without locks. */
+  runUnguarded?(work: () => unknown): unknown;
+  /** @internal In observing mode, this names the entities in place of {@link guards}. */
+  observes?(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[];
   /** @internal For programs of 0.3. See {@link TransactionTracker.outerTransactions}. */
   outerTransactions?(): readonly OuterTransaction[];
   /** @internal For programs of 0.3. The library does not call it. */
@@ -177,6 +183,21 @@ export class Fences {
   async probe(timeoutMs: number): Promise<void> {
     const required = [...this.#fences.keys()].filter((fence) => !fence.tolerateFailure);
     await Promise.all(required.flatMap((fence) => fence.probe?.(timeoutMs) ?? []));
+  }
+
+  /** @internal Runs `empty` without guards, and then resets each fence. */
+  async resetForTest(empty: () => unknown = () => undefined): Promise<void> {
+    const fences = [...this.#fences.keys()];
+    await fences.reduce(
+      (work, fence) => () => (fence.runUnguarded ? fence.runUnguarded(work) : work()),
+      empty,
+    )();
+    for (const fence of fences) await fence.resetForTest?.();
+  }
+
+  /** @internal See {@link Fence.observes}. */
+  observedBy(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[] {
+    return [...this.#fences.keys()].flatMap((fence) => fence.observes?.(lock) ?? []);
   }
 
   /** See {@link Fence.guards}. */

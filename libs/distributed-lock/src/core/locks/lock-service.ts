@@ -313,6 +313,11 @@ export class LockService {
     );
   }
 
+  /** @internal */
+  get allStores(): readonly LockStore[] {
+    return [...this.#locks.values()].map(({ store }) => store);
+  }
+
   /** @internal The ids of the stores in fence rows, such as `redis:default`. */
   get storeIds(): readonly string[] {
     return [...this.#locks.values()].map(({ name, store }) => `${store.kind}:${name}`);

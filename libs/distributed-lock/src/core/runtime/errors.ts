@@ -363,7 +363,20 @@ export class StoreUnavailableError extends LockError {
   protected static override readonly usualOutcome = 'not-started';
   readonly code = 'STORE_UNAVAILABLE';
   readonly statusCode = 503;
+
+  constructor(...[message, details]: ConstructorParameters<typeof LockError>) {
+    // A dropped table is no outage, and a test runner may not print the cause.
+    const why = String((details?.cause as Error | undefined)?.message);
+    super(
+      why.includes(RESET_ADVICE) && !message.includes(RESET_ADVICE) ? `${message} Cause: ${why}.` : message,
+      details,
+    );
+  }
 }
+
+/** Ends the errors that a suite meets after it has dropped or emptied its tables. */
+export const RESET_ADVICE =
+  'If a test empties the database, do that in LockTesting.resetDatabase(app, () => …)';
 
 /**
  * No key could be made from the arguments. The work did not start.

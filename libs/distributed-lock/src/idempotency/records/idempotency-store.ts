@@ -71,6 +71,8 @@ export interface IdempotencyStore {
    * them itself.
    */
   purge(limit: number, timeoutMs: number): Promise<number>;
+  /** @internal For `LockTesting`: deletes all records and journal entries, and creates tables that a test has dropped. */
+  resetForTest?(): Promise<void>;
   /** Closes only what the store itself opened. Safe to call twice. */
   close(): Promise<void>;
 }

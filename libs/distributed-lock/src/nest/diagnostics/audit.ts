@@ -76,9 +76,11 @@ function audited(
   const { label, templates, options } = method;
   const keys = templates.map(({ text }) => text);
   const samples = templates.map((template) => renderKey(template, () => 1));
-  const guards = samples.flatMap((key) =>
-    locks.fences.guardedBy({ key, qualifiedKey: locks.qualify(key, locks.hasTenants ? null : undefined) }),
-  );
+  const sampleLocks = samples.map((key) => ({
+    key,
+    qualifiedKey: locks.qualify(key, locks.hasTenants ? null : undefined),
+  }));
+  const guards = sampleLocks.flatMap((lock) => locks.fences.guardedBy(lock));
   const unguarded = unguardedEntities
     .filter(({ template }) => samples.some((key) => matchKey(template, key)))
     .map(({ name }) => name);
@@ -87,6 +89,7 @@ function audited(
     method,
     guards,
     unguarded,
+    isObserved: sampleLocks.some((lock) => locks.fences.observedBy(lock).length > 0),
     isIdempotent: decorators.some(isIdempotent),
     nodes: bodyOf(method),
     filled: filledParametersOf(method.owner).get(method.name) ?? [],
@@ -107,6 +110,8 @@ interface Facts {
   readonly method: LockedMethod;
   readonly guards: readonly string[];
   readonly unguarded: readonly string[];
+  /** True if its entity is fenced, and the guard is in observing mode. */
+  readonly isObserved: boolean;
   readonly isIdempotent: boolean;
   /** All syntax nodes of its body. Empty if the source cannot be read. */
   readonly nodes: readonly AnyNode[];
@@ -157,7 +162,7 @@ const FENCED_CALLS = new Set(['fencingHeaders', 'fencedTransaction', 'tokenFor',
  * Detects a method that writes through a repository without any guard or fencing token. An idempotency key is not a
  * fence.
  */
-function noFence({ guards, unguarded, filled, nodes, method }: Facts): Warning | undefined {
+function noFence({ guards, unguarded, isObserved, filled, nodes, method }: Facts): Warning | undefined {
   if (unguarded.length > 0) return undefined; // the entity is right, and the missing guard has a warning of its own
   const calls = nodes.flatMap((node) => {
     const name = memberCall(node)?.name ?? (node.type === 'CallExpression' && pathOf(node.callee)?.at(-1));
@@ -167,7 +172,8 @@ function noFence({ guards, unguarded, filled, nodes, method }: Facts): Warning |
   const hasToken = filled.some(
     ({ filling }) => filling !== '@IdempotencyKey' && filling !== '@CurrentAttempt',
   );
-  const isFenced = guards.length > 0 || hasToken || calls.some((name) => FENCED_CALLS.has(name));
+  const isFenced =
+    guards.length > 0 || isObserved || hasToken || calls.some((name) => FENCED_CALLS.has(name));
   const isLock = method.options.permits === undefined && method.templates.length > 0;
   if (!isWriting || isFenced || !isLock) return undefined;
   const template = method.templates[0]?.text.replace(/<[^>]*\./g, '<') ?? '';

@@ -16,6 +16,7 @@ import {
   nextSequenceNumber,
   type TokenCheck,
   NumberRule,
+  RESET_ADVICE,
 } from '../../core/index.js';
 import {
   countdown,
@@ -24,11 +25,13 @@ import {
   type OwnSession,
   type SqlDatabase,
   type SqlSession,
+  isMissingTable,
+  resetTable,
 } from '../index.js';
 import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
-import { type FenceRow, fenceTable } from './fence-table.js';
+import { type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
 import type { TenantKeys } from './tenant-keys.js';
 import { TokenAcceptance } from './token-acceptance.js';
@@ -148,6 +151,12 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
       await session.query(`${limit}INSERT INTO ${table} SELECT * FROM ${table} WHERE FALSE`);
       await session.query(`${limit}UPDATE ${table} SET token = token WHERE FALSE`);
     });
+  }
+
+  async resetForTest(): Promise<void> {
+    if (this.#options.entities.length === 0) return;
+    await resetTable(this.own, `DELETE FROM ${fenceTable(this.database)}`, fenceTableSql(this.database));
+    this.rows.purge.forgetFloors();
   }
 
   /** True when the lock protects rows of this database. */
@@ -327,14 +336,10 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 }
 
-export function isMissingTable(error: unknown): boolean {
-  return /^(?:42P01|ER_NO_SUCH_TABLE)$/.test(driverCode(error)) || /no such table/.test(String(error));
-}
-
 function tableMissing({ key, store }: CheckedKey, cause: unknown, creator: string): LockConfigInvalidError {
   return new LockConfigInvalidError(
     `The fence of "${key}" could not be checked: this database has no table lock_fence. The work did not start, and a lock ` +
-      `taken for it was released. Create it in a migration: ${creator}.`,
+      `taken for it was released. Create it in a migration: ${creator}. ${RESET_ADVICE}.`,
     { key, store, cause },
   );
 }

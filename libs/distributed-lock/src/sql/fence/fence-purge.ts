@@ -106,6 +106,10 @@ export class FencePurge {
     return known && known.knownForMs() > 0 ? known : undefined;
   }
 
+  forgetFloors(): void {
+    this.#floors.clear();
+  }
+
   async readFloor(runner: SqlSession, token: OrderedToken): Promise<Floor> {
     if (!isOrderedAcrossKeys(token)) return NO_FLOOR;
     const row = await this.#read((sql) => runner.query(sql), token.storeId);

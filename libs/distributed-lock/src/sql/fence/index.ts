@@ -1,13 +1,7 @@
 export { evictHolder } from './eviction.js';
 export { FenceRows } from './fence-rows.js';
 export { FENCE_TABLE, type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
-export {
-  DatabaseFence,
-  FENCE_POOL_SIZE_RULE,
-  isMissingTable,
-  type PinOwner,
-  type ProtectedData,
-} from './database-fence.js';
+export { DatabaseFence, FENCE_POOL_SIZE_RULE, type PinOwner, type ProtectedData } from './database-fence.js';
 export {
   IDLE_LIMIT_RULE,
   idleLimitFor,

@@ -78,6 +78,13 @@ class MemoryIdempotencyStore implements IdempotencyStore {
     this.journal = new MemoryJournal(this.#clock);
   }
 
+  resetForTest(): Promise<void> {
+    this.#records.clear();
+    this.#characters = 0;
+    this.journal.clear();
+    return Promise.resolve();
+  }
+
   claim(claim: RecordClaim): Promise<ClaimAnswer> {
     const nowMs = this.#nowMs();
     const { id, ownerId, fingerprint, takeOver, maxAttempts, label } = claim;

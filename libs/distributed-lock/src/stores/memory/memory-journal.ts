@@ -33,6 +33,10 @@ export class MemoryJournal implements JournalStore {
 
   constructor(private readonly clock: Clock) {}
 
+  clear(): void {
+    this.#rows.clear();
+  }
+
   open(): Promise<void> {
     return Promise.resolve();
   }

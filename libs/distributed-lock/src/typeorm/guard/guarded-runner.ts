@@ -22,6 +22,7 @@
 import type { QueryRunner } from 'typeorm';
 
 import { FencedOutError, isLive } from '../../core/index.js';
+import { isMissingTable, withResetAdvice } from '../../sql/index.js';
 import type { StaleSessions } from '../../sql/fence/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
 import { Statement } from './connection/statement.js';
@@ -319,10 +320,11 @@ export class RunnerGuard {
     return original();
   }
 
-  /** Turns the database's error into FENCED_OUT if a guard was the cause. All other errors stay as they are. */
+  /** Turns the database's error into FENCED_OUT if a guard was the cause. All other errors keep their class and code. */
   #explained(statement: Statement, error: unknown): unknown {
     const { expressions, violations, writeTokens } = this.shared;
     const { check, builders } = this.options;
+    if (isMissingTable(error)) return withResetAdvice(error);
     const isRejectedDelete = builders.isRejection(error);
     if (!isRejectedDelete && !isNotNullViolation(error) && !isLaxSession(error)) return error;
     const entity = check.guardedEntity(statement);

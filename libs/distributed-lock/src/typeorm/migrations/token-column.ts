@@ -3,10 +3,10 @@
 
 import { createHash } from 'node:crypto';
 
-import type { QueryRunner } from 'typeorm';
+import type { EntityMetadata, QueryRunner } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import { quoteName as quoteAnyName, type Dialect } from '../../sql/index.js';
+import { isMissingTable, quoteName as quoteAnyName, type Dialect } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 
 /** The name of the token column. */
@@ -20,6 +20,8 @@ const DEFAULT_COLUMN = 'lockToken';
 /**
  * Adds the column of `@LockTokenColumn()` to a table that is in use: `bigint NOT NULL DEFAULT 0`.
  *
+ * It does nothing if the column exists, or if the table does not exist yet and its entity has the column.
+ *
  * It is one statement, and writes no row. 0 means that the row was never written under a lock. The statement
  * waits for open transactions on the table, and all other statements wait behind it. So on a busy table, set
  * a `lock_timeout` first, and try again if it fails.
@@ -28,21 +30,31 @@ const DEFAULT_COLUMN = 'lockToken';
  * await addLockTokenColumn(runner, 'invoice');
  *
  * @param table e.g. `invoice` or `billing.invoice`
- * @throws {LockConfigInvalidError} the database is not supported, or a name is not usable
+ * @throws {LockConfigInvalidError} the database is not supported, a name is not usable, or there is no such table
  */
-export function addLockTokenColumn(
+export async function addLockTokenColumn(
   runner: QueryRunner,
   table: string,
   options: TokenColumnOptions = {},
 ): Promise<void> {
   const column = options.column ?? defaultColumnOf(runner, table);
-  return runStatements(runner, (dialect) =>
+  const existing = await columnsOf(runner, table);
+  if (existing.includes(column)) return;
+  // A later migration that is generated from this entity creates the table with its column.
+  if (existing.length === 0 && entityOf(runner, table)?.findColumnWithDatabaseName(column)) return;
+  await runStatements(runner, (dialect) =>
     addLockTokenColumnSql(dialect, tableOf(runner, table), { column }),
-  );
+  ).catch((cause: unknown) => {
+    if (!isMissingTable(cause)) throw cause;
+    throw new LockConfigInvalidError(
+      `addLockTokenColumn() found no table "${table}". Check its name, and run this migration after the one that creates the table.`,
+      { cause },
+    );
+  });
 }
 
 /**
- * Removes the column with all its tokens. From then on, this table has no guard.
+ * Removes the column with all its tokens. From then on, this table has no guard. Does nothing if there is no such column.
  *
  * @example
  * await dropLockTokenColumn(runner, 'invoice');
@@ -52,7 +64,12 @@ export async function dropLockTokenColumn(
   table: string,
   options: TokenColumnOptions = {},
 ): Promise<void> {
-  const column = options.column ?? (await existingColumnOf(runner, table));
+  const existing = await columnsOf(runner, table);
+  // Versions before 0.4 added `lockToken` whatever the naming strategy.
+  const names =
+    options.column === undefined ? [defaultColumnOf(runner, table), DEFAULT_COLUMN] : [options.column];
+  const column = names.find((name) => existing.includes(name));
+  if (column === undefined) return;
   await runStatements(runner, (dialect) =>
     dropLockTokenColumnSql(dialect, tableOf(runner, table), { column }),
   );
@@ -60,23 +77,38 @@ export async function dropLockTokenColumn(
 
 /** The naming strategy decides, unless the table's entity names its column `lockToken` explicitly. */
 function defaultColumnOf(runner: QueryRunner, table: string): string {
-  const { entityMetadatas, namingStrategy } = dataSourceOf(runner);
-  const entity = entityMetadatas.find(
-    ({ tableName, tablePath }) => table === tableName || table === tablePath,
-  );
-  if (entity?.findColumnWithDatabaseName(DEFAULT_COLUMN)) return DEFAULT_COLUMN;
-  return namingStrategy.columnName(DEFAULT_COLUMN, undefined, []);
+  if (entityOf(runner, table)?.findColumnWithDatabaseName(DEFAULT_COLUMN)) return DEFAULT_COLUMN;
+  return dataSourceOf(runner).namingStrategy.columnName(DEFAULT_COLUMN, undefined, []);
 }
 
-/** Versions before 0.4 added `lockToken` whatever the naming strategy. */
-async function existingColumnOf(runner: QueryRunner, table: string): Promise<string> {
-  const column = defaultColumnOf(runner, table);
-  if (column === DEFAULT_COLUMN || (await runner.hasColumn(tableOf(runner, table), column))) return column;
-  return DEFAULT_COLUMN;
+function entityOf(runner: QueryRunner, table: string): EntityMetadata | undefined {
+  return dataSourceOf(runner).entityMetadatas.find(
+    ({ tableName, tablePath }) => table === tableName || table === tablePath,
+  );
+}
+
+/** Empty if there is no such table. Unlike TypeORM's `hasColumn()`, it finds the table as `ALTER TABLE` does. */
+async function columnsOf(runner: QueryRunner, table: string): Promise<string[]> {
+  const dialect = dialectOf(dataSourceOf(runner));
+  const { name, schema, quoted } = tableName(dialect, tableOf(runner, table));
+  const queries: Record<Dialect, [sql: string, parameters: unknown[]]> = {
+    postgres: [
+      'SELECT attname AS name FROM pg_attribute WHERE attrelid = to_regclass($1) AND NOT attisdropped',
+      [quoted],
+    ],
+    mysql: [
+      'SELECT column_name AS name FROM information_schema.columns WHERE table_name = ? AND table_schema = COALESCE(?, DATABASE())',
+      [name, schema ?? null],
+    ],
+    sqlite: ['SELECT name FROM pragma_table_info(?, ?)', [name, schema ?? 'main']],
+  };
+  const rows = (await runner.query(...queries[dialect])) as { readonly name: unknown }[];
+  return rows.map((row) => String(row.name));
 }
 
 /**
- * The SQL that {@link addLockTokenColumn} runs, for migrations without TypeORM.
+ * The SQL that {@link addLockTokenColumn} runs, for migrations without TypeORM. Only that of PostgreSQL can skip an
+ * existing column.
  *
  * @example
  * console.log(addLockTokenColumnSql('postgres', 'invoice').join(';\n'));
@@ -87,7 +119,9 @@ export function addLockTokenColumnSql(
   { column = DEFAULT_COLUMN }: TokenColumnOptions = {},
 ): string[] {
   const name = quoteName(dialect, column);
-  return [`ALTER TABLE ${tableName(dialect, table).quoted} ADD COLUMN ${name} bigint NOT NULL DEFAULT 0`];
+  return [
+    `ALTER TABLE ${tableName(dialect, table).quoted} ADD COLUMN ${dialect === 'postgres' ? 'IF NOT EXISTS ' : ''}${name} bigint NOT NULL DEFAULT 0`,
+  ];
 }
 
 /**
@@ -101,7 +135,9 @@ export function dropLockTokenColumnSql(
   table: string,
   { column = DEFAULT_COLUMN }: TokenColumnOptions = {},
 ): string[] {
-  return [`ALTER TABLE ${tableName(dialect, table).quoted} DROP COLUMN ${quoteName(dialect, column)}`];
+  return [
+    `ALTER TABLE ${tableName(dialect, table).quoted} DROP COLUMN ${dialect === 'postgres' ? 'IF EXISTS ' : ''}${quoteName(dialect, column)}`,
+  ];
 }
 
 /** Runs the statements in order, through the runner of the migration and so in its transaction. */
@@ -120,6 +156,7 @@ const DIGEST_CHARACTERS = 16;
 /** The name of an application's table, in the SQL of one dialect. */
 export interface TableName {
   readonly name: string;
+  readonly schema: string | undefined;
   /** Quoted, with its schema where one is given. */
   readonly quoted: string;
   /** Quotes the name of another object in the schema of the table. */
@@ -137,6 +174,7 @@ export function tableName(dialect: Dialect, table: string): TableName {
   const quotedSchema = schema === undefined ? '' : `${quoteName(dialect, schema)}.`;
   return {
     name,
+    schema,
     quoted: `${quotedSchema}${quoteName(dialect, name)}`,
     beside: (other) => `${quotedSchema}${quoteName(dialect, other)}`,
   };

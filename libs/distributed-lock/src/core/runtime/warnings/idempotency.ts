@@ -55,6 +55,12 @@ export const IDEMPOTENCY_WARNINGS = {
     fix: 'To prevent this, give the records a Redis database of their own with "appendonly yes", or store them in SQL.',
     level: 'error',
   },
+  RECORDS_NOT_RESET: {
+    title: 'A test has reset its database, and the idempotency records remain',
+    message: ({ store }: Values<'store'>) =>
+      `LockTesting.resetDatabase() cannot delete the records in ${store}, so a test may get the response of an earlier one.`,
+    fix: 'Keep them in memory: overrideProvider(LockService).useValue(LockTesting.install()).',
+  },
   RECORDS_NOT_WRITABLE: {
     title: 'Redis rejects the commands for idempotency records',
     message: ({ reason }: Values<'reason'>) => `Idempotent calls will fail. ${reason}`,

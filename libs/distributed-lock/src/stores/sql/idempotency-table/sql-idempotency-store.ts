@@ -33,6 +33,7 @@ import {
   tableIn,
   type TablePlace,
   type SqlDatabase,
+  resetTable,
 } from '../../../sql/index.js';
 import { LeaseTableStore } from '../lease-table/index.js';
 import { JournalTable } from './journal-table.js';
@@ -115,6 +116,12 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
       { name, keeps: 'idempotency', create: this.statements.create, creator },
       (timeoutMs) => this.pool.run(timeoutMs, (session) => this.statements.check(session)),
     );
+  }
+
+  async resetForTest(): Promise<void> {
+    const journal = journalTableOf(this.database, this.table);
+    await resetTable(this.pool, `DELETE FROM ${tableIn(this.database, this.table)}`, this.statements.create);
+    await resetTable(this.pool, `DELETE FROM ${journal.table}`, journal.create);
   }
 
   claim(claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {

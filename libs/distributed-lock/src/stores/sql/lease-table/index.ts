@@ -6,6 +6,7 @@ export {
   LEASE_TABLE_RULES,
   leaseStatements,
   openLeaseTable,
+  restoreLeaseTables,
   leaseTableSql,
   leaseTableStore,
   LeaseTableStore,

@@ -35,13 +35,14 @@ import {
   tableIn,
   type TablePlace,
   type SqlDatabase,
+  resetTable,
 } from '../../../sql/index.js';
 import { LeasePurge } from './lease-purge.js';
 import { acquireResponseOf, grantName, type LeaseStatements, type Session } from './lease-statements.js';
 import { mysqlStatements } from './mysql-statements.js';
 import { PostgresListener } from './postgres-listener.js';
 import { postgresStatements } from './postgres-statements.js';
-import { processTableSql, ProcessTable } from './process-table.js';
+import { processTableSql, ProcessTable, PROCESS_TABLE } from './process-table.js';
 import { sqliteStatements } from './sqlite-statements.js';
 
 export const DEFAULT_LEASE_TABLE = 'lock_lease';
@@ -96,6 +97,10 @@ export class LeaseTableStore implements LockStore {
 
   open(): Promise<void> {
     return openLeaseTable(this, this.database, this.table, this.#pool);
+  }
+
+  resetForTest(): Promise<void> {
+    return restoreLeaseTables(this.database, this.table, this.#pool);
   }
 
   tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
@@ -187,6 +192,16 @@ export function openLeaseTable(
     await connections.run(timeoutMs, (session) => session.query(removal)).catch(() => undefined); // locks work without DELETE
     return null;
   });
+}
+
+/** Creates the tables if a test has dropped them. Their rows stay, because a leader may hold its lock across tests. */
+export async function restoreLeaseTables(
+  database: SqlDatabase,
+  name: string,
+  own: OwnConnections,
+): Promise<void> {
+  for (const table of [name, PROCESS_TABLE])
+    await resetTable(own, `SELECT 1 FROM ${tableIn(database, table)} LIMIT 0`, leaseTableSql(database, name));
 }
 
 export function leaseTableSql(place: TablePlace, table = DEFAULT_LEASE_TABLE): readonly string[] {

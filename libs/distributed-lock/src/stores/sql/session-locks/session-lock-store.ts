@@ -23,6 +23,7 @@ import {
   type LeaseStatements,
   openLeaseTable,
   ProcessTable,
+  restoreLeaseTables,
 } from '../lease-table/index.js';
 import { type PinnedSession, type SessionLocks, SessionPin } from './pinned-session.js';
 
@@ -81,6 +82,10 @@ export class SessionLockStore implements LockStore {
 
   open(): Promise<void> {
     return openLeaseTable(this, this.setup.database, this.setup.table, this.#pin);
+  }
+
+  resetForTest(): Promise<void> {
+    return restoreLeaseTables(this.setup.database, this.setup.table, this.#queryPool);
   }
 
   tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {

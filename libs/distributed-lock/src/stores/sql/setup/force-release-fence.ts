@@ -9,19 +9,14 @@ import {
   StoreUnavailableError,
   type TokenCheck,
 } from '../../../core/index.js';
-import {
-  evictHolder,
-  type FenceRow,
-  FenceRows,
-  isMissingTable,
-  StaleSessions,
-} from '../../../sql/fence/index.js';
+import { evictHolder, type FenceRow, FenceRows, StaleSessions } from '../../../sql/fence/index.js';
 import {
   countdown,
   type Dialect,
   isBehindPooler,
   OwnConnections,
   type SqlDatabase,
+  isMissingTable,
 } from '../../../sql/index.js';
 
 /** The share of the lock service's timeout that we use. The rest leaves time to report why it failed. */

@@ -16,14 +16,14 @@ import {
 import {
   fenceTableSql,
   DatabaseFence,
-  isMissingTable,
   type StaleSessions,
   type TenantKeys,
 } from '../../../sql/fence/index.js';
-import { type Dialect, driverCode, isTransient, createOnce } from '../../../sql/index.js';
+import { type Dialect, driverCode, isTransient, createOnce, isMissingTable } from '../../../sql/index.js';
 import { LOCK_FIRST } from '../../../sql/transaction/index.js';
 import { databaseOf } from '../../database/index.js';
 import { type FencedEntity } from '../../fence/index.js';
+import { unfenced } from '../calls/call-context.js';
 import { unguarded } from '../connection/driver-query.js';
 import type { WriteToken } from '../expression/guard-expression.js';
 import type { Violations } from '../policy/violations.js';
@@ -169,6 +169,10 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
       await this.own.run(STEP_MS, (session) =>
         this.rows.forgetOtherStores(session, this.options.locks.storeIds),
       );
+  }
+
+  runUnguarded(work: () => unknown): unknown {
+    return unfenced('LockTesting.resetDatabase()', work);
   }
 
   override async close(): Promise<void> {

@@ -7,6 +7,7 @@ import {
   LockConfigInvalidError,
   type LockService,
   UnfencedWriteError,
+  RESET_ADVICE,
 } from '../../../core/index.js';
 import { type FenceRow, staleWriteEvent, type TenantKeys } from '../../../sql/fence/index.js';
 import type { FencedEntity } from '../../fence/index.js';
@@ -184,7 +185,7 @@ export class Violations {
     return this.#unfenced(
       { entity, path: 'insert' },
       `A row of ${entity.name} was not inserted: its key has been locked before, and no lock on it is held here, so a ` +
-        `removed row might be recreated. Put ${lockedFor(entity, 'the method that inserts it')}.`,
+        `removed row might be recreated. Put ${lockedFor(entity, 'the method that inserts it')}. ${RESET_ADVICE}.`,
       cause,
     );
   }

@@ -3,7 +3,7 @@
 
 import type { EntityMetadata } from 'typeorm';
 
-import { escapePattern } from '../../../core/index.js';
+import { escapePattern, RESET_ADVICE } from '../../../core/index.js';
 import { type SqlWrite, type WriteVerb } from '../../../sql/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, type Stamp } from '../calls/call-context.js';
@@ -158,9 +158,9 @@ function adviceFor(verb: WriteVerb, onConflict: boolean, { template }: FencedEnt
     case 'UPDATE':
       return `Use save(), update() or an update query builder ${lock}. `;
     case 'DELETE':
-      return `Use delete() or remove() ${lock}. `;
+      return `Use delete() or remove() ${lock}. ${RESET_ADVICE}. `;
     case 'TRUNCATE':
-      return `It would take the rows of all locks. Use delete() ${lock}. `;
+      return `It would take the rows of all locks. Use delete() ${lock}. ${RESET_ADVICE}. `;
     default:
       return '';
   }

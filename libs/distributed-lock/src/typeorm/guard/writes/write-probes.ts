@@ -85,6 +85,7 @@ export function tolerateFailedRaises(fence: DataSourceFence): void {
       leases.forEach((lease) => failed.add(lease)),
     ),
   );
+  override<Fence, 'observes'>(fence, 'observes', fence.guards.bind(fence));
   // A forced release must not claim that stale writes will be rejected.
   override<Fence, 'guards'>(fence, 'guards', () => []);
 }
