@@ -44,7 +44,7 @@ async function start(bank: Bank, library: Library, isFenced: boolean): Promise<A
     : new TransactionalAdapterPrisma({
         prismaInjectionToken: 'client',
         sqlFlavor: bank.kind === 'postgres' ? 'postgresql' : 'mysql',
-        defaultTxOptions: { isolationLevel: 'ReadCommitted', timeout: 120_000 } as never,
+        defaultTxOptions: { isolationLevel: 'ReadCommitted', timeout: 120_000 },
       });
   const ignore = () => undefined;
   const module = await Test.createTestingModule({

@@ -338,7 +338,7 @@ for (const [name, library] of Object.entries({
       });
 
       it.each([
-        ['at once', (lease: Lease) => lease.lose('expired')],
+        ['at once', async (lease: Lease) => lease.lose('expired')],
         [
           'only at the release',
           ({ qualifiedKey: key, ownerId }: Lease) => app.store.release({ key, ownerId, keepForMs: 0 }, 5_000),

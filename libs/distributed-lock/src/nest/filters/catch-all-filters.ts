@@ -75,11 +75,11 @@ export function errorForFilter(
   // Filters that are written for Nest's exceptions read these two fields.
   const body = { ...problem, statusCode: problem.status, message: problem.detail };
   // The constructor of `LockHttpException` would put the cause, with its key, into the JSON of the exception.
-  const exception = Reflect.construct(
+  const exception: HttpException = Reflect.construct(
     HttpException,
     [body, problem.status],
     LockHttpException,
-  ) as HttpException;
+  );
   hide(exception, 'problem', problem);
   hide(exception, 'headers', headers);
   return withMembersOf(redacted(error), exception);
