@@ -21,9 +21,9 @@ export class PostgresResponses {
     connect: (runner, connect: () => Promise<PostgresClient>) => {
       const connecting = connect();
       const connection = this.transactions.connectionOf(runner);
-      if (connection.isObserved) return connecting;
+      if (connection.isObserved || !connection.transaction) return connecting;
       connection.isObserved = true;
-      // This callback is registered first, so it runs before any statement is sent.
+      // This callback is registered first, so it runs before BEGIN is sent.
       connecting.then(
         (client) => this.#observe(client, runner),
         () => undefined,
