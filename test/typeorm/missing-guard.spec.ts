@@ -116,6 +116,9 @@ describe('a fenced entity without a guard', () => {
 describe('a fenced entity with a guard', () => {
   const ways = {
     'the module': () => ({ imports: [DistributedLockTypeOrmModule.forRoot()] }),
+    'the module in observing mode': () => ({
+      imports: [DistributedLockTypeOrmModule.forRoot({ mode: 'observe' })],
+    }),
     'a lifecycle hook': () => ({ providers: [GuardsAtBootstrap] }),
   };
 
