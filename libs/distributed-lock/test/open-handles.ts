@@ -13,17 +13,22 @@ interface Handle {
  * `process.getActiveResourcesInfo()` would also count the timer with which Jest redraws its status once a second.
  */
 export function handleWatcher(): () => () => string[] {
-  const created = new Map<Handle, string>();
+  let created: { handle: Handle; type: string; origin: Error }[] = [];
   const hook = createHook({
     init(_id, type, _trigger, handle: Handle) {
-      if (handle.hasRef && !new Error().stack?.includes('@jest/reporters')) created.set(handle, type);
+      if (handle.hasRef) created.push({ handle, type, origin: new Error() });
     },
   });
+  // Reading a stack is slow, so that comes last.
+  const openHandles = () =>
+    created
+      .filter(({ handle }) => !handle._destroyed && handle.hasRef?.())
+      .filter(({ origin }) => !origin.stack?.includes('@jest/reporters'))
+      .map(({ type }) => type);
   afterEach(() => void hook.disable());
   return () => {
-    created.clear();
+    created = [];
     hook.enable();
-    return () =>
-      [...created].flatMap(([handle, type]) => (!handle._destroyed && handle.hasRef?.() ? type : []));
+    return openHandles;
   };
 }
