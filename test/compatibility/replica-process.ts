@@ -76,7 +76,12 @@ const INSTANCES = {
   },
 };
 
-function timeOut(): never {
+let isSlow = false;
+
+/** Fails a request whose handler has run, and lets a replay pass. */
+function timeOut(): void {
+  if (!isSlow) return;
+  isSlow = false;
   throw new RequestTimeoutException();
 }
 
@@ -125,6 +130,7 @@ class Routes {
   @UseInterceptors({ intercept: (_, next) => next.handle().pipe(tap(timeOut)) } satisfies NestInterceptor)
   @Idempotent()
   async late(@Param('id') _id: string, @Body() _body: unknown) {
+    isSlow = true;
     return INSTANCES.entity();
   }
 
