@@ -1,4 +1,5 @@
 import type { SourceChange } from '../../simulation/load-world.js';
+import { STEP_MISTAKES } from './step-mistakes.js';
 
 /** A mistake in SQL, the guard or a store, and the test that finds it. Those in the core are in simulation/mistakes.ts. */
 export interface PlantedMistake extends SourceChange {
@@ -33,6 +34,7 @@ function awaitedConnectionMark(verb: string): SourceChange {
 const SINGLE_SAVES = { spec: 'test/guarantees/guarded-writes/single-saves.spec.ts', on: 'mariadb' };
 
 export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
+  ...STEP_MISTAKES,
   {
     name: 'save() omits its transaction in a session without autocommit',
     file: 'typeorm/guard/writes/single-saves.ts',

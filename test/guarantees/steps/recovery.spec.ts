@@ -352,4 +352,22 @@ describe('LockTesting', () => {
       expect([reached, provider.keys.length, provider.charges.length]).toEqual([[undefined], requests, 1]);
     },
   );
+
+  it('runs a transaction once on a mock manager', async () => {
+    const manager = { update: jest.fn() };
+    const mail = jest.fn();
+    const Billing = billingWith(async ({ step, transaction }) => {
+      await transaction('book', (given) => given.update());
+      await step('mail', {}, mail, { onUnknown: 'rerun' });
+    });
+    LockTesting.mockTransactions(manager);
+    LockTesting.interruptAfter('book');
+    await told(new Billing().pay('1'));
+    expect(mail).not.toHaveBeenCalled();
+    expect([await LockTesting.recover(), manager.update.mock.calls.length, mail.mock.calls.length]).toEqual([
+      [],
+      1,
+      1,
+    ]);
+  });
 });

@@ -210,6 +210,14 @@ export class LockTesting {
   }
 
   /**
+   * For unit tests without a database: `attempt.transaction()` passes `manager` to its work, and runs it once per call.
+   * A later call replaces the manager.
+   */
+  static mockTransactions(manager: unknown): void {
+    LockTesting.#current().mockTransactions(manager);
+  }
+
+  /**
    * Runs one recovery of each unfinished call, without a pause before it. As in production, it has none of the caller's
    * async context. Under `LockTesting`, no recovery runs by itself.
    *

@@ -10,7 +10,8 @@ import {
   type LockServiceOptions,
   type LossReason,
 } from '../core/index.js';
-import type { IdempotencyService } from '../idempotency/index.js';
+import { markerDatabasesOf, type IdempotencyService } from '../idempotency/index.js';
+import { mockDatabase } from './mock-database.js';
 import { TestRecordStore, TestStore } from './test-stores.js';
 
 /** Options of {@link LockTesting}: those of a lock service, and the names of further stores. */
@@ -40,6 +41,8 @@ export class TestBench {
   /** The services under test. */
   readonly #watched = new Set<LockService>();
   #idempotency: IdempotencyService | undefined;
+  /** The functions that remove the mock databases. */
+  readonly #mocks: (() => void)[] = [];
 
   constructor(options: LockTestingOptions) {
     const names = [DEFAULT_STORE, ...(options.stores ?? [])];
@@ -78,6 +81,12 @@ export class TestBench {
   get idempotency(): IdempotencyService {
     if (this.#idempotency) return this.#idempotency;
     throw new Error('The application under test has no idempotency store.');
+  }
+
+  mockTransactions(manager: unknown): void {
+    for (const remove of this.#mocks.splice(0)) remove();
+    for (const { fences } of this.#watched)
+      this.#mocks.push(markerDatabasesOf(fences).add(mockDatabase(manager)));
   }
 
   /** The keys of the idempotent calls that are running. */

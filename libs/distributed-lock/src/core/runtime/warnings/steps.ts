@@ -7,14 +7,14 @@ export const STEP_WARNINGS = {
     title: 'A call is unfinished, and no recovery will finish it',
     message: ({ method, step, reason }: Values<'method' | 'step' | 'reason'>) =>
       `A call of ${method} is unfinished at its step "${step}", and no recovery will finish it (${reason}).`,
-    fix: 'Find it with unfinished() and ask the provider. Then call resolveStep(), or retry the call. See docs/steps.md.',
+    fix: 'Find it with unfinished() and ask the provider. Then call resolveStep(), or retry the call. See node_modules/nestjs-distributed-lock/docs/steps.md.',
     level: 'error',
   },
   ERROR_FREES_RECORD: {
     title: 'An error has freed the record of a method with onCrash',
     message: ({ label }: Values<'label'>) =>
       `"${label}" has failed, and a retry will run it again: onCrash applies only to crashes. After a timeout, the provider may have acted.`,
-    fix: 'Call the provider in attempt.step(), with onUnknown. See docs/steps.md.',
+    fix: 'Call the provider in attempt.step(), with onUnknown. See node_modules/nestjs-distributed-lock/docs/steps.md.',
   },
   RECOVERY_FAILED: {
     title: 'A recovery has failed',
