@@ -165,6 +165,7 @@ export function describeSecured(kind: 'redis' | 'valkey') {
       await expectLocksToWork(store());
       expect(warn).toHaveBeenCalledWith(
         expect.stringMatching(/^Idempotent calls will fail.*billing:idempotency:/),
+        expect.objectContaining({ type: 'Warning' }),
       );
       warn.mockRestore();
     });
