@@ -364,12 +364,13 @@ export class StoreUnavailableError extends LockError {
   readonly code = 'STORE_UNAVAILABLE';
   readonly statusCode = 503;
 
-  constructor(...[message, details]: ConstructorParameters<typeof LockError>) {
+  constructor(message: string, details: LockErrorDetails = {}, outcome?: Outcome) {
     // A dropped table is no outage, and a test runner may not print the cause.
-    const why = String((details?.cause as Error | undefined)?.message);
+    const why = String((details.cause as Error | undefined)?.message);
     super(
       why.includes(RESET_ADVICE) && !message.includes(RESET_ADVICE) ? `${message} Cause: ${why}.` : message,
       details,
+      outcome,
     );
   }
 }
