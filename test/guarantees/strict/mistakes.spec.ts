@@ -64,8 +64,9 @@ function unsafeNumber(decorator: (key: string) => unknown): Mistake {
       const Decorated = decorator as (key: string) => MethodDecorator;
       class Webhooks {
         @Decorated('event:<id>')
-        async credit(id: number | string): Promise<void> {
+        async credit(id: number | string) {
           effect();
+          return id;
         }
       }
       const app = await apps.boot({ imports: [apps.root()], providers: [Webhooks] });
@@ -153,7 +154,9 @@ const MISTAKES: Record<string, Mistake> = {
     ({ apps }, name) => {
       class Payouts {
         @Idempotent('payout:<id>', { [name]: 'reject' })
-        async pay(id: string) {}
+        async pay(id: string) {
+          return id;
+        }
       }
       return { imports: [apps.root()], providers: [Payouts] };
     },
@@ -216,7 +219,9 @@ const MISTAKES: Record<string, Mistake> = {
         @Idempotent()
         async create() {}
       }
-      const root = apps.root(isFixed ? { idempotency: { caller: (request: any) => request.user.id } } : {});
+      const root = apps.root(
+        isFixed ? { idempotency: { caller: (request: { user: { id: string } }) => request.user.id } } : {},
+      );
       return apps.boot({ imports: [root], controllers: [Orders] }).then(effect);
     },
   },
@@ -227,10 +232,14 @@ const MISTAKES: Record<string, Mistake> = {
     run({ apps, isFixed, effect }) {
       class Billing {
         @Idempotent('payout:<id>', { sharedKey: true })
-        async pay(id: string) {}
+        async pay(id: string) {
+          return id;
+        }
 
         @Idempotent('payout:<invoiceId>', { sharedKey: isFixed })
-        async refund(invoiceId: string) {}
+        async refund(invoiceId: string) {
+          return invoiceId;
+        }
       }
       return apps.boot({ imports: [apps.root()], providers: [Billing] }).then(effect);
     },
@@ -294,7 +303,9 @@ describe('a method that begins with a busy nested lock', () => {
         }
 
         @Locked('invoice:<id>', { waitMs: 0 })
-        async pay(id: string) {}
+        async pay(id: string) {
+          return id;
+        }
       }
       const apps = new Applications(strict);
       const app = await apps.boot({ imports: [apps.root()], providers: [Checkout] });

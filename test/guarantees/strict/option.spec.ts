@@ -76,17 +76,25 @@ describe('the option strict', () => {
   it('accepts keys that only look shared, and routes that need no caller', async () => {
     class Payments {
       @Idempotent('payment:<id>')
-      async pay(id: string) {}
+      async pay(id: string) {
+        return id;
+      }
 
       @Idempotent('payment:<id>', { name: 'refund' })
-      async refund(id: string) {}
+      async refund(id: string) {
+        return id;
+      }
 
       @Idempotent('payment:<id>:mail')
-      async mail(id: string) {}
+      async mail(id: string) {
+        return id;
+      }
     }
     class CardPayments extends Payments {
       @Idempotent('payment:<id>')
-      override async pay(id: string) {}
+      override async pay(id: string) {
+        return id;
+      }
     }
     @Controller()
     class Routes {
@@ -96,7 +104,9 @@ describe('the option strict', () => {
 
       @Post(':id')
       @Idempotent('order:<id>')
-      async order(@Param('id') id: string) {}
+      async order(@Param('id') id: string) {
+        return id;
+      }
     }
     await apps.boot({ imports: [apps.root()], providers: [CardPayments], controllers: [Routes] });
     expect(apps.logged).toEqual([]);
@@ -112,10 +122,14 @@ describe('the audit', () => {
       async create() {}
 
       @Idempotent('payout:<id>')
-      async pay(id: string) {}
+      async pay(id: string) {
+        return id;
+      }
 
       @Idempotent('payout:<id>')
-      async refund(id: string) {}
+      async refund(id: string) {
+        return id;
+      }
     }
     const dashboard = strict ? [] : [LockDashboardModule.forRoot()];
     @Module({ imports: [apps.root({ strict, ...options }), ...dashboard], controllers: [Orders] })
