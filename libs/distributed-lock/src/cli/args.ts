@@ -20,6 +20,19 @@ export interface CliArgs {
   readonly fence: string | undefined;
   readonly token: number | undefined;
   readonly reason: string | undefined;
+  /** The parts of a call's identity beside its key and tenant. */
+  readonly operation?: string;
+  readonly caller?: string;
+  readonly idempotencyStore?: string;
+  /** The file that exports the encryption. */
+  readonly encryption?: string;
+  /** For `calls`: the cursor of a page. */
+  readonly after?: string;
+  /** For the change of a call. */
+  readonly revision?: string;
+  readonly step?: string;
+  readonly result?: string;
+  readonly noEffect?: boolean;
   readonly minReplicas: number;
   /** For `doctor`: how many replicas of the application run at most, and the pool sizes of each. */
   readonly replicas?: number;
@@ -42,6 +55,15 @@ const OPTIONS = {
   fence: text,
   token: text,
   reason: text,
+  operation: text,
+  caller: text,
+  'idempotency-store': text,
+  encryption: text,
+  after: text,
+  revision: text,
+  step: text,
+  result: text,
+  'no-effect': { type: 'boolean' },
   'min-replicas': text,
   replicas: text,
   'pool-size': text,
@@ -71,6 +93,15 @@ export function parseCliArgs(argv: readonly string[]): CliArgs {
     tenant,
     fence,
     reason,
+    operation: values.operation,
+    caller: values.caller && fromPrintable(values.caller),
+    idempotencyStore: values['idempotency-store'],
+    encryption: values.encryption,
+    after: values.after,
+    revision: values.revision,
+    step: values.step && fromPrintable(values.step),
+    result: values.result,
+    noEffect: values['no-effect'],
     keyPrefix: values['key-prefix'],
     tokenOffset: wholeNumber('token-offset', values['token-offset']),
     token: wholeNumber('token', values.token),
@@ -98,7 +129,11 @@ function parseOptions(argv: readonly string[]) {
  * `Lock "invoice:42" …` or `No permit of "tenant:7" …`. In a JSON log, the quotes are escaped.
  */
 function extractKey(pasted: string): string {
-  return /(?<![\w:/])(?:Lock|permit of) \\?"(.+?)\\?"/.exec(pasted)?.[1] ?? pasted;
+  const ofLock = /(?<![\w:/])(?:Lock|permit of) \\?"(.+?)\\?"/;
+  const ofCall =
+    /(?:same call for|earlier attempt at|has taken over) \\?"(.+?)\\?"|"([^"]+?)\\?" (?:is unfinished|waits for an operator)/;
+  const [, key, keyAtStart] = ofLock.exec(pasted) ?? ofCall.exec(pasted) ?? [];
+  return key ?? keyAtStart ?? pasted;
 }
 
 function wholeNumber(option: string, value: string | undefined): number | undefined {

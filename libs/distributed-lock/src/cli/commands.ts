@@ -24,23 +24,35 @@ import {
 } from '../core/index.js';
 import { UsageError, type CliArgs } from './args.js';
 import { withFence, type OpenStore } from './open-store.js';
+import { locationOptions, table } from './output.js';
 
-export const HELP = `Who holds a lock, and how to free it.
+export const HELP = `Who holds a lock, and how to free it. Which calls are unfinished, and how to settle them.
 
   npx nestjs-distributed-lock ls [PREFIX]     locks that are held for more than a second, and who waits
-  npx nestjs-distributed-lock show KEY        who holds it, since when, and who waits
+  npx nestjs-distributed-lock show KEY        the lock or the call with this key, and what you can do
   npx nestjs-distributed-lock release KEY --token N --reason TEXT
+  npx nestjs-distributed-lock calls           the unfinished calls, oldest first
+  npx nestjs-distributed-lock resolve-step KEY --step NAME (--result JSON | --no-effect) --revision R --reason TEXT
+  npx nestjs-distributed-lock recover KEY --revision R --reason TEXT
+  npx nestjs-distributed-lock resolve KEY --result JSON --revision R --reason TEXT
+  npx nestjs-distributed-lock forget KEY --revision R --reason TEXT
   npx nestjs-distributed-lock doctor          what makes locks unsafe on this server
   npx nestjs-distributed-lock audit FILE      what makes locked methods unsafe. FILE is the compiled root module: dist/app.module.js
   npx nestjs-distributed-lock schema DIALECT  the SQL that creates the tables, for postgres, mysql or sqlite
 
 Write ids in KEY and PREFIX as they are: 'invoice:GTC/2025/0003'. KEY may also be a line of the log, in single quotes.
+For a call, KEY may also be its id. show prints the revision: if the call has moved on since, nothing is changed.
 
   --store URL         as in forRoot({ store }), e.g. redis://host:6379. Default: LOCK_STORE
   --namespace NAME    as in forRoot({ namespace })
   --key-prefix TEXT   the keyPrefix of the store, if it has one
   --token-offset N    the tokenOffset of the store, if it has one
   --tenant T          the tenant that the key belongs to
+  --operation NAME    for a client's key: the route, such as 'POST /invoices/:id/pay'. Or the option name of the method
+  --caller ID         the caller that the call belongs to
+  --idempotency-store URL  where the records are, if not in the store of the locks
+  --encryption FILE   a compiled module that exports the object of idempotency.encryption
+  --after CURSOR      for calls: the next page
   --fence URL         the database with the guarded tables. It rejects stale writes from the release on
   --min-replicas N    for doctor: as in redisStore({ minReplicas })
   --replicas N        for doctor: the most replicas of your application that run at once, also during a deploy
@@ -50,7 +62,7 @@ Write ids in KEY and PREFIX as they are: 'invoice:GTC/2025/0003'. KEY may also b
   --down              for schema: the SQL that drops the tables
   --json              for programs
 
-Exit code: 0 fine; 1 something was found, not released, or did not respond; 2 usage error.`;
+Exit code: 0 fine; 1 something was found, not released or not changed, or did not respond; 2 usage error.`;
 
 /** The output of a command. */
 export interface CommandResult {
@@ -61,9 +73,14 @@ export interface CommandResult {
   readonly isFine: boolean;
 }
 
-type Command = (args: CliArgs, store: OpenStore) => Promise<CommandResult>;
+export type Command = (args: CliArgs, store: OpenStore) => Promise<CommandResult>;
 
-export const commands: Readonly<Record<string, Command>> = { ls: list, show, release, doctor };
+export const commands: Readonly<Record<string, Command> & Record<'ls' | 'show', Command>> = {
+  ls: list,
+  show,
+  release,
+  doctor,
+};
 
 /** `ls` shows at most this many held locks and this many waits, the longest first. */
 const MAX_ROWS = 100;
@@ -364,35 +381,4 @@ function releaseCommand(args: CliArgs, key: string, token: number): string {
     token: String(token),
     reason: 'it hangs',
   });
-}
-
-/** The options that locate the locks, for a suggested follow-up command. */
-function locationOptions({ store, namespace, tenant, keyPrefix, tokenOffset }: CliArgs) {
-  const isFromEnvironment = store === process.env['LOCK_STORE'];
-  return {
-    store: isFromEnvironment ? undefined : withoutPassword(store ?? ''),
-    namespace,
-    tenant,
-    'key-prefix': keyPrefix,
-    'token-offset': tokenOffset?.toString(),
-  };
-}
-
-/** A longer cell shifts only its own row. */
-const MAX_COLUMN_WIDTH = 60;
-
-function table(cells: readonly (readonly string[])[]): string {
-  const rows = cells.map((row) => row.map(printable));
-  const widths =
-    rows[0]?.map((_, column) =>
-      Math.max(...rows.map((row) => row[column]?.length ?? 0).filter((length) => length <= MAX_COLUMN_WIDTH)),
-    ) ?? [];
-  return rows
-    .map((row) =>
-      row
-        .map((cell, column) => cell.padEnd(widths[column] ?? 0))
-        .join('  ')
-        .trimEnd(),
-    )
-    .join('\n');
 }

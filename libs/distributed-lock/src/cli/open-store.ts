@@ -74,7 +74,7 @@ function requireFenceUrl(fence: string): void {
 }
 
 /** Rejects a missing SQLite file, which the driver would otherwise create. */
-async function storesAtExisting(address: string, options?: StoreUrlOptions): Promise<StoresAt> {
+export async function storesAtExisting(address: string, options?: StoreUrlOptions): Promise<StoresAt> {
   const place = parseStoreAddress(address);
   if (place.kind === 'sqlite' && !existsSync(place.file))
     throw new UsageError(`There is no file ${place.file}.`);

@@ -3,11 +3,12 @@
 import { printable, hasCode, isLockError, rootCauseMessage } from '../core/index.js';
 import { parseCliArgs, UsageError, type CliArgs } from './args.js';
 import { audit } from './audit.js';
+import { callCommands } from './calls.js';
 import { commands, HELP, type CommandResult } from './commands.js';
 import { openStore } from './open-store.js';
 import { schemaSql } from './schema.js';
 
-/** 0: success. 1: a problem was found, the lock was not released, or the store did not respond. 2: usage error. */
+/** 0: success. 1: a problem was found, nothing was released or changed, or the store did not respond. 2: usage error. */
 export type ExitCode = 0 | 1 | 2;
 
 /** The output streams: those of `process`, or a test's. */
@@ -29,7 +30,7 @@ async function dispatch(argv: readonly string[], terminal: Terminal): Promise<Ex
   const args = parseCliArgs(argv);
   if (args.command === 'audit' && !args.help) return print(await audit(args), args, terminal);
   if (args.command === 'schema' && !args.help) return print(schemaSql(args), args, terminal);
-  const command = commands[args.command];
+  const command = callCommands[args.command] ?? commands[args.command];
   if (args.help || !command) {
     terminal.stdout.write(`${HELP}\n`);
     return args.help ? 0 : 2;
@@ -53,7 +54,7 @@ function printError(error: unknown, json: boolean, { stdout, stderr }: Terminal)
   const whole = isLockError(error) && !message.includes(why) ? `${message} (${why})` : message;
   const code = isLockError(error) ? error.code : 'WRONG_USE';
   if (json) stdout.write(`${JSON.stringify({ error: { code, message: whole } }, null, 2)}\n`);
-  else stderr.write(`${whole}\n`);
+  else stderr.write(`${whole.replace(/[^\n]+/g, printable)}\n`);
   const isUsageError =
     error instanceof UsageError || hasCode(error, 'LOCK_CONFIG_INVALID', 'LOCK_KEY_INVALID');
   return isUsageError ? 2 : 1;

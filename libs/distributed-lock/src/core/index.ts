@@ -234,7 +234,8 @@ export type {
   LockPlace,
   TokenInQuestion,
 } from './compatibility/deprecated.js';
-export { findHeld } from './activity/key-lookup.js';
+export { recordNamed, type ReportedRecord, type SettledCall } from './activity/call-activity.js';
+export { findHeld, storedKeysFor } from './activity/key-lookup.js';
 export { readableKey } from './activity/readable-keys.js';
 export { describeDuration, shellCommand } from './activity/format.js';
 export { heldSeconds, longestHeldFirst, longHoldMs } from './activity/holders.js';

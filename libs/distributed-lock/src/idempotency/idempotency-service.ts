@@ -61,6 +61,9 @@ import {
 } from './records/idempotency-options.js';
 import type { IdempotencyStore, StoredRecord, StoredResult } from './records/idempotency-store.js';
 import { identify, type IdempotentCall } from './records/record-identity.js';
+import { CallInspector } from './recovery/call-inspector.js';
+import { CallReports } from './recovery/call-reports.js';
+import { OpenCalls } from './recovery/open-calls.js';
 import { Sweeps, warnOfUnfinishedCall } from './recovery/sweeps.js';
 import { UnfinishedCalls, type StepOutcome, type UnfinishedCall } from './recovery/unfinished-calls.js';
 import { knownClassesOf } from './result-classes/known-classes.js';
@@ -120,6 +123,10 @@ export class IdempotencyService {
   /** @internal */
   readonly calls: UnfinishedCalls;
   /** @internal */
+  readonly inspector: CallInspector;
+  /** @internal */
+  readonly openCalls: OpenCalls;
+  /** @internal */
   readonly sweeps: Sweeps;
   /** @internal */
   readonly interruptions = new Interruptions();
@@ -134,6 +141,7 @@ export class IdempotencyService {
   readonly #duplicates = { waiting: 0 };
   readonly #listeners = new IdempotencyListeners();
   readonly #purges: Purges;
+  readonly #reports: CallReports;
   readonly #strict: Strictness;
 
   /** @throws {LockConfigInvalidError} a default is invalid */
@@ -152,13 +160,19 @@ export class IdempotencyService {
     this.#purges = new Purges(this.#store, this.#clock, this.#listeners, this.#lifecycle.closing);
     const [clock, listeners, lifecycle] = [this.#clock, this.#listeners, this.#lifecycle];
     const journals = (this.journals = new Journals(options, clock, () => this.sweeps.plan()));
+    // Journals of its own, because a process that only inspects or settles calls must not begin to sweep.
     const calls = (this.calls = new UnfinishedCalls(
       this.#store,
-      journals,
+      new Journals(options, clock),
       markerDatabasesOf(this.#fences),
       clock,
     ));
     this.sweeps = new Sweeps({ journals, calls, listeners, lifecycle, clock }, this.#defaults.leaseMs);
+    const { encryption, locks } = options;
+    const reports = (this.#reports = new CallReports(locks, encryption !== undefined));
+    const [keys, defaults, storeKind] = [this.#keys, this.#defaults, this.#store.kind];
+    this.inspector = new CallInspector({ calls, keys, listeners, reports, defaults, encryption, storeKind });
+    this.openCalls = new OpenCalls(journals, defaults.leaseMs);
     listeners.subscribe(warnOfUnfinishedCall);
     if (options.onEvent) this.#listeners.subscribe(options.onEvent);
     this.checkOptions({});
@@ -274,11 +288,7 @@ export class IdempotencyService {
     return record && viewOf(record);
   }
 
-  /**
-   * Returns the calls that have had an effect, or may have, and have no result. The oldest come first.
-   *
-   * @throws {LockConfigInvalidError} the store has no journal, or its table is missing
-   */
+  /** Returns the calls that have had an effect, or may have, and have no result. The oldest come first. */
   unfinished(): Promise<UnfinishedCall[]> {
     return this.#send(this.#callOf({ key: 'unfinished', tenant: null }), () => this.calls.all());
   }
@@ -307,7 +317,7 @@ export class IdempotencyService {
     const { revision } = key as Partial<UnfinishedCall>;
     const response = await this.#send(call, (id) => this.calls.resolveStep(id, step, saved, revision));
     if (response !== 'changed') return response === 'running' ? response : 'refused';
-    call.emit({ type: 'repaired', by: 'resolveStep' });
+    void this.inspector.report(call.identity, outcome === 'no-effect' ? outcome : 'completed', step);
     return 'resolved';
   }
 
@@ -320,8 +330,9 @@ export class IdempotencyService {
   async forget(key: string | IdempotentCall): Promise<'forgotten' | 'running' | 'absent'> {
     const call = await withExistingRecord(this.#callOf(key));
     const response = await this.#send(call, (id) => this.calls.forget(id));
-    if (response === 'forgotten') call.emit({ type: 'repaired', by: 'forget' });
-    return response;
+    if (response !== 'changed') return response === 'absent' ? response : 'running';
+    void this.inspector.report(call.identity, 'forget');
+    return 'forgotten';
   }
 
   /**
@@ -339,8 +350,9 @@ export class IdempotencyService {
     const call = await withExistingRecord(this.#callOf(key, options));
     const { result } = await encodeResult(call.identity.id, 'value', value, call);
     const response = await this.#send(call, (id) => this.calls.resolve(id, result, call.options.retentionMs));
-    if (response === 'resolved') call.emit({ type: 'repaired', by: 'resolve' });
-    return response;
+    if (response !== 'changed') return 'refused';
+    void this.inspector.report(call.identity, 'resolve');
+    return 'resolved';
   }
 
   /**
@@ -429,6 +441,7 @@ export class IdempotencyService {
       graceOver: this.#lifecycle.graceOver,
       fences: this.#fences,
       emit: (details) => {
+        this.#reports.note(identity, details);
         this.#listeners.emit(identity, details);
         if (run && !options.perTick && details.type === 'replayed')
           this.#checkReplay(call as RunOnceCall, run);
@@ -490,6 +503,7 @@ function viewOf({ result, fingerprint: _, ...record }: StoredRecord): RecordView
 async function execute<T>(call: RunOnceCall<T>, run: () => Promise<T>, record?: OwnedRecord): Promise<T> {
   const lease = { clock: call.clock, ttlMs: call.options.leaseMs };
   const execution = new Execution(call.graceOver, ({ reason }) => record?.lose(reason), lease);
+  execution.recordId = call.identity.id;
   try {
     const value = await execution.enter(run);
     call.lifecycle.noteEffects('idempotent');

@@ -90,6 +90,16 @@ export {
 } from './records/journal-store.js';
 export { Recovery, type MethodWithSteps } from './records/recovery.js';
 export type { AttemptTransactionOptions, StepOptions, StepVerdict } from './records/step-options.js';
+export type { CallAction } from './recovery/call-advice.js';
+export { callCommand } from './recovery/call-command.js';
+export type {
+  CallAddress,
+  CallChange,
+  CallInspector,
+  ChangeReport,
+  ShownCall,
+} from './recovery/call-inspector.js';
+export type { OpenCalls, OverdueCalls } from './recovery/open-calls.js';
 export type { UnfinishedCall } from './recovery/unfinished-calls.js';
 export { currentRecovery, isInRecoverableCall, noteWrite } from './steps/enclosing-attempt.js';
 export { markerDatabasesOf, type MarkerDatabase } from './steps/markers.js';

@@ -24,13 +24,18 @@ export function describeDuration(durationMs: number): string {
 /** A CLI command that is safe to paste into a shell: `npx nestjs-distributed-lock show invoice:42 --namespace shop`. */
 export function shellCommand(
   command: string,
-  key: string,
+  key: string | undefined,
   options: Readonly<Record<string, string | null | undefined>>,
 ): string {
   const given = Object.entries(options).flatMap(([name, value]) =>
-    value ? [`--${name} ${quoted(printable(value))}`] : [],
+    value ? [`--${name}${value.startsWith('-') ? '=' : ' '}${quoted(printable(value))}`] : [],
   );
-  return ['npx nestjs-distributed-lock', command, quoted(keyArgument(key)), ...given].join(' ');
+  return [
+    'npx nestjs-distributed-lock',
+    command,
+    ...(key === undefined ? [] : [quoted(keyArgument(key))]),
+    ...given,
+  ].join(' ');
 }
 
 /** Keys come from requests, so the shell must not interpret them. */

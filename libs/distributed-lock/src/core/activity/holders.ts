@@ -24,9 +24,20 @@ export function heldLock(
   name: string,
   usualMs?: number,
 ): HeldLock {
-  const { key, template, store, qualifiedKey, token, heldMs, permits, ttlMs, remainingMs } = hold;
+  const { key, template, store, qualifiedKey, token, heldMs, permits, ttlMs, remainingMs, recordId } = hold;
   const holder = { name, token, heldMs };
-  return { key, template, store, qualifiedKey, holder, permits, ttlMs, remainingMs, usualMs };
+  return {
+    key,
+    template,
+    store,
+    qualifiedKey,
+    holder,
+    permits,
+    ttlMs,
+    remainingMs,
+    usualMs,
+    ...(recordId && { recordId }),
+  };
 }
 
 export function sorted({ held, waiting }: LockOverview): LockOverview {

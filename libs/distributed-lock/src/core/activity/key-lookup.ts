@@ -13,7 +13,7 @@ const MAX_KEY_LENGTH = 768;
  * The stored keys that `typed` may stand for, beginning with `typed` itself. The template is unknown here, so its
  * values may be all parts between colons, or the rest of the key after any separator.
  */
-function storedKeysFor(typed: string): readonly string[] {
+export function storedKeysFor(typed: string): readonly string[] {
   if (hasLoneSurrogate(typed)) return [typed];
   const text = canonicalText(typed);
   const separators = [...text.matchAll(/[^\w.-]/gu)].slice(0, MAX_SEPARATORS);

@@ -24,6 +24,8 @@ export interface HeldLock {
   readonly remainingMs: number;
   /** How long locks of this template are usually held. Absent until the holder's process has enough samples. */
   readonly usualMs?: number;
+  /** @internal The record of the idempotent call that holds the lock. Retries of that call wait there, and not at the lock. */
+  readonly recordId?: string | undefined;
 }
 
 /** Calls that wait for one lock in one process. */

@@ -3,6 +3,7 @@
 
 import type { Clock } from '../runtime/clock.js';
 import type { LockEvent } from '../runtime/events.js';
+import { recordName, type ReportedRecord, type SettledCall, type UnknownOutcome } from './call-activity.js';
 
 /** A rejected stale write. */
 export interface StaleWrite {
@@ -57,6 +58,14 @@ export interface RecentActivity {
   readonly violations?: RecentSums;
   /** When a loss of the idempotency records was last detected, if that was in the last day. Older replicas do not report it. */
   readonly recordsLostAgoMs?: number;
+  /** Retries of the last minutes that found their record running or abandoned, by {@link recordName}. Absent if there is none, as are the next three. */
+  readonly failedRetries?: RecentSums;
+  /** Takeovers of records in the last day, by label. */
+  readonly takeovers?: RecentSums;
+  /** The latest unknown outcomes of the last day, newest first. */
+  readonly unknownOutcomes?: readonly UnknownOutcome[];
+  /** The latest changes of operators in the last day, newest first. */
+  readonly settled?: readonly SettledCall[];
 }
 
 /** Identifies one owner of a key, across tenants. */
@@ -72,6 +81,7 @@ const TIMEOUTS_MS = 600_000;
 export const MAX_REPORTED = 5;
 const MAX_TIMEOUTS = 20;
 const MAX_VIOLATIONS = 25;
+const MAX_RECORDS = 20;
 /** The maximum length of each list after the reports are merged. */
 const MAX_SHOWN = 50;
 const MAX_REASON_LENGTH = 200;
@@ -90,6 +100,10 @@ export class ActivityLog {
   readonly #timeouts: Tally;
   readonly #unguarded: Tally;
   readonly #violations: Tally;
+  readonly #failedRetries: Tally;
+  readonly #takeovers: Tally;
+  #unknownOutcomes: Timed<UnknownOutcome>[] = [];
+  readonly #settled: Timed<SettledCall>[] = [];
   readonly #holds = new Map<string, number[]>();
   #recordsLostAtMs = -Infinity;
   /** True while there is unpublished activity. */
@@ -106,6 +120,8 @@ export class ActivityLog {
     this.#timeouts = new Tally(clock, TIMEOUTS_MS);
     this.#violations = new Tally(clock, DAY_MS);
     this.#unguarded = new Tally(clock, DAY_MS);
+    this.#failedRetries = new Tally(clock, TIMEOUTS_MS);
+    this.#takeovers = new Tally(clock, DAY_MS);
   }
 
   /**
@@ -158,6 +174,23 @@ export class ActivityLog {
     this.#count(this.#replays, label, 1);
   }
 
+  noteFailedRetry(record: ReportedRecord): void {
+    this.#count(this.#failedRetries, recordName(record), 1);
+  }
+
+  noteTakeover(label: string): void {
+    this.#count(this.#takeovers, label, 1);
+  }
+
+  noteUnknownOutcome(record: ReportedRecord): void {
+    this.#unknownOutcomes = this.#unknownOutcomes.filter(({ item }) => item.id !== record.id);
+    this.#add(this.#unknownOutcomes, record, MAX_RECORDS);
+  }
+
+  noteSettled(call: Omit<SettledCall, 'agoMs'>): void {
+    this.#add(this.#settled, { ...call, reason: call.reason.slice(0, MAX_REASON_LENGTH) }, MAX_RECORDS);
+  }
+
   noteRecordLoss(): void {
     this.#recordsLostAtMs = this.clock.monotonicMs();
     this.#markDirty();
@@ -173,7 +206,14 @@ export class ActivityLog {
   /** Undefined if nothing has happened. */
   get recent(): RecentActivity | undefined {
     const violations = this.#violations.largest(MAX_VIOLATIONS);
+    const calls = withoutEmpty({
+      failedRetries: this.#failedRetries.largest(MAX_RECORDS),
+      takeovers: this.#takeovers.largest(MAX_RECORDS),
+      unknownOutcomes: this.#ofLastDay(this.#unknownOutcomes),
+      settled: this.#ofLastDay(this.#settled),
+    });
     const activity: RecentActivity = {
+      ...calls,
       lateWrites: this.#ofLastDay(this.#staleWrites),
       taken: this.#ofLastDay(this.#forcedReleases),
       refused: this.#rejectedWrites.largest(MAX_REPORTED),
@@ -184,7 +224,7 @@ export class ActivityLog {
       ...(violations.total > 0 && { violations }),
       ...recordLoss(this.clock.monotonicMs() - this.#recordsLostAtMs),
     };
-    if (activity.recordsLostAgoMs !== undefined) return activity;
+    if (activity.recordsLostAgoMs !== undefined || Object.keys(calls).length > 0) return activity;
     const { lateWrites, taken, refused, repeats, waits, unguarded } = activity;
     const amounts = [
       lateWrites.length,
@@ -198,9 +238,9 @@ export class ActivityLog {
     return amounts.some((amount) => amount > 0) ? activity : undefined;
   }
 
-  #add<T>(list: Timed<T>[], item: Omit<T, 'agoMs'>): void {
+  #add<T>(list: Timed<T>[], item: Omit<T, 'agoMs'>, limit = MAX_REPORTED): void {
     list.unshift({ item, atMs: this.clock.monotonicMs() });
-    list.splice(MAX_REPORTED);
+    list.splice(limit);
     this.#markDirty();
   }
 
@@ -307,6 +347,12 @@ export function mergeActivity(reported: readonly RecentActivity[]): RecentActivi
     timeouts: joined(reported.map(({ timeouts }) => timeouts)),
     unguarded: joined(reported.map(({ unguarded }) => unguarded)),
     violations: joined(reported.flatMap(({ violations }) => violations ?? [])),
+    ...withoutEmpty({
+      failedRetries: joined(reported.flatMap(({ failedRetries }) => failedRetries ?? [])),
+      takeovers: joined(reported.flatMap(({ takeovers }) => takeovers ?? [])),
+      unknownOutcomes: newest(reported.flatMap(({ unknownOutcomes }) => unknownOutcomes ?? [])),
+      settled: newest(reported.flatMap(({ settled }) => settled ?? [])),
+    }),
     ...recordLoss(Math.min(...reported.map(({ recordsLostAgoMs = Infinity }) => recordsLostAgoMs))),
   };
 }
@@ -331,8 +377,22 @@ export function ageActivity(activity: RecentActivity, ageMs: number): RecentActi
     timeouts: sums(activity.timeouts, WAITS_MS),
     unguarded: sums(activity.unguarded, DAY_MS),
     ...(activity.violations && { violations: sums(activity.violations, DAY_MS) }),
+    ...withoutEmpty({
+      failedRetries: activity.failedRetries && sums(activity.failedRetries, WAITS_MS),
+      takeovers: activity.takeovers && sums(activity.takeovers, DAY_MS),
+      unknownOutcomes: items(activity.unknownOutcomes ?? []),
+      settled: items(activity.settled ?? []),
+    }),
     ...recordLoss((activity.recordsLostAgoMs ?? Infinity) + ageMs),
   };
+}
+
+type CallActivity = Pick<RecentActivity, 'failedRetries' | 'takeovers' | 'unknownOutcomes' | 'settled'>;
+
+function withoutEmpty(activity: CallActivity): CallActivity {
+  return Object.fromEntries(
+    Object.entries(activity).filter(([, part]) => part && ('total' in part ? part.total : part.length) > 0),
+  );
 }
 
 function recordLoss(agoMs: number): Pick<RecentActivity, 'recordsLostAgoMs'> {

@@ -37,6 +37,8 @@ export class Execution {
   readonly isNested: boolean;
   /** Set for a scheduled run and the calls in it. No client will retry them. */
   scheduledRun: ScheduledRun | undefined;
+  /** The record of the innermost idempotent call that this work is part of. */
+  recordId: string | undefined;
   #running = 0;
   #wasCutShort = false;
   #termination: LeaseLostError | undefined;
@@ -55,6 +57,7 @@ export class Execution {
   ) {
     const parent = currentExecution();
     this.isNested = parent !== undefined;
+    this.recordId = parent?.recordId;
     this.scheduledRun = parent?.scheduledRun;
     this.#detach = parent?.onTerminate(lease ? this.#afterFirstTtl(lease) : (error) => this.terminate(error));
   }

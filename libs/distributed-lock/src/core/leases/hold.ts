@@ -115,6 +115,10 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     return (this.#execution ??= runOutside(() => this.#newExecution(this.ttlMs)));
   }
 
+  get recordId(): string | undefined {
+    return this.#execution?.recordId;
+  }
+
   #newExecution(ttlMs: number): Execution {
     const release = ({ reason }: LeaseLostError): void => {
       this.lose(reason);

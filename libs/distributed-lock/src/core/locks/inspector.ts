@@ -2,6 +2,7 @@
 // ones; the dashboard also calls it directly.
 
 import type { Fences } from '../acquisition/fence.js';
+import type { SettledCall } from '../activity/call-activity.js';
 import { holderFrom, ownersIn } from '../activity/holders.js';
 import type {
   ForcedRelease,
@@ -55,6 +56,8 @@ interface InspectedService {
   readonly keys: KeySpace;
   readonly namespace: string | undefined;
   locksOf(name?: StoreName): InspectedStore;
+  /** The default store, or else the first. */
+  mainLocks(): InspectedStore;
 }
 
 interface LocatedKey {
@@ -139,7 +142,18 @@ export class Inspector {
 
   /** @internal Notes that the idempotency store has lost its records, for the dashboard. */
   noteRecordLoss(): void {
-    this.service.locksOf(undefined).activity.noteRecordLoss();
+    this.mainActivity.noteRecordLoss();
+  }
+
+  /** @internal Idempotent calls are reported in the default store. */
+  get mainActivity(): ActivityLog {
+    return this.service.mainLocks().activity;
+  }
+
+  /** @internal Reports an operator's change of a call at once. Never rejects. */
+  publishSettled(call: Omit<SettledCall, 'agoMs'>): Promise<void> {
+    this.mainActivity.noteSettled(call);
+    return this.service.mainLocks().reporter.flush();
   }
 
   async forceRelease(

@@ -165,6 +165,7 @@ export class LockService {
       keys: this.#keys,
       namespace: options.namespace,
       locksOf: (name) => this.#locksOf(name),
+      mainLocks: () => this.#locks.get(DEFAULT_STORE) ?? this.#locksOf([...this.#locks.keys()][0]),
     });
     this.#warnings = new ChainWarnings(events);
     for (const [name, store] of Object.entries(options.stores)) {

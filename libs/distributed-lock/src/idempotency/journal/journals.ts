@@ -3,7 +3,7 @@
 import { LockConfigInvalidError, runOutside, sha256, withinTime, type Clock } from '../../core/index.js';
 import type { ResultEncryption } from '../records/idempotency-options.js';
 import type { IdempotencyStore } from '../records/idempotency-store.js';
-import type { JournalEntry, JournalPosition, JournalStore } from '../records/journal-store.js';
+import type { JournalEntry, JournalPage, JournalPosition, JournalStore } from '../records/journal-store.js';
 import { closed, type SavedJournal } from '../records/saved-call.js';
 
 /** For requests that no call waits for. */
@@ -36,6 +36,10 @@ export class Journals {
     this.#space = sha256(options.namespace ?? '').slice(0, SPACE_LENGTH);
   }
 
+  get isOpen(): boolean {
+    return this.#isOpen;
+  }
+
   /**
    * Undefined once the journal is open.
    *
@@ -55,6 +59,24 @@ export class Journals {
     const { journal } = this.options.store;
     if (!journal) return null;
     return withinTime(this.clock, timeoutMs, () => journal.get(this.#space, id, timeoutMs));
+  }
+
+  /** As {@link get}, it opens nothing. */
+  async list(cursor: string, limit: number): Promise<JournalPage> {
+    const { journal } = this.options.store;
+    if (!journal) return { entries: [], next: '' };
+    return withinTime(this.clock, BACKGROUND_TIMEOUT_MS, () =>
+      journal.list(this.#space, cursor, limit, BACKGROUND_TIMEOUT_MS),
+    );
+  }
+
+  /** As {@link get}, it opens nothing. */
+  async count(minAgeMs: number): Promise<number> {
+    const { journal } = this.options.store;
+    if (!journal) return 0;
+    return withinTime(this.clock, BACKGROUND_TIMEOUT_MS, () =>
+      journal.count(this.#space, minAgeMs, BACKGROUND_TIMEOUT_MS),
+    );
   }
 
   /** Opens the journal, and sends one request to it. */

@@ -195,7 +195,7 @@ export function outcomeUnknown(call: FailedCall): IdempotencyOutcomeUnknownError
   call.emit({ type: 'outcome-unknown' });
   return new IdempotencyOutcomeUnknownError(
     `An earlier attempt at "${call.identity.key}" did not end, and may not be repeated until its outcome is known. This call did nothing. ` +
-      'Find out what that attempt did. Then call resolve() with its result, or forget() to run it again.',
+      'Find out what that attempt did. Then call resolve() with its result, or forget() to run it again. The dashboard and the command line can do both.',
     subjectOf(call),
   );
 }
@@ -222,7 +222,7 @@ export function waitsForOperator(
   call.emit({ type: 'outcome-unknown' });
   return new IdempotencyOutcomeUnknownError(
     `"${call.identity.key}" waits for an operator, because ${step === undefined ? 'it' : `its step "${step}"`} ${OBSTACLES[obstacle]}. ` +
-      'Find it with unfinished(), and ask the provider. Then call resolveStep(), so that the method goes on.',
+      'Find it in the dashboard, or with: npx nestjs-distributed-lock calls. Ask the provider, and settle the step, so that the method goes on.',
     subjectOf(call),
   );
 }

@@ -45,8 +45,12 @@ export type IdempotencyHappening =
    * `key` and `label` are `idempotency-store`.
    */
   | { readonly type: 'records-lost'; readonly intactAgoMs: number }
-  /** A call of one of these methods has changed the record or its steps. */
-  | { readonly type: 'repaired'; readonly by: 'resolve' | 'resolveStep' | 'forget' }
+  /** An operator has changed the record or its steps. The dashboard gives a `reason`. `recoverNow` is its request for a recovery. */
+  | {
+      readonly type: 'repaired';
+      readonly by: 'resolve' | 'resolveStep' | 'forget' | 'recoverNow';
+      readonly reason?: string;
+    }
   /** A recovery has finished the call. With `cause`, the call has ended without an effect, as after a decline. */
   | { readonly type: 'recovered'; readonly cause?: unknown }
   /** `key` and `label` are `idempotency-recovery` if the call could not be read, or its method is unknown here. */

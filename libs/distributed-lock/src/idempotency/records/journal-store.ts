@@ -11,7 +11,7 @@
  */
 export interface JournalStore {
   /**
-   * Called before the first call of any other method except `get`. It checks or creates the table.
+   * Called before the first call of any other method except `get`, `list` and `count`. It checks or creates the table.
    *
    * @throws {LockConfigInvalidError} the table is missing; the message has the fix
    */
@@ -29,10 +29,10 @@ export interface JournalStore {
   postpone(space: string, position: JournalPosition, dueInMs: number, timeoutMs: number): Promise<void>;
   /**
    * Up to `limit` open entries, the oldest first. The first cursor is empty, and so is `next` of the last page.
-   * An entry that stays open is on exactly one page.
+   * An entry that stays open is on exactly one page. Without a table, the page is empty.
    */
   list(space: string, cursor: string, limit: number, timeoutMs: number): Promise<JournalPage>;
-  /** Counts the entries that have been open for at least `minAgeMs`. */
+  /** Counts the entries that have been open for at least `minAgeMs`. 0 without a table. */
   count(space: string, minAgeMs: number, timeoutMs: number): Promise<number>;
 }
 

@@ -58,6 +58,14 @@ export interface UnfinishedCall {
   readonly revision: string;
 }
 
+/** What the command line and the dashboard need in addition. */
+export interface ListedCall extends UnfinishedCall {
+  readonly label: string;
+  readonly hasRecover: boolean;
+  /** One of its transactions has been committed, or may have been. */
+  readonly hasTransaction: boolean;
+}
+
 /** The result of a step as typed JSON. Without one, a done step keeps its own. */
 export type StepOutcome = 'no-effect' | { readonly result: string | undefined };
 
@@ -65,6 +73,8 @@ export type StepOutcome = 'no-effect' | { readonly result: string | undefined };
 export type ChangeOutcome = 'changed' | 'running' | 'moved-on' | 'absent';
 
 const PAGE_SIZE = 100;
+/** A search by key decodes, and may decrypt, each entry. So it ends after this many pages. */
+const SEARCHED_PAGES = 10;
 const REVISION_LENGTH = 8;
 const UNDEFINED_AS_TYPED_JSON = '{"$":"undefined"}';
 
@@ -77,10 +87,8 @@ export class UnfinishedCalls {
   ) {}
 
   /** The oldest first. A page may be short or empty before the last one, whose `next` is empty. */
-  async page(cursor = '', limit = PAGE_SIZE): Promise<{ calls: UnfinishedCall[]; next: string }> {
-    const { entries, next } = await this.journals.send((journal, space, timeoutMs) =>
-      journal.list(space, cursor, limit, timeoutMs),
-    );
+  async page(cursor = '', limit = PAGE_SIZE): Promise<{ calls: ListedCall[]; next: string }> {
+    const { entries, next } = await this.journals.list(cursor, limit);
     const calls = await Promise.all(entries.map((entry) => this.#viewOf(entry, entry.ageMs)));
     return { calls: calls.filter((call) => call !== null), next };
   }
@@ -92,11 +100,26 @@ export class UnfinishedCalls {
       calls = calls.concat(page.calls);
       next = page.next;
     }
-    return calls;
+    return calls.map(({ label: _, hasRecover: __, hasTransaction: ___, ...call }) => call);
+  }
+
+  /** The calls with a matching key, among the oldest thousand. */
+  async search(matches: (key: string) => boolean): Promise<ListedCall[]> {
+    const found: (ListedCall | null)[] = [];
+    for (let page = 0, cursor = ''; page === 0 || (cursor !== '' && page < SEARCHED_PAGES); page += 1) {
+      const { entries, next } = await this.journals.list(cursor, PAGE_SIZE);
+      const views = entries.map(async (entry) => {
+        const saved = await this.journals.decode(entry).catch(() => undefined); // An unreadable call has no key.
+        return saved?.call && matches(saved.call.key) ? this.#viewOf(entry, entry.ageMs) : null;
+      });
+      found.push(...(await Promise.all(views)));
+      cursor = next;
+    }
+    return found.filter((call) => call !== null);
   }
 
   /** Null unless the call is unfinished. */
-  async get(id: string): Promise<UnfinishedCall | null> {
+  async get(id: string): Promise<ListedCall | null> {
     const entry = await this.journals.get(id);
     return entry?.isOpen ? this.#viewOf(entry, undefined) : null;
   }
@@ -128,29 +151,40 @@ export class UnfinishedCalls {
   }
 
   /** Deletes a record. An unfinished call only loses its unknown steps. They keep their keys, in case they had an effect. */
-  async forget(id: string): Promise<'forgotten' | 'running' | 'absent'> {
+  async forget(id: string, revision?: string): Promise<ChangeOutcome> {
     const entry = await this.journals.get(id);
     if (entry?.isOpen) {
-      const outcome = await this.#change(id, undefined, ({ steps }) => {
+      const outcome = await this.#change(id, revision, ({ steps }) => {
         for (const [name, { state, refusals }] of steps)
           if (state === 'unknown') steps.set(name, { state: 'refused', refusals });
         return true;
       });
-      if (outcome !== 'absent') return outcome === 'changed' ? 'forgotten' : 'running';
+      if (outcome !== 'absent') return outcome;
       await this.close(entry); // Its record is done. Without the record, a sweep would repeat the call.
     }
-    return this.#send((timeoutMs) => this.store.forget(id, timeoutMs));
+    if (revision !== undefined) {
+      const record = await this.readRecord(id);
+      if (!record || revisionOfRecord(id, record) !== revision) return 'moved-on';
+      if (record.state === 'lapsed') return this.#forgetLapsed(id, record);
+    }
+    const response = await this.#send((timeoutMs) => this.store.forget(id, timeoutMs));
+    return response === 'forgotten' ? 'changed' : response;
   }
 
   /** Completes a record whose outcome is unknown. An unfinished call ends with it. */
-  async resolve(id: string, result: StoredResult, keepMs: number): Promise<'resolved' | 'refused'> {
+  async resolve(id: string, result: StoredResult, keepMs: number, revision?: string): Promise<ChangeOutcome> {
     const entry = await this.journals.get(id);
-    // Its record may have expired, and only a lapsed one can be resolved.
-    if (entry?.isOpen && !(await this.readRecord(id))) await this.#change(id, undefined, () => true);
+    if (entry?.isOpen) {
+      const { call } = await this.journals.decode(entry);
+      const completion = { kind: 'done', result, keepMs: Math.max(keepMs, call?.retentionMs ?? 0) } as const;
+      return this.#change(id, revision, () => true, completion);
+    }
+    if (revision !== undefined) {
+      const record = await this.readRecord(id);
+      if (!record || revisionOfRecord(id, record) !== revision) return 'moved-on';
+    }
     const response = await this.#send((timeoutMs) => this.store.resolve(id, result, keepMs, timeoutMs));
-    // If this fails, or the entry has changed, a sweep closes it.
-    if (response === 'resolved' && entry?.isOpen) await this.close(entry).catch(() => undefined);
-    return response;
+    return response === 'resolved' ? 'changed' : 'moved-on';
   }
 
   /** Closes the entry of a call whose record is done, and then deletes its markers. */
@@ -169,6 +203,7 @@ export class UnfinishedCalls {
     id: string,
     revision: string | undefined,
     apply: (journal: Pick<CallJournal, 'call' | 'steps'>) => boolean,
+    completion?: RecordEnding,
   ): Promise<ChangeOutcome> {
     const [entry, record] = await Promise.all([this.journals.get(id), this.readRecord(id)]);
     if (!entry?.isOpen || record?.state === 'done') return 'absent';
@@ -199,10 +234,20 @@ export class UnfinishedCalls {
       keepMs,
       timeoutMs: BACKGROUND_TIMEOUT_MS,
     });
-    let ending: RecordEnding = { kind: 'lapsed', countsAttempt: false };
+    let ending: RecordEnding | undefined = { kind: 'lapsed', countsAttempt: false };
     try {
       if ((await journal.write(0)) === 'stale' || revisionOf(journal.saved) !== revisionOf(shown))
         return 'moved-on';
+      if (completion) {
+        if ((await this.#settle(id, ownerId, completion)) === 'refused') return 'moved-on';
+        ending = undefined;
+        // If this fails, a sweep closes the entry.
+        await journal.close().then(
+          () => this.markers.removeAll(call.callId, call.tenant),
+          () => undefined,
+        );
+        return 'changed';
+      }
       apply(journal);
       journal.update({ waiting: undefined, recoveries: 0, earlierAttempts: claimed.attempt - 1 });
       if ((await journal.write(0)) === 'stale') return 'moved-on';
@@ -210,13 +255,42 @@ export class UnfinishedCalls {
       return 'changed';
     } finally {
       // If this fails, the record lapses with its lease.
-      await this.#send((timeoutMs) => this.store.settle(id, ownerId, ending, timeoutMs)).catch(
-        () => undefined,
-      );
+      if (ending) await this.#settle(id, ownerId, ending).catch(() => undefined);
     }
   }
 
-  async #viewOf(entry: JournalEntry, storedAgeMs: number | undefined): Promise<UnfinishedCall | null> {
+  /**
+   * The store's `forget` would also delete the result of a retry that has just taken the record over. A claim does not get
+   * past such a retry.
+   */
+  async #forgetLapsed(id: string, record: StoredRecord): Promise<ChangeOutcome> {
+    const { fingerprint, label, attempt, expiresInMs: keepMs } = record;
+    const ownerId = newOwnerId();
+    const leaseMs = Math.max(2 * BACKGROUND_TIMEOUT_MS, this.store.minLeaseMs);
+    const claim = {
+      id,
+      ownerId,
+      fingerprint,
+      leaseMs,
+      keepMs,
+      label,
+      takeOver: true,
+      maxAttempts: UNLIMITED_ATTEMPTS,
+    };
+    const claimed = await this.#send((timeoutMs) => this.store.claim(claim, timeoutMs));
+    if (claimed.kind !== 'claimed') return 'moved-on';
+    const isAsShown = claimed.takenOver && claimed.attempt === attempt + 1;
+    const ending: RecordEnding = isAsShown
+      ? FREED_AFTER_TAKEOVER
+      : { kind: 'freed', countsAttempt: false, keepMs };
+    return (await this.#settle(id, ownerId, ending)) === 'settled' && isAsShown ? 'changed' : 'moved-on';
+  }
+
+  #settle(id: string, ownerId: string, ending: RecordEnding): Promise<'settled' | 'refused'> {
+    return this.#send((timeoutMs) => this.store.settle(id, ownerId, ending, timeoutMs));
+  }
+
+  async #viewOf(entry: JournalEntry, storedAgeMs: number | undefined): Promise<ListedCall | null> {
     const record = await this.readRecord(entry.id);
     if (record?.state === 'done') return null;
     let saved: SavedJournal = { steps: [] };
@@ -246,6 +320,9 @@ export class UnfinishedCalls {
       recoveries: call?.recoveries ?? 0,
       lastError: unreadable ?? call?.lastError,
       revision: revisionOf(saved),
+      label: call?.label ?? record?.label ?? '',
+      hasRecover: call?.args !== undefined,
+      hasTransaction: call?.mayHaveCommitted === true,
     };
   }
 
@@ -272,13 +349,23 @@ function stateOf(call: SavedCall | undefined, record: StoredRecord | null): Unfi
 }
 
 function revisionOf({ call, steps }: SavedJournal): string {
-  const outcomes = steps.map(([name, { state, refusals, lastSentAtMs }]) => [
+  const outcomes = steps.map(([name, { state, refusals, lastSentAtMs, result }]) => [
     name,
     state,
     refusals,
     lastSentAtMs,
+    result,
   ]);
-  return Buffer.from(sha256(JSON.stringify([call?.callId, outcomes])), 'base64url')
+  return shortDigest([call?.callId, outcomes]);
+}
+
+/** Changes with each attempt, and when the outcome becomes known. A retry that is only rejected leaves it as it is. */
+export function revisionOfRecord(id: string, { state, fence }: StoredRecord): string {
+  return shortDigest([id, fence, state === 'abandoned' ? 'lapsed' : state]);
+}
+
+function shortDigest(parts: readonly unknown[]): string {
+  return Buffer.from(sha256(JSON.stringify(parts)), 'base64url')
     .toString('hex')
     .slice(0, REVISION_LENGTH);
 }

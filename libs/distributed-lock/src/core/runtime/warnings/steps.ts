@@ -3,11 +3,23 @@
 import type { Values, WarningEntries } from './entry.js';
 
 export const STEP_WARNINGS = {
+  CALL_SETTLED: {
+    title: 'An operator changed a call on the dashboard',
+    message: ({ key, change, reason }: Values<'key' | 'change' | 'reason'>) =>
+      `An operator has changed "${key}". ${change} Reason: ${reason}`,
+    fix: '',
+  },
+  CALL_TAKEN_OVER: {
+    title: 'An attempt has taken over a call whose outcome is unknown',
+    message: ({ label, key }: Values<'label' | 'key'>) =>
+      `A retry or a recovery has taken over "${key}" (${label}). The earlier attempt has crashed, lost its lease or failed halfway.`,
+    fix: 'If the method has an effect outside a step, and its receiver ignores the idempotency key, check for a duplicate.',
+  },
   CALL_UNFINISHED: {
     title: 'A call is unfinished, and no recovery will finish it',
     message: ({ method, step, reason }: Values<'method' | 'step' | 'reason'>) =>
       `A call of ${method} is unfinished at its step "${step}", and no recovery will finish it (${reason}).`,
-    fix: 'Find it with unfinished() and ask the provider. Then call resolveStep(), or retry the call. See node_modules/nestjs-distributed-lock/docs/steps.md.',
+    fix: 'Find it in the dashboard, or with: npx nestjs-distributed-lock calls. Ask the provider, and settle the step or retry the call.',
     level: 'error',
   },
   ERROR_FREES_RECORD: {
@@ -19,7 +31,7 @@ export const STEP_WARNINGS = {
   RECOVERY_FAILED: {
     title: 'A recovery has failed',
     message: ({ label, why }: Values<'label' | 'why'>) => `The recovery of ${label} has failed: ${why}`,
-    fix: 'It is tried again after a pause, unless it waits for an operator. If it keeps failing, see unfinished().',
+    fix: 'It is tried again after a pause, unless it waits for an operator. If it keeps failing, see: npx nestjs-distributed-lock calls',
   },
   REFUSAL_CLASS_UNKNOWN: {
     title: 'A method catches a refusal whose class a rerun cannot restore',

@@ -9,6 +9,7 @@ import type {
 } from '../../../idempotency/index.js';
 import {
   type Batcher,
+  type BatchRow,
   isMissingOrDenied,
   type OwnConnections,
   requireUsableTable,
@@ -100,8 +101,10 @@ export class SqlJournal implements JournalStore {
     const sql =
       `SELECT ${columns}, opened_at_us, ${now} - opened_at_us AS age_us FROM ${table} ` +
       'WHERE space = ? AND opened_at_us >= ? AND (opened_at_us > ? OR id > ?) ORDER BY opened_at_us, id LIMIT ?';
-    const rows = await this.pool.run(timeoutMs, (session) =>
-      this.#table.select(session, sql, [space, afterUs, afterUs, keyOf(space, id), limit + 1]),
+    const rows = await this.#selectIfTableExists(
+      sql,
+      [space, afterUs, afterUs, keyOf(space, id), limit + 1],
+      timeoutMs,
     );
     const last = rows.length > limit ? rows[limit - 1] : undefined;
     return {
@@ -115,10 +118,8 @@ export class SqlJournal implements JournalStore {
   async count(space: string, minAgeMs: number, timeoutMs: number): Promise<number> {
     const { table, now } = this.#table;
     const sql = `SELECT count(*) AS entries FROM ${table} WHERE space = ? AND opened_at_us <= ${now} - ?`;
-    const [row] = await this.pool.run(timeoutMs, (session) =>
-      this.#table.select(session, sql, [space, micros(minAgeMs)]),
-    );
-    return Number(row?.['entries']);
+    const [row] = await this.#selectIfTableExists(sql, [space, micros(minAgeMs)], timeoutMs);
+    return Number(row?.['entries'] ?? 0);
   }
 
   /** Deletes up to `limit` expired entries, and returns their count. It deletes by key, so that it locks no range of an index. */
@@ -150,6 +151,17 @@ export class SqlJournal implements JournalStore {
       `UPDATE ${table}${dialect === 'mysql' ? ' FORCE INDEX (PRIMARY)' : ''} SET due_at_us = ${now} + ? ` +
       `WHERE id = ? AND fence = ? AND version = ? AND due_at_us ${dueCondition}`;
     return (await this.#table.change(session, sql, [micros(dueInMs), keyOf(space, id), fence, version])) > 0;
+  }
+
+  async #selectIfTableExists(
+    sql: string,
+    parameters: unknown[],
+    timeoutMs: number,
+  ): Promise<readonly BatchRow[]> {
+    const rows = await this.pool.run(timeoutMs, (session) =>
+      this.#ifTableExists(session, () => this.#table.select(session, sql, parameters)),
+    );
+    return rows ?? [];
   }
 
   /** A program without steps need not have the table, nor a privilege on it. Once it is open, a missing table is an error. */

@@ -1,0 +1,233 @@
+// The commands for idempotent calls: `calls`, `resolve-step`, `recover`, `resolve` and `forget`. It also adds the calls to
+// the output of `ls` and `show`. `CallInspector` has the rules.
+
+import { withoutPassword } from '../addresses/index.js';
+import {
+  describeDuration,
+  hasCode,
+  printable,
+  readableKey,
+  rootCauseMessage,
+  shellCommand,
+} from '../core/index.js';
+import {
+  callCommand,
+  type CallAction,
+  type CallAddress,
+  type IdempotencyService,
+  type ShownCall,
+} from '../idempotency/index.js';
+import { UsageError, type CliArgs } from './args.js';
+import { commands, type Command, type CommandResult } from './commands.js';
+import { hasRecords, withRecords } from './open-records.js';
+import type { OpenStore } from './open-store.js';
+import { locationOptions, table } from './output.js';
+
+export const callCommands: Readonly<Record<string, Command>> = {
+  calls: (args, store) => withRecords(args, store, (idempotency) => list(args, idempotency)),
+  ls: listLocksAndMentionCalls,
+  show: showLockAndCall,
+  'resolve-step': (args, store) => change(args, store, stepAction(args)),
+  recover: (args, store) => change(args, store, 'recover'),
+  resolve: (args, store) => change(args, store, 'resolve'),
+  forget: (args, store) => change(args, store, 'forget'),
+};
+
+const PAGE_SIZE = 100;
+/** As the stores behind a URL write it. */
+const CURSOR = /^\d+(?::[\w-]+)?$/;
+const MAX_ERROR_LENGTH = 80;
+
+async function list(args: CliArgs, idempotency: IdempotencyService): Promise<CommandResult> {
+  if (args.key !== undefined)
+    throw new UsageError('calls takes no key. Look up one call: npx nestjs-distributed-lock show KEY');
+  if (args.after !== undefined && !CURSOR.test(args.after))
+    throw new UsageError('--after is invalid. Copy it from the last line of the previous page.');
+  const { calls, next } = await idempotency.inspector.page(args.after ?? '', PAGE_SIZE);
+  const data = { calls, next: next || null };
+  const nextPage = next
+    ? [`Next page: ${shellCommand('calls', undefined, { ...optionsOf(args), after: next })}`]
+    : [];
+  if (calls.length === 0) {
+    const text =
+      next || args.after
+        ? ['No call on this page is unfinished.', ...nextPage]
+        : await describeNone(idempotency);
+    return { text: text.join('\n'), data, isFine: true };
+  }
+  const needsIds = calls.some((call) => !isFoundByKey(call));
+  const rows = calls.map(({ id, key, method, status, unfinished }) => [
+    describeDuration(unfinished?.ageMs ?? 0),
+    readableKey(key) || '-',
+    method,
+    unfinished?.step ?? '-',
+    status,
+    ...(needsIds ? [id] : []),
+    shortened(unfinished?.lastError ?? '-'),
+  ]);
+  const head = ['AGE', 'KEY', 'METHOD', 'STEP', 'STATE', ...(needsIds ? ['ID'] : []), 'LAST ERROR'];
+  const show = shellCommand('show', needsIds ? 'ID' : 'KEY', optionsOf(args));
+  const text = [
+    table([head, ...rows]),
+    '',
+    `More about one of them, and how to settle it: ${show}`,
+    ...nextPage,
+  ];
+  if (calls.some(({ key }) => key === '')) text.push(ENCRYPTION_HINT);
+  return { text: text.join('\n'), data, isFine: true };
+}
+
+const ENCRYPTION_HINT =
+  'To read encrypted calls, add --encryption FILE: a compiled module that exports your encryption.';
+
+/** A table that may not be read looks empty. Opening the journal tells the two apart, but would create the table on SQLite. */
+async function describeNone({ store }: IdempotencyService): Promise<string[]> {
+  try {
+    if (store.kind !== 'sqlite') await store.journal?.open();
+    return ['No call with steps is unfinished.'];
+  } catch (error) {
+    if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
+    return [
+      'No call can be listed. That is right for an application without steps.',
+      (error as Error).message,
+    ];
+  }
+}
+
+function isFoundByKey({ key, operation, caller, unfinished }: ShownCall): boolean {
+  return key !== '' && [operation, caller, unfinished?.tenant].every((part) => part === undefined);
+}
+
+function shortened(text: string): string {
+  return text.length > MAX_ERROR_LENGTH ? `${text.slice(0, MAX_ERROR_LENGTH - 1)}…` : text;
+}
+
+async function listLocksAndMentionCalls(args: CliArgs, store: OpenStore): Promise<CommandResult> {
+  const locks = await commands.ls(args, store);
+  if (args.json || !hasRecords(args, store)) return locks;
+  // The locks are listed even if the records cannot be read.
+  const page = await withRecords(args, store, ({ inspector }) => inspector.page('', 10)).catch(
+    () => undefined,
+  );
+  if (!page?.calls.length) return locks;
+  return {
+    ...locks,
+    text: `${locks.text}\n\nSome calls are unfinished: ${shellCommand('calls', undefined, optionsOf(args))}`,
+  };
+}
+
+/** A key may be that of a lock, of a call, or of both. */
+async function showLockAndCall(args: CliArgs, store: OpenStore): Promise<CommandResult> {
+  const isOfCall = [args.operation, args.caller, args.idempotencyStore, args.encryption].some(
+    (one) => one !== undefined,
+  );
+  const lock = await commands.show(args, store);
+  if (!isOfCall && !hasRecords(args, store)) return lock;
+  const isHeld = Boolean((lock.data as { readonly holder?: unknown }).holder);
+  let calls: ShownCall[];
+  try {
+    calls = await withRecords(args, store, ({ inspector }) => inspector.find(addressOf(args)));
+  } catch (error) {
+    if (isOfCall) throw error;
+    // An application with locks alone may have no table for records.
+    const note = `\nWhether a call has this key is unknown: ${rootCauseMessage(error)}`;
+    return isHeld ? lock : { ...lock, text: lock.text + note };
+  }
+  if (calls.length === 0)
+    return isHeld && !isOfCall
+      ? lock
+      : { ...lock, text: `${lock.text}\nNo call has a record under this key. ${ADDRESS_HINT}` };
+  const texts = [...(isHeld ? [lock.text] : []), ...calls.map((call) => describe(args, call))];
+  return { text: texts.join('\n\n'), data: { ...(lock.data as object), calls }, isFine: true };
+}
+
+const ADDRESS_HINT = "For a client's key, add --operation 'POST /your/:route' and --caller ID.";
+
+const ACTION_TITLES: Readonly<Record<CallAction, string>> = {
+  completed: 'If the step has happened, with the result that it would have returned',
+  'no-effect': 'If the step has had no effect',
+  recover: 'To let a recovery try now',
+  resolve: 'If the work was done, with the result that retries will get',
+  forget: 'To let the next call do the work',
+};
+
+function describe(args: CliArgs, call: ShownCall): string {
+  const { id, key, method, operation, caller, status, advice, actions, revision, unfinished, record } = call;
+  const steps = Object.entries(unfinished?.steps ?? {}).map(([name, state]) => `${name}: ${state}`);
+  const facts = Object.entries({
+    Method: method,
+    Operation: operation === method ? undefined : operation,
+    Caller: caller,
+    Tenant: unfinished?.tenant,
+    Age: unfinished && describeDuration(unfinished.ageMs),
+    Steps: steps.join(', '),
+    "Provider's key": unfinished?.stepKey,
+    'Last error': unfinished?.lastError,
+    Attempts: record && String(record.attempt),
+    'Lease ends in': record?.leaseRemainingMs && describeDuration(record.leaseRemainingMs),
+    'Record expires in': record && describeDuration(record.expiresInMs),
+    Id: id,
+    Revision: revision,
+  }).flatMap(([name, value]) => (value ? [[`  ${name}`, value]] : []));
+  const suggestions = actions.map((action) => {
+    const title =
+      action === 'resolve' && unfinished
+        ? 'To end the call without its remaining steps and writes'
+        : ACTION_TITLES[action];
+    return `${title}:\n  ${callCommand(call, action, optionsOf(args))}`;
+  });
+  const title = `The call "${readableKey(key || id)}"${unfinished ? ' is unfinished' : ''}: ${status}.`;
+  const hint = unfinished?.key === '' ? [ENCRYPTION_HINT] : [];
+  return [title, table(facts), advice, ...hint, ...(actions.length > 0 ? ['', ...suggestions] : [])].join(
+    '\n',
+  );
+}
+
+function stepAction({ noEffect, result }: CliArgs): CallAction {
+  if (noEffect && result !== undefined)
+    throw new UsageError('Nothing was changed: write --result or --no-effect, not both.');
+  return noEffect ? 'no-effect' : 'completed';
+}
+
+function change(args: CliArgs, store: OpenStore, action: CallAction): Promise<CommandResult> {
+  const { command, revision, reason, step, result, noEffect } = args;
+  const address = addressOf(args);
+  // `resolve --step charge` must not end the whole call.
+  if (
+    command !== 'resolve-step' &&
+    (step !== undefined || noEffect || (result !== undefined && action !== 'resolve'))
+  )
+    throw new UsageError(
+      `Nothing was changed: ${command} concerns the whole call. For one step, use resolve-step.`,
+    );
+  return withRecords(args, store, async ({ inspector }) => {
+    const report =
+      revision === undefined
+        ? { outcome: 'revision-missing', message: 'Nothing was changed: --revision is missing.' }
+        : await inspector.change(address, { action, step, result, revision, reason: reason ?? '' });
+    const changed = report.outcome === 'changed';
+    const data = { changed, ...report, reason };
+    if (changed) return { text: printable(report.message), data, isFine: true };
+    const calls = await inspector.find(address);
+    const now =
+      calls.length > 0
+        ? calls.map((call) => describe(args, call))
+        : [`No call has a record under this key. ${ADDRESS_HINT}`];
+    return { text: [report.message, ...now].join('\n'), data: { ...data, calls }, isFine: false };
+  });
+}
+
+function addressOf({ command, key, operation, caller, tenant }: CliArgs): CallAddress {
+  if (!key) throw new UsageError(`Which call? Write: npx nestjs-distributed-lock ${command} payment:42`);
+  return { key, operation, caller, tenant };
+}
+
+/** The options that locate the records, for a suggested follow-up command. */
+function optionsOf(args: CliArgs): Readonly<Record<string, string | undefined>> {
+  const { idempotencyStore, encryption } = args;
+  return {
+    ...locationOptions(args),
+    'idempotency-store': idempotencyStore && withoutPassword(idempotencyStore),
+    encryption,
+  };
+}

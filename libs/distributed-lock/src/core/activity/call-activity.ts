@@ -1,0 +1,33 @@
+// The part of a process's report that concerns idempotent calls. Records cannot be listed without a scan, so each process
+// reports those that it has had trouble with, and the dashboard reads them from the store.
+
+/** Names a record in a report. */
+export interface ReportedRecord {
+  readonly id: string;
+  readonly label: string;
+  /** Empty if it may be personal data: a client's key, or any key with `encryption`. */
+  readonly key: string;
+}
+
+/** A record whose outcome was unknown when a process last saw it. */
+export interface UnknownOutcome extends ReportedRecord {
+  readonly agoMs: number;
+}
+
+/** A change that an operator made to a record or to its steps. */
+export interface SettledCall extends ReportedRecord {
+  /** What was done, in words. */
+  readonly change: string;
+  readonly reason: string;
+  readonly agoMs: number;
+}
+
+/** The name of a record in a sum. */
+export function recordName({ id, label, key }: ReportedRecord): string {
+  return JSON.stringify([id, label, key]);
+}
+
+export function recordNamed(name: string): ReportedRecord {
+  const [id = '', label = '', key = ''] = JSON.parse(name) as string[];
+  return { id, label, key };
+}

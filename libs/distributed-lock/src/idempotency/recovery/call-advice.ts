@@ -1,0 +1,104 @@
+// Says in words what state a call is in, and what an operator can do about it. The command line and the dashboard show
+// the same texts.
+
+import type { StoredRecord } from '../records/idempotency-store.js';
+import type { UnfinishedReason } from '../records/saved-call.js';
+import type { UnfinishedCall } from './unfinished-calls.js';
+
+/**
+ * - `completed`: the step has happened, with a result.
+ * - `no-effect`: the step has had no effect.
+ * - `recover`: a recovery should try now.
+ * - `resolve`: the whole call is done, with a result.
+ * - `forget`: the next call runs as if the unknown attempt had not.
+ */
+export type CallAction = 'completed' | 'no-effect' | 'recover' | 'resolve' | 'forget';
+
+export interface CallAdvice {
+  /** A few words for a list. */
+  readonly status: string;
+  readonly advice: string;
+  /** The actions that fit the state, the usual ones first. */
+  readonly actions: readonly CallAction[];
+}
+
+const ASK_PROVIDER = 'Ask the provider, and say what became of the step. The method then goes on from there.';
+
+const REASONS: Readonly<Record<UnfinishedReason, string>> = {
+  'unknown-step': `The outcome of its step is unknown, and the step may not be repeated. ${ASK_PROVIDER}`,
+  'input-changed': `A rerun gave its step another input, such as a new amount. ${ASK_PROVIDER}`,
+  'result-omitted':
+    'Its step is done, but the result could not be stored. Look it up at the provider, and enter it.',
+  'max-attempts': `It has crashed or lost its lock maxAttempts times. ${ASK_PROVIDER}`,
+  'no-recover': "Its method has no recover, so only a client's retry continues it.",
+  refused: "A step was refused after another was done. A client's retry tries it again.",
+  'gave-up':
+    'Its recoveries have failed for retentionMs, and have stopped. Mend the cause, and start a recovery.',
+};
+
+export function adviceOnCall({ key, state, reason, step, steps, recoveries }: UnfinishedCall): CallAdvice {
+  if (key === '')
+    return {
+      status: 'unreadable',
+      advice: 'Its steps cannot be read here, so nothing can be changed.',
+      actions: [],
+    };
+  if (state === 'running') return RUNNING;
+  const stepState = step === undefined ? undefined : steps[step];
+  const actions: CallAction[] = [];
+  // The result of a done step can be corrected. "No effect" would repeat it, so that needs a doubt.
+  if (stepState && stepState !== 'refused') actions.push('completed');
+  if (stepState === 'unknown' || (stepState === 'done' && reason === 'input-changed'))
+    actions.push('no-effect');
+  if (reason !== 'no-recover') actions.push('recover');
+  actions.push('resolve');
+  if (reason) {
+    const status = state === 'abandoned' || reason === 'gave-up' ? 'needs an operator' : 'waits for a retry';
+    return { status, advice: REASONS[reason], actions };
+  }
+  const failed = recoveries === 1 ? 'One recovery has failed' : `${recoveries} recoveries have failed`;
+  return recoveries === 0
+    ? {
+        status: 'recovery due',
+        advice: 'A recovery is due. It needs a running replica that has the method.',
+        actions,
+      }
+    : { status: 'recovery failing', advice: `${failed}. The next one follows after a pause.`, actions };
+}
+
+const RUNNING: CallAdvice = {
+  status: 'running',
+  advice:
+    'An attempt has the record, so nothing can be changed. If its process has died, the lease expires. If it hangs, ' +
+    'force-release its lock or stop its process.',
+  actions: [],
+};
+
+const FIND_OUT =
+  'Find out what that attempt did. Resolve the record if the work was done, and forget it if not.';
+
+const RECORD_ADVICE: Readonly<Record<StoredRecord['state'], CallAdvice>> = {
+  running: RUNNING,
+  lapsed: {
+    status: 'outcome unknown',
+    advice: `An attempt has ended without a known outcome. At the next retry, onCrash decides whether it runs again. ${FIND_OUT}`,
+    actions: ['resolve', 'forget'],
+  },
+  abandoned: {
+    status: 'needs an operator',
+    advice: `An attempt has ended without a known outcome, and every retry is rejected. ${FIND_OUT}`,
+    actions: ['resolve', 'forget'],
+  },
+  done: {
+    status: 'done',
+    advice:
+      'Every retry gets the stored outcome. If you forget the record, the next call does the work again.',
+    actions: ['forget'],
+  },
+  absent: { status: 'failed', advice: 'Its attempts have failed. The next call runs it again.', actions: [] },
+};
+
+/** For a record without unfinished steps. */
+export function adviceOnRecord({ state }: StoredRecord): CallAdvice {
+  return RECORD_ADVICE[state];
+}

@@ -1,0 +1,50 @@
+// Passes failed retries, takeovers, unknown outcomes and the changes of operators to the report of this process, and logs
+// takeovers. `IdempotencyService` calls it with each event of a call.
+
+import { warn, type LockService, type ReportedRecord } from '../../core/index.js';
+import type { IdempotencyHappening } from '../records/idempotency-events.js';
+import type { RecordIdentity } from '../records/record-identity.js';
+
+export type NamedRecord = Pick<RecordIdentity, 'id' | 'label' | 'key'> &
+  Partial<Pick<RecordIdentity, 'operation' | 'caller'>>;
+
+export class CallReports {
+  /** @param locks without it nothing is reported, because reports are kept in the store of the locks */
+  constructor(
+    private readonly locks: LockService | undefined,
+    private readonly isEncrypted: boolean,
+  ) {}
+
+  note(record: NamedRecord, event: IdempotencyHappening): void {
+    switch (event.type) {
+      case 'claimed':
+        if (!event.takenOver) return;
+        warn('CALL_TAKEN_OVER', { label: record.label, key: record.key });
+        return this.locks?.inspector.mainActivity.noteTakeover(record.label);
+      case 'in-progress':
+        return this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
+      case 'outcome-unknown':
+        this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
+        return this.#noteUnknown(record);
+      case 'failed':
+        if (event.ending === 'lapsed') this.#noteUnknown(record);
+        return;
+      case 'lease-lost':
+        return this.#noteUnknown(record);
+    }
+  }
+
+  /** Publishes it at once, because the command line exits before its next report. Never rejects. */
+  async publishChange(record: NamedRecord, change: string, reason: string): Promise<void> {
+    await this.locks?.inspector.publishSettled({ ...this.#reported(record), change, reason });
+  }
+
+  #noteUnknown(record: NamedRecord): void {
+    this.locks?.inspector.mainActivity.noteUnknownOutcome(this.#reported(record));
+  }
+
+  #reported({ id, label, key, operation, caller }: NamedRecord): ReportedRecord {
+    const isPrivate = this.isEncrypted || operation !== undefined || caller !== undefined;
+    return { id, label, key: isPrivate ? '' : key };
+  }
+}
