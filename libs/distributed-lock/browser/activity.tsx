@@ -3,7 +3,7 @@ import { useState } from 'preact/hooks';
 
 import type { DashboardView } from '../src/dashboard/view.js';
 import { printable } from '../src/core/runtime/printable.js';
-import { count, duration, processName, roughDuration } from './format.js';
+import { callHash, callName, count, duration, processName, roughDuration } from './format.js';
 import { state } from './state.js';
 import { KeyLink, latenessMs, Timeline } from './widgets.js';
 
@@ -11,7 +11,7 @@ const ago = (agoMs: number): string => `${roughDuration(Date.now() - state.obser
 
 /** The sidebar: what the locks prevented, and where callers wait. */
 export function Activity({ view }: { view: DashboardView }): JSX.Element {
-  const { violations, repeats, waits, taken, recordsLostAgoMs } = view;
+  const { violations, repeats, waits, taken, takeovers, settled, recordsLostAgoMs } = view;
   const longestMs = Math.max(1, ...waits.sums.map(([, ms]) => ms));
   return (
     <aside id="side" aria-label="What the locks have prevented">
@@ -31,12 +31,43 @@ export function Activity({ view }: { view: DashboardView }): JSX.Element {
           <ul class="violations">{violations.sums.map(violationItem)}</ul>
         </Section>
       )}
+      {takeovers && (
+        <Section title="Calls taken over" total={takeovers.total}>
+          <p class="small">These attempts followed one whose outcome was unknown, last 24 hours.</p>
+          <ul>
+            {takeovers.sums.map(([label, total]) => (
+              <li class="pair">
+                <span>{printable(label)}</span>
+                <span>{count(total)}</span>
+              </li>
+            ))}
+          </ul>
+        </Section>
+      )}
+      {settled && (
+        <Section title="Settled by operators">
+          <p class="small">Calls that an operator changed, last 24 hours.</p>
+          <ul>
+            {settled.slice(0, 5).map((call) => (
+              <li>
+                <div class="pair">
+                  <a class="key" href={callHash({ key: call.id })}>
+                    {callName(call)}
+                  </a>
+                  <span class="soft small">{ago(call.agoMs)}</span>
+                </div>
+                <p class="small soft">{printable(`${call.change}: ${call.reason}`)}</p>
+              </li>
+            ))}
+          </ul>
+        </Section>
+      )}
       <StaleWrites view={view} />
       <Section title="Duplicates prevented" total={repeats.total}>
         <p class="small">
           {repeats.total > 0
             ? 'These calls were retried and got the stored result. Nothing ran twice.'
-            : 'No duplicate calls in the last 24 hours.'}
+            : 'No retry got a stored result in the last 24 hours.'}
         </p>
         <ul hidden={repeats.total === 0}>
           {repeats.sums.map(([label, total]) => (

@@ -1,7 +1,10 @@
 import type { ForcedReleaseAnswer, LockStatus } from '../src/core/activity/lock-views.js';
 import type { LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
-import { keyIn } from './format.js';
-import { PAGE_SIZE, state, update } from './state.js';
+import type { CallRow } from '../src/dashboard/call-watch.js';
+import type { CallDetails } from '../src/dashboard/routes.js';
+import type { CallChange, ChangeReport } from '../src/idempotency/index.js';
+import { keyIn, lockHash } from './format.js';
+import { PAGE_SIZE, state, update, type CallQuery } from './state.js';
 
 const STREAM_TIMEOUT_MS = 5_000;
 
@@ -24,6 +27,9 @@ export function connect(): void {
     const view = JSON.parse(data) as DashboardView;
     lastEventAtMs = performance.now();
     update({ view, observedAtMs: Date.now() - view.ageMs, openId: query.open, disconnected: false });
+    if (!state.opensFirstMatch) return;
+    update({ opensFirstMatch: false });
+    if (view.rows[0]) location.hash = lockHash(view.rows[0].id);
   };
 }
 
@@ -34,7 +40,7 @@ export function checkConnection(): void {
 }
 
 export function changeQuery(changes: Partial<DashboardQuery>): void {
-  update({ query: { ...state.query, limit: PAGE_SIZE, ...changes }, paused: false });
+  update({ query: { ...state.query, limit: PAGE_SIZE, ...changes }, paused: false, opensFirstMatch: false });
   connect();
 }
 
@@ -55,6 +61,27 @@ export function forceRelease(
     method: 'POST',
     headers: { 'content-type': 'application/json' },
     body: JSON.stringify({ id: name, token: holder.token, reason }),
+  });
+}
+
+export interface CallPage {
+  readonly calls: readonly CallRow[];
+  readonly next: string;
+}
+
+export function readCalls(after: string): Promise<CallPage | Error> {
+  return request(`calls?${new URLSearchParams({ after })}`, 'The application did not respond.');
+}
+
+export function findCalls(address: CallQuery): Promise<readonly CallDetails[] | Error> {
+  return request(`call?${new URLSearchParams(address)}`, 'The application did not respond.');
+}
+
+export function settle(id: string, change: CallChange): Promise<ChangeReport | Error> {
+  return request('settle', 'The application did not respond. Check whether the call has changed.', {
+    method: 'POST',
+    headers: { 'content-type': 'application/json' },
+    body: JSON.stringify({ key: id, ...change }),
   });
 }
 

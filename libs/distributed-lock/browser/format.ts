@@ -1,3 +1,4 @@
+import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/runtime/printable.js';
 import type { LockRow, DashboardView } from '../src/dashboard/view.js';
 
@@ -52,6 +53,18 @@ export const heldFor = ({ holder }: LockRow): string =>
 export const usualTime = ({ usualMs }: LockRow): string =>
   usualMs === undefined ? '' : ` This work usually takes ${duration(usualMs)}.`;
 export const lockHash = (id: string): string => `#/lock/${encodeURIComponent(id)}`;
+
+export function callHash({
+  key,
+  ...parts
+}: Readonly<Record<string, string>> & { readonly key: string }): string {
+  const query = String(new URLSearchParams(Object.entries(parts).filter(([, value]) => value !== '')));
+  return `#/call/${encodeURIComponent(key)}${query && `?${query}`}`;
+}
+
+/** A record has only a digest of its key, so the key may be unknown. */
+export const callName = ({ key, id }: { readonly key: string; readonly id: string }): string =>
+  readableKey(key || id);
 
 export function resumeAdvice(guards: readonly string[]): string {
   return guards.length > 0

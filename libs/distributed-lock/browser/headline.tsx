@@ -3,8 +3,12 @@ import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import type { LockDetails, DashboardView } from '../src/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
+import { printable } from '../src/core/runtime/printable.js';
 import { changeQuery } from './api.js';
+import { callCount } from './calls.js';
 import {
+  callHash,
+  callName,
   duration,
   heldFor,
   lockHash,
@@ -75,6 +79,10 @@ function currentStatus(): Status {
     };
   if (!view) return { id: 'loading', title: 'Loading…' };
   if (view.awayMs === null) {
+    // A lock that is not renewed expires by itself, and an unfinished call may not end by itself.
+    if (view.worst?.condition === 'long') return stuck(view, view.worst);
+    const ofCalls = view.calls && unfinished(view.calls);
+    if (ofCalls) return ofCalls;
     if (view.worst) return stuck(view, view.worst);
     if (view.recordsLostAgoMs !== undefined && !view.contended) return RECORDS_LOST;
     return view.contended ? contended(view, view.contended) : healthy(view);
@@ -102,6 +110,36 @@ const RECORDS_LOST: Status = {
   text: 'Completed calls may have run again. Check for duplicates.',
 };
 
+/** Undefined if no call is known to need attention. */
+function unfinished(calls: NonNullable<DashboardView['calls']>): Status | undefined {
+  if (calls.isUnavailable)
+    return {
+      id: 'calls-unavailable',
+      tone: 'away',
+      title: [<b>The idempotency store</b>, ' does not respond.'],
+      text: 'It is unknown whether calls are unfinished.',
+    };
+  const total = callCount(calls);
+  if (total === 0) return undefined;
+  const rows = [...calls.unfinished, ...calls.reported];
+  const call = rows.find((row) => (row.unfinished ?? row.record)?.state === 'abandoned') ?? rows[0];
+  const title = [<b>{plural(total, 'call')}</b>, total === 1 ? ' is unfinished.' : ' are unfinished.'];
+  if (!call) return { id: 'unfinished', tone: 'look', title };
+  const { id, method, advice, failedRetries } = call;
+  return {
+    id: `unfinished ${id} ${call.status}`,
+    tone: 'look',
+    title,
+    text: [
+      <b>{callName(call)}</b>,
+      ` (${printable(method)}): `,
+      failedRetries > 0 && `${plural(failedRetries, 'retry has', 'retries have')} failed. `,
+      advice,
+    ],
+    link: state.openCall?.key === id ? undefined : callHash({ key: id }),
+  };
+}
+
 function healthy({ only, refused, repeats }: DashboardView): Status {
   const writes = plural(refused.total, 'stale write was', 'stale writes were');
   const calls = plural(repeats.total, 'duplicate call');
@@ -111,33 +149,35 @@ function healthy({ only, refused, repeats }: DashboardView): Status {
     text:
       refused.total + repeats.total > 0
         ? `In the last 24 hours ${writes} rejected, and ${calls} did not run twice.`
-        : 'No stale writes and no duplicate calls in the last 24 hours.',
+        : 'No stale write and no replayed call was reported in the last 24 hours.',
   };
 }
 
 /** The holder looks healthy, but callers are delayed or have timed out. */
 function contended({ open }: DashboardView, lock: LockDetails): Status {
   const callers = lock.waiting > 0 ? plural(lock.waiting, 'caller waits', 'callers wait') : undefined;
-  const timeouts = `${plural(lock.failed, 'call')} timed out`;
+  const failed = lock.failed + lock.retries;
+  const timeouts = `${plural(failed, 'call')} ${lock.retries > 0 ? 'failed' : 'timed out'}`;
   return {
     id: `contended ${lock.id}`,
-    tone: lock.failed > 0 ? 'look' : undefined,
+    tone: failed > 0 ? 'look' : undefined,
     title: [callers ? `${callers} for ` : `${timeouts} on `, <b>{readableKey(lock.id)}</b>, '.'],
     text: [
-      `The holder, ${processName(lock.holder.name)}, is alive and has held it for ${heldFor(lock)}.`,
-      callers && lock.failed > 0 && ` ${timeouts} on it.`,
+      `The holder, ${processName(lock.holder.name)}, has held it for ${heldFor(lock)}.`,
+      callers && failed > 0 && ` ${timeouts} on it.`,
       usualTime(lock),
     ],
     link: open?.id === lock.id ? undefined : lockHash(lock.id),
   };
 }
 
-function stuck({ troubled, open }: DashboardView, lock: LockDetails): Status {
+function stuck({ troubled, open, calls }: DashboardView, lock: LockDetails): Status {
   const [holder, key] = [<b>{processName(lock.holder.name)}</b>, <b>{readableKey(lock.id)}</b>];
   const isUnrenewed = lock.condition === 'silent';
   const text = isUnrenewed
     ? `The lock expires in ${remainingSeconds(lock)} s. ${demand(lock)} ${resumeAdvice(lock.guards)}`
-    : `It is alive and keeps the lock, but its work seems to hang. ${demand(lock)}${usualTime(lock)}`;
+    : `It has renewed the lock in time, but its work seems to hang. ${demand(lock)}${usualTime(lock)}`;
+  const unfinishedCalls = calls ? callCount(calls) : 0;
   const others = troubled > 1 && (
     <button class="link" onClick={() => changeQuery({ only: 'look' })}>
       {plural(troubled - 1, 'more lock needs', 'more locks need')} a look
@@ -149,12 +189,18 @@ function stuck({ troubled, open }: DashboardView, lock: LockDetails): Status {
     title: isUnrenewed
       ? [holder, ' stopped renewing while holding ', key, '.']
       : [holder, ' has held ', key, ' for ', <b class="tick">{heldFor(lock)}</b>, '.'],
-    text: [text, ' ', others],
+    text: [
+      text,
+      ' ',
+      unfinishedCalls > 0 && `${plural(unfinishedCalls, 'call is', 'calls are')} unfinished. `,
+      others,
+    ],
     link: open?.id === lock.id ? undefined : lockHash(lock.id),
   };
 }
 
-function demand({ waiting, failed }: LockDetails): string {
+function demand({ waiting, failed, retries }: LockDetails): string {
   if (waiting > 0) return `${plural(waiting, 'caller waits', 'callers wait')} for it.`;
+  if (retries > 0) return `${plural(retries, 'retry of its call has', 'retries of its call have')} failed.`;
   return failed > 0 ? `${plural(failed, 'call')} timed out on it, and may retry.` : 'It has no waiters.';
 }

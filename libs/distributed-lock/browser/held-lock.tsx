@@ -4,6 +4,7 @@ import type { LockDetails, DashboardView } from '../src/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import {
+  callHash,
   classes,
   clockTime,
   duration,
@@ -76,12 +77,17 @@ function diagnose(lock: LockDetails): [diagnosis: string, advice: string] {
       ];
     case 'long':
       return [
-        'The holder is alive, but its work seems to hang.',
-        `It renews in time, so the lock will not expire. Check ${processName(lock.holder.name)} first. ` +
+        'The holder has renewed in time, but its work seems to hang.',
+        `The lock does not expire while it renews. Check ${processName(lock.holder.name)} first. ` +
           'If it cannot finish, force the release.',
       ];
     case 'fine':
-      return ['All normal.', `The holder is alive.${usualTime(lock)}`];
+      return [
+        'No renewal is overdue.',
+        (lock.retries > 0
+          ? `${plural(lock.retries, 'retry of its call has', 'retries of its call have')} failed.`
+          : '') + (usualTime(lock) || ' How long this work usually takes is unknown.'),
+      ];
   }
 }
 
@@ -118,6 +124,11 @@ export function Facts({ lock }: { lock: LockDetails }): JSX.Element {
     Permit: permits && `one of ${permits}`,
     Lock: <code>{template}</code>,
     'Locked by': methods.length > 0 && <code>{methods.join(', ')}</code>,
+    Call: lock.recordId && (
+      <a class="link" href={callHash({ key: lock.recordId })}>
+        Show the idempotent call that holds it
+      </a>
+    ),
     'Stale writes': guards.length
       ? `to ${guards.join(' and ')} are rejected`
       : `${processName(holder.name)} can still write after the release: nothing rejects it.`,

@@ -4,7 +4,7 @@ import { useRef } from 'preact/hooks';
 import type { LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { changeQuery } from './api.js';
-import { classes, heldFor, keyIn, lockHash, plural, processName } from './format.js';
+import { callHash, classes, heldFor, keyIn, lockHash, plural, processName } from './format.js';
 import { search, searchField } from './navigation.js';
 import { PAGE_SIZE, remainingSeconds, state } from './state.js';
 import { KeyLink, LeaseBar } from './widgets.js';
@@ -155,9 +155,16 @@ function Empty(): JSX.Element {
     return message(
       `${readableKey(key)} is not on the list`,
       'No process has held it for more than a second.',
-      <a class="button" href={lockHash(key)}>
-        Look it up in the store
-      </a>,
+      <>
+        <a class="button" href={lockHash(key)}>
+          Look it up in the store
+        </a>{' '}
+        {state.view?.calls && (
+          <a class="button" href={callHash({ key })}>
+            Look for a call with this key
+          </a>
+        )}
+      </>,
     );
   if (find)
     return message(
@@ -168,7 +175,7 @@ function Empty(): JSX.Element {
   if (only === 'look')
     return message(
       'Nothing needs a look',
-      'Every holder is alive, and none takes much longer than usual.',
+      'No renewal is overdue, and no holder is known to take much longer than usual.',
       showAll,
     );
   if (only === 'awaited')

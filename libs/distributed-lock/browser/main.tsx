@@ -6,44 +6,52 @@ import { render, type JSX } from 'preact';
 
 import { Activity } from './activity.js';
 import { checkConnection, connect } from './api.js';
+import { CallDetail } from './call-detail.js';
+import { callCount, Calls } from './calls.js';
 import { Detail } from './detail.js';
-import { classes, storeName } from './format.js';
+import { callHash, classes, storeName } from './format.js';
 import { Header } from './header.js';
 import { Headline } from './headline.js';
 import { LockTable } from './lock-table.js';
 import { watchUrl, handleKey, keepRowFocus } from './navigation.js';
 import { ReleaseDialog } from './release-dialog.js';
+import { SettleDialog } from './settle-dialog.js';
 import { isOutdated, onUpdate, state } from './state.js';
 import { Toolbar } from './toolbar.js';
 
 function Dashboard(): JSX.Element {
-  const { view, openId, releasing, toast } = state;
+  const { view, openId, openCall, releasing, settling, toast } = state;
   return (
     <>
       <Header />
       <main>
         <Headline />
-        <div class={openId ? 'wrap grid open' : 'wrap grid'}>
-          <section class={classes({ locks: true, stale: isOutdated() })} aria-label="Held locks">
-            <Toolbar />
-            {view?.only && (
-              <p class="advice" id="partial">
-                {storeName(view)} {isOutdated() ? 'could not list its locks' : 'keeps no list of its locks'}.
-                You see those of {view.only}, the process that serves this page. Search for a key to look up
-                any lock.
+        <div class={openId || openCall ? 'wrap grid open' : 'wrap grid'}>
+          <div>
+            {view?.calls && <Calls calls={view.calls} />}
+            <section class={classes({ locks: true, stale: isOutdated() })} aria-label="Held locks">
+              <Toolbar />
+              {view?.only && (
+                <p class="advice" id="partial">
+                  {storeName(view)} {isOutdated() ? 'could not list its locks' : 'keeps no list of its locks'}
+                  . You see those of {view.only}, the process that serves this page. Search for a key to look
+                  up any lock.
+                </p>
+              )}
+              {view && <LockTable view={view} />}
+              <p class="keys small">
+                <kbd>/</kbd> find &ensp; <kbd>↑</kbd> <kbd>↓</kbd> choose &ensp; <kbd>Enter</kbd> open &ensp;{' '}
+                <kbd>Esc</kbd> back
               </p>
-            )}
-            {view && <LockTable view={view} />}
-            <p class="keys small">
-              <kbd>/</kbd> find &ensp; <kbd>↑</kbd> <kbd>↓</kbd> choose &ensp; <kbd>Enter</kbd> open &ensp;{' '}
-              <kbd>Esc</kbd> back
-            </p>
-          </section>
+            </section>
+          </div>
+          {view && openCall && <CallDetail key={callHash(openCall)} view={view} address={openCall} />}
           {view && openId !== '' && <Detail key={openId} view={view} id={openId} />}
           {view && <Activity view={view} />}
         </div>
       </main>
       {releasing && <ReleaseDialog lock={releasing} />}
+      {settling && <SettleDialog {...settling} />}
       <div role="status">
         <div class="note" id="note" hidden={!toast}>
           {toast}
@@ -55,7 +63,9 @@ function Dashboard(): JSX.Element {
 
 function titlePrefix(): string {
   if (isOutdated()) return 'Store unavailable · ';
-  return state.view?.troubled ? `${state.view.troubled} stuck · ` : '';
+  const { troubled, calls } = state.view ?? {};
+  const unfinished = calls ? callCount(calls) : 0;
+  return (troubled ? `${troubled} stuck · ` : '') + (unfinished ? `${unfinished} unfinished · ` : '');
 }
 
 onUpdate(() => {

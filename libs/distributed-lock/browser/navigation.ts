@@ -1,6 +1,6 @@
 import { changeQuery, connect } from './api.js';
-import { lockHash } from './format.js';
-import { state, update } from './state.js';
+import { callHash, lockHash } from './format.js';
+import { state, update, type CallQuery } from './state.js';
 
 /* The URL, the keyboard and the focus. */
 
@@ -34,16 +34,35 @@ function lockInUrl(): string {
   }
 }
 
+function callInUrl(): CallQuery | undefined {
+  const [, key, query] = /^#\/call\/([^?]+)\??(.*)$/.exec(location.hash) ?? [];
+  try {
+    return key
+      ? { ...Object.fromEntries(new URLSearchParams(query)), key: decodeURIComponent(key) }
+      : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
 export function watchUrl(): void {
-  const { query, openId } = state;
+  const { query, openId, openCall } = state;
   const open = lockInUrl();
-  update({ query: { ...query, open }, ...(open ? { paused: false } : { openId: '' }) });
+  update({
+    query: { ...query, open },
+    openCall: callInUrl(),
+    ...(open ? { paused: false } : { openId: '' }),
+  });
   connect();
   if (openId && !open) focusRow(rowLinks().find((link) => link.getAttribute('href') === lockHash(openId)));
+  if (openCall && !open && !state.openCall)
+    [...document.querySelectorAll<HTMLElement>('#calls a')]
+      .find((link) => link.getAttribute('href') === callHash(openCall))
+      ?.focus();
 }
 
 export function handleKey(event: KeyboardEvent): void {
-  if (state.releasing || event.ctrlKey || event.metaKey || event.altKey) return;
+  if (state.releasing || state.settling || event.ctrlKey || event.metaKey || event.altKey) return;
   const { key } = event;
   const target = event.target as HTMLElement;
   const field = searchField();
@@ -51,10 +70,12 @@ export function handleKey(event: KeyboardEvent): void {
     event.preventDefault();
     field.focus();
   } else if (key === 'Escape') {
-    if (state.query.open) location.hash = '#/';
+    if (state.query.open || state.openCall) location.hash = '#/';
     else if (state.query.find) search('');
   } else if (key === 'Enter' && target === field) {
-    rowLinks()[0]?.click();
+    // The rows may still be those of an earlier search.
+    changeQuery({ find: field.value });
+    update({ opensFirstMatch: true });
   } else if ((key === 'ArrowDown' || key === 'ArrowUp') && target.matches('body, #find, #rows *')) {
     event.preventDefault();
     const links = rowLinks();

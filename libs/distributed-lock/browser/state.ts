@@ -1,4 +1,8 @@
 import type { LockDetails, LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
+import type { CallAction, ShownCall } from '../src/idempotency/index.js';
+
+/** A key or an id, and optionally `operation`, `caller` and `tenant`. */
+export type CallQuery = Readonly<Record<string, string>> & { readonly key: string };
 
 export const PAGE_SIZE = innerWidth < 640 ? 12 : 200;
 const TOAST_MS = 8_000;
@@ -16,6 +20,14 @@ interface State {
   readonly disconnected: boolean;
   /** The lock in the release dialog, as it was when the dialog opened. */
   readonly releasing?: LockDetails;
+  /** The call in the detail panel. */
+  readonly openCall?: CallQuery;
+  /** The call in the confirmation dialog, as it was when the dialog opened. */
+  readonly settling?: { readonly call: ShownCall; readonly action: CallAction };
+  /** Counts the changes of calls from this page, so that what shows a call reads it again. */
+  readonly changes: number;
+  /** True from Enter in the search field until the view for that search has arrived. */
+  readonly opensFirstMatch?: boolean;
   readonly toast?: string;
 }
 
@@ -25,6 +37,7 @@ export let state: State = {
   observedAtMs: 0,
   openId: '',
   disconnected: false,
+  changes: 0,
 };
 let listener: (() => void) | undefined;
 let toastTimer: number | undefined;

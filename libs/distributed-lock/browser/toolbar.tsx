@@ -17,7 +17,10 @@ let debounce: number | undefined;
 
 function searchSoon(): void {
   clearTimeout(debounce);
-  debounce = window.setTimeout(() => changeQuery({ find: searchField().value }), DEBOUNCE_MS);
+  debounce = window.setTimeout(() => {
+    const find = searchField().value;
+    if (find !== state.query.find) changeQuery({ find }); // Enter may have sent it already
+  }, DEBOUNCE_MS);
 }
 
 function openLockOfLogLine(): void {

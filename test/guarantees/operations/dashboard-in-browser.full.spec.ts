@@ -237,7 +237,7 @@ describeWithServers(['redis', 'chromium'], 'The page, with locks on Redis', () =
       await eventually(async () => expect(await office.shown('#rows .for >> nth=0')).not.toBe(heldFor));
       expect(await focused()).toBe('invoice:43');
       await page.keyboard.press('Enter');
-      await office.shows('#detail', /^invoice:43\s[^]*All normal\./);
+      await office.shows('#detail', /^invoice:43\s[^]*No renewal is overdue\./);
       expect(await focused()).toBe('invoice:43');
       await page.setViewportSize({ width: 360, height: 740 });
       expect(await page.evaluate('document.documentElement.scrollWidth')).toBe(360);

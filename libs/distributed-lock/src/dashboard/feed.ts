@@ -6,6 +6,8 @@ import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
 import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot, warn } from '../core/index.js';
+import { idempotencyOf } from '../nest/index.js';
+import { CallWatch, NO_CALLS, type CallsSnapshot } from './call-watch.js';
 import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 
 /** The state of all locks at one point in time. */
@@ -20,6 +22,8 @@ export interface Snapshot extends ClusterSnapshot {
   readonly awayMs: number | null;
   /** The age of the data. It is above 0 only while the store is unavailable. */
   readonly ageMs: number;
+  /** Absent if the application has no idempotency store. */
+  readonly calls?: CallsSnapshot | undefined;
 }
 
 const POLL_INTERVAL_MS = 1_000;
@@ -35,6 +39,7 @@ export class LockFeed {
   /** The last response, and when it arrived. */
   #last: { readonly snapshot: ClusterSnapshot & Pick<Snapshot, 'only'>; readonly atMs: number } | undefined;
   #unavailableSinceMs: number | undefined;
+  #calls: CallWatch | undefined;
   readonly #warned = new WarnOnce();
 
   /**
@@ -43,9 +48,10 @@ export class LockFeed {
    */
   readonly snapshots: Observable<Snapshot> = defer(() => {
     this.#last = undefined;
+    this.calls?.restart();
     return timer(0, POLL_INTERVAL_MS);
   }).pipe(
-    exhaustMap(() => this.#read()),
+    exhaustMap(async () => this.#withCalls(await this.#read())),
     takeUntil(this.#closed),
     share({
       connector: () => new ReplaySubject(1),
@@ -59,9 +65,25 @@ export class LockFeed {
     @Inject(DASHBOARD_OPTIONS) private readonly options: DashboardSettings,
   ) {}
 
+  /** Undefined if the application has no idempotency store. */
+  get calls(): CallWatch | undefined {
+    const service = idempotencyOf(this.locks)?.service;
+    return service && (this.#calls ??= new CallWatch(service, this.locks.clock));
+  }
+
   /** Ends all snapshots. */
   close(): void {
     this.#closed.next();
+  }
+
+  /** The records may be on another server than the locks, so they have a timeout of their own. */
+  async #withCalls(snapshot: Snapshot): Promise<Snapshot> {
+    const watch = this.calls;
+    if (!watch) return snapshot;
+    const unavailable = { ...NO_CALLS, isUnavailable: true };
+    if (snapshot.awayMs !== null) return { ...snapshot, calls: unavailable };
+    const read = withinTime(this.locks.clock, RESPONSE_TIMEOUT_MS, () => watch.read(snapshot.past));
+    return { ...snapshot, calls: await read.catch(() => unavailable) };
   }
 
   async #read(): Promise<Snapshot> {

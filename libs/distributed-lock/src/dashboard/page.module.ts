@@ -24,7 +24,7 @@ import {
 import { DashboardRoutes } from './routes.js';
 
 /**
- * A dashboard that shows who holds each lock, since when, and how to release it safely. Import it beside
+ * A dashboard that shows who holds each lock, since when, and which calls are unfinished. Import it beside
  * `DistributedLockModule.forRoot()`, and open `/locks`.
  *
  * While it is open, it polls the store once a second, for any number of viewers.

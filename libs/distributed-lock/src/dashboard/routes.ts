@@ -1,4 +1,4 @@
-// The dashboard's HTTP routes: its assets, the event stream, lookup and force-release. `LockDashboardModule` derives
+// The dashboard's HTTP routes: its assets, the event stream, lookups, force-release and the settling of calls. `LockDashboardModule` derives
 // its controller from this class, and the code in `browser/` calls the routes.
 
 import type { ServerResponse } from 'node:http';
@@ -7,9 +7,20 @@ import { Body, Get, Inject, Post, Query, Req, Res } from '@nestjs/common';
 import { timer } from 'rxjs';
 import { map, takeUntil } from 'rxjs/operators';
 
-import { findHeld, isLockError, LockService, type HeldLock, type LockLocation, warn } from '../core/index.js';
-import { DecoratedProviders } from '../nest/index.js';
+import {
+  findHeld,
+  hasCode,
+  isLockError,
+  LockConfigInvalidError,
+  LockService,
+  type HeldLock,
+  type LockLocation,
+  warn,
+} from '../core/index.js';
+import { CALL_ACTIONS, callCommand, type CallAddress, type CallInspector } from '../idempotency/index.js';
+import { DecoratedProviders, idempotencyOf } from '../nest/index.js';
 import { pageAssets } from './assets.js';
+import { CALLS_PER_PAGE, type CallRow } from './call-watch.js';
 import { LockFeed } from './feed.js';
 import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 import { readQuery, viewOf, type About } from './view.js';
@@ -27,6 +38,12 @@ interface HttpResponse {
   /** The underlying Node.js response, in Fastify. */
   readonly raw?: ServerResponse;
   hijack?(): void;
+}
+
+/** A call in its panel. */
+export interface CallDetails extends CallRow {
+  /** The command for each of its actions. */
+  readonly commands: readonly string[];
 }
 
 /** Allows only the dashboard's own files. Lock keys can contain user input, which the browser must never execute. */
@@ -104,8 +121,7 @@ export class DashboardRoutes {
     @Res() response: HttpResponse,
   ): Promise<void> {
     const { id, token, reason } = (given ?? {}) as Readonly<Record<string, unknown>>;
-    const isSameOrigin = /^(?:same-origin|none)$/.test(String(headers['sec-fetch-site'] ?? 'none'));
-    if (!this.options.allowRelease || !isSameOrigin)
+    if (!this.#mayChange(headers))
       return sendJson(response, 403, { error: 'This page only reads. Nothing was released.' });
     if (typeof token !== 'number' || typeof reason !== 'string' || reason.trim() === '')
       return sendJson(response, 400, { error: 'The token or the reason is missing. Nothing was released.' });
@@ -118,12 +134,102 @@ export class DashboardRoutes {
     });
   }
 
-  async #respond(response: HttpResponse, command: () => Promise<unknown>): Promise<void> {
+  /** A later page of unfinished calls. The first is part of each view. */
+  @Get('calls')
+  async calls(@Query('after') after: unknown, @Res() response: HttpResponse): Promise<void> {
+    await this.#respondOnCalls(response, async (inspector) => {
+      const { calls, next } = await inspector.page(textOf(after) ?? '', CALLS_PER_PAGE);
+      return { calls: calls.map((call) => this.feed.calls?.rowOf(call)), next };
+    });
+  }
+
+  /** Looks up the calls that a key or an id stands for. */
+  @Get('call')
+  async call(
+    @Query() given: Readonly<Record<string, unknown>>,
+    @Res() response: HttpResponse,
+  ): Promise<void> {
+    const address = this.#addressOf(given);
+    const location = { namespace: this.#viewContext().namespace, tenant: address.tenant ?? undefined };
+    await this.#respondOnCalls(response, async (inspector) =>
+      (await inspector.find(address)).map((call) => ({
+        ...this.feed.calls?.rowOf(call),
+        // A reported key lacks its tenant, so the command then names the id.
+        commands: call.actions.map((action) =>
+          callCommand(address.keyOfId && !call.unfinished ? { ...call, key: '' } : call, action, location),
+        ),
+      })),
+    );
+  }
+
+  @Post('settle')
+  async settle(
+    @Req() { headers }: HttpRequest,
+    @Body() given: unknown,
+    @Res() response: HttpResponse,
+  ): Promise<void> {
+    if (!this.#mayChange(headers))
+      return sendJson(response, 403, { error: 'This page only reads. Nothing was changed.' });
+    const body = (given ?? {}) as Readonly<Record<string, unknown>>;
+    const [step, result, revision, reason = ''] = ['step', 'result', 'revision', 'reason'].map((name) =>
+      textOf(body[name]),
+    );
+    const action = CALL_ACTIONS.find((known) => known === body['action']);
+    if (!action || !revision)
+      return sendJson(response, 400, {
+        error: 'The action or the revision is missing. Nothing was changed.',
+      });
+    await this.#respondOnCalls(response, async (inspector) => {
+      const report = await inspector.change(this.#addressOf(body), {
+        action,
+        step,
+        result,
+        revision,
+        reason,
+      });
+      if (report.outcome === 'changed')
+        warn('CALL_SETTLED', { key: report.key ?? '', change: report.message, reason: reason.trim() });
+      return report;
+    });
+  }
+
+  #mayChange(headers: HttpRequest['headers']): boolean {
+    return (
+      this.options.allowRelease && /^(?:same-origin|none)$/.test(String(headers['sec-fetch-site'] ?? 'none'))
+    );
+  }
+
+  #addressOf(given: Readonly<Record<string, unknown>>): CallAddress {
+    const [key = '', operation, caller, tenant] = ['key', 'operation', 'caller', 'tenant'].map((name) =>
+      textOf(given[name]),
+    );
+    return { key, operation, caller, tenant, keyOfId: this.feed.calls?.keyOf(key) };
+  }
+
+  /** Here an invalid option or key is the operator's input, so it is no server error. */
+  #respondOnCalls(
+    response: HttpResponse,
+    command: (inspector: CallInspector) => Promise<unknown>,
+  ): Promise<void> {
+    const run = (): Promise<unknown> => {
+      const service = idempotencyOf(this.locks)?.service;
+      if (!service) throw new LockConfigInvalidError('This application has no idempotency store.');
+      return command(service.inspector);
+    };
+    return this.#respond(response, run, 400);
+  }
+
+  async #respond(
+    response: HttpResponse,
+    command: () => Promise<unknown>,
+    statusIfInvalid?: number,
+  ): Promise<void> {
     try {
       sendJson(response, 200, await command());
     } catch (error) {
       if (!isLockError(error)) throw error;
-      sendJson(response, error.statusCode, { error: error.message });
+      const status = hasCode(error, 'LOCK_CONFIG_INVALID', 'LOCK_KEY_INVALID') ? statusIfInvalid : undefined;
+      sendJson(response, status ?? error.statusCode, { error: error.message });
     }
   }
 
@@ -149,6 +255,11 @@ export class DashboardRoutes {
     const [, tenant = '', key = String(id)] = named ?? [];
     return { key, store, tenant: decodeURIComponent(tenant) || null };
   }
+}
+
+/** Undefined for an empty field, and for anything but text. */
+function textOf(value: unknown): string | undefined {
+  return typeof value === 'string' && value !== '' ? value : undefined;
 }
 
 function send(response: HttpResponse, type: string, body: string): void {

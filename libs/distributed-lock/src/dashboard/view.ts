@@ -8,6 +8,7 @@ import {
   longestHeldFirst,
   longHoldMs,
   readableKey,
+  recordNamed,
   type HeldLock,
   type StaleWrite,
   type LockHolder,
@@ -39,6 +40,10 @@ export interface LockRow {
   readonly waiting: number;
   /** Calls that timed out on it in the last few minutes. They may be retried. */
   readonly failed: number;
+  /** The record of the idempotent call that holds it. */
+  readonly recordId?: string | undefined;
+  /** Retries of that call that failed in the last few minutes. They wait at its record, and never reach the lock. */
+  readonly retries: number;
   readonly condition: LockCondition;
 }
 
@@ -61,8 +66,8 @@ export interface ShownStaleWrite extends StaleWrite {
 
 export interface DashboardView
   extends
-    Omit<RecentActivity, 'lateWrites' | 'timeouts'>,
-    Pick<Snapshot, 'only' | 'answerMs' | 'awayMs' | 'ageMs' | 'unlisted'>,
+    Omit<RecentActivity, 'lateWrites' | 'timeouts' | 'failedRetries' | 'unknownOutcomes'>,
+    Pick<Snapshot, 'only' | 'answerMs' | 'awayMs' | 'ageMs' | 'unlisted' | 'calls'>,
     Pick<About, 'namespace' | 'mayRelease' | 'store'> {
   readonly lateWrites: readonly ShownStaleWrite[];
   /** The number of locks that match the search, by filter. */
@@ -140,21 +145,23 @@ export function readQuery(given: Readonly<Record<string, unknown>>): DashboardQu
 }
 
 export function viewOf(
-  { held, waiting, unlisted, past: activity, only, answerMs, awayMs, ageMs }: Snapshot,
+  { held, waiting, unlisted, past: activity, only, answerMs, awayMs, ageMs, calls: unfinished }: Snapshot,
   query: DashboardQuery,
   { nameOf, guardsOf, methodsOf, ...about }: About,
 ): DashboardView {
   const calls = new Map<string, WaitingCalls[]>();
   for (const one of waiting) calls.set(one.qualifiedKey, [...(calls.get(one.qualifiedKey) ?? []), one]);
   const callsFor = ({ qualifiedKey }: HeldLock): readonly WaitingCalls[] => calls.get(qualifiedKey) ?? [];
-  const { timeouts, ...past } = activity;
+  const { timeouts, failedRetries, unknownOutcomes: _, ...past } = activity;
+  const retriesByRecord = new Map(failedRetries?.sums.map(([name, sum]) => [recordNamed(name).id, sum]));
   const failures = new Map(timeouts.sums);
 
   const locks = new Map(
     held.map((lock) => {
       const waiting = callsFor(lock).reduce((sum, one) => sum + one.calls, 0);
       const failed = failures.get(grantName({ key: lock.key, token: lock.holder.token })) ?? 0;
-      return [rowOf(lock, { waiting, failed }, nameOf(lock)), lock];
+      const retries = retriesByRecord.get(lock.recordId ?? '') ?? 0;
+      return [rowOf(lock, { waiting, failed, retries }, nameOf(lock)), lock];
     }),
   );
   const all = [...locks.keys()];
@@ -169,7 +176,7 @@ export function viewOf(
     return { ...row, guards: guardsOf(lock), methods: methodsOf(lock), calls: callsFor(lock), others };
   };
   return {
-    ...{ ...about, ...past, only, answerMs, awayMs, ageMs, unlisted },
+    ...{ ...about, ...past, only, answerMs, awayMs, ageMs, unlisted, calls: unfinished },
     lateWrites: past.lateWrites.map((write) => ({
       ...write,
       takenOverAfterMs: TIMESTAMP_TOKEN_STORES.test(about.store) ? msBetweenTokens(write) : null,
@@ -207,13 +214,13 @@ function msBetweenTokens({ token, successor }: StaleWrite): number | null {
   return token !== null && successor ? (successor.token - token) / 1_000 : null;
 }
 
-type Demand = Pick<LockRow, 'waiting' | 'failed'>;
+type Demand = Pick<LockRow, 'waiting' | 'failed' | 'retries'>;
 
 function rowOf(lock: HeldLock, demand: Demand, name: string): LockRow {
-  const { key, template, holder, permits, ttlMs, remainingMs, usualMs } = lock;
+  const { key, template, holder, permits, ttlMs, remainingMs, usualMs, recordId } = lock;
   const id = permits === undefined ? name : `${name}#${String(holder.token).slice(-8)}`;
   return {
-    ...{ id, name, key, template, holder, permits, ttlMs, remainingMs, usualMs, ...demand },
+    ...{ id, name, key, template, holder, permits, ttlMs, remainingMs, usualMs, recordId, ...demand },
     condition: conditionOf(lock, demand),
   };
 }
@@ -228,7 +235,7 @@ function conditionOf({ holder, ttlMs, remainingMs, usualMs }: HeldLock, demand: 
   return isJudged && (holder.heldMs ?? 0) >= longHoldMs(usualMs) ? 'long' : 'fine';
 }
 
-const callsOf = ({ waiting, failed }: Demand): number => waiting + failed;
+const callsOf = ({ waiting, failed, retries }: Demand): number => waiting + failed + retries;
 
 /** A lock that may hang comes before one that is not renewed, because the latter expires by itself. */
 function byUrgency(one: LockRow, next: LockRow): number {

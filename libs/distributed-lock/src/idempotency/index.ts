@@ -90,7 +90,7 @@ export {
 } from './records/journal-store.js';
 export { Recovery, type MethodWithSteps } from './records/recovery.js';
 export type { AttemptTransactionOptions, StepOptions, StepVerdict } from './records/step-options.js';
-export type { CallAction } from './recovery/call-advice.js';
+export { CALL_ACTIONS, type CallAction } from './recovery/call-advice.js';
 export { callCommand } from './recovery/call-command.js';
 export type {
   CallAddress,

@@ -12,7 +12,8 @@ import type { UnfinishedCall } from './unfinished-calls.js';
  * - `resolve`: the whole call is done, with a result.
  * - `forget`: the next call runs as if the unknown attempt had not.
  */
-export type CallAction = 'completed' | 'no-effect' | 'recover' | 'resolve' | 'forget';
+export const CALL_ACTIONS = ['completed', 'no-effect', 'recover', 'resolve', 'forget'] as const;
+export type CallAction = (typeof CALL_ACTIONS)[number];
 
 export interface CallAdvice {
   /** A few words for a list. */

@@ -36,7 +36,11 @@ export interface ShownCall extends CallAdvice, Omit<NamedRecord, 'label'> {
 }
 
 /** What an operator has typed: a key or the id of a record, and the other parts of the call's identity. */
-export type CallAddress = Pick<IdempotentCall, 'operation' | 'caller' | 'tenant'> & { readonly key: string };
+export type CallAddress = Pick<IdempotentCall, 'operation' | 'caller' | 'tenant'> & {
+  readonly key: string;
+  /** The business key, if `key` is an id and that is known. */
+  readonly keyOfId?: string | undefined;
+};
 
 export interface CallChange {
   readonly action: CallAction;
@@ -51,6 +55,8 @@ export interface ChangeReport {
   readonly outcome: ChangeOutcome;
   /** What was done and what follows, or why nothing was. */
   readonly message: string;
+  /** The key of the changed call, or its id if the key is unknown. */
+  readonly key?: string;
 }
 
 /** The name of the change in the event `repaired`. */
@@ -92,23 +98,30 @@ export class CallInspector {
   }
 
   /** Null if there is neither an unfinished call nor a record. */
-  show(known: Omit<NamedRecord, 'label'>): Promise<ShownCall | null> {
-    const { calls } = this.dependencies;
-    return this.#send(async () => {
-      const call = await calls.get(known.id);
-      if (call) return shownCall(call);
-      const record = await calls.readRecord(known.id);
-      return record && shownRecord(known, record);
-    });
+  async show(known: Omit<NamedRecord, 'label'>): Promise<ShownCall | null> {
+    const call = await this.#send(() => this.dependencies.calls.get(known.id));
+    return call ? shownCall(call) : this.showRecord(known);
+  }
+
+  /** As {@link show}, for an application without steps. */
+  async showRecord(known: Omit<NamedRecord, 'label'>): Promise<ShownCall | null> {
+    const record = await this.#send(() => this.dependencies.calls.readRecord(known.id));
+    return record && shownRecord(known, record);
   }
 
   /**
    * The calls that an address may stand for. If none has it, these are the unfinished calls with that key under any
    * tenant, operation or caller.
    */
-  async find({ key: typed, operation, caller, tenant = null }: CallAddress): Promise<ShownCall[]> {
+  async find({
+    key: typed,
+    keyOfId = '',
+    operation,
+    caller,
+    tenant = null,
+  }: CallAddress): Promise<ShownCall[]> {
     const { calls, keys } = this.dependencies;
-    const byId = RECORD_ID.test(typed) ? await this.show({ id: typed, key: '' }) : null;
+    const byId = RECORD_ID.test(typed) ? await this.show({ id: typed, key: keyOfId }) : null;
     if (byId) return [byId];
     const spellings = storedKeysFor(typed);
     const identities = spellings.flatMap((key) => {
@@ -143,7 +156,11 @@ export class CallInspector {
     const { id, key, operation, caller, method, unfinished } = shown;
     const label = unfinished?.label ?? method;
     await this.report({ id, key, operation, caller, label }, action, change.step, reason);
-    return { outcome, message: `${describeChange(action, change.step)}. ${consequenceOf(shown, change)}` };
+    return {
+      outcome,
+      key: key || id,
+      message: `${describeChange(action, change.step)}. ${consequenceOf(shown, change)}`,
+    };
   }
 
   /** Emits the event of a change, and publishes it for the dashboard. */

@@ -1,0 +1,133 @@
+import type { JSX } from 'preact';
+import { useEffect, useState } from 'preact/hooks';
+
+import type { CallRow } from '../src/dashboard/call-watch.js';
+import type { DashboardView } from '../src/dashboard/view.js';
+import { printable } from '../src/core/runtime/printable.js';
+import { readCalls, type CallPage } from './api.js';
+import { callHash, callName, classes, count, duration, plural } from './format.js';
+import { state } from './state.js';
+
+/** The calls that need attention, and the search for any other. */
+export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> }): JSX.Element {
+  /** The cursors of the pages after the first, up to the shown one. */
+  const [cursors, setCursors] = useState<readonly string[]>([]);
+  const [later, setLater] = useState<CallPage | Error>();
+  const cursor = cursors.at(-1);
+  useEffect(() => {
+    let isCurrent = true;
+    if (cursor) void readCalls(cursor).then((page) => isCurrent && setLater(page));
+    return () => void (isCurrent = false);
+  }, [cursor, state.changes]);
+  const turnTo = (next: readonly string[]): void => {
+    setLater(undefined);
+    setCursors(next);
+  };
+
+  const first = { calls: [...calls.reported, ...calls.unfinished], next: calls.next };
+  const page = cursor ? later : first;
+  const { calls: rows = [], next = '' } = page instanceof Error ? {} : (page ?? {});
+  const isListed = cursor !== undefined || next !== '' || rows.length > 0;
+  return (
+    <section id="calls" aria-label="Calls">
+      {isListed && (
+        <>
+          <h2>
+            Unfinished calls <span class="soft">{count(callCount(calls))}</span>
+          </h2>
+          <ul>
+            {rows.map((call) => (
+              <Row key={call.id} call={call} />
+            ))}
+          </ul>
+          {rows.length === 0 && (
+            <p class="under">
+              {page instanceof Error ? page.message : page ? 'None on this page.' : 'Loading…'}
+            </p>
+          )}
+        </>
+      )}
+      {(cursor ?? next) && (
+        <nav class="acts" aria-label="Pages of calls">
+          <button class="button" disabled={!cursor} onClick={() => turnTo(cursors.slice(0, -1))}>
+            Older
+          </button>
+          <button class="button" disabled={!next} onClick={() => turnTo([...cursors, next])}>
+            Newer
+          </button>
+          <span class="soft">Page {cursors.length + 1}</span>
+        </nav>
+      )}
+      <Lookup />
+    </section>
+  );
+}
+
+/** A reported call with steps is on one of the pages too. */
+export function callCount({
+  count: unfinished,
+  next,
+  reported,
+}: NonNullable<DashboardView['calls']>): number {
+  return unfinished + reported.filter((call) => !call.unfinished || next === '').length;
+}
+
+function Row({ call }: { call: CallRow }): JSX.Element {
+  const { id, method, status, unfinished, failedRetries } = call;
+  const facts = [
+    printable(method),
+    unfinished?.tenant && `tenant ${printable(unfinished.tenant)}`,
+    unfinished?.step && `step ${printable(unfinished.step)}`,
+    failedRetries > 0 && `${plural(failedRetries, 'retry', 'retries')} failed`,
+  ];
+  return (
+    <li class={classes({ on: state.openCall?.key === id })}>
+      <a href={callHash({ key: id })}>
+        <span class="key">{callName(call)}</span>
+        <b>{status}</b>
+        <span class="soft small">{facts.filter(Boolean).join(' · ')}</span>
+        <span class="soft small tick">{unfinished && duration(unfinished.ageMs)}</span>
+        {unfinished?.lastError && <span class="soft small error">{printable(unfinished.lastError)}</span>}
+      </a>
+    </li>
+  );
+}
+
+const FIELDS = [
+  ['key', 'Key', 'payment:42'],
+  ['operation', "Route, for a client's key", 'POST /invoices/:id/pay'],
+  ['caller', 'Caller, if it has one', ''],
+  ['tenant', 'Tenant, if it has one', ''],
+] as const;
+
+function Lookup(): JSX.Element {
+  const open = (event: Event): void => {
+    event.preventDefault();
+    const fields = Object.fromEntries(new FormData(event.currentTarget as HTMLFormElement)) as Record<
+      string,
+      string
+    >;
+    location.hash = callHash({ ...fields, key: fields['key']?.trim() ?? '' });
+  };
+  return (
+    <details>
+      <summary class="link">Look up a call</summary>
+      <form onSubmit={open}>
+        {FIELDS.map(([name, label, example]) => (
+          <label class="small">
+            {label}
+            <input
+              name={name}
+              required={name === 'key'}
+              placeholder={example}
+              autocomplete="off"
+              autocapitalize="off"
+              spellcheck={false}
+            />
+          </label>
+        ))}
+        <button class="button">Show the call</button>
+      </form>
+    </details>
+  );
+}

@@ -1,0 +1,112 @@
+// Reads the calls that need attention, for each snapshot of `LockFeed`: the oldest unfinished calls, and the records that
+// processes have reported. It sends nothing while the application has no steps and no process has reported a record.
+
+import { recordNamed, type Clock, type RecentActivity, type ReportedRecord } from '../core/index.js';
+import type { IdempotencyService, ShownCall } from '../idempotency/index.js';
+
+export interface CallRow extends ShownCall {
+  /** Its retries that have failed in the last few minutes. */
+  readonly failedRetries: number;
+}
+
+export interface CallsSnapshot {
+  /** The first page of unfinished calls, oldest first. */
+  readonly unfinished: readonly CallRow[];
+  /** The cursor of the second page. Empty if there is none. */
+  readonly next: string;
+  /** The number of unfinished calls. With several pages, it omits later ones that are younger than `leaseMs`. */
+  readonly count: number;
+  /** Other calls whose outcome is unknown, or that still run after a retry has failed. */
+  readonly reported: readonly CallRow[];
+  /** True if the store did not respond, so nothing is known. */
+  readonly isUnavailable: boolean;
+}
+
+export const NO_CALLS: CallsSnapshot = {
+  unfinished: [],
+  next: '',
+  count: 0,
+  reported: [],
+  isUnavailable: false,
+};
+export const CALLS_PER_PAGE = 20;
+/** A record that needed no attention is read again after this time, or when another retry has failed. */
+const RECHECK_MS = 30_000;
+
+interface Suspect extends ReportedRecord {
+  readonly failedRetries: number;
+  /** When it was found done or absent. */
+  clearedAtMs?: number | undefined;
+}
+
+export class CallWatch {
+  #suspects = new Map<string, Suspect>();
+  #mayProbe = true;
+
+  constructor(
+    private readonly idempotency: IdempotencyService,
+    private readonly clock: Clock,
+  ) {}
+
+  /** Called when a dashboard is opened. Another application may have begun to use steps meanwhile. */
+  restart(): void {
+    this.#mayProbe = true;
+  }
+
+  /** The key of a reported record. The record itself has only a digest of it. */
+  keyOf(id: string): string | undefined {
+    return this.#suspects.get(id)?.key;
+  }
+
+  async read(activity: RecentActivity): Promise<CallsSnapshot> {
+    const { inspector, openCalls } = this.idempotency;
+    this.#updateSuspects(activity);
+    if (this.#mayProbe) {
+      this.#mayProbe = false;
+      await openCalls.probe();
+    }
+    const { calls, next } = openCalls.isInUse
+      ? await inspector.page('', CALLS_PER_PAGE)
+      : { calls: [], next: '' };
+    const others = [...this.#suspects.values()].filter(({ id }) => !calls.some((call) => call.id === id));
+    const [count, ...checked] = await Promise.all([
+      next ? openCalls.count() : 0,
+      ...others.map((one) => this.#check(one)),
+    ]);
+    return {
+      unfinished: calls.map((call) => this.rowOf(call)),
+      next,
+      count: Math.max(count, calls.length),
+      reported: checked.filter((row) => row !== null),
+      isUnavailable: false,
+    };
+  }
+
+  rowOf(call: ShownCall): CallRow {
+    return { ...call, failedRetries: this.#suspects.get(call.id)?.failedRetries ?? 0 };
+  }
+
+  #updateSuspects({ unknownOutcomes = [], failedRetries }: RecentActivity): void {
+    const reported = [
+      ...unknownOutcomes.map(({ id, label, key }) => ({ id, label, key, failedRetries: 0 })),
+      ...(failedRetries?.sums ?? []).map(([name, count]) => ({ ...recordNamed(name), failedRetries: count })),
+    ];
+    const suspects = new Map<string, Suspect>(reported.map((suspect) => [suspect.id, suspect]));
+    for (const [id, suspect] of suspects) {
+      const known = this.#suspects.get(id);
+      if (known?.failedRetries === suspect.failedRetries) suspects.set(id, known);
+    }
+    this.#suspects = suspects;
+  }
+
+  async #check(suspect: Suspect): Promise<CallRow | null> {
+    const { inspector, openCalls } = this.idempotency;
+    const nowMs = this.clock.monotonicMs();
+    if (nowMs - (suspect.clearedAtMs ?? -Infinity) < RECHECK_MS) return null;
+    const call = await (openCalls.isInUse ? inspector.show(suspect) : inspector.showRecord(suspect));
+    const state = (call?.unfinished ?? call?.record)?.state;
+    const isCleared = !call || state === 'done' || state === 'absent';
+    suspect.clearedAtMs = isCleared ? nowMs : undefined;
+    return isCleared || (state === 'running' && suspect.failedRetries === 0) ? null : this.rowOf(call);
+  }
+}
