@@ -4,9 +4,15 @@ import { conventionOf, valuesOf, type Readings } from './readings.js';
 export const DATE_ORDERS = ['dmy', 'mdy'] as const;
 export type DateOrder = (typeof DATE_ORDERS)[number];
 
+const CLOCK = /(?:T|,?\s+(?:at\s+)?)\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?/;
+const OFFSET = /[+-]\d\d?(?::?\d\d)?/;
+/** `PM`, `CEST`, `Europe/Berlin`, `(Pacific Standard Time)` or `[Etc/GMT+5]`. It has no number that could be a part of the date. */
+const ZONE_NAME = /[a-z\s./_()[\]-]*/;
 /** A due date is the calendar day as written, whatever time and zone follow it. */
-const TIME =
-  /(?:T|,?\s+)\d\d?:\d\d(?::\d\d(?:[.,]\d+)?)?\s*(?:[AP]M)?\s*(?:Z|UTC|GMT|[+-]\d\d(?::?\d\d)?)?$/i;
+const TIME = new RegExp(
+  `${CLOCK.source}${ZONE_NAME.source}(?:${OFFSET.source}${ZONE_NAME.source}){0,2}$`,
+  'i',
+);
 const WEEKDAY = /^(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,?\s+/i;
 const MONTHS = monthNames(['en-US', 'en-GB', 'de', 'fr', 'es', 'it', 'nl']);
 
