@@ -1,25 +1,47 @@
-// The billing application with nothing but DATABASE_URL, on each database: its migrations, and a payment.
+// The billing application with nothing but DATABASE_URL, on each database: its migrations, a payment and a refund.
 import { NestFactory } from '@nestjs/core';
+import { DataSource } from 'typeorm';
 
 import { AppModule } from '../../apps/demo-billing/src/app.module.js';
 import { BillingService } from '../../apps/demo-billing/src/billing/billing.service.js';
+import { Invoice } from '../../apps/demo-billing/src/billing/invoice.entity.js';
+import { RefundsService } from '../../apps/demo-billing/src/billing/refunds.service.js';
 import { StatementsService } from '../../apps/demo-billing/src/billing/statements.service.js';
 import { SCHEMA } from '../../apps/demo-billing/src/database/schema.js';
 import { describeOnEachDatabase } from '../support/databases.js';
-import { SAMPLE } from './demo-run.js';
 
 describeOnEachDatabase('the billing application', (start) => {
   afterEach(() => jest.restoreAllMocks());
 
-  it('migrates to the schema of its entities, pays an invoice, and reverts its migrations', async () => {
+  it('migrates a database of 0.4 to the schema of its entities, pays and refunds its invoice, and reverts its migrations', async () => {
     const database = await start();
     const DATABASE_URL =
       database.dialect === 'sqlite'
         ? `sqlite:${database.place}`
         : database.place.replace(/^mariadb:/, 'mysql:');
+    const released = await database
+      .source({ ...SCHEMA, entities: [], migrations: SCHEMA.migrations.slice(0, 2) })
+      .initialize();
+    await released.runMigrations();
+    const row = {
+      id: '請求書-0002',
+      tenant: 't',
+      customer: 'c',
+      amountMinor: '254636',
+      currency: 'JPY',
+      dueDate: '2025-01-01',
+      status: 'READY',
+    };
+    await released
+      .createQueryBuilder()
+      .insert()
+      .into('demo_billing_invoice', Object.keys(row))
+      .values(row)
+      .execute();
+    await released.destroy();
+
     jest.replaceProperty(process, 'env', {
       DATABASE_URL,
-      SAMPLE_INVOICES: SAMPLE,
       SANDBOX_DELAY_MS: '0',
       RUN_JOBS: 'false',
     });
@@ -28,6 +50,12 @@ describeOnEachDatabase('the billing application', (start) => {
     try {
       await app.get(BillingService).settle('請求書-0002');
       expect(await app.get(StatementsService).issue('請求書-0002')).toContain('254636 JPY was paid on');
+      await app.get(RefundsService).refund(row.id, 'a', { amountMinor: 636n, currency: 'JPY' });
+      expect(await app.get(DataSource).manager.findOneBy(Invoice, { id: row.id })).toMatchObject({
+        status: 'SETTLED',
+        refundedMinor: 636n,
+        refundPendingMinor: 0n,
+      });
     } finally {
       await app.close();
     }
@@ -41,6 +69,7 @@ describeOnEachDatabase('the billing application', (start) => {
       const left = await runner.getTables([
         ...dataSource.entityMetadatas.map(({ tableName }) => tableName),
         'lock_fence',
+        'idempotency_record_journal',
       ]);
       await runner.release();
       expect(left).toEqual([]);

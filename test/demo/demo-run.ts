@@ -31,6 +31,10 @@ export interface AccountLine {
   readonly takeOvers: number;
   readonly pauses: number;
   readonly kills: number;
+  readonly timeoutsBeforeCharge: number;
+  readonly timeoutsAfterCharge: number;
+  readonly clientsGone: number;
+  readonly recovered: number;
   readonly transfers: number;
   readonly accountsCents: number;
   readonly nights: number;

@@ -9,7 +9,7 @@ import { expectDuplicatesToBeReplayed, expectToAddUp } from './expect-account.js
 
 /** Seconds, and minutes on a busy machine. */
 const RUN_TIMEOUT_MS = 600_000;
-/** Among so many there are three pauses, two kills and two lost responses. */
+/** Among so many there are three pauses, two kills, and two timeouts each before and after the charge. */
 const NINE = Array.from({ length: 9 }, (_, i) => `INV-${i}`);
 const header = 'id,tenant,customer,amount,currency,due_date\n';
 
@@ -29,15 +29,21 @@ describe('the demo on embedded SQLite', () => {
     () =>
       withDemo(['--json', '--seed', '20'], async (run) => {
         await expectToAddUp(run, SAMPLE);
-        expectDuplicatesToBeReplayed(run);
+        expectDuplicatesToBeReplayed(run, 12);
         const { pauses, kills, staleWritesRejected, duplicatesPrevented, takeOvers } = run.account;
         expect({ pauses, kills }).toEqual({ pauses: 12, kills: 6 });
+        expect(run.account).toMatchObject({
+          timeoutsBeforeCharge: 8,
+          timeoutsAfterCharge: 8,
+          clientsGone: 12,
+        });
+        expect(run.account.recovered).toBeGreaterThanOrEqual(12);
         // Two pauses each before the token is read, before the call is sent and before the invoice is saved.
         expect(staleWritesRejected).toBeGreaterThanOrEqual(4);
         // Eight lost responses and a kill between charge and save, at the least.
         expect(duplicatesPrevented).toBeGreaterThanOrEqual(9);
         expect(takeOvers).toBeGreaterThanOrEqual(8);
-        // Whatever struck an invoice, and each lost response, leaves a payout that has to be retried. Three strikes meet a transfer.
+        // Whatever struck an invoice, and each lost response, leaves a payment that has to be retried. Three strikes meet a transfer.
         expect(run.account.furtherAttempts).toBeGreaterThanOrEqual(pauses + kills - 3 + 8);
         // Beside the invoices: transfers, a report each night, and a leader who was paused or killed.
         const { transfers, accountsCents, reports, nights, leaders } = run.account;
@@ -46,7 +52,7 @@ describe('the demo on embedded SQLite', () => {
         expect(transfers).toBeGreaterThan(50);
         expect(new Set(leaders).size).toBeGreaterThan(1);
         expect(run.stdout).toMatch(
-          /lease check [1-9]\d*, the database guard [1-9].* gateway's token check [1-9]/,
+          /[1-9]\d* by the lease check, [1-9]\d* by the database, [1-9]\d* by the gateway/,
         );
       }),
     RUN_TIMEOUT_MS,
@@ -94,20 +100,33 @@ describe('the demo on embedded SQLite', () => {
   );
 
   it(
-    'charges again under a bare TTL lock wherever a message comes back after the charge: there is no idempotency key',
+    'charges again without the library where a client retries after the charge, and books nothing where none does',
     () => {
-      const { lostResponses, strikes } = planFaults(9, NINE, 'all');
-      const killed = [...strikes].filter(([, { kind, step }]) => kind === 'kill' && step === 'after-charge');
-      expect([lostResponses.size, killed.length]).toEqual([2, 1]);
-      return withDemo(['--unsafe', '--input', fileOf(NINE), '--seed', '9'], async (run) => {
+      const { lostResponses, lostRequests, neverRetried } = planFaults(9, NINE, 'all');
+      const [unbooked, twice] = lostResponses;
+      const [uncharged] = lostRequests;
+      expect([unbooked, twice, uncharged].map((id) => neverRetried.has(id!))).toEqual([true, false, true]);
+      return withDemo(['--unsafe', '--input', fileOf(NINE), '--seed', '9', '--json'], async (run) => {
         expect(await run.exited()).toBe(1);
-        for (const id of [...lostResponses, ...killed.map(([each]) => each)]) {
-          expect(run.stdout).toMatch(new RegExp(`^invoice ${id} was charged [2-9] times$`, 'm'));
-        }
-        expect(run.stdout).toMatch(/^replayed +0 /m);
+        expect(run.stdout).toMatch(new RegExp(`^invoice ${twice} was charged [2-9] times$`, 'm'));
+        expect(run.stdout).toContain(`invoice ${unbooked} was charged, and is READY in the database`);
+        expect(run.stdout).toContain(`invoice ${uncharged} was never charged`);
+        expect(run.account).toMatchObject({ replayed: 0, recovered: 0, verdict: 'money-wrong' });
       });
     },
     RUN_TIMEOUT_MS,
+  );
+
+  it(
+    'measures the same faults without the library, and shows both results',
+    () =>
+      withDemo(['--input', fileOf(NINE), '--seed', '9'], async (run) => {
+        expect([await run.exited(), run.litter]).toEqual([0, []]);
+        for (const damage of ['charged more than once', 'charged, but not booked', 'never charged']) {
+          expect(run.stdout).toMatch(new RegExp(`^  invoices ${damage} +0 +[1-9]$`, 'm'));
+        }
+      }),
+    2 * RUN_TIMEOUT_MS,
   );
 
   it(

@@ -12,6 +12,7 @@ export async function expectToAddUp(run: DemoRun, file: string): Promise<void> {
     settled: count,
     charges: count,
     doubleCharges: 0,
+    unmailed: 0,
     totalsMinor,
     ok: true,
   });
@@ -20,11 +21,12 @@ export async function expectToAddUp(run: DemoRun, file: string): Promise<void> {
 
 /**
  * Each message was acknowledged by the word of the store: one of the two of an invoice by whoever settled it, the other one
- * from the record. A worker that was paused may get its successor's result without a retry.
+ * from the record. A worker that was paused may get its successor's result without a retry. A client that never retries
+ * sends one message, and gets no replay.
  */
-export function expectDuplicatesToBeReplayed({ account }: DemoRun): void {
+export function expectDuplicatesToBeReplayed({ account }: DemoRun, neverRetried: number): void {
   const { invoices, pauses } = account;
-  expect(account).toMatchObject({ messages: 2 * invoices, paidOut: invoices });
-  expect(account.replayed).toBeGreaterThanOrEqual(invoices - pauses);
+  expect(account).toMatchObject({ messages: 2 * invoices - neverRetried, paidOut: invoices });
+  expect(account.replayed).toBeGreaterThanOrEqual(invoices - neverRetried - pauses);
   expect(account.inProgress).toBeGreaterThanOrEqual(1);
 }

@@ -19,7 +19,8 @@ function struckBy(seed: number): string {
 }
 
 /**
- * Runs the demo on a store, with two pauses, a kill and two lost responses among six invoices: each is paid once, who was
+ * Runs the demo on a store, with two pauses, a kill, three timeouts and three clients that never retry among six invoices:
+ * each is paid once, who was
  * paused was kept from writing or charging, and who was killed was succeeded.
  */
 export function expectToAddUpOn(store: string, folder: string): Promise<void> {
@@ -29,9 +30,11 @@ export function expectToAddUpOn(store: string, folder: string): Promise<void> {
   const args = ['--store', store, '--input', file, '--seed', String(SEED), '--json'];
   return withDemo(args, async (run) => {
     await expectToAddUp(run, file);
-    expectDuplicatesToBeReplayed(run);
+    expectDuplicatesToBeReplayed(run, 3);
     const { pauses, kills, staleWritesRejected, takeOvers, duplicatesPrevented } = run.account;
     expect({ pauses, kills }).toEqual({ pauses: 2, kills: 1 });
+    expect(run.account).toMatchObject({ timeoutsBeforeCharge: 1, timeoutsAfterCharge: 2, clientsGone: 3 });
+    expect(run.account.recovered).toBeGreaterThanOrEqual(3);
     expect(staleWritesRejected).toBeGreaterThanOrEqual(pauses);
     expect(run.account.rejectedByDatabase).toBeGreaterThanOrEqual(1);
     expect(takeOvers).toBeGreaterThanOrEqual(kills);

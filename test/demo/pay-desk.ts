@@ -57,7 +57,7 @@ export class PayDesk {
     const storage = storageFor(choice, this.#folder, `pay_${process.pid}`);
     this.#book = new InvoiceBook(storage);
     await this.#book.open(invoices);
-    this.#gateway = new GatewayServer(this.#ledger, dropResponsesOf);
+    this.#gateway = new GatewayServer(this.#ledger, { dropResponsesOf });
     this.#path = await startProxy(Number(new URL(await this.#gateway.listen()).port));
     const gatewayAddress = `http://127.0.0.1:${this.#path.port}`;
     this.#settings = { storage, gatewayAddress, leaseMs: LEASE_MS, waitMs: 2 * LEASE_MS, unsafe };

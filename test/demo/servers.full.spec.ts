@@ -34,7 +34,7 @@ describe.each([
             ['--input', LARGEST_FILE, '--store', urlOf(server), '--seed', '5', '--json'],
             async (run) => {
               await expectToAddUp(run, LARGEST_FILE);
-              expectDuplicatesToBeReplayed(run);
+              expectDuplicatesToBeReplayed(run, 12);
               expect(run.account).toMatchObject({ pauses: 12, kills: 6 });
             },
           ),

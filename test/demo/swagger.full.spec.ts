@@ -67,7 +67,7 @@ describeWithServers(['chromium'], 'the billing application after npm start', () 
     async () => {
       let charges = 0;
       gateway.on('request', () => (charges += 1));
-      const swagger = await open('/api');
+      const swagger = await open('/');
       const form = swagger.locator('#operations-Invoices-PaymentsController_pay');
       const response = form.locator('.live-responses-table');
       const execute = () => form.getByRole('button', { name: 'Execute' }).click();

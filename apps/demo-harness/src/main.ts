@@ -3,14 +3,14 @@ import { mkdtempSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-import { addsUp } from './account/account.js';
+import { addsUp, type Account } from './account/account.js';
 import { accountJson } from './account/account-json.js';
 import { accountText } from './account/account-text.js';
 import { HELP, readOptions, type DemoOptions, type StoreChoice } from './command-line/demo-options.js';
 import { InputError } from './command-line/input-error.js';
+import { hasFault, planFaults } from './faults/fault-plan.js';
 import { readInvoiceFile } from './invoices/invoice-file.js';
 import type { InvoiceLine } from './invoices/invoice-line.js';
-import type { BillingRun } from './run/billing-run.js';
 import { Progress } from './run/progress.js';
 import { RunInterrupted } from './run/run-interrupted.js';
 import type { ServeOptions } from './serve/billing-server.js';
@@ -46,10 +46,26 @@ function isLarge(file: string): boolean {
 
 async function settle(options: DemoOptions, invoices: readonly InvoiceLine[]): Promise<number> {
   const { BillingRun } = await import('./run/billing-run.js'); // databases and all: not for a mistyped option
-  const run = new BillingRun(options, invoices, new Progress(process.stderr));
-  endWithSignals(run);
+  const plan = planFaults(
+    options.seed,
+    invoices.map(({ id }) => id),
+    options.faults,
+  );
+  const progress = new Progress(process.stderr);
+  let run = new BillingRun(options, invoices, plan, progress);
+  endWithSignals(() => run);
   const account = await run.settleAll(...place(options.store));
-  process.stdout.write(accountText(account, options));
+
+  // Programs that read --json need no comparison, and should not wait for one.
+  const struck = invoices.filter(({ id }) => hasFault(plan, id));
+  let baseline: Account | undefined;
+  if (!options.unsafe && !options.json && struck.length > 0 && addsUp(account)) {
+    progress.note(`repeating the faults of ${struck.length} invoices without the library`);
+    const store = { kind: 'embedded' } as const;
+    run = new BillingRun({ ...options, store, unsafe: true }, struck, plan, progress);
+    baseline = await run.settleAll(...place(store));
+  }
+  process.stdout.write(accountText(account, { ...options, baseline }));
   if (options.json) process.stdout.write(`${accountJson(account)}\n`);
   return addsUp(account) ? 0 : EXIT_FAILED;
 }
@@ -57,7 +73,7 @@ async function settle(options: DemoOptions, invoices: readonly InvoiceLine[]): P
 async function serve(options: ServeOptions, invoices: readonly InvoiceLine[]): Promise<number> {
   const { BillingServer } = await import('./serve/billing-server.js');
   const server = new BillingServer(options, invoices, (text) => process.stdout.write(text));
-  endWithSignals(server);
+  endWithSignals(() => server);
   return server.serve(...place(options.store));
 }
 
@@ -74,17 +90,19 @@ function temporaryFolder(): string {
 }
 
 /** The first signal ends the run in good order, a later one at once. One keystroke may arrive twice, by way of npm. */
-function endWithSignals(run: Pick<BillingRun, 'interrupt' | 'fail'>): void {
+function endWithSignals(currentRun: () => { interrupt(): void; fail(reason: string): void }): void {
   let firstAtMs = Infinity;
   for (const signal of ['SIGINT', 'SIGTERM'] as const) {
     process.on(signal, () => {
       if (performance.now() - firstAtMs > SAME_KEYSTROKE_MS) process.exit(EXIT_INTERRUPTED);
       firstAtMs = Math.min(firstAtMs, performance.now());
-      run.interrupt();
+      currentRun().interrupt();
     });
   }
   for (const event of ['uncaughtException', 'unhandledRejection'] as const) {
-    process.on(event, (error) => run.fail(`the coordinator had an unhandled error: ${String(error)}`));
+    process.on(event, (error) =>
+      currentRun().fail(`the coordinator had an unhandled error: ${String(error)}`),
+    );
   }
 }
 

@@ -21,6 +21,21 @@ const charge = (invoiceId: string, amountMinor: bigint, currency: string) => ({
   currency,
 });
 
+/** The fields of `--json` that each release has added. Programs read them, so this table only grows. */
+const RELEASED_FIELDS = [
+  [
+    '0.1',
+    'invoices settled charges doubleCharges totalsMinor staleWritesRefused duplicatesPrevented messages replayed inProgress furtherAttempts paidOut takeOvers pauses kills durationMs ok',
+  ],
+  ['0.2', 'transfers accountsCents nights reports leaders'],
+  ['0.3', 'rejectedByDatabase'],
+  ['0.4', 'staleWritesRejected'],
+] as const;
+
+function journalWith(fields: Partial<RunJournal> = {}): RunJournal {
+  return Object.assign(new RunJournal(), { mailed: new Set(['a', 'b', 'c']) }, fields);
+}
+
 describe('the account of a run', () => {
   const ledger: LedgerReport = {
     charges: [charge('a', 9007199254740993n, 'USD'), charge('b', 1980n, 'JPY'), charge('c', 2n, 'USD')],
@@ -54,7 +69,8 @@ describe('the account of a run', () => {
     messages: 6,
     paidOut: 3,
     bank,
-    journal: new RunJournal(),
+    timeouts: { beforeCharge: 1, afterCharge: 2 },
+    journal: journalWith(),
     durationMs: 1234.5,
     ...more,
   });
@@ -67,7 +83,7 @@ describe('the account of a run', () => {
   });
 
   it('ends as one line of JSON, with money as text to the last cent', () => {
-    const journal = new RunJournal();
+    const journal = journalWith({ clientsGone: 2, recovered: 1 });
     journal.rejected('lease-check');
     journal.pauses = 3;
     journal.replays = 3;
@@ -82,6 +98,7 @@ describe('the account of a run', () => {
       doubleCharges: 0,
       totalsMinor: { USD: '9007199254740995', JPY: '1980' },
       staleWritesRejected: 2,
+      staleWritesRefused: 2,
       rejectedByDatabase: 0,
       duplicatesPrevented: 2,
       messages: 6,
@@ -92,14 +109,79 @@ describe('the account of a run', () => {
       takeOvers: 0,
       pauses: 3,
       kills: 0,
+      timeoutsBeforeCharge: 1,
+      timeoutsAfterCharge: 2,
+      clientsGone: 2,
+      recovered: 1,
+      unbooked: 0,
+      uncharged: 0,
+      unmailed: 0,
       transfers: 6,
       accountsCents: 6_000_000,
       nights: 2,
       reports: 2,
       leaders: ['worker 1', 'worker 2'],
       durationMs: 1235,
+      verdict: 'ok',
       ok: true,
     });
+  });
+
+  it.each(RELEASED_FIELDS)('keeps the JSON fields of %s', (_, fields) => {
+    const json = JSON.parse(accountJson(drawUpAccount(evidence())));
+    expect(fields.split(' ').filter((field) => !(field in json))).toEqual([]);
+  });
+
+  it('shows the damage of the run without the library beside its own', () => {
+    const baseline = drawUpAccount({
+      ...withCharges(ledger.charges[0]!, ledger.charges[0]!, ledger.charges[1]!),
+      statuses: new Map([['a', 'SETTLED']]),
+      journal: new RunJournal(),
+    });
+    const text = accountText(drawUpAccount(evidence()), { seed: 7, unsafe: false, baseline });
+    expect(text.match(/^ {2}invoices .*$/gm)?.map((row) => row.trim().split(/ {2,}/))).toEqual([
+      ['invoices charged more than once', '0', '1'],
+      ['invoices charged, but not booked', '0', '1'],
+      ['invoices never charged', '0', '1'],
+      ['invoices booked, but no receipt sent', '0', '1'],
+    ]);
+  });
+
+  it('names the command for a comparison that it has not measured', () => {
+    const text = accountText(drawUpAccount(evidence()), { seed: 7, unsafe: false });
+    expect(text).toContain('add --unsafe --seed 7');
+    expect(text).not.toContain('without it');
+  });
+
+  it('blames no money for a run that has ended before anything was charged', () => {
+    const journal = journalWith({ endedEarly: 'no invoice was paid for 60 s' });
+    const account = drawUpAccount({ ...withCharges(), statuses: new Map(), journal });
+    const text = accountText(account, { seed: 7, unsafe: false });
+    expect(JSON.parse(accountJson(account))).toMatchObject({ ok: false, verdict: 'not-finished' });
+    expect(text).toContain(
+      'The run did not finish: no invoice was paid for 60 s.\n0 of 3 invoices were charged',
+    );
+    expect(text).not.toMatch(/add up|never charged/i);
+  });
+
+  it.each([
+    ['a double charge', [...ledger.charges, ledger.charges[0]!]],
+    ['a booking without a charge', []],
+  ])('still reports %s in a run that has ended early', (_, charges) => {
+    const account = drawUpAccount({
+      ...withCharges(...charges),
+      journal: journalWith({ endedEarly: 'stalled' }),
+    });
+    expect(accountText(account, { seed: 7, unsafe: false })).toContain('THE MONEY DOES NOT ADD UP');
+  });
+
+  it.each([
+    ['worker 1 exited unexpectedly', { incidents: ['worker 1 exited unexpectedly'] }],
+    ['invoice c got no receipt', { mailed: new Set(['a', 'b']) }],
+  ])('fails, and says that the money is right, when %s', (incident, fields) => {
+    const account = drawUpAccount(evidence({ journal: journalWith(fields) }));
+    expect([addsUp(account), account.incidents]).toEqual([false, [incident]]);
+    expect(accountText(account, { seed: 7, unsafe: false })).toContain('The money adds up, but');
   });
 
   it('counts and names every double charge', () => {
@@ -135,17 +217,14 @@ describe('the account of a run', () => {
     expect(accountText(account, { seed: 7, unsafe: false })).toContain('THE MONEY DOES NOT ADD UP');
   });
 
-  it('does not add up when the database does not know, or when something happened that must not', () => {
-    const journal = new RunJournal();
-    journal.incidents.push('worker 1 ended by itself');
+  it('does not add up when the database does not know', () => {
     const statuses = new Map([
       ['a', 'READY'],
       ['b', 'SETTLED'],
     ] as const);
-    expect(drawUpAccount(evidence({ journal, statuses })).problems).toEqual([
-      'worker 1 ended by itself',
-      'invoice a is READY in the database',
-      'invoice c is gone in the database',
+    expect(drawUpAccount(evidence({ statuses })).problems).toEqual([
+      'invoice a was charged, and is READY in the database',
+      'invoice c was charged, and is gone in the database',
     ]);
   });
 
@@ -175,8 +254,8 @@ describe('the account of a run', () => {
       { terms: bank.terms.map((term) => ({ ...term, lastRow: 10 })) },
       'a stale leader wrote after worker 2 had taken over',
     ],
-  ])('does not add up when %s', (_, wrong, problem) => {
-    const { problems } = drawUpAccount(evidence({ bank: { ...bank, ...wrong } }));
-    expect(problems).toEqual([problem]);
+  ])('fails when %s', (_, wrong, problem) => {
+    const { problems, incidents } = drawUpAccount(evidence({ bank: { ...bank, ...wrong } }));
+    expect([...problems, ...incidents]).toEqual([problem]);
   });
 });

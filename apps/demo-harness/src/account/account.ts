@@ -1,10 +1,10 @@
 import type { InvoiceStatus } from '../../../demo-billing/src/billing/invoice.entity.js';
-import type { Charge, LedgerReport } from '../gateway/charge.js';
+import type { Charge, LedgerReport, Timeouts } from '../gateway/charge.js';
 import type { InvoiceLine } from '../invoices/invoice-line.js';
 import { formatMoney, totals } from '../../../demo-billing/src/money/money.js';
 import type { RunJournal } from '../run/run-journal.js';
 import type { BankStatement } from '../storage/bank-book.js';
-import { bankProblems } from './bank.js';
+import { balanceProblems, jobProblems } from './bank.js';
 
 /** What a run came to: from the gateway's ledger, the database and the journal, not from what workers believe. */
 export interface Account {
@@ -15,6 +15,11 @@ export interface Account {
   /** Charges beyond the first one of an invoice. */
   readonly doubleCharges: number;
   readonly doublyCharged: readonly { readonly invoiceId: string; readonly times: number }[];
+  /** Invoices that were charged, and that the database does not call SETTLED. */
+  readonly unbooked: number;
+  readonly uncharged: number;
+  /** SETTLED invoices for which no receipt was mailed. */
+  readonly unmailed: number;
   /** What was charged, in whole minor units per currency. */
   readonly totalsMinor: ReadonlyMap<string, bigint>;
   /** Rejected writes and calls of former owners, by the check that rejected them. */
@@ -30,17 +35,29 @@ export interface Account {
   readonly bank: BankStatement;
   readonly pauses: number;
   readonly kills: number;
+  readonly timeouts: Timeouts;
+  /** Clients that did not retry a payment that had begun. */
+  readonly clientsGone: number;
+  /** Payments that a recovery has finished. */
+  readonly recovered: number;
   readonly durationMs: number;
-  /** What else is wrong. */
+  /** What is wrong with the money, apart from double charges. */
   readonly problems: readonly string[];
+  /** What else went wrong, such as a worker that hung. */
+  readonly incidents: readonly string[];
+  /** Why the run ended before all payments had. Null if it did not. */
+  readonly endedEarly: string | null;
 }
 
-/** What became of messages that came again, and of payouts that were begun again. */
+/** A run that is merely slow or broken must not look like one that has lost money. */
+export type Verdict = 'ok' | 'money-wrong' | 'not-finished' | 'incident';
+
+/** What became of messages that came again, and of payments that were begun again. */
 export interface Repetitions {
   readonly messages: number;
   /** Deliveries whose result was replayed from the record. */
   readonly replayed: number;
-  /** Deliveries that met the same payout at work elsewhere: not acknowledged, and delivered again. */
+  /** Deliveries that met the same payment at work elsewhere: not acknowledged, and delivered again. */
   readonly inProgress: number;
   readonly furtherAttempts: number;
   /** Invoices that are paid by the word of the store of records. */
@@ -51,6 +68,7 @@ export interface Evidence {
   readonly invoices: readonly InvoiceLine[];
   readonly messages: number;
   readonly ledger: LedgerReport;
+  readonly timeouts: Timeouts;
   readonly statuses: ReadonlyMap<string, InvoiceStatus>;
   readonly paidOut: number;
   readonly bank: BankStatement;
@@ -59,17 +77,26 @@ export interface Evidence {
 }
 
 export function drawUpAccount(evidence: Evidence): Account {
-  const { invoices, ledger, statuses, bank, journal, durationMs } = evidence;
+  const { invoices, ledger, timeouts, statuses, bank, journal, durationMs } = evidence;
   const charges = chargesByInvoice(ledger.charges);
   const doublyCharged = [...charges]
     .filter(([, list]) => list.length > 1)
     .map(([invoiceId, list]) => ({ invoiceId, times: list.length }));
+  const ids = invoices.map(({ id }) => id);
+  const settled = ids.filter((id) => statuses.get(id) === 'SETTLED');
+  const unmailed = settled.filter((id) => !journal.mailed.has(id));
+  const { endedEarly } = journal;
+  // In a run that has ended early, an open invoice may still have been in progress.
+  const due = endedEarly ? settled : ids;
   return {
     invoices: invoices.length,
-    settled: invoices.filter(({ id }) => statuses.get(id) === 'SETTLED').length,
+    settled: settled.length,
     charges: ledger.charges.length,
     doubleCharges: ledger.charges.length - charges.size,
     doublyCharged,
+    unbooked: ids.filter((id) => charges.has(id) && statuses.get(id) !== 'SETTLED').length,
+    uncharged: ids.filter((id) => !charges.has(id)).length,
+    unmailed: unmailed.length,
     totalsMinor: totals(ledger.charges),
     rejections: {
       leaseCheck: journal.rejections('lease-check'),
@@ -82,20 +109,36 @@ export function drawUpAccount(evidence: Evidence): Account {
     bank,
     pauses: journal.pauses,
     kills: journal.kills,
+    timeouts,
+    clientsGone: journal.clientsGone,
+    recovered: journal.recovered,
     durationMs: Math.round(durationMs),
     problems: [
-      ...journal.incidents,
-      ...invoices.flatMap((invoice) => chargeProblems(invoice, charges.get(invoice.id) ?? [])),
-      ...invoices.flatMap(({ id }) => statusProblems(id, statuses.get(id))),
+      ...invoices.flatMap((invoice) => amountProblems(invoice, charges.get(invoice.id) ?? [])),
+      ...due.flatMap((id) =>
+        charges.has(id) ? statusProblems(id, statuses.get(id)) : [`invoice ${id} was never charged`],
+      ),
       ...strangers(invoices, charges),
-      ...bankProblems(bank, journal.pauses + journal.kills),
+      ...balanceProblems(bank),
     ],
+    incidents: [
+      ...journal.incidents,
+      ...(endedEarly ? [] : unmailed.map((id) => `invoice ${id} got no receipt`)),
+      ...jobProblems(bank, journal.pauses + journal.kills),
+    ],
+    endedEarly,
   };
 }
 
-/** Every invoice charged exactly once, with the right amount and currency, and SETTLED; the accounts whole; and nothing else happened. */
-export function addsUp({ doubleCharges, problems }: Account): boolean {
-  return doubleCharges === 0 && problems.length === 0;
+export function verdictOf({ doubleCharges, problems, endedEarly, incidents }: Account): Verdict {
+  if (doubleCharges > 0 || problems.length > 0) return 'money-wrong';
+  if (endedEarly) return 'not-finished';
+  return incidents.length > 0 ? 'incident' : 'ok';
+}
+
+/** Every invoice was charged once, booked and mailed, the accounts are whole, and nothing else went wrong. */
+export function addsUp(account: Account): boolean {
+  return verdictOf(account) === 'ok';
 }
 
 export function staleWritesRejected({ rejections }: Account): number {
@@ -115,8 +158,7 @@ export function chargesByInvoice(charges: readonly Charge[]): Map<string, Charge
   return byInvoice;
 }
 
-function chargeProblems(invoice: InvoiceLine, charges: readonly Charge[]): string[] {
-  if (charges.length === 0) return [`invoice ${invoice.id} was never charged`];
+function amountProblems(invoice: InvoiceLine, charges: readonly Charge[]): string[] {
   const due = formatMoney(invoice);
   return charges
     .map(formatMoney)
@@ -125,7 +167,9 @@ function chargeProblems(invoice: InvoiceLine, charges: readonly Charge[]): strin
 }
 
 function statusProblems(id: string, status: InvoiceStatus | undefined): string[] {
-  return status === 'SETTLED' ? [] : [`invoice ${id} is ${status ?? 'gone'} in the database`];
+  return status === 'SETTLED'
+    ? []
+    : [`invoice ${id} was charged, and is ${status ?? 'gone'} in the database`];
 }
 
 function strangers(invoices: readonly InvoiceLine[], charges: ReadonlyMap<string, unknown>): string[] {

@@ -13,21 +13,25 @@ export function euros(cents: number): string {
   return formatMoney({ amountMinor: BigInt(cents), currency: 'EUR' });
 }
 
+/** The sum of the accounts must be the same in every report, and at the end. */
+export function balanceProblems(bank: BankStatement): string[] {
+  const { written, leastCents, mostCents } = bank.reports;
+  return [...new Set([sumOf(bank), ...(written > 0 ? [leastCents, mostCents] : [])])]
+    .filter((cents) => cents !== ALL_CENTS)
+    .map((cents) => `the accounts had ${euros(ALL_CENTS)} together, and then ${euros(cents)}`);
+}
+
 /**
- * What the tables of the bank should not say.
+ * What went wrong with the scheduled job and the leader.
  *
  * A report may be written again if its worker lost the lock before it could say that it was done. Then there is still one for each night.
  *
  * @param strikes how many workers were paused or killed. Each may have left a report to a successor that had no time left to write it
  */
-export function bankProblems(bank: BankStatement, strikes: number): string[] {
-  const { written, repeated, nights, leastCents, mostCents } = bank.reports;
-  const sums = new Set([sumOf(bank), ...(written > 0 ? [leastCents, mostCents] : [])]);
+export function jobProblems(bank: BankStatement, strikes: number): string[] {
+  const { written, repeated, nights } = bank.reports;
   const missing = nights - written;
   return [
-    ...[...sums]
-      .filter((cents) => cents !== ALL_CENTS)
-      .map((cents) => `the accounts had ${euros(ALL_CENTS)} together, and then ${euros(cents)}`),
     ...(repeated > written ? ['several workers wrote the same nightly reports'] : []),
     ...(missing > strikes ? [`${missing} nightly reports are missing`] : []),
     ...bank.terms

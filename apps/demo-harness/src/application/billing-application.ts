@@ -15,6 +15,8 @@ import { GATEWAY_TIMEOUT_MS, type AppOptions } from './app-options.js';
 
 /** A worker that starts while the database is unavailable waits for it. */
 const RECONNECT = { retryAttempts: 20, retryDelay: 500 };
+/** An overloaded machine loses the short leases of a run often, through no fault of the call. */
+const MAX_ATTEMPTS = 100;
 const RATE_INTERVAL_MS = 400;
 
 /** What a process of the harness adds to the application. */
@@ -41,12 +43,16 @@ export function moduleWithoutLogs(metadata: ModuleMetadata): TestingModuleBuilde
   return Test.createTestingModule(metadata).setLogger(new ConsoleLogger({ logLevels: [] }));
 }
 
-function appSettings({ gatewayAddress, hasJobs = false }: AppOptions): AppConfig {
+function appSettings({
+  gatewayAddress,
+  gatewayTimeoutMs = GATEWAY_TIMEOUT_MS,
+  hasJobs = false,
+}: AppOptions): AppConfig {
   return {
     host: '127.0.0.1',
     port: 0,
     gatewayUrl: gatewayAddress,
-    gatewayTimeoutMs: GATEWAY_TIMEOUT_MS,
+    gatewayTimeoutMs,
     gatewayHasKeys: true,
     sandboxDelayMs: 0,
     operatorPassword: undefined, // the harness listens on the loopback interface only
@@ -66,7 +72,8 @@ function lockSettings(
     defaults: { ttlMs: leaseMs, waitMs },
     idempotency: {
       store: () => recordStore(storage),
-      defaults: { leaseMs, waitMs: 0 }, // if it is in progress elsewhere, the queue redelivers or the client retries
+      // If it is in progress elsewhere, the queue redelivers or the client retries.
+      defaults: { leaseMs, waitMs: 0, maxAttempts: MAX_ATTEMPTS },
       onEvent,
     },
     namespace: storage.namespace,

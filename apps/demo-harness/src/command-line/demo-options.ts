@@ -54,7 +54,8 @@ const HIGHEST_PORT = 65_533;
 const LARGEST_NEW_SEED = 1_000_000;
 const SAMPLE_FILE = 'apps/demo-billing/data/invoices.csv';
 
-export const HELP = `Settles a file of invoices with several worker processes, while workers are paused and killed.
+export const HELP = `Settles a file of invoices with several worker processes, while workers are paused and killed, the payment gateway
+times out, and some clients never retry. Then it repeats those faults without the library, and compares.
 
   npm run demo -- [options]
 
@@ -71,18 +72,18 @@ ${STORE_ADDRESSES.filter((example) => example !== 'memory:')
                    …+advisory and …+getlock take the locks of sessions there. The tables of SQLite, in PATH, PATH-locks
                    and PATH-records, stay for you to look at. Redis expires records within a day. Where a store keeps
                    no short leases, as Consul (10 s) and ZooKeeper (4 s), pauses are longer, and so is the run.
-  --faults WHAT    ${FAULT_CHOICES.join(', ')} (default: all)
+  --faults WHAT    ${FAULT_CHOICES.join(', ')} (default: all, which adds the timeouts and the clients that never retry)
   --seed N         repeats the faults of an earlier run (default: a new one, which is printed)
-  --unsafe         the same work under a bare TTL lock: shows the double charges
-  --json           ends standard output with the account as one line of JSON
+  --unsafe         only the run without the library, under a plain TTL lock: names the double charges
+  --json           ends standard output with the account as one line of JSON, and skips the comparison
   --serve          shows it live instead: prints the address of a page on which you pause and kill workers, cut the store,
                    and choose the unsafe lock. Also takes payments over HTTP, with lines to try. With --input, --store
                    and --unsafe
   --port N         where the page of --serve is; what takes payments is at the next two (default: ${DEFAULT_PORT}; 0: any free ones)
   --help           this text
 
-Exit code: 0 when every invoice was charged exactly once and to the last cent, 1 when not, 2 when the options or the
-file cannot be used.
+Exit code: 0 when every invoice was charged exactly once and to the last cent, 1 when not or when the run did not finish,
+2 when the options or the file cannot be used.
 `;
 
 /** @throws {InputError} an option is unknown or its value makes no sense */

@@ -21,9 +21,16 @@ describe('the fault plan', () => {
     }
   });
 
+  it('has clients that never retry after each kind of timeout, and after each kill in a payment', () => {
+    const { strikes, lostRequests, lostResponses, neverRetried } = planFaults(3, ids, 'all');
+    const among = (struck: Iterable<string>) => [...struck].filter((id) => neverRetried.has(id)).length;
+    expect([among(strikes.keys()), among(lostRequests), among(lostResponses)]).toEqual([4, 4, 4]);
+    expect(planFaults(3, ids, 'kill').neverRetried.size).toBe(0);
+  });
+
   it('gives each invoice one kind of trouble at the most', () => {
-    const { strikes, lostResponses } = planFaults(3, ids, 'all');
-    const all = [...strikes.keys(), ...lostResponses];
+    const { strikes, lostResponses, lostRequests } = planFaults(3, ids, 'all');
+    const all = [...strikes.keys(), ...lostResponses, ...lostRequests];
     expect(new Set(all).size).toBe(all.length);
   });
 

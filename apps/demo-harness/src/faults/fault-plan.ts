@@ -7,7 +7,7 @@ export type FaultChoice = (typeof FAULT_CHOICES)[number];
  * Where a fault can strike a worker that settles an invoice, in the order of the work. `before-charge`: the token has
  * been read and the call not been sent, so that only the gateway can stop a late one. `in-transfer`: a transfer between two accounts, which
  * follows some invoices, has read what it is going to change. `before-write`: the guard has checked the lease and not yet
- * sent the UPDATE, so that only the database can reject it.
+ * begun the booking's transaction, so that only the database can reject it.
  */
 export const STEPS = [
   'after-read',
@@ -31,12 +31,19 @@ export interface FaultPlan {
   readonly strikes: ReadonlyMap<string, Fault>;
   /** The gateway charges, and its first response never arrives. */
   readonly lostResponses: ReadonlySet<string>;
+  /** The gateway ignores the first request: it neither charges nor responds. */
+  readonly lostRequests: ReadonlySet<string>;
+  /** Some of the invoices above. Their client sends one message, and never retries once the charge has begun. */
+  readonly neverRetried: ReadonlySet<string>;
 }
 
 /** Every step is struck twice by a pause and once by a kill. */
 const PAUSES = 2 * STEPS.length;
 const KILLS = STEPS.length;
 const LOST_RESPONSES = 8;
+const LOST_REQUESTS = 8;
+/** A kill at one of these interrupts a payment that has begun. */
+const MID_PAYMENT: readonly Step[] = ['before-charge', 'after-charge', 'before-write', 'after-save'];
 /** In small files every kind of trouble has its share, as many as there are of each among so many invoices. */
 const FEWEST_FOR_ALL = 36;
 
@@ -48,10 +55,25 @@ export function planFaults(seed: number, invoiceIds: readonly string[], choice: 
   const draw = (most: number): string[] => order.splice(0, Math.ceil(most * share));
   const pauses = choice === 'pause' || choice === 'all' ? draw(PAUSES) : [];
   const kills = choice === 'kill' || choice === 'all' ? draw(KILLS) : [];
+  const strikes = new Map([...strikesOf('pause', pauses, random), ...strikesOf('kill', kills, random)]);
+  if (choice !== 'all')
+    return { strikes, lostResponses: new Set(), lostRequests: new Set(), neverRetried: new Set() };
+  const lostResponses = draw(LOST_RESPONSES);
+  const lostRequests = draw(LOST_REQUESTS);
+  const neverRetried = [
+    ...kills.filter((id) => MID_PAYMENT.includes((strikes.get(id) as Fault).step)),
+    ...[lostResponses, lostRequests].flatMap((ids) => ids.filter((_, i) => i % 2 === 0)),
+  ];
   return {
-    strikes: new Map([...strikesOf('pause', pauses, random), ...strikesOf('kill', kills, random)]),
-    lostResponses: new Set(choice === 'all' ? draw(LOST_RESPONSES) : []),
+    strikes,
+    lostResponses: new Set(lostResponses),
+    lostRequests: new Set(lostRequests),
+    neverRetried: new Set(neverRetried),
   };
+}
+
+export function hasFault({ strikes, lostResponses, lostRequests }: FaultPlan, invoiceId: string): boolean {
+  return strikes.has(invoiceId) || lostResponses.has(invoiceId) || lostRequests.has(invoiceId);
 }
 
 /** One step after the other, from anywhere on: a few faults strike other steps with another seed. */

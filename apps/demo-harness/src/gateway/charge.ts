@@ -16,6 +16,12 @@ export interface LedgerReport {
   readonly staleCallsRejected: number;
 }
 
+/** The requests that got no response. */
+export interface Timeouts {
+  readonly beforeCharge: number;
+  readonly afterCharge: number;
+}
+
 /** JSON has no bigint, and its numbers are floats: whole minor units travel as text. */
 export function toJson(value: unknown): string {
   return JSON.stringify(value, (_, each: unknown) => (typeof each === 'bigint' ? String(each) : each));

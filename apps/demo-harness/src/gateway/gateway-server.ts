@@ -4,7 +4,7 @@ import type { AddressInfo } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { ChargeRequest } from '../../../demo-billing/src/gateway/payment-gateway.js';
-import { parseChargeRequest, toJson } from './charge.js';
+import { parseChargeRequest, toJson, type Timeouts } from './charge.js';
 import type { ChargeResponse, Ledger } from './ledger.js';
 
 const STATUS: Readonly<Record<ChargeResponse['kind'], number>> = {
@@ -18,22 +18,30 @@ const LARGEST_BODY = 64 * 1024;
 /** A worker that slept for some seconds finds its connection as it left it. */
 const KEEP_ALIVE_MS = 60_000;
 
+export interface GatewayBehaviour {
+  /** The first request for each of these invoices is ignored, so it times out. */
+  readonly dropRequestsOf?: readonly string[];
+  /** The first request for each of these invoices is charged, and then times out. */
+  readonly dropResponsesOf?: readonly string[];
+  /** How long a charge takes. Default 0. */
+  readonly takesMs?: number;
+}
+
 /**
  * The payment gateway: `POST /charges` moves money, `GET /ledger` lists what was moved, `GET /ledger?after=12&limit=100` one page of it.
- *
- * `dropResponsesOf`: invoices whose first charge succeeds but gets no response, as in a network fault. `takesMs`: how long it
- * thinks before it charges.
  */
 export class GatewayServer {
   readonly #server: Server;
+  readonly #dropsRequestOf: Set<string>;
   readonly #dropsResponseOf: Set<string>;
 
   constructor(
     private readonly ledger: Ledger,
-    dropResponsesOf: Iterable<string> = [],
-    private readonly takesMs = 0,
+    private readonly behaviour: GatewayBehaviour = {},
+    private readonly onTimeout: (when: keyof Timeouts) => void = () => undefined,
   ) {
-    this.#dropsResponseOf = new Set(dropResponsesOf);
+    this.#dropsRequestOf = new Set(behaviour.dropRequestsOf);
+    this.#dropsResponseOf = new Set(behaviour.dropResponsesOf);
     this.#server = createServer((request, response) => void this.#handle(request, response));
     this.#server.keepAliveTimeout = KEEP_ALIVE_MS;
   }
@@ -59,7 +67,7 @@ export class GatewayServer {
         send(response, 200, this.ledger.report(Number(searchParams.get('after')), limit));
       } else if (request.method === 'POST' && pathname === '/charges') {
         const charge = parseChargeRequest(await readBody(request));
-        if (this.takesMs > 0) await sleep(this.takesMs);
+        if (this.behaviour.takesMs) await sleep(this.behaviour.takesMs);
         this.#charge(charge, response);
       } else send(response, 404, { message: 'POST /charges or GET /ledger' });
     } catch (error) {
@@ -69,8 +77,9 @@ export class GatewayServer {
   }
 
   #charge(request: ChargeRequest, response: ServerResponse): void {
+    if (this.#dropsRequestOf.delete(request.invoiceId)) return this.onTimeout('beforeCharge');
     const result = this.ledger.charge(request);
-    if (this.#dropsResponseOf.delete(request.invoiceId)) response.destroy();
+    if (this.#dropsResponseOf.delete(request.invoiceId)) this.onTimeout('afterCharge');
     else send(response, STATUS[result.kind], result);
   }
 }

@@ -1,11 +1,14 @@
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 import { drawUpAccount, type Account } from '../account/account.js';
 import type { DemoOptions } from '../command-line/demo-options.js';
-import { planFaults, type FaultPlan } from '../faults/fault-plan.js';
+import type { FaultPlan } from '../faults/fault-plan.js';
 import type { InvoiceLine } from '../invoices/invoice-line.js';
+import type { InvoiceBook } from '../storage/invoice-book.js';
 import type { StorageSettings } from '../storage/storage-settings.js';
 import type { WorkerSettings } from '../worker/boot.js';
+import type { FromWorker } from '../worker/messages.js';
 import { Dispatcher } from './dispatcher.js';
 import { GatewayProcess } from './gateway-process.js';
 import { openBook, reasonOf } from './open-book.js';
@@ -17,6 +20,9 @@ import { StallWatch } from './stall-watch.js';
 import { WorkerDeaths } from './worker-deaths.js';
 import { WorkerPool } from './worker-pool.js';
 
+/** Short, so that a run need not wait long for each request that times out. */
+const GATEWAY_TIMEOUT_MS = 1_000;
+const POLL_MS = 250;
 const GOODBYE_WITHIN_MS = 3_000;
 /** To store or check so many takes seconds, which would otherwise pass without output. */
 const MANY_INVOICES = 10_000;
@@ -24,17 +30,15 @@ const MANY_INVOICES = 10_000;
 /** One run: a gateway, a number of workers, and every invoice through their hands. */
 export class BillingRun {
   readonly #journal = new RunJournal();
-  readonly #plan: FaultPlan;
   readonly #ended = new AbortController();
   #interrupted = false;
 
   constructor(
-    private readonly options: DemoOptions,
+    private readonly options: Pick<DemoOptions, 'store' | 'unsafe' | 'workers'>,
     private readonly invoices: readonly InvoiceLine[],
+    private readonly plan: FaultPlan,
     private readonly progress: Progress,
-  ) {
-    this.#plan = planFaults(options.seed, this.#invoiceIds, options.faults);
-  }
+  ) {}
 
   /**
    * `folder` is the run's own and takes the gateway's ledger.
@@ -48,19 +52,29 @@ export class BillingRun {
     const { book, times } = await openBook(storage, this.invoices, this.options.store, WISHED_LEASE_MS);
     const ledgerFile = join(folder, 'ledger.jsonl');
     const gateway = new GatewayProcess(
-      { ledgerFile, dropResponsesOf: [...this.#plan.lostResponses] },
+      {
+        ledgerFile,
+        dropRequestsOf: [...this.plan.lostRequests],
+        dropResponsesOf: [...this.plan.lostResponses],
+      },
       (what) => this.fail(what),
     );
     try {
       const gatewayAddress = await this.#unlessEnded(gateway.listening());
-      const { unsafe } = this.options;
-      if (gatewayAddress) await this.#work({ storage, gatewayAddress, ...times, unsafe }, runTimes(times));
+      const settings = {
+        storage,
+        ...times,
+        gatewayTimeoutMs: GATEWAY_TIMEOUT_MS,
+        unsafe: this.options.unsafe,
+      };
+      if (gatewayAddress) await this.#work({ ...settings, gatewayAddress }, runTimes(times), book);
       if (this.#interrupted) throw new RunInterrupted('interrupted');
       this.#announce('checking');
       return drawUpAccount({
         invoices: this.invoices,
-        messages: 2 * this.invoices.length,
+        messages: 2 * this.invoices.length - this.plan.neverRetried.size,
         ledger: await gateway.ledger(),
+        timeouts: gateway.timeouts,
         statuses: await book.statuses(this.#invoiceIds),
         bank: await book.bank(),
         paidOut: await book.paidOut(this.#invoiceIds),
@@ -74,8 +88,9 @@ export class BillingRun {
   }
 
   /** Ends the run early. There will be an account, and it says why. */
-  fail(incident: string): void {
-    this.#journal.incidents.push(incident);
+  fail(reason: string): void {
+    if (this.#journal.endedEarly) this.#journal.incidents.push(reason);
+    else this.#journal.endedEarly = reason;
     this.#ended.abort();
   }
 
@@ -85,14 +100,19 @@ export class BillingRun {
     this.#ended.abort();
   }
 
-  async #work(settings: WorkerSettings, { stalledAfterMs, ...times }: RunTimes): Promise<void> {
+  async #work(
+    settings: WorkerSettings,
+    { stalledAfterMs, ...times }: RunTimes,
+    book: InvoiceBook,
+  ): Promise<void> {
     const deaths = new WorkerDeaths(
       (what) => this.#journal.incidents.push(what),
       (what) => this.fail(what),
     );
     const pool = new WorkerPool(this.options.workers, settings, {
       said: (worker, message) => {
-        if (message.kind === 'settled') stall.progress();
+        if (message.kind === 'settled' || message.kind === 'recovered') stall.progress();
+        this.#note(message);
         deaths.said(worker, message);
         dispatcher.said(worker, message);
         this.#show();
@@ -104,22 +124,40 @@ export class BillingRun {
     });
     const dispatcher = new Dispatcher(pool, this.#journal, {
       messages: this.#messages,
-      strikes: this.#plan.strikes,
+      strikes: this.plan.strikes,
+      neverRetried: this.plan.neverRetried,
       onInvoiceDone: (id) => this.#journal.close(id),
       ...times,
     });
-    const stall = new StallWatch(stalledAfterMs, () =>
-      this.fail(`no invoice was settled for ${stalledAfterMs / 1_000} s`),
+    const stall = new StallWatch(
+      stalledAfterMs,
+      () => pool.missing > 0,
+      (reason) => this.fail(reason),
     );
     try {
       pool.start();
       await this.#unlessEnded(dispatcher.finished());
+      if (!settings.unsafe) await this.#unlessEnded(this.#recoveries(book));
     } finally {
       stall.stop();
       dispatcher.stop();
       this.progress.end();
       await pool.stop(this.#ended.signal.aborted ? 0 : GOODBYE_WITHIN_MS);
     }
+  }
+
+  /** These may arrive after the dispatcher has stopped. */
+  #note(message: FromWorker): void {
+    if (message.kind === 'mailed') this.#journal.mailed.add(message.invoiceId);
+    if (message.kind !== 'recovered') return;
+    this.#journal.recovered += 1;
+    if (this.plan.neverRetried.has(message.invoiceId)) this.#journal.settled(message.invoiceId, null);
+  }
+
+  /** Resolves when the payments that no client retries are done. It only reads their records. */
+  async #recoveries(book: InvoiceBook): Promise<void> {
+    const ids = [...this.plan.neverRetried];
+    while (!this.#ended.signal.aborted && (await book.paidOut(ids)) < ids.length) await sleep(POLL_MS);
   }
 
   /** Undefined when the run ended first. */
@@ -146,8 +184,8 @@ export class BillingRun {
     return this.invoices.map(({ id }) => id);
   }
 
-  /** Each of them comes twice, and both may be out at the same time: no queue promises more than "at least once". */
+  /** Unless its client never retries, each comes twice, and both may be out at the same time. */
   get #messages(): string[] {
-    return this.#invoiceIds.flatMap((id) => [id, id]);
+    return this.#invoiceIds.flatMap((id) => (this.plan.neverRetried.has(id) ? [id] : [id, id]));
   }
 }

@@ -22,6 +22,8 @@ export interface TakenDelivery {
 export interface DeliveryQueueOptions {
   /** After this time without a response, a message is redelivered, although the first worker may still process it. */
   readonly visibilityMs: number;
+  /** Asked before a message is delivered again. If true, the message is dropped instead. */
+  readonly givesUp?: (invoiceId: string) => boolean;
   /** Called when there may be something to take, or nothing is left to wait for. */
   readonly onChange: () => void;
 }
@@ -175,8 +177,13 @@ export class DeliveryQueue {
   #again(message: Message, unresponsiveWorker: string | null): void {
     message.unresponsiveWorker = unresponsiveWorker;
     if (message.done || message.waiting) return;
-    message.waiting = true;
-    this.#waiting.unshift(message);
+    if (this.options.givesUp?.(message.invoiceId)) {
+      message.done = true;
+      this.#unfinished.delete(message);
+    } else {
+      message.waiting = true;
+      this.#waiting.unshift(message);
+    }
     this.options.onChange();
   }
 

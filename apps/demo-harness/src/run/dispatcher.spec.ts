@@ -74,6 +74,16 @@ describe('the dispatcher', () => {
       failure: { ...AWAY, ...failure },
     });
 
+  it('lets a client that never retries give up only once its charge has begun', async () => {
+    dispatch(['a'], new Map(), 2, { neverRetried: new Set(['a']) });
+    fails(holding('a'));
+    jest.advanceTimersByTime(100);
+    says(holding('a'), { kind: 'charging', invoiceId: 'a' });
+    fails(holding('a'));
+    await jest.advanceTimersByTimeAsync(200);
+    expect([holding('a'), finished, journal.clientsGone]).toEqual([undefined, true, 1]);
+  });
+
   it('reports an invoice as done only when its duplicate and its late worker have responded too', () => {
     const done: string[] = [];
     dispatch(['a', 'a'], new Map(), 3, { onInvoiceDone: (id: string) => done.push(id) });

@@ -10,6 +10,7 @@ export interface DispatcherOptions {
   /** The invoice that each message is about. */
   readonly messages: readonly string[];
   readonly strikes: FaultPlan['strikes'];
+  readonly neverRetried?: FaultPlan['neverRetried'];
   /** How long a worker stays stopped. */
   readonly pauseMs: number;
   readonly visibilityMs: number;
@@ -25,6 +26,8 @@ export class Dispatcher {
   readonly #faults: FaultsAhead;
   readonly #wakeUps = new Set<NodeJS.Timeout>();
   readonly #timeouts = new Map<WorkerProcess, NodeJS.Timeout>();
+  /** The invoices of `neverRetried` whose charge has begun. */
+  readonly #begun = new Set<string>();
   #onFinished: (() => void) | undefined;
   #stopped = false;
 
@@ -35,7 +38,11 @@ export class Dispatcher {
   ) {
     const { messages, strikes, visibilityMs } = options;
     this.#faults = new FaultsAhead(strikes);
-    this.#queue = new DeliveryQueue(messages, { visibilityMs, onChange: () => this.#dispatch() });
+    this.#queue = new DeliveryQueue(messages, {
+      visibilityMs,
+      givesUp: (id) => this.#clientGivesUp(id),
+      onChange: () => this.#dispatch(),
+    });
   }
 
   /** Resolves when every message is done and every worker has responded. */
@@ -82,6 +89,9 @@ export class Dispatcher {
         return void (this.journal.replays += 1);
       case 'attempted':
         return this.journal.attempted(message.invoiceId, message.attempt);
+      case 'charging':
+        if (this.options.neverRetried?.has(message.invoiceId)) this.#begun.add(message.invoiceId);
+        return;
       case 'struck':
         return this.#strike(worker, message.fault);
       case 'settled':
@@ -100,7 +110,15 @@ export class Dispatcher {
     this.#reportIfDone(delivery.invoiceId);
   }
 
+  /** Before the charge has begun, every client retries: the library finishes calls, and does not start them. */
+  #clientGivesUp(invoiceId: string): boolean {
+    const givesUp = this.#begun.has(invoiceId);
+    if (givesUp) this.journal.clientsGone += 1;
+    return givesUp;
+  }
+
   #reportIfDone(invoiceId: string): void {
+    if (this.options.neverRetried?.has(invoiceId)) return; // a recovery may still report on it
     if (!this.#queue.hasMessageFor(invoiceId)) this.options.onInvoiceDone?.(invoiceId);
   }
 
@@ -154,6 +172,7 @@ export class Dispatcher {
     const { failure } = result;
     if (failure.code === 'IDEMPOTENCY_IN_PROGRESS') this.journal.inProgress += 1;
     if (!failure.permanent) return this.#queue.retryLater(deliveryId);
+    this.journal.endedEarly ??= 'an invoice cannot be settled';
     this.journal.incidents.push(
       `invoice ${invoiceId} cannot be settled: ${failure.code}: ${failure.message}`,
     );

@@ -11,6 +11,7 @@ const CHARGES_PER_PAGE = 2_000;
 
 /** The payment gateway: a process of its own with a ledger of its own, as it belongs to another company. */
 export class GatewayProcess {
+  readonly timeouts = { beforeCharge: 0, afterCharge: 0 };
   readonly #child: ChildProcess;
   #stopping = false;
   #address = '';
@@ -19,6 +20,7 @@ export class GatewayProcess {
   constructor(settings: GatewaySettings, onFailure: (what: string) => void) {
     this.#child = startChild(GATEWAY_PROGRAM, settings);
     this.#child.on('message', (message: FromGateway) => {
+      if (message.kind === 'timeout') this.timeouts[message.when] += 1;
       if (message.kind === 'unhandled') onFailure(`the gateway failed: ${message.message}`);
     });
     this.#child.once('exit', (code, signal) => {
@@ -28,7 +30,7 @@ export class GatewayProcess {
 
   /** Resolves with its address once it takes requests. */
   async listening(): Promise<string> {
-    const [message] = (await once(this.#child, 'message')) as [FromGateway];
+    const [message] = (await once(this.#child, 'message')) as [Exclude<FromGateway, { kind: 'timeout' }>];
     if (message.kind !== 'listening') throw new Error(`The gateway did not start: ${message.message}`);
     this.#address = message.address;
     return message.address;

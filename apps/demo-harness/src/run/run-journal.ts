@@ -19,8 +19,16 @@ export class RunJournal {
   kills = 0;
   /** Deliveries whose result was replayed from the record. */
   replays = 0;
-  /** Deliveries that met the same payout at work elsewhere: not acknowledged, and delivered again. */
+  /** Deliveries that met the same payment at work elsewhere: not acknowledged, and delivered again. */
   inProgress = 0;
+  /** Clients that did not retry a payment that had begun. */
+  clientsGone = 0;
+  /** Payments that a recovery has finished. */
+  recovered = 0;
+  /** Why the run ended before all payments had. */
+  endedEarly: string | null = null;
+  /** The invoices whose receipt was mailed. */
+  readonly mailed = new Set<string>();
   /** Things that must not happen, whatever the faults: each makes the run fail. */
   readonly incidents: string[] = [];
   readonly #rejections = new Map<Rejecter, number>();
@@ -36,7 +44,7 @@ export class RunJournal {
     if (attempt > 1) this.#historyOf(invoiceId).furtherAttempts.add(attempt);
   }
 
-  /** Attempts at a payout beyond the first one. One that found the lock busy has kept its number, and is no further one. */
+  /** Attempts at a payment beyond the first one. One that found the lock busy has kept its number, and is no further one. */
   get furtherAttempts(): number {
     const open = [...this.#open.values()].reduce((sum, { furtherAttempts }) => sum + furtherAttempts.size, 0);
     return this.#closed.furtherAttempts + open;

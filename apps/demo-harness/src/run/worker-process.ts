@@ -52,7 +52,8 @@ export class WorkerProcess {
   /** Keeps account of what the worker says of itself. */
   note(message: FromWorker): void {
     if (message.kind === 'ready') this.#ready = true;
-    if (message.kind === 'acquired') this.#token = message.token;
+    if (message.kind === 'acquired' && message.invoiceId === this.#delivery?.invoiceId)
+      this.#token = message.token;
     const pauses = message.kind === 'struck' && message.fault.kind === 'pause'; // whoever says more is awake again
     this.#pausedAtMs = pauses ? performance.now() : null;
     if (message.kind === 'settled' || message.kind === 'failed') this.#delivery = this.#token = null;

@@ -57,7 +57,6 @@ export class BillingServer {
     const fail = (what: string): void => this.fail(what);
     const ledger = {
       ledgerFile: join(folder, 'ledger.jsonl'),
-      dropResponsesOf: [],
       takesMs: GATEWAY_TAKES_MS,
     };
     const gateway = new GatewayProcess(ledger, fail);

@@ -31,13 +31,13 @@ export async function boot(
   onNews: (news: DeskNews) => void,
 ): Promise<Booted> {
   const onAcquired = (token: number, key: string): void => {
-    if (key.startsWith('invoice:')) onNews({ type: 'acquired', token });
+    if (key.startsWith('invoice:')) onNews({ type: 'acquired', key, token });
   };
   const builder = settings.unsafe
     ? moduleWithoutLogs({ imports: [UnsafeBillingModule.forRun(settings, onAcquired)] })
     : billingApplication({ ...settings, hasJobs: true }, { onEvent: onNews });
   const app = await (await builder.compile()).init();
-  strikeAround(app, faults);
+  const asDelivery = strikeAround(app, faults, onNews);
   if (!settings.unsafe) {
     app.get(LockEvents).subscribe((event) => {
       if (event.type === 'acquired') onAcquired(event.token, event.key);
@@ -45,6 +45,10 @@ export async function boot(
   }
   const billing = app.get(settings.unsafe ? UnsafeBillingService : BillingService, { strict: false });
   const bank = app.get(settings.unsafe ? UnsafeTransfersService : TransfersService, { strict: false });
-  const biller = new MoneyMover(billing, bank, (by) => onNews({ type: 'transfer-rejected', by }));
+  const mover = new MoneyMover(billing, bank, (by) => onNews({ type: 'transfer-rejected', by }));
+  const biller: Biller = {
+    settle: (id) => asDelivery(() => mover.settle(id)),
+    moveMoney: () => asDelivery(() => mover.moveMoney()),
+  };
   return { app, biller };
 }

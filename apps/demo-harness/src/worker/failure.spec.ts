@@ -25,6 +25,11 @@ describe('a failed attempt', () => {
     ['a check that stopped the worker', lost(), 'lease-check'],
     ['the gateway, which had seen a newer token', new StaleTokenError('stale'), 'gateway-token'],
     ['the gateway, given as the cause', lost({ cause: new StaleTokenError('stale') }), 'gateway-token'],
+    [
+      'the check of its record',
+      new IdempotencyLeaseLostError('lost', { reason: 'taken-over' }),
+      'lease-check',
+    ],
     ['the guard in the database', new FencedOutError('out', {}), 'database-guard'],
     ['no check, when all was done before the lease ended', lost({ value: { id: 'a' } }), null],
     ['no check, when the work had failed anyway', lost({ cause: new Error('disk full') }), null],

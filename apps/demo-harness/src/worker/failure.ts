@@ -1,4 +1,4 @@
-import { isLockError, type LeaseLostError, type LockErrorCode } from 'nestjs-distributed-lock';
+import { hasCode, isLockError, type LockErrorCode } from 'nestjs-distributed-lock';
 
 import { RequestRejectedError, StaleTokenError } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import type { Failure, Rejecter } from './messages.js';
@@ -31,12 +31,13 @@ export function describeFailure(error: unknown): Failure {
 export function rejecterOf(error: unknown): Rejecter | null {
   if (error instanceof StaleTokenError) return 'gateway-token';
   if (!isLockError(error)) return null;
+  if (error.code === 'IDEMPOTENCY_UNFINISHED') return rejecterOf(error.cause);
   if (error.code === 'FENCED_OUT') return 'database-guard';
-  return error.code === 'LEASE_LOST' ? rejecterOfLost(error as LeaseLostError) : null;
+  return hasCode(error, 'LEASE_LOST', 'IDEMPOTENCY_LEASE_LOST') ? rejecterOfLost(error) : null;
 }
 
-/** A lost lease is reported in three ways: instead of the body's value, instead of its error, or by the check that stopped it. */
-function rejecterOfLost({ value, cause }: LeaseLostError): Rejecter | null {
+/** A lost lease, of the lock or of the record, is reported in three ways: instead of the body's value, instead of its error, or by the check that stopped it. */
+function rejecterOfLost({ value, cause }: { value?: unknown; cause?: unknown }): Rejecter | null {
   if (cause !== undefined) return rejecterOf(cause);
   return value === undefined ? 'lease-check' : null;
 }

@@ -43,6 +43,8 @@ export type FromWorker =
   | { readonly kind: 'rejected'; readonly by: Rejecter; readonly isTransfer?: true }
   /** The invoice had been settled before: the result came from the record. */
   | { readonly kind: 'replayed' }
+  /** The step of the charge has begun, the receipt was mailed, or a recovery has finished the payment. */
+  | { readonly kind: 'charging' | 'mailed' | 'recovered'; readonly invoiceId: string }
   /** It has begun an attempt at the invoice: 1 for the first one. */
   | { readonly kind: 'attempted'; readonly invoiceId: string; readonly attempt: number }
   /** Its planned fault is to strike now. */

@@ -1,4 +1,6 @@
 // Injects the planned faults around what the services call, so the services have no code for them.
+import { AsyncLocalStorage } from 'node:async_hooks';
+
 import type { INestApplicationContext } from '@nestjs/common';
 import { getRepositoryToken } from '@nestjs/typeorm';
 import { DataSource } from 'typeorm';
@@ -9,10 +11,18 @@ import { ReceiptMailer } from '../../../demo-billing/src/billing/receipt-mailer.
 import { PaymentGateway } from '../../../demo-billing/src/gateway/payment-gateway.js';
 import type { Step } from '../faults/fault-plan.js';
 import type { FaultPoints } from './fault-points.js';
+import type { DeskNews } from './worker-desk.js';
 
 type Calls = Record<string, (...args: unknown[]) => Promise<unknown>>;
 
-export function strikeAround(app: INestApplicationContext, faults: FaultPoints): void {
+/** Returns a function that runs the work of a delivery. Faults strike only there, and never a recovery or a job. */
+export function strikeAround(
+  app: INestApplicationContext,
+  faults: FaultPoints,
+  onNews: (news: DeskNews) => void,
+): <T>(work: () => T) => T {
+  const inDelivery = new AsyncLocalStorage<true>();
+  const reached = (step: Step): Promise<void> | undefined => inDelivery.getStore() && faults.reached(step);
   const invoices = app.get<Calls>(getRepositoryToken(Invoice), { strict: false });
   const accounts = app.get<Calls>(getRepositoryToken(BankAccount), { strict: false });
   const gateway = app.get<Calls>(PaymentGateway, { strict: false });
@@ -20,19 +30,30 @@ export function strikeAround(app: INestApplicationContext, faults: FaultPoints):
   const around = (target: Calls, name: string, before: Step | null, after: Step | null): void => {
     const call = target[name]?.bind(target);
     target[name] = async (...args) => {
-      if (before) await faults.reached(before);
+      if (before) await reached(before);
       const result = await call?.(...args);
-      if (after) await faults.reached(after);
+      if (after) await reached(after);
       return result;
     };
   };
+  const announce = (target: Calls, name: string, type: 'charging' | 'mailed'): void => {
+    const call = target[name]?.bind(target);
+    target[name] = async (input) => {
+      onNews({ type, invoiceId: (input as { invoiceId: string }).invoiceId });
+      return call?.(input);
+    };
+  };
+  // The later wrapper runs first: a charge is announced before its fault, and a mail after its fault.
+  announce(mailer, 'send', 'mailed');
   around(invoices, 'findOneByOrFail', null, 'after-read');
   around(gateway, 'charge', 'before-charge', 'after-charge');
   around(mailer, 'send', 'after-save', null);
   around(accounts, 'findOneBy', null, 'in-transfer');
+  announce(gateway, 'charge', 'charging');
 
   // The booking's transaction begins after the lease check, so only the database can reject it.
   app.get(DataSource, { strict: false }).subscribers.push({
-    beforeTransactionStart: () => faults.reached('before-write'),
+    beforeTransactionStart: () => reached('before-write'),
   });
+  return (work) => inDelivery.run(true, work);
 }

@@ -17,7 +17,7 @@ const record = (happening: IdempotencyHappening): DeskNews => ({
 });
 const claimed = (attempt: number): DeskNews =>
   record({ type: 'claimed', attempt, fence: attempt, takenOver: attempt > 1 });
-const acquired: DeskNews = { type: 'acquired', token: 7 };
+const acquired: DeskNews = { type: 'acquired', key: 'invoice:a', token: 7 };
 
 describe('the desk of a worker', () => {
   const said: FromWorker[] = [];
@@ -54,6 +54,20 @@ describe('the desk of a worker', () => {
     ]);
   });
 
+  it('keeps a recovery of another invoice apart from its delivery', async () => {
+    const other = { key: 'payout:b%2F1', label: 'payout:<id>' };
+    await settle([
+      acquired,
+      { type: 'acquired', key: 'invoice:b%2F1', token: 9 },
+      { ...other, type: 'recovered' },
+    ]);
+    expect(said.slice(1)).toEqual([
+      { kind: 'acquired', invoiceId: 'b/1', token: 9 },
+      { kind: 'recovered', invoiceId: 'b/1' },
+      { kind: 'settled', delivery: DELIVERY, token: 7 },
+    ]);
+  });
+
   it('reports which check rejected it, also when its call then got the receipt of its successor', async () => {
     const cause = new LeaseLostError('lost', {
       key: 'k',
@@ -67,7 +81,7 @@ describe('the desk of a worker', () => {
     ]);
   });
 
-  it('says that it has failed when the payout is at work elsewhere', async () => {
+  it('says that it has failed when the payment is at work elsewhere', async () => {
     const busy = new IdempotencyInProgressError('elsewhere', { retryAfterMs: 900 });
     await settle([record({ type: 'in-progress', waitedMs: 0, retryAfterMs: 900 })], busy);
     const failure = { code: 'IDEMPOTENCY_IN_PROGRESS', message: 'elsewhere', permanent: false };

@@ -11,9 +11,10 @@ export interface Biller {
   moveMoney?(): Promise<void>;
 }
 
-/** The events of locks and records while the current invoice is settled. */
+/** The events of locks and records of this worker. A recovery may cause them for another invoice than the current one. */
 export type DeskNews =
-  | { readonly type: 'acquired'; readonly token: number }
+  | { readonly type: 'acquired'; readonly key: string; readonly token: number }
+  | { readonly type: 'charging' | 'mailed'; readonly invoiceId: string }
   | { readonly type: 'transfer-rejected'; readonly by: Rejecter }
   | IdempotencyEvent;
 
@@ -22,6 +23,11 @@ const DELIVERIES_FOR_A_TRANSFER = 4;
 
 function isFollowedByTransfer({ deliveryId, fault }: Delivery): boolean {
   return deliveryId % DELIVERIES_FOR_A_TRANSFER === 0 || fault?.step === 'in-transfer';
+}
+
+/** From the key of its lock or its record. */
+function invoiceIdIn({ key }: { readonly key: string }): string {
+  return decodeURIComponent(key.slice(key.indexOf(':') + 1));
 }
 
 /** Takes one delivery at a time, has it settled, and reports the result. */
@@ -38,14 +44,19 @@ export class WorkerDesk {
   onEvent(news: DeskNews): void {
     switch (news.type) {
       case 'acquired':
-        this.#token = news.token;
-        return void this.send({ kind: 'acquired', invoiceId: this.#invoiceId, token: news.token });
+        if (invoiceIdIn(news) === this.#invoiceId) this.#token = news.token;
+        return void this.send({ kind: 'acquired', invoiceId: invoiceIdIn(news), token: news.token });
       case 'replayed':
         return void this.send({ kind: 'replayed' });
       case 'claimed':
-        return void this.send({ kind: 'attempted', invoiceId: this.#invoiceId, attempt: news.attempt });
+        return void this.send({ kind: 'attempted', invoiceId: invoiceIdIn(news), attempt: news.attempt });
       case 'failed':
-        return this.#failed(news.cause);
+        return this.#failed(invoiceIdIn(news), news.cause);
+      case 'recovered':
+        return void this.send({ kind: 'recovered', invoiceId: invoiceIdIn(news) });
+      case 'charging':
+      case 'mailed':
+        return void this.send({ kind: news.type, invoiceId: news.invoiceId });
       case 'transfer-rejected':
         return void this.send({ kind: 'rejected', by: news.by, isTransfer: true });
     }
@@ -59,8 +70,8 @@ export class WorkerDesk {
   }
 
   /** The call may still return a result: that of a successor which has finished in the meantime. */
-  #failed(cause: unknown): void {
-    this.#token = null;
+  #failed(invoiceId: string, cause: unknown): void {
+    if (invoiceId === this.#invoiceId) this.#token = null;
     const by = rejecterOf(cause);
     if (by) void this.send({ kind: 'rejected', by });
   }
