@@ -88,7 +88,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: A call "{{ $labels.template }}" has an unknown outcome, and is not retried.
-          description: Find out what was done, and then use resolve() or forget() of IdempotencyService.
+          description: Find out what was done, and then settle the call in the dashboard or on the command line.
+
+      - alert: CallUnfinished
+        expr: max by (store) ({__name__=~"idempotency_oldest_unfinished_call(_seconds)?"}) > 300
+        labels: { severity: critical }
+        annotations:
+          summary: A call with steps has been unfinished for {{ $value | humanizeDuration }}.
+          description: A customer may be charged without a booking. Open the dashboard, or run "npx nestjs-distributed-lock calls".
 
       - alert: IdempotencyRecordsLost
         expr: >-

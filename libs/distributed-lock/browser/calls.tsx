@@ -3,6 +3,7 @@ import { useEffect, useState } from 'preact/hooks';
 
 import type { CallRow } from '../src/dashboard/call-watch.js';
 import type { DashboardView } from '../src/dashboard/view.js';
+import { shellCommand } from '../src/core/activity/format.js';
 import { printable } from '../src/core/runtime/printable.js';
 import { readCalls, type CallPage } from './api.js';
 import { callHash, callName, classes, count, duration, plural } from './format.js';
@@ -128,6 +129,13 @@ function Lookup(): JSX.Element {
         ))}
         <button class="button">Show the call</button>
       </form>
+      <p class="small soft command">
+        A call without steps is listed only once a process has reported trouble with it. To count all whose
+        outcome is unknown:
+        <code class="run">
+          {shellCommand('calls', undefined, { namespace: state.view?.namespace })} --scan
+        </code>
+      </p>
     </details>
   );
 }

@@ -23,6 +23,8 @@ import {
   LockConfigInvalidError,
   Locked,
   LockService,
+  memoryIdempotencyStore,
+  memoryStore,
   ScheduledJobs,
   type Lease,
 } from 'nestjs-distributed-lock';
@@ -604,6 +606,52 @@ describeOnDatabases(['sqlite'], 'the metrics of guarded writes', (start) => {
     expect(await changesOf(registry, writeLate)).toEqual({
       'fence_stale_writes_passed_total{entity="Invoice",template="invoice:<id>"}': 1,
     });
+  });
+});
+
+describe('the metrics of unfinished calls', () => {
+  async function bootWithRecords() {
+    const [registry, clock] = [new Registry(), new ManualClock()];
+    const store = memoryIdempotencyStore({ clock });
+    const locking = DistributedLockModule.forRoot({
+      store: memoryStore({ clock }),
+      clock,
+      idempotency: { store },
+    });
+    const { app } = await boot({ registry }, [], locking);
+    const gauges = async () =>
+      (await scrape(registry)).split('\n').filter((line) => /^idempotency_\w*unfinished/.test(line));
+    return { clock, journal: store.journal!, idempotency: app.get(IdempotencyService), gauges };
+  }
+  const values = (count: number, seconds: number) => [
+    `idempotency_unfinished_calls{store="memory"} ${count}`,
+    `idempotency_oldest_unfinished_call_seconds{store="memory"} ${seconds}`,
+  ];
+
+  it('give their number and the oldest age, also during an outage, until they are settled', async () => {
+    const { clock, journal, idempotency, gauges } = await bootWithRecords();
+    const timeout = () => Promise.reject(new Error('timeout'));
+    for (const key of ['payment:1', 'payment:2']) {
+      const call = idempotency.runOnce(key, {}, (attempt) =>
+        attempt.step('charge', {}, timeout, { onUnknown: 'reject' }),
+      );
+      await expect(call).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
+      await clock.advance(60_000);
+    }
+    expect(await gauges()).toEqual(values(2, 120));
+    jest.spyOn(journal, 'list').mockRejectedValueOnce(new Error('unavailable'));
+    expect(await gauges()).toEqual(values(2, 120));
+    await idempotency.resolveStep('payment:1', 'charge', 'no-effect');
+    expect(await gauges()).toEqual(values(1, 60));
+    await idempotency.resolveStep('payment:2', 'charge', 'no-effect');
+    expect(await gauges()).toEqual(values(0, 0));
+  });
+
+  it('cost an application without steps one command in all', async () => {
+    const { journal, gauges } = await bootWithRecords();
+    const spies = (['open', 'list', 'count'] as const).map((name) => jest.spyOn(journal, name));
+    for (let i = 0; i < 3; i += 1) expect(await gauges()).toEqual([]);
+    expect(spies.map(({ mock }) => mock.calls.length)).toEqual([0, 1, 0]);
   });
 });
 

@@ -44,7 +44,7 @@ describeWithServers(['prometheus'], "OpenTelemetry's Prometheus exporter", () =>
       await PrometheusServer.start({ target: `127.0.0.1:${port}`, rules: ALERTS }),
     );
     await eventually(async () =>
-      expect(await prometheus.query('ALERTS{alertname="LockHeldTooLong"}')).toHaveLength(1),
+      expect(await prometheus.query('ALERTS{alertname=~"LockHeldTooLong|CallUnfinished"}')).toHaveLength(2),
     );
 
     const { panels } = JSON.parse(readFileSync(DASHBOARD, 'utf8')) as {

@@ -101,7 +101,7 @@ describeOn(['redis', 'postgres', 'mariadb', 'sqlite'], 'Settling calls on the co
     expect(await follow(said, 'If the step has happened', '{"id":"ch_1"}')).toMatchObject({ code: 0 });
     expect(await pay('payment:42', charge)).toEqual({ booked: { id: 'ch_1' } });
     expect(charge).toHaveBeenCalledTimes(1);
-    expect((await cli('calls')).said).toBe('No call with steps is unfinished.\n');
+    expect((await cli('calls')).said).toMatch(/^No call with steps is unfinished\.\n/);
   });
 
   it('ends a call whose step has had no effect, and publishes the reason', async () => {
@@ -259,6 +259,33 @@ describeOn(['redis', 'postgres', 'mariadb', 'sqlite'], 'Settling calls on the co
     expect([first.calls.length, second.calls.length, second.next]).toEqual([100, 10, null]);
     expect(new Set([...first.calls, ...second.calls].map(({ key }) => key)).size).toBe(110);
     expect(await cli('calls', '--after', 'page 2')).toMatchObject({ code: 2 });
+  });
+
+  it('counts the records with an unknown outcome by method, and no others', async () => {
+    for (let i = 0; i < 11; i += 1)
+      await Promise.all(Array.from({ length: 50 }, (_, j) => crash(`transfer:${i}-${j}`)));
+    await crash('refund:1');
+    await retry('refund:1');
+    await retry('refund:2');
+    await pay('refund:3');
+    const { methods } = await service.runOnce('refund:4', {}, () => json('calls', '--scan'));
+    expect(methods).toEqual(
+      expect.arrayContaining([
+        { method: 'transfer:…', count: 550 },
+        { method: 'refund:…', count: 1 },
+      ]),
+    );
+  });
+
+  it('logs a takeover', async () => {
+    const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+    await crash('payout:42');
+    await service.runOnce('payout:42', {}, () => 'paid');
+    const warnings = [...warn.mock.calls];
+    warn.mockRestore();
+    expect(warnings).toEqual([
+      [expect.stringContaining('"payout:42"'), expect.objectContaining({ code: 'CALL_TAKEN_OVER' })],
+    ]);
   });
 
   it('starts no recovery in a process that only settles calls', async () => {

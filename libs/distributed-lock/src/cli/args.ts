@@ -28,6 +28,7 @@ export interface CliArgs {
   readonly encryption?: string;
   /** For `calls`: the cursor of a page. */
   readonly after?: string;
+  readonly scan?: boolean;
   /** For the change of a call. */
   readonly revision?: string;
   readonly step?: string;
@@ -60,6 +61,7 @@ const OPTIONS = {
   'idempotency-store': text,
   encryption: text,
   after: text,
+  scan: { type: 'boolean' },
   revision: text,
   step: text,
   result: text,
@@ -98,6 +100,7 @@ export function parseCliArgs(argv: readonly string[]): CliArgs {
     idempotencyStore: values['idempotency-store'],
     encryption: values.encryption,
     after: values.after,
+    scan: values.scan,
     revision: values.revision,
     step: values.step && fromPrintable(values.step),
     result: values.result,

@@ -41,6 +41,7 @@ const MAX_ERROR_LENGTH = 80;
 async function list(args: CliArgs, idempotency: IdempotencyService): Promise<CommandResult> {
   if (args.key !== undefined)
     throw new UsageError('calls takes no key. Look up one call: npx nestjs-distributed-lock show KEY');
+  if (args.scan) return scan(args, idempotency);
   if (args.after !== undefined && !CURSOR.test(args.after))
     throw new UsageError('--after is invalid. Copy it from the last line of the previous page.');
   const { calls, next } = await idempotency.inspector.page(args.after ?? '', PAGE_SIZE);
@@ -53,7 +54,8 @@ async function list(args: CliArgs, idempotency: IdempotencyService): Promise<Com
       next || args.after
         ? ['No call on this page is unfinished.', ...nextPage]
         : await describeNone(idempotency);
-    return { text: text.join('\n'), data, isFine: true };
+    const others = `To count other calls whose outcome is unknown: ${shellCommand('calls', undefined, optionsOf(args))} --scan`;
+    return { text: [...text, others].join('\n'), data, isFine: true };
   }
   const needsIds = calls.some((call) => !isFoundByKey(call));
   const rows = calls.map(({ id, key, method, status, unfinished }) => [
@@ -74,6 +76,30 @@ async function list(args: CliArgs, idempotency: IdempotencyService): Promise<Com
     ...nextPage,
   ];
   if (calls.some(({ key }) => key === '')) text.push(ENCRYPTION_HINT);
+  return { text: text.join('\n'), data, isFine: true };
+}
+
+async function scan(args: CliArgs, { inspector }: IdempotencyService): Promise<CommandResult> {
+  const calls = await inspector.scan();
+  const counts = new Map<string, number>();
+  for (const { method } of calls) counts.set(method, (counts.get(method) ?? 0) + 1);
+  const methods = [...counts]
+    .map(([method, count]) => ({ method, count }))
+    .sort((one, next) => next.count - one.count);
+  const data = { methods, calls };
+  if (calls.length === 0)
+    return { text: 'No record without steps has an unknown outcome.', data, isFine: true };
+  const text = [
+    table([['UNKNOWN', 'METHOD'], ...methods.map(({ method, count }) => [String(count), method])]),
+    '',
+    table([
+      ['ID', 'METHOD', 'STATE'],
+      ...calls.slice(0, PAGE_SIZE).map(({ id, method, status }) => [id, method, status]),
+    ]),
+    ...(calls.length > PAGE_SIZE ? [`--json lists the other ${calls.length - PAGE_SIZE}.`] : []),
+    '',
+    `A record has only a digest of its key. Try the keys that you suspect, or an id: ${shellCommand('show', 'KEY', optionsOf(args))}`,
+  ];
   return { text: text.join('\n'), data, isFine: true };
 }
 

@@ -52,6 +52,7 @@ For a call, KEY may also be its id. show prints the revision: if the call has mo
   --caller ID         the caller that the call belongs to
   --idempotency-store URL  where the records are, if not in the store of the locks
   --encryption FILE   a compiled module that exports the object of idempotency.encryption
+  --scan              for calls: count the records without steps whose outcome is unknown. It reads the whole store
   --after CURSOR      for calls: the next page
   --fence URL         the database with the guarded tables. It rejects stale writes from the release on
   --min-replicas N    for doctor: as in redisStore({ minReplicas })

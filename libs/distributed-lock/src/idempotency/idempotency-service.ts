@@ -168,10 +168,10 @@ export class IdempotencyService {
       clock,
     ));
     this.sweeps = new Sweeps({ journals, calls, listeners, lifecycle, clock }, this.#defaults.leaseMs);
-    const { encryption, locks } = options;
+    const { encryption, locks, store } = options;
     const reports = (this.#reports = new CallReports(locks, encryption !== undefined));
-    const [keys, defaults, storeKind] = [this.#keys, this.#defaults, this.#store.kind];
-    this.inspector = new CallInspector({ calls, keys, listeners, reports, defaults, encryption, storeKind });
+    const [keys, defaults] = [this.#keys, this.#defaults];
+    this.inspector = new CallInspector({ calls, keys, listeners, reports, defaults, encryption, store });
     this.openCalls = new OpenCalls(journals, defaults.leaseMs);
     listeners.subscribe(warnOfUnfinishedCall);
     if (options.onEvent) this.#listeners.subscribe(options.onEvent);

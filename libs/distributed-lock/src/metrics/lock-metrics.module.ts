@@ -4,8 +4,9 @@
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
 import { readOptions, isTick, LeaderElection, LockConfigInvalidError, LockService } from '../core/index.js';
-import { DecoratedProviders, LockEvents } from '../nest/index.js';
+import { DecoratedProviders, idempotencyOf, LockEvents } from '../nest/index.js';
 import { globalMeter, openTelemetry, type OpenTelemetryMeter } from './open-telemetry.js';
+import { overdueCallsOf } from './overdue-calls.js';
 import { prometheus, type PrometheusRegistry } from './prometheus.js';
 import { SignalRecorder, type MetricsBackend } from './recorder.js';
 import type { LockState } from './signals.js';
@@ -59,7 +60,11 @@ export class LockMetricsModule implements OnApplicationShutdown {
         { knownLocks }: DecoratedProviders,
         elections: LeaderElection,
       ) => {
-        const state = (): LockState => stateOf(locks, elections);
+        const idempotency = idempotencyOf(locks)?.service;
+        const overdueCalls = idempotency
+          ? overdueCallsOf(idempotency, locks.clock)
+          : () => Promise.resolve([]);
+        const state = (): LockState => ({ ...stateOf(locks, elections), overdueCalls });
         const made = new SignalRecorder(await backendFor(options), state, knownLocks, options.tenants);
         events.subscribe((event) => made.record(event));
         const { tracer } = options;
@@ -75,7 +80,7 @@ export class LockMetricsModule implements OnApplicationShutdown {
   }
 }
 
-function stateOf(locks: LockService, { roles }: LeaderElection): LockState {
+function stateOf(locks: LockService, { roles }: LeaderElection): Omit<LockState, 'overdueCalls'> {
   const { held, waiting } = locks.overview();
   const isOrdinary = ({ key }: { readonly key: string }): boolean =>
     !isTick(key) && !roles.some(({ role }) => role === key);

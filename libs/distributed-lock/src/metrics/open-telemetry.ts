@@ -9,7 +9,7 @@ interface InstrumentOptions {
   advice?: { explicitBucketBoundaries?: number[] };
 }
 
-type Observe = (result: { observe(value: number, attributes?: Labels): void }) => void;
+type Observe = (result: { observe(value: number, attributes?: Labels): void }) => void | Promise<void>;
 
 /** A `Meter` of `@opentelemetry/api`. */
 export interface OpenTelemetryMeter {
@@ -43,8 +43,8 @@ export function openTelemetry(meter: OpenTelemetryMeter): MetricsBackend {
     },
     observe({ name, help: description, unit }, read) {
       const gauge = meter.createObservableGauge(name, { description, unit });
-      const callback: Observe = (result) => {
-        for (const { value, labels } of read()) result.observe(value, labels);
+      const callback: Observe = async (result) => {
+        for (const { value, labels } of await read()) result.observe(value, labels);
       };
       gauge.addCallback(callback);
       return () => gauge.removeCallback(callback);

@@ -2,7 +2,7 @@
 // default.
 
 import { joined, type Add, type MetricsBackend } from './recorder.js';
-import { prometheusName, type Labels, type Reading, type Signal, type StateSignal } from './signals.js';
+import { prometheusName, type Labels, type Readings, type Signal, type StateSignal } from './signals.js';
 
 /** A `Registry` of `prom-client`. */
 export interface PrometheusRegistry {
@@ -63,7 +63,7 @@ class SignalMetric {
   /** How `AggregatorRegistry` combines the values of the processes of a cluster. */
   readonly aggregator: 'sum' | 'max';
   /** For a gauge: one reader for each application. */
-  readonly readers = new Set<() => readonly Required<Reading>[]>();
+  readonly readers = new Set<() => Promise<Readings>>();
   readonly #series = new Map<string, Series>();
 
   constructor(private readonly signal: Signal) {
@@ -87,9 +87,9 @@ class SignalMetric {
     };
   }
 
-  get() {
+  async get() {
     const { name, help, type, aggregator } = this;
-    return Promise.resolve({ name, help, type, aggregator, values: this.#samples() });
+    return { name, help, type, aggregator, values: await this.#samples() };
   }
 
   reset(): void {
@@ -103,12 +103,12 @@ class SignalMetric {
     return this.signal.kind === 'histogram' ? (this.signal.buckets ?? []) : [];
   }
 
-  #samples(): readonly Sample[] {
+  async #samples(): Promise<readonly Sample[]> {
     const all = [...this.#series.values()];
     if (this.type === 'gauge')
       return joined(
         this.signal as StateSignal,
-        [...this.readers].flatMap((read) => read()),
+        (await Promise.all([...this.readers].map((read) => read()))).flat(),
       );
     if (this.type === 'counter') return all.map(({ labels, sum }) => ({ labels, value: sum }));
     return all.flatMap((series) => this.#histogram(series));

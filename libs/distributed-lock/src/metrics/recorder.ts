@@ -9,6 +9,7 @@ import {
   type Labels,
   type LockState,
   type Reading,
+  type Readings,
   type Signal,
   type StateSignal,
 } from './signals.js';
@@ -21,7 +22,7 @@ export interface MetricsBackend {
   /** Creates a counter or a histogram. The returned function is called once for each set of labels. */
   record(signal: EventSignal): (labels: Labels) => Add;
   /** Registers a gauge that calls `read` on each collection. Returns a function that unregisters it. */
-  observe(signal: StateSignal, read: () => readonly Required<Reading>[]): () => void;
+  observe(signal: StateSignal, read: () => Promise<Readings>): () => void;
 }
 
 /**
@@ -132,10 +133,10 @@ export class SignalRecorder {
     }
   }
 
-  #stateOf(signal: StateSignal, state: LockState): readonly Required<Reading>[] {
-    const known = signal.labels.includes('role') ? [] : this.known;
+  async #stateOf(signal: StateSignal, state: LockState): Promise<Readings> {
+    const known = signal.labels.includes('template') ? this.known : [];
     const zeros = known.map((lock) => ({ value: 0, labels: { ...lock } }));
-    const readings = [...zeros, ...signal.now(state)];
+    const readings = [...zeros, ...(await signal.now(state))];
     return joined(
       signal,
       readings.map(({ value, labels }) => ({ value, labels: this.#labelsOf(signal, labels) })),
@@ -172,10 +173,7 @@ function byTenant(signal: Signal): Signal {
 }
 
 /** Aggregates the readings that have the same labels into one value. */
-export function joined(
-  { joined: how, labels: names }: StateSignal,
-  readings: readonly Required<Reading>[],
-): readonly Required<Reading>[] {
+export function joined({ joined: how, labels: names }: StateSignal, readings: Readings): Readings {
   const values = new Map<string, Required<Reading>>();
   for (const { value, labels } of readings) {
     const id = names.map((name) => labels[name]).join('\0');

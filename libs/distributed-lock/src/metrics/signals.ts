@@ -2,6 +2,7 @@
 // and the Grafana dashboard from them, in this order. That script loads this file alone, so it may import only types.
 
 import type { LeaderStatus, LockOverview } from '../core/index.js';
+import type { OverdueCalls } from '../idempotency/index.js';
 import type { ApplicationEvent } from '../nest/index.js';
 
 export type Labels = Readonly<Record<string, string>>;
@@ -13,6 +14,8 @@ export interface Reading {
   readonly labels?: Labels;
 }
 
+export type Readings = readonly Required<Reading>[];
+
 type EventsByType = { readonly [T in ApplicationEvent['type']]: Extract<ApplicationEvent, { type: T }> };
 
 /**
@@ -21,6 +24,8 @@ type EventsByType = { readonly [T in ApplicationEvent['type']]: Extract<Applicat
  */
 export interface LockState extends LockOverview {
   readonly roles: readonly LeaderStatus[];
+  /** Asks the idempotency store. Empty if the application has no steps. */
+  readonly overdueCalls: () => Promise<readonly (OverdueCalls & { readonly store: string })[]>;
 }
 
 /** What one event adds to a signal. `store` and `template` come from the event itself. */
@@ -47,8 +52,8 @@ export interface EventSignal extends Described {
 /** A gauge of the current state. It is computed whenever the metrics are collected. */
 export interface StateSignal extends Described {
   readonly kind: 'gauge';
-  /** One reading for each lock, for each group of waiting calls, or for each role. */
-  readonly now: (state: LockState) => readonly Required<Reading>[];
+  /** One reading for each lock, for each group of waiting calls, for each role, or for the idempotency store. */
+  readonly now: (state: LockState) => Readings | Promise<Readings>;
   /** How readings with the same labels are aggregated. */
   readonly joined: 'sum' | 'max';
 }
@@ -349,8 +354,27 @@ export const SIGNALS: readonly Signal[] = [
     name: 'idempotency.repairs',
     kind: 'counter',
     labels: ['template', 'by'],
-    help: 'Records changed with resolve() or forget().',
+    help: 'Calls that were changed from code or in the dashboard. The label by is "resolveStep", "recoverNow", "resolve" or "forget".',
     from: { 'idempotency-repaired': ({ by }) => once({ by }) },
+  },
+  {
+    name: 'idempotency.unfinished_calls',
+    kind: 'gauge',
+    labels: ['store'],
+    help: 'Calls of all replicas whose first step began more than the default leaseMs ago, and that have not ended. Each replica reports the same number.',
+    joined: 'max',
+    now: async ({ overdueCalls }) =>
+      (await overdueCalls()).map(({ store, count }) => ({ value: count, labels: { store } })),
+  },
+  {
+    name: 'idempotency.oldest_unfinished_call',
+    kind: 'gauge',
+    unit: 's',
+    labels: ['store'],
+    help: 'The age of the oldest of those calls. A payment that waits for an operator shows here.',
+    joined: 'max',
+    now: async ({ overdueCalls }) =>
+      (await overdueCalls()).map(({ store, oldestMs }) => ({ value: oldestMs / 1_000, labels: { store } })),
   },
 ];
 

@@ -73,6 +73,11 @@ export interface IdempotencyStore {
   purge(limit: number, timeoutMs: number): Promise<number>;
   /** @internal For `LockTesting`: deletes all records and journal entries, and creates tables that a test has dropped. */
   resetForTest?(): Promise<void>;
+  /**
+   * @internal Yields the ids of all running, lapsed and abandoned records, and perhaps of others. It reads the whole store, so
+   * only an operator's command calls it. `timeoutMs` applies to each request.
+   */
+  scan?(timeoutMs: number): AsyncIterable<readonly string[]>;
   /** Closes only what the store itself opened. Safe to call twice. */
   close(): Promise<void>;
 }

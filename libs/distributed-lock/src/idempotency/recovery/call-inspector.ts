@@ -12,7 +12,7 @@ import {
 import { encodeResult } from '../attempts/results.js';
 import type { IdempotencyListeners } from '../records/idempotency-events.js';
 import type { IdempotencyDefaults, ResultEncryption } from '../records/idempotency-options.js';
-import type { StoredRecord } from '../records/idempotency-store.js';
+import type { IdempotencyStore, StoredRecord } from '../records/idempotency-store.js';
 import { identify, type IdempotentCall } from '../records/record-identity.js';
 import { fromTypedJson, toTypedJson } from '../serialization/typed-json.js';
 import { adviceOnCall, adviceOnRecord, type CallAction, type CallAdvice } from './call-advice.js';
@@ -74,6 +74,9 @@ const REJECTIONS: Readonly<Record<Exclude<ChangeOutcome, 'changed'>, string>> = 
   absent: 'the call has moved on since it was shown',
 };
 
+/** One request of a scan may read a whole table. */
+const SCAN_TIMEOUT_MS = 60_000;
+const READS_AT_ONCE = 50;
 const RECORD_ID = /^[\w-]{43}$/;
 
 interface Dependencies {
@@ -83,7 +86,7 @@ interface Dependencies {
   readonly reports: CallReports;
   readonly defaults: Required<IdempotencyDefaults>;
   readonly encryption: ResultEncryption | undefined;
-  readonly storeKind: string;
+  readonly store: IdempotencyStore;
 }
 
 export class CallInspector {
@@ -94,6 +97,25 @@ export class CallInspector {
     return this.#send(async () => {
       const { calls, next } = await this.dependencies.calls.page(cursor, limit);
       return { calls: calls.map(shownCall), next };
+    });
+  }
+
+  /**
+   * Scans the store for the records without unfinished steps whose outcome is unknown. A record does not name its
+   * namespace, so this includes those of other applications on the store.
+   */
+  scan(): Promise<ShownCall[]> {
+    return this.#send(async () => {
+      const found = new Map<string, ShownCall>();
+      for await (const ids of this.dependencies.store.scan?.(SCAN_TIMEOUT_MS) ?? []) {
+        for (let first = 0; first < ids.length; first += READS_AT_ONCE) {
+          const calls = ids.slice(first, first + READS_AT_ONCE).map((id) => this.show({ id, key: '' }));
+          for (const call of await Promise.all(calls))
+            if (call?.record?.state === 'lapsed' || call?.record?.state === 'abandoned')
+              found.set(call.id, call);
+        }
+      }
+      return [...found.values()];
     });
   }
 
@@ -212,7 +234,7 @@ export class CallInspector {
       return await command();
     } catch (cause) {
       if (isLockError(cause)) throw cause;
-      const store = this.dependencies.storeKind;
+      const store = this.dependencies.store.kind;
       throw new StoreUnavailableError(`The idempotency store did not respond. ${advice}`, { store, cause });
     }
   }

@@ -26,6 +26,7 @@ import {
 } from '../../idempotency/index.js';
 import { LossDetector } from './loss-detector.js';
 import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
+import { scanRecords } from './record-scan.js';
 import { RedisJournal } from './redis-journal.js';
 import type { RedisStoreOptions } from './redis-store.js';
 import {
@@ -395,6 +396,10 @@ class RedisIdempotencyStore implements PairableStore {
   async read(id: string, timeoutMs: number): Promise<StoredRecord | null> {
     const reply = await this.#run(READ, id, [], timeoutMs);
     return Array.isArray(reply) && reply.length > 0 ? recordOf(reply as string[]) : null;
+  }
+
+  scan(timeoutMs: number): AsyncIterable<readonly string[]> {
+    return scanRecords(this.link, this.keyPrefix, timeoutMs);
   }
 
   /** Redis expires records itself. */

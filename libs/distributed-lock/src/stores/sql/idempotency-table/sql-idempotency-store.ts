@@ -44,6 +44,7 @@ import {
   MOST_RACES,
   type RecordRow,
   type RecordStatements,
+  rowsOf,
   type Session,
 } from './records.js';
 import { SqlJournal } from './sql-journal.js';
@@ -81,6 +82,8 @@ export function recordTableStore(database: SqlDatabase, options: RecordTableOpti
       ),
   );
 }
+
+const IDS_PER_SCAN = 500;
 
 export class RecordTableStore implements IdempotencyStore, PairableStore {
   readonly minLeaseMs = MIN_LEASE_MS;
@@ -179,6 +182,20 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
 
   read(id: string, timeoutMs: number): Promise<StoredRecord | null> {
     return this.pool.run(timeoutMs, (session) => this.statements.read(session, id));
+  }
+
+  async *scan(timeoutMs: number): AsyncIterable<readonly string[]> {
+    const after = this.database.dialect === 'postgres' ? '$1' : '?';
+    const sql = `SELECT id FROM ${tableIn(this.database, this.table)} WHERE id > ${after} AND state IN ('running', 'abandoned') ORDER BY id LIMIT ${IDS_PER_SCAN}`;
+    for (let last: string | undefined = ''; last !== undefined;) {
+      const parameters = [last];
+      const rows: readonly { id: unknown }[] = await this.pool.run(timeoutMs, (session) =>
+        rowsOf(session, sql, parameters),
+      );
+      const ids = rows.map(({ id }) => String(id));
+      yield ids;
+      last = ids[IDS_PER_SCAN - 1];
+    }
   }
 
   /** Expired journal entries count as records, so that the caller goes on until they are gone too. */

@@ -1,0 +1,32 @@
+// Reads the number and age of unfinished calls when the metrics are collected. `LockMetricsModule` passes it to the gauges.
+
+import { withinTime, type Clock } from '../core/index.js';
+import type { IdempotencyService } from '../idempotency/index.js';
+import type { LockState } from './signals.js';
+
+type Overdue = Awaited<ReturnType<LockState['overdueCalls']>>;
+
+/** The other metrics wait for it, and matter most when the store is unavailable. */
+const TIMEOUT_MS = 1_000;
+
+/**
+ * Gauges that are collected together share one read. If it fails, they keep their values, so that an outage does not end
+ * an alert. An application without steps sends one command, at the first collection.
+ */
+export function overdueCallsOf(
+  { openCalls, storeKind: store }: IdempotencyService,
+  clock: Clock,
+): LockState['overdueCalls'] {
+  let probe: Promise<void> | undefined;
+  let reading: Promise<Overdue> | undefined;
+  let last: Overdue = [];
+  const read = async (): Promise<Overdue> => {
+    await (probe ??= openCalls.probe());
+    if (openCalls.isInUse) last = [{ store, ...(await openCalls.overdue()) }];
+    return last;
+  };
+  return () =>
+    (reading ??= withinTime(clock, TIMEOUT_MS, read)
+      .catch(() => last)
+      .finally(() => (reading = undefined)));
+}
