@@ -151,6 +151,9 @@ describe('AppModule (e2e)', () => {
     expect((await read('declined')).body.status).toBe('DECLINED');
     await pay('declined', 'good card').send({ card: 'good' }).expect(201);
     expect((await read('declined')).body).toMatchObject({ status: 'SETTLED', chargeId: 'ch_1' });
+    await pay('declined', 'third card')
+      .send({ card: 'third' })
+      .expect(409, /with another card/);
     expect(gateway.charge.mock.calls).toMatchObject([[{ card: 'bad' }], [{ card: 'good' }]]);
   });
 

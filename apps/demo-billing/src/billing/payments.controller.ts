@@ -1,7 +1,7 @@
 // Payments and refunds over HTTP. The client sends an `Idempotency-Key`, and repeats it in each retry.
 import { createHash } from 'node:crypto';
 
-import { Body, Controller, Param, Post, UseGuards } from '@nestjs/common';
+import { Body, ConflictException, Controller, Param, Post, UseGuards } from '@nestjs/common';
 import {
   ApiBody,
   ApiConflictResponse,
@@ -10,7 +10,7 @@ import {
   ApiPaymentRequiredResponse,
 } from '@nestjs/swagger';
 import { InjectRepository } from '@nestjs/typeorm';
-import { IdempotencyKey, Idempotent } from 'nestjs-distributed-lock';
+import { hasCode, IdempotencyKey, Idempotent } from 'nestjs-distributed-lock';
 import { Repository } from 'typeorm';
 
 import { amountField, textField } from '../http/body-fields.js';
@@ -46,8 +46,15 @@ export class PaymentsController {
   @ApiBody({ type: NewPaymentDto, required: false })
   @ApiCreatedResponse({ type: Receipt, description: 'The invoice is paid.' })
   @ApiPaymentRequiredResponse({ description: 'The card was declined. Send another one, with a new key.' })
+  @ApiConflictResponse({ description: 'Another card has paid the invoice, or a payment is in progress.' })
   async pay(@Param('id') id: string, @Body() body?: NewPaymentDto): Promise<Receipt> {
-    return this.billing.settle(id, body?.card === undefined ? undefined : textField(body, 'card'));
+    try {
+      return await this.billing.settle(id, body?.card === undefined ? undefined : textField(body, 'card'));
+    } catch (error) {
+      // That is the invoice's key. The client would blame its own.
+      if (!hasCode(error, 'IDEMPOTENCY_KEY_REUSED')) throw error;
+      throw new ConflictException(`Invoice ${id} is paid, or being paid, with another card.`);
+    }
   }
 
   /** An invoice may have many refunds, so the client's key tells them apart. */
