@@ -1,4 +1,5 @@
-import type { LockClaim, LockStore } from 'nestjs-distributed-lock';
+import type { LockStore } from 'nestjs-distributed-lock';
+import type { LockClaim } from 'nestjs-distributed-lock/store';
 
 import { bound } from './memory/memory-harness.js';
 

@@ -1,6 +1,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import type { LockClaim, LockStore } from 'nestjs-distributed-lock';
+import type { LockStore } from 'nestjs-distributed-lock';
+import type { LockClaim } from 'nestjs-distributed-lock/store';
 
 import { eventually } from './eventually.js';
 

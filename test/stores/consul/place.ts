@@ -1,6 +1,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import { LockService, type LockClaim, type Clock, type LockStore } from 'nestjs-distributed-lock';
+import { LockService, type Clock, type LockStore } from 'nestjs-distributed-lock';
+import type { LockClaim } from 'nestjs-distributed-lock/store';
 import { consulStore, type ConsulStoreOptions } from 'nestjs-distributed-lock/consul';
 
 import {

@@ -1,6 +1,6 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import type { LockClaim } from 'nestjs-distributed-lock';
+import type { LockClaim } from 'nestjs-distributed-lock/store';
 
 import { eventually } from '../../support/eventually.js';
 import { describeWithServers } from '../../support/servers/index.js';

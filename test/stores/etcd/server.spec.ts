@@ -1,6 +1,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import { LockService, systemClock, type LockClaim, type LockStore } from 'nestjs-distributed-lock';
+import { LockService, systemClock, type LockStore } from 'nestjs-distributed-lock';
+import type { LockClaim } from 'nestjs-distributed-lock/store';
 import { etcdStore } from 'nestjs-distributed-lock/etcd';
 
 import { eventually } from '../../support/eventually.js';

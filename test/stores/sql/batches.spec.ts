@@ -1,7 +1,6 @@
 import { randomUUID } from 'node:crypto';
 
 import {
-  type LockClaim,
   type IdempotencyStore,
   type Lease,
   LockService,
@@ -9,6 +8,7 @@ import {
   memoryStore,
   type RecordClaim,
 } from 'nestjs-distributed-lock';
+import type { LockClaim } from 'nestjs-distributed-lock/store';
 import {
   createLockTables,
   guardDataSource,

@@ -1,6 +1,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
-import type { LockService, LockClaim, LockStore } from 'nestjs-distributed-lock';
+import type { LockService, LockStore } from 'nestjs-distributed-lock';
+import type { LockClaim } from 'nestjs-distributed-lock/store';
 import { zookeeperStore, type ZooKeeperStoreOptions } from 'nestjs-distributed-lock/zookeeper';
 
 import { eventually } from '../../support/eventually.js';
