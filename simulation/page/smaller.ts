@@ -43,6 +43,7 @@ const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT_ADVICE$|^PA
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
   AcquirePolicy: 'help timedOut',
   AmbientTransactions: 'watchRecord report',
+  Attempts: 'leaveToNext',
   BaseHold: 'extend abandon requestStop terminate',
   ChainWarnings: 'beforeJoining once',
   ConcurrencyLimit: 'inTurn wait',
@@ -66,7 +67,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
     'polling checkTurn keepAlive moveToEnd leave isStalled isOverdue enqueue update observe ' +
     'isCurrent onNotification',
   Releases: 'close',
-  StoreLocks: 'overview releaseAll acquireFree acquireAhead waitForTurn leaveToNext',
+  StoreLocks: 'overview releaseAll acquireFree acquireAhead waitForTurn',
   Terminations: 'terminateIfForced',
   TransactionTrackers: 'runIdempotent outerTransaction contextFor',
   TurnQueue: 'take',

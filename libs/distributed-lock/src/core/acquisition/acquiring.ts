@@ -4,7 +4,8 @@
 //    contacts the store (local-key.ts).
 // 2. If other replicas want the key too, wait for this replica's turn in the store's wait queue (wait-queue.ts).
 // 3. Send an attempt with a new owner id, or inherit the attempt that an earlier caller has left in flight.
-// 4. If the attempt failed or timed out, release it in the background, because the store may have granted it.
+// 4. If the attempt failed or timed out, release it in the background, because the store may have granted it
+//    (attempts.ts).
 // 5. With a grant, create the `Hold`. From now on its lease is renewed (../renewal/lease-monitor.ts).
 // 6. Without one, pause until a release notification or the next poll, and go back to step 2. After `waitMs`, throw
 //    `LOCK_TIMEOUT` if the key was busy, or `STORE_UNAVAILABLE` if the last attempt failed (acquire-policy.ts).
@@ -21,11 +22,10 @@ import type { Lifecycle } from '../context/lifecycle.js';
 import type { HoldDependencies } from '../leases/hold-options.js';
 import { Hold } from '../leases/lease.js';
 import { Terminations } from '../leases/termination.js';
-import { reliableMs } from '../renewal/lease-monitor.js';
 import type { Releases } from '../renewal/releases.js';
 import { Renewals } from '../renewal/renewals.js';
 import { permitsDiffer } from '../options/permits.js';
-import { readInstant, type Clock, type Instant } from '../runtime/clock.js';
+import type { Clock, Instant } from '../runtime/clock.js';
 import { ConcurrencyLimit, type EventLoopPacer } from '../runtime/concurrency-limit.js';
 import {
   endedTooEarly,
@@ -36,10 +36,7 @@ import {
   type LockError,
 } from '../runtime/errors.js';
 import type { LockEventHub } from '../runtime/events.js';
-import { newOwnerId } from '../runtime/platform.js';
-import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
 import type { Busy, LockClaim, Grant, LockStore } from '../store/store.js';
-import { requireAcquireResponse } from '../store/store-responses.js';
 import {
   isAborted,
   AcquirePolicy,
@@ -49,7 +46,7 @@ import {
   type TimeoutAdvice,
   type FailedAttempt,
 } from './acquire-policy.js';
-import { DiscardedAttempts } from './discarded-attempts.js';
+import { Attempts } from './attempts.js';
 import type { Fences } from './fence.js';
 import { LocalKey, type AcquireCommand, type PendingAttempt } from './local-key.js';
 import { RESUMABLE } from './retained-locks.js';
@@ -60,8 +57,6 @@ import { WaitQueues } from './wait-queue.js';
  * key is empty.
  */
 const WAIT_ENDED = '';
-/** A placeholder for the response to a claim that has not been sent yet. */
-const NEVER = new Promise<never>(() => undefined);
 
 /** Acquires the locks of one store, and tracks which of them this process holds or waits for. */
 export class StoreLocks {
@@ -72,9 +67,8 @@ export class StoreLocks {
   /** The recent activity of this store's locks, for the dashboard and the CLI. */
   readonly activity: ActivityLog;
   readonly reporter: Reporter;
-  readonly #concurrency: ConcurrencyLimit;
   readonly #queues: WaitQueues;
-  readonly #discarded: DiscardedAttempts;
+  readonly #attempts: Attempts;
   readonly #dependencies: HoldDependencies;
 
   constructor(
@@ -95,9 +89,9 @@ export class StoreLocks {
     },
   ) {
     const { clock, events, fences, releases, lifecycle } = shared;
-    this.#concurrency = new ConcurrencyLimit(clock, store.triesAtOnce);
-    this.#queues = new WaitQueues(clock, store, this.#concurrency);
-    this.#discarded = new DiscardedAttempts(clock, store, releases);
+    const concurrency = new ConcurrencyLimit(clock, store.triesAtOnce);
+    this.#queues = new WaitQueues(clock, store, concurrency);
+    this.#attempts = new Attempts(store, concurrency, shared, this.#dropIfIdle);
     this.activity = new ActivityLog(clock, () => this.reporter.begin());
     const { activity } = this;
     const terminations = new Terminations(clock, store);
@@ -192,13 +186,13 @@ export class StoreLocks {
       const key = this.#newKey(request.qualifiedKey, request.permits);
       key.turns.tryTake();
       policy.tries += 1;
-      const pending = this.#startAttempt(request, policy, key);
+      const pending = this.#attempts.start(request, policy, key);
       return {
         request,
         policy,
         key,
         pending,
-        response: await this.#responseWithin(Infinity, pending, request, key),
+        response: await this.#attempts.responseWithin(Infinity, pending, request, key),
       };
     });
     const raises: Promise<void>[] = [];
@@ -211,7 +205,7 @@ export class StoreLocks {
         isAborted(request)
       ) {
         isBlocked = true;
-        this.#leaveToNext(pending, key);
+        this.#attempts.leaveToNext(pending, key);
         key.pass();
         continue;
       }
@@ -239,9 +233,9 @@ export class StoreLocks {
     if (used?.pending?.isAhead && used.turns.idle) command.queueBehind(used.pending.response);
     if (used || isAborted(request) || this.#queues.expectsQueue(request)) return undefined;
     const key = this.#newKey(request.qualifiedKey, request.permits);
-    const pending = this.#startAttempt(request, { attemptTimeoutMs: timeoutMs }, key, command);
+    const pending = this.#attempts.start(request, { attemptTimeoutMs: timeoutMs }, key, command);
     return () => {
-      if (key.pending === pending && key.turns.idle) this.#leaveToNext(pending, key);
+      if (key.pending === pending && key.turns.idle) this.#attempts.leaveToNext(pending, key);
     };
   }
 
@@ -260,8 +254,8 @@ export class StoreLocks {
     for (const key of this.#keys.values()) {
       const { pending } = key;
       if (!pending) continue;
-      this.#leaveToNext(pending, key); // no caller will inherit it, so a late grant is released
-      if (pending.sentAt) this.#releaseUnused(pending.claim, pending.response);
+      this.#attempts.leaveToNext(pending, key); // no caller will inherit it, so a late grant is released
+      if (pending.sentAt) this.#attempts.releaseUnused(pending.claim, pending.response);
     }
     const held = this.holds;
     for (const hold of held) hold.lose('session-ended');
@@ -354,29 +348,15 @@ export class StoreLocks {
     const { request } = policy;
     throwIfAborted(request);
     const isInherited = key.pending !== undefined;
-    const mayMeetOwnGrant = this.#discarded.has(key.name);
-    const pending = key.pending ?? this.#startAttempt(request, policy, key);
-    const response = await this.#responseTo(pending, isInherited, policy, key);
+    const mayMeetOwnGrant = this.#attempts.discarded.has(key.name);
+    const pending = key.pending ?? this.#attempts.start(request, policy, key);
+    const response = await this.#attempts.responseTo(pending, isInherited, policy, key);
     if (!pending.isUnwanted) key.pending = undefined;
     if (response.kind === 'granted') return this.#accept(pending, response, policy, key) ?? 'retry';
     if (isInherited && !pending.isUnwanted) return 'retry'; // an inherited response may be outdated
     if (mayMeetOwnGrant && response.kind === 'busy')
-      return (await this.#discarded.released(policy)) ?? 'retry';
+      return (await this.#attempts.discarded.released(policy)) ?? 'retry';
     return response;
-  }
-
-  /** An attempt has the timeout of the call that sent it. A call that inherits it applies its own timeout too. */
-  #responseTo(
-    pending: PendingAttempt,
-    isInherited: boolean,
-    policy: AcquirePolicy,
-    key: LocalKey,
-  ): Promise<Grant | Busy | FailedAttempt> {
-    const { request } = policy;
-    const isReady = pending.hasResponse && !pending.isUnwanted;
-    const needsNoLimit = !request.signal && (isReady || !isInherited);
-    if (needsNoLimit) return pending.response;
-    return this.#responseWithin(isInherited ? policy.attemptTimeoutMs : Infinity, pending, request, key);
   }
 
   /** Pauses before the next attempt. Throws if the call must not make another one. */
@@ -399,114 +379,6 @@ export class StoreLocks {
     await pauses.after(response, policy.limit, polling);
   }
 
-  #startAttempt(
-    request: LockRequest,
-    policy: Pick<AcquirePolicy, 'attemptTimeoutMs'>,
-    key: LocalKey,
-    through?: AcquireCommand,
-  ): PendingAttempt {
-    const { qualifiedKey, permits, timing } = request;
-    const ownerId = newOwnerId() + this.shared.ownerName;
-    const claim: LockClaim = { key: qualifiedKey, ownerId, ttlMs: timing.ttlMs, permits };
-    this.shared.fences.beforeClaim(request, claim);
-    const pending: PendingAttempt = {
-      claim,
-      sentAt: undefined,
-      response: NEVER,
-      isUnwanted: false,
-      hasResponse: false,
-      isAhead: through !== undefined,
-    };
-    pending.response = this.#send(
-      pending,
-      this.store.answersAtOnce ? Infinity : policy.attemptTimeoutMs,
-      through,
-    );
-    return (key.pending = pending);
-  }
-
-  /**
-   * After an error, a timeout or an invalid response, the store may have granted the lock. So the claim is then
-   * released.
-   */
-  #send(
-    pending: PendingAttempt,
-    timeoutMs: number,
-    through?: AcquireCommand,
-  ): Promise<Grant | Busy | FailedAttempt> {
-    const { claim } = pending;
-    let command: Promise<Grant | Busy> | undefined;
-    const send = (): Promise<Grant | Busy> => {
-      if (pending.isUnwanted) throw new Error('no caller was waiting for the key any more');
-      pending.sentAt = readInstant(this.shared.clock);
-      return (command = through?.send(claim) ?? this.store.tryAcquire(claim, timeoutMs));
-    };
-    const read = (raw: Grant | Busy): Grant | Busy => {
-      pending.hasResponse = true;
-      const response = requireAcquireResponse(raw);
-      const { monotonicMs: sentAtMs } = pending.sentAt as unknown as Instant;
-      const slept = this.shared.clock.monotonicMs() - sentAtMs >= reliableMs(claim.ttlMs);
-      if (slept && response.kind === 'granted') throw new Error('this process slept through its own lease');
-      return response;
-    };
-    const recover = (cause: unknown): FailedAttempt => {
-      if (pending.sentAt)
-        this.#releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);
-      if (through) this.#discarded.add(claim.key);
-      return { kind: 'failed', cause };
-    };
-    if (through)
-      return withinTime<Grant | Busy, Grant | Busy | FailedAttempt>(this.shared.clock, timeoutMs, send, {
-        read,
-        recover,
-      });
-    return this.#concurrency.run<Grant | Busy, Grant | Busy | FailedAttempt>(timeoutMs, send, {
-      read,
-      recover,
-    });
-  }
-
-  /**
-   * Waits for the response. If `timeoutMs` passes or the caller's signal aborts first, the claim is left to the next
-   * caller.
-   */
-  #responseWithin(
-    timeoutMs: number,
-    pending: PendingAttempt,
-    { signal }: LockRequest,
-    key: LocalKey,
-  ): Promise<Grant | Busy | FailedAttempt> {
-    pending.isUnwanted = false;
-    const options = { signals: signal ? [signal] : [] };
-    return withinTime(this.shared.clock, timeoutMs, () => pending.response, options).catch(
-      (cause: unknown) => {
-        this.#leaveToNext(pending, key);
-        return { kind: 'failed', cause };
-      },
-    );
-  }
-
-  /** Lets the next caller inherit a claim in flight. If none has arrived when the store responds, a grant is released. */
-  #leaveToNext(pending: PendingAttempt, key: LocalKey): void {
-    pending.isUnwanted = true;
-    void pending.response.then(({ kind }) => {
-      if (!pending.isUnwanted || key.pending !== pending) return;
-      key.pending = undefined;
-      if (kind === 'granted') this.#releaseUnused(pending.claim);
-      this.#dropIfIdle(key);
-    });
-  }
-
-  /**
-   * @param underWay the claim's command, if it is still in flight and may yet take the key. The release is repeated
-   * when it settles.
-   */
-  #releaseUnused({ key, ownerId, ttlMs, permits }: LockClaim, underWay?: Promise<unknown>): void {
-    this.shared.releases.sendInBackground(this.store, { key, ownerId, keepForMs: 0, permits }, ttlMs, {
-      underWay,
-    });
-  }
-
   /**
    * Turns a grant into a hold. Releases it and returns undefined if the call cannot use it:
    *
@@ -523,9 +395,9 @@ export class StoreLocks {
     const isUsable = claim.ttlMs === request.timing.ttlMs && !isStale && !isAborted(request);
     if (isUsable && !this.#queues.isOutOfTurn(grant, policy))
       return this.#newHold(request, pending, grant, policy, key);
-    this.#releaseUnused(claim);
+    this.#attempts.releaseUnused(claim);
     if (isUsable) this.#queues.stay(policy);
-    else if (isAhead) this.#discarded.add(claim.key);
+    else if (isAhead) this.#attempts.discarded.add(claim.key);
     return undefined;
   }
 

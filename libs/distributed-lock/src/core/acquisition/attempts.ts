@@ -1,0 +1,159 @@
+// Sends the attempts to acquire the locks of one store, and releases those that no call will use. `StoreLocks`
+// (acquiring.ts) decides when to send one, and what to do with its response.
+
+import type { Releases } from '../renewal/releases.js';
+import { reliableMs } from '../renewal/lease-monitor.js';
+import { readInstant, type Clock, type Instant } from '../runtime/clock.js';
+import type { ConcurrencyLimit } from '../runtime/concurrency-limit.js';
+import { newOwnerId } from '../runtime/platform.js';
+import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
+import type { Busy, Grant, LockClaim, LockStore } from '../store/store.js';
+import { requireAcquireResponse } from '../store/store-responses.js';
+import type { AcquirePolicy, FailedAttempt, LockRequest } from './acquire-policy.js';
+import { DiscardedAttempts } from './discarded-attempts.js';
+import type { Fences } from './fence.js';
+import type { AcquireCommand, LocalKey, PendingAttempt } from './local-key.js';
+
+/** A placeholder for the response to a claim that has not been sent yet. */
+const NEVER = new Promise<never>(() => undefined);
+
+export class Attempts {
+  readonly discarded: DiscardedAttempts;
+
+  constructor(
+    private readonly store: LockStore,
+    private readonly concurrency: ConcurrencyLimit,
+    private readonly shared: {
+      readonly ownerName: string;
+      readonly clock: Clock;
+      readonly fences: Fences;
+      readonly releases: Releases;
+    },
+    private readonly dropIfIdle: (key: LocalKey) => void,
+  ) {
+    this.discarded = new DiscardedAttempts(shared.clock, store, shared.releases);
+  }
+
+  /** Sends an attempt with a new owner id, through the store or through another command. */
+  start(
+    request: LockRequest,
+    policy: Pick<AcquirePolicy, 'attemptTimeoutMs'>,
+    key: LocalKey,
+    through?: AcquireCommand,
+  ): PendingAttempt {
+    const { qualifiedKey, permits, timing } = request;
+    const ownerId = newOwnerId() + this.shared.ownerName;
+    const claim: LockClaim = { key: qualifiedKey, ownerId, ttlMs: timing.ttlMs, permits };
+    this.shared.fences.beforeClaim(request, claim);
+    const pending: PendingAttempt = {
+      claim,
+      sentAt: undefined,
+      response: NEVER,
+      isUnwanted: false,
+      hasResponse: false,
+      isAhead: through !== undefined,
+    };
+    pending.response = this.#send(
+      pending,
+      this.store.answersAtOnce ? Infinity : policy.attemptTimeoutMs,
+      through,
+    );
+    return (key.pending = pending);
+  }
+
+  /** An attempt has the timeout of the call that sent it. A call that inherits it applies its own timeout too. */
+  responseTo(
+    pending: PendingAttempt,
+    isInherited: boolean,
+    policy: AcquirePolicy,
+    key: LocalKey,
+  ): Promise<Grant | Busy | FailedAttempt> {
+    const { request } = policy;
+    const isReady = pending.hasResponse && !pending.isUnwanted;
+    const needsNoLimit = !request.signal && (isReady || !isInherited);
+    if (needsNoLimit) return pending.response;
+    return this.responseWithin(isInherited ? policy.attemptTimeoutMs : Infinity, pending, request, key);
+  }
+
+  /**
+   * Waits for the response. If `timeoutMs` passes or the caller's signal aborts first, the claim is left to the next
+   * caller.
+   */
+  responseWithin(
+    timeoutMs: number,
+    pending: PendingAttempt,
+    { signal }: LockRequest,
+    key: LocalKey,
+  ): Promise<Grant | Busy | FailedAttempt> {
+    pending.isUnwanted = false;
+    const options = { signals: signal ? [signal] : [] };
+    return withinTime(this.shared.clock, timeoutMs, () => pending.response, options).catch(
+      (cause: unknown) => {
+        this.leaveToNext(pending, key);
+        return { kind: 'failed', cause };
+      },
+    );
+  }
+
+  /** Lets the next caller inherit a claim in flight. If none has arrived when the store responds, a grant is released. */
+  leaveToNext(pending: PendingAttempt, key: LocalKey): void {
+    pending.isUnwanted = true;
+    void pending.response.then(({ kind }) => {
+      if (!pending.isUnwanted || key.pending !== pending) return;
+      key.pending = undefined;
+      if (kind === 'granted') this.releaseUnused(pending.claim);
+      this.dropIfIdle(key);
+    });
+  }
+
+  /**
+   * @param underWay the claim's command, if it is still in flight and may yet take the key. The release is repeated
+   * when it settles.
+   */
+  releaseUnused({ key, ownerId, ttlMs, permits }: LockClaim, underWay?: Promise<unknown>): void {
+    this.shared.releases.sendInBackground(this.store, { key, ownerId, keepForMs: 0, permits }, ttlMs, {
+      underWay,
+    });
+  }
+
+  /**
+   * After an error, a timeout or an invalid response, the store may have granted the lock. So the claim is then
+   * released.
+   */
+  #send(
+    pending: PendingAttempt,
+    timeoutMs: number,
+    through?: AcquireCommand,
+  ): Promise<Grant | Busy | FailedAttempt> {
+    const { claim } = pending;
+    let command: Promise<Grant | Busy> | undefined;
+    const send = (): Promise<Grant | Busy> => {
+      if (pending.isUnwanted) throw new Error('no caller was waiting for the key any more');
+      pending.sentAt = readInstant(this.shared.clock);
+      return (command = through?.send(claim) ?? this.store.tryAcquire(claim, timeoutMs));
+    };
+    const read = (raw: Grant | Busy): Grant | Busy => {
+      pending.hasResponse = true;
+      const response = requireAcquireResponse(raw);
+      const { monotonicMs: sentAtMs } = pending.sentAt as unknown as Instant;
+      const slept = this.shared.clock.monotonicMs() - sentAtMs >= reliableMs(claim.ttlMs);
+      if (slept && response.kind === 'granted') throw new Error('this process slept through its own lease');
+      return response;
+    };
+    const recover = (cause: unknown): FailedAttempt => {
+      if (pending.sentAt)
+        this.releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);
+      if (through) this.discarded.add(claim.key);
+      return { kind: 'failed', cause };
+    };
+    if (through)
+      return withinTime<Grant | Busy, Grant | Busy | FailedAttempt>(this.shared.clock, timeoutMs, send, {
+        read,
+        recover,
+      });
+    return this.concurrency.run<Grant | Busy, Grant | Busy | FailedAttempt>(timeoutMs, send, {
+      read,
+      recover,
+    });
+  }
+}
