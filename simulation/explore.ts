@@ -74,6 +74,7 @@ export function explore(
 }
 
 function newStory(world: LoadedWorld, seed: number): Story {
+  if (seed % 10 === 4) return world.billingOf(seed);
   return seed % 5 === 0 ? world.deploymentOf(seed) : world.storyOf(seed);
 }
 

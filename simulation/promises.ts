@@ -160,6 +160,12 @@ export class SimPromise {
     });
   }
 
+  static race(all: Iterable<unknown>): SimPromise {
+    return new SimPromise((resolve, reject) => {
+      for (const one of all) SimPromise.resolve(one).then(resolve, reject);
+    });
+  }
+
   static allSettled(all: Iterable<unknown>): SimPromise {
     const ended = [...all].map((one) =>
       SimPromise.resolve(one).then(

@@ -9,7 +9,7 @@ import type { Plugin } from 'esbuild';
 
 /** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for idempotency, for warnings, for the dashboard, and for metrics. */
 const UNUSED =
-  /(?:world\/(?:deployment|process|record-server|story)|serialization\/typed-json|warnings\/channel|runtime\/strict|keys\/unsafe-numbers|idempotency\/(?:purging|records\/idempotency-options)|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease))\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/channel|runtime\/strict|keys\/unsafe-numbers|idempotency\/(?:purging|records\/idempotency-options)|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease))\.ts$/;
 
 /** In the place of each thing that such a file exports, there is something that does nothing. */
 export const withoutUnused: Plugin = {
@@ -44,6 +44,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   AcquirePolicy: 'help timedOut',
   AmbientTransactions: 'watchRecord report',
   Attempts: 'leaveToNext',
+  Bank: 'requireFence',
   BaseHold: 'extend abandon requestStop terminate',
   ChainWarnings: 'beforeJoining once',
   ConcurrencyLimit: 'inTurn wait',

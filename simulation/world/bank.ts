@@ -45,14 +45,14 @@ export class Bank implements Server {
     const details = { key: '', store: 'default' };
     return {
       raise: ({ qualifiedKey: key, token, ownerId }: Lease) =>
-        this.#query(machine, 'raise the fence', () => {
+        this.query(machine, 'raise the fence', () => {
           const account = this.#account(key);
           if (account.fence > token) throw new FencedOutError('A newer owner is there.', details);
           Object.assign(account, { fence: token, fenceOwner: ownerId });
           this.witness.note(this.name, () => `knows that ${nameIn(ownerId)} owns ${key} now`);
         }),
       accept: ({ qualifiedKey: key, token }) =>
-        this.#query(machine, 'check a token', () => {
+        this.query(machine, 'check a token', () => {
           const account = this.#account(key);
           if (account.fence > token) throw new StaleTokenError('A newer owner is there.', details);
           if (account.fence < token) Object.assign(account, { fence: token, fenceOwner: '' });
@@ -61,12 +61,12 @@ export class Bank implements Server {
   }
 
   read(machine: Machine, key: string): Promise<number> {
-    return this.#query(machine, 'read', () => this.#account(key).version);
+    return this.query(machine, 'read', () => this.#account(key).version);
   }
 
   /** A write without any guard, as programs do it that do not use this library. */
   overwrite(machine: Machine, key: string, change: () => void): Promise<number> {
-    return this.#query(machine, 'write', () => {
+    return this.query(machine, 'write', () => {
       change();
       return (this.#account(key).version += 1);
     });
@@ -82,7 +82,7 @@ export class Bank implements Server {
     version: number,
     change?: () => void,
   ): Promise<number> {
-    return this.#query(machine, 'write', () => {
+    return this.query(machine, 'write', () => {
       const account = this.#account(key);
       const who = nameIn(ownerId);
       if (account.fence !== token || account.fenceOwner !== ownerId || account.token > token) {
@@ -112,13 +112,20 @@ export class Bank implements Server {
     });
   }
 
+  /** For the commit of a fenced transaction. */
+  requireFence({ qualifiedKey: key, token, ownerId }: Lease): void {
+    const { fence, fenceOwner } = this.#account(key);
+    if (fence !== token || fenceOwner !== ownerId)
+      throw new FencedOutError('A newer owner is there.', { key, store: 'default' });
+  }
+
   #account(key: string): Account {
     let account = this.#accounts.get(key);
     if (!account) this.#accounts.set(key, (account = { version: 0, token: 0, fence: 0, fenceOwner: '' }));
     return account;
   }
 
-  #query<T>(machine: Machine, what: string, work: () => T): Promise<T> {
+  query<T>(machine: Machine, what: string, work: () => T): Promise<T> {
     return new Promise((resolve, reject) => {
       const limit = machine.clock.schedule(DRIVER_TIMEOUT_MS, () => reject(new BankTimeout('no response')));
       this.network

@@ -1,5 +1,6 @@
 import { Account } from './account.js';
 import { Bank } from './bank.js';
+import { Billing } from './billing/index.js';
 import { Deployment } from './deployment.js';
 import { LockServer, type NewLockStore } from './lock-server.js';
 import { Machine } from './machine.js';
@@ -83,7 +84,8 @@ function record(story: Story, takesNotes: boolean, newLockStore?: NewLockStore):
   };
   const account = story.account && new Account(story.account, surroundings);
   const deployment = story.graceShare === undefined ? undefined : new Deployment(surroundings);
-  const scenario = account ?? deployment;
+  const billing = story.provider && new Billing(surroundings, network);
+  const scenario = account ?? deployment ?? billing;
   surroundings.bank.isSpared = account !== undefined;
   const machines = Array.from({ length: story.machines }, (_, i) => {
     const rate = 1 + (story.drift / 2) * (i % 2 === 0 ? -1 : 0.5);
@@ -111,6 +113,7 @@ function record(story: Story, takesNotes: boolean, newLockStore?: NewLockStore):
   witness.expect(witness.open.size === 0, 'every call comes to an end', () =>
     [...witness.open].map(({ who, what }) => `${who}: ${what}`).join(', '),
   );
+  billing?.audit();
   world.runUntil(world.nowMs + TIDY_MS);
   deployment?.audit();
   const living = new Set(machines.map(({ name }) => name));
@@ -145,5 +148,13 @@ function record(story: Story, takesNotes: boolean, newLockStore?: NewLockStore):
   };
 }
 
-export { deploymentOf, storyOf, FAULT_KINDS, type Act, type FaultKind, type Story } from './story.js';
+export {
+  billingOf,
+  deploymentOf,
+  storyOf,
+  FAULT_KINDS,
+  type Act,
+  type FaultKind,
+  type Story,
+} from './story.js';
 export type { Broken, Note } from './witness.js';

@@ -2,7 +2,7 @@
  * Stands in the place of `core/runtime/platform.ts` when the core is bundled for this world. Chance comes from the dice of the machine that runs
  * now, and the next turn of the event loop from its clock.
  */
-import { Dice } from './dice.js';
+import { Dice, seedOf } from './dice.js';
 import { SimStorage } from './jobs.js';
 import type { World } from './world.js';
 
@@ -31,9 +31,10 @@ export function newOwnerId(): string {
   return ids.toString(16).padStart(ID_LENGTH, '0');
 }
 
-/** No secret: only different for different texts. */
+/** No secret: only different for different texts. Long ones also differ at the start, because callers cut digests short. */
 export function sha256(text: string): string {
-  return text;
+  if (text.length < ID_LENGTH) return text;
+  return (seedOf(...[...text].map((letter) => letter.charCodeAt(0))) >>> 0).toString(36) + text;
 }
 
 export function processName(): string {

@@ -1,6 +1,8 @@
 import type {
   FinalAnswer,
   IdempotencyStore,
+  JournalStore,
+  JournalWrite,
   RecordClaim,
   RecordEnding,
   RecordRenewal,
@@ -31,6 +33,8 @@ export class RecordServer implements Server {
   readonly name = 'the record server';
   readonly receivesDuplicates = true;
   awayUntilMs = 0;
+  /** The ids of the calls that the journal has as unfinished. */
+  readonly openEntries = new Set<string>();
   readonly #machine: Machine;
   readonly #store: IdempotencyStore;
   readonly #truth = new Map<string, Truth>();
@@ -73,6 +77,7 @@ export class RecordServer implements Server {
     const store = this.#store;
     const send = <T>(what: string, work: (delivery: Delivery) => Promise<T>): Promise<T> =>
       this.network.send(machine, this, what, work);
+    const journal = store.journal as JournalStore;
     const who = machine.name; // messages of a process may arrive when the next one runs
     return {
       kind: store.kind,
@@ -86,7 +91,34 @@ export class RecordServer implements Server {
       read: (id) => send('read the record', () => store.read(id, 0)),
       purge: () => Promise.resolve(0),
       close: () => Promise.resolve(),
+      journal: {
+        open: () => Promise.resolve(),
+        get: (...args) => send('read the steps', () => journal.get(...args)),
+        put: (space, write) => send('write the steps', () => this.#put(who, space, write)),
+        takeDue: (...args) => send('sweep', () => journal.takeDue(...args)),
+        postpone: (...args) => send('postpone', () => journal.postpone(...args)),
+        list: (...args) => send('list', () => journal.list(...args)),
+        count: (...args) => send('count', () => journal.count(...args)),
+      },
     };
+  }
+
+  async #put(who: string, space: string, write: JournalWrite) {
+    const entry = await (this.#store.journal as JournalStore).put(space, write, 0);
+    const { id, isOpen, body } = entry;
+    if (isOpen) this.openEntries.add(id);
+    else this.openEntries.delete(id);
+    const verb = body === write.body ? 'takes' : 'rejects';
+    const shown = /"waiting":{.*?}|"steps".*/g;
+    this.witness.saw(id, `${verb} ${write.isOpen ? 'open' : 'closed'} steps`);
+    this.witness.note(this.name, () => {
+      const steps = write.body
+        .match(shown)
+        ?.join()
+        .replace(/,"(input|\w+AtMs|refusal)":("(\\.|[^"])*"|[\d.]+|{.*?"})/g, '');
+      return `${verb} the ${write.isOpen ? 'open' : 'closed'} entry of ${who} for ${id}: ${steps}`;
+    });
+    return entry;
   }
 
   async #claim(who: string, claim: RecordClaim, delivery: Delivery) {

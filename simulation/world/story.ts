@@ -40,6 +40,8 @@ export interface Story {
   readonly extendShare?: number;
   /** Makes the story a deployment: see deployment.ts. The grace period of each shutdown, as a share of the ttl. */
   readonly graceShare?: number;
+  /** Makes the story one of payments with steps: see billing/. What the provider offers against a repeated request. */
+  readonly provider?: 'keys' | 'look-up' | 'neither';
   /** Instead of all other users, there is one worker on each machine, and all of them book payments into one account. */
   readonly account?: AccountStory;
 }
@@ -132,4 +134,20 @@ export function storyOf(seed: number): Story {
 export function deploymentOf(seed: number): Story {
   const dice = new Dice(seedOf(seed, 78));
   return { ...storyOf(seed), graceShare: dice.spread(0.02, 4), ...(dice.chance(0.5) && { faults: {} }) };
+}
+
+/** A story of payments with steps. */
+export function billingOf(seed: number): Story {
+  const story = storyOf(seed);
+  const provider = new Dice(seedOf(seed, 79)).pick(['keys', 'look-up', 'neither'] as const);
+  // A look-up relies on the wall clocks for `inFlightMs`.
+  const faults = Object.entries(story.faults).filter(
+    ([kind]) => provider !== 'look-up' || kind !== 'clock-jumps',
+  );
+  return {
+    ...story,
+    provider,
+    faults: Object.fromEntries(faults),
+    calmAtMs: story.calmAtMs + story.ttlMs * 6,
+  };
 }
