@@ -207,6 +207,18 @@ describe('a recovery', () => {
     expect([requests, await calls.unfinished()]).toMatchObject([3, [{ reason: 'max-attempts' }]]);
   });
 
+  it('does not count the crashes before the first step, which would lock out every card unlisted', async () => {
+    const { boot, body, provider } = deployment();
+    let losses = 3;
+    const losingLock: Body = (...call) => {
+      if (losses-- > 0) for (const lease of locks.leases) lease.lose('taken-over');
+      return body(...call);
+    };
+    const { pay, locks } = await boot(billingWith(losingLock, { maxAttempts: 2 }));
+    expect([await pay(), await pay(), await pay()]).toEqual(['LEASE_LOST', 'LEASE_LOST', 'LEASE_LOST']);
+    expect([await pay(), provider.keys.length]).toEqual(['ok', 1]);
+  });
+
   const dropping: MethodDecorator = (_, __, descriptor: PropertyDescriptor) => {
     const original = descriptor.value;
     descriptor.value = function (id: string, card: string) {

@@ -73,7 +73,9 @@ export class ClaimedWork<T> {
   /** If the `onCrash` hook fails, the outcome stays unknown, and the next retry calls the hook again. */
   async #verdict(): Promise<CrashVerdict<T>> {
     const { onCrash, maxAttempts, steps } = this.call.options;
-    if (steps && (onCrash === 'reject' || this.record.attempt > maxAttempts)) return 'reject';
+    // With `recover`, the journal has proven that no step had an effect. An abandoned record would lock out every card.
+    const isExhausted = this.record.attempt > maxAttempts && !steps?.isRecoverable;
+    if (steps && (onCrash === 'reject' || isExhausted)) return 'reject';
     try {
       return await crashVerdict(this.call, this.record);
     } catch (error) {
