@@ -8,7 +8,7 @@ import {
 import { logWarningsWith } from '../../../libs/distributed-lock/src/core/index.js';
 import { eventually } from '../../support/eventually.js';
 import { connectionTo, deliver, dropRequest } from './faulty-store.js';
-import { Declined, failing, Provider, told, WITH_KEYS } from './provider.js';
+import { Declined, failing, Provider, RateLimited, told, WITH_KEYS } from './provider.js';
 
 /** One account in a database, as one ORM sees it. */
 export interface Books {
@@ -36,7 +36,7 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     const calls = new IdempotencyService({ store: connection.store, locks });
     const provider = new Provider();
     const call = { key, operation: expect.getState().currentTestName };
-    const classes = { Declined: { type: Declined } };
+    const classes = { Declined: { type: Declined }, RateLimited: { type: RateLimited } };
     const run = <T>(work: (attempt: Attempt) => Promise<T>) =>
       calls.runOnce<T>(call, { classes, around: (inner) => locks.withLock(key, inner) }, work);
     const charge = ({ step }: Attempt, card = 'visa') => step('charge', { card }, provider.charge, WITH_KEYS);
@@ -60,6 +60,21 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
       expectNoMarkers,
     };
   }
+
+  it('does not charge after it has released the stock, if the store misses the end of that call', async () => {
+    const { run, charge, book, balance, provider, puts } = await setUp();
+    provider.faults.push('rate-limit');
+    const pay = async (attempt: Attempt) => {
+      await book(attempt, 1, 'reserve');
+      await charge(attempt).catch(async (error: unknown) => {
+        await book(attempt, -1, 'release');
+        puts.push(dropRequest);
+        throw error;
+      });
+    };
+    expect([await told(run(pay)), await told(run(pay))]).toEqual([UNFINISHED, UNFINISHED]);
+    expect([provider.charges, await balance()]).toEqual([[], 0]);
+  });
 
   it('commits once, and keeps its marker for as long as the call is unfinished', async () => {
     const { run, charge, book, balance, markers, expectNoMarkers } = await setUp();

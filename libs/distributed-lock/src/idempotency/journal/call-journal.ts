@@ -39,6 +39,8 @@ export class CallJournal {
   #hasSeenEntry = false;
   /** The bodies that were sent with version 0. */
   readonly #firstBodies: string[] = [];
+  /** The steps as the store has confirmed them. */
+  #storedSteps = new Map<string, SavedStep>();
   #dueInMs = 0;
   #latest: Promise<unknown> | undefined;
   /** The write that waits for the one in flight. Concurrent steps share it. */
@@ -57,6 +59,11 @@ export class CallJournal {
   get hasStepWithEffect(): boolean {
     for (const step of this.steps.values()) if (hasEffect(step)) return true;
     return false;
+  }
+
+  /** True if the method has caught a refusal, and the store may not know that. */
+  get hasUnstoredCatch(): boolean {
+    return [...this.steps].some(([name, { isCaught }]) => isCaught && !this.#storedSteps.get(name)?.isCaught);
   }
 
   /** Whether this attempt has sent a write. */
@@ -95,7 +102,8 @@ export class CallJournal {
     const { journals, isOpen } = this;
     const { id, fence, keepMs, timeoutMs } = this.owner;
     const forMs = isOpen ? this.#dueInMs : keepMs;
-    const body = await journals.encode(id, isOpen ? this.saved : closed(this.saved));
+    const saved = isOpen ? this.saved : closed(this.saved);
+    const body = await journals.encode(id, saved);
     await journals.open();
     const version = this.#hasSeenEntry ? (this.#version += 1) : 0;
     if (version === 0) this.#firstBodies.push(body);
@@ -117,12 +125,15 @@ export class CallJournal {
     this.#hasSeenEntry = true;
     if (isForeign) return 'adopted';
     // Another body is that of an unconfirmed write of this attempt.
-    return version > 0 || stored.body === body ? 'written' : this.#send();
+    if (version === 0 && stored.body !== body) return this.#send();
+    this.#storedSteps = new Map(saved.steps);
+    return 'written';
   }
 
   #adopt({ call, steps }: SavedJournal): void {
     this.call = call;
     this.steps = new Map(steps);
+    this.#storedSteps = new Map(steps);
     this.mayGetLateWrite = true;
     this.owner.onAdopted?.();
   }

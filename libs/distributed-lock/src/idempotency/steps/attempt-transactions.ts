@@ -114,7 +114,8 @@ export class AttemptTransactions {
       known.mayBeCommitted = journal.call?.mayHaveCommitted === true;
       const callId = progress.begin();
       journal.update({ mayHaveCommitted: true });
-      if (isStored) return callId;
+      // The transaction may act on a caught refusal, as by releasing stock. Then a retry must not charge.
+      if (isStored && !journal.hasUnstoredCatch) return callId;
       await progress.save();
       if (journal.call?.callId === callId) return callId;
     }
