@@ -172,7 +172,8 @@ export class Lifecycle {
   }
 
   async #drain(period: Period, graceMs: number): Promise<void> {
-    period.closingAtMs = systemClock.monotonicMs();
+    // Only an application has requests. Without one, the core reads no clock but the one that it was given.
+    period.closingAtMs = this.delaysRejections ? systemClock.monotonicMs() : -Infinity;
     period.closing.abort();
     if (period.active > 0 && graceMs > 0) {
       const half = this.clock.schedule(graceMs / 2, () => period.halfOver.abort());
