@@ -24,7 +24,7 @@ export function handleWatcher(): () => () => string[] {
     created
       .filter(({ handle }) => !handle._destroyed && handle.hasRef?.())
       .filter(({ origin }) => !origin.stack?.includes('@jest/reporters'))
-      .map(({ type }) => type);
+      .map(({ type }) => (type === 'Deadline' ? 'Timeout' : type)); // deadlines share one older timer
   afterEach(() => void hook.disable());
   return () => {
     created = [];

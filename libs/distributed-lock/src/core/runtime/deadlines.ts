@@ -47,7 +47,7 @@ class Deadline extends AsyncResource implements Timer {
 
   /** Test runners ask this when they look for open handles. */
   hasRef(): boolean {
-    return this.keepsAlive;
+    return this.keepsAlive && shared.has(this);
   }
 }
 
@@ -64,6 +64,10 @@ class SharedTimer {
     this.#deadlines.add(deadline);
     if (deadline.keepsAlive && this.#keepingAlive++ === 0) this.#timeout?.ref?.();
     if (deadline.atMs < this.#armedForMs) this.#arm(deadline.atMs);
+  }
+
+  has(deadline: Deadline): boolean {
+    return this.#deadlines.has(deadline);
   }
 
   /** False if it has fired or was cancelled before. */
