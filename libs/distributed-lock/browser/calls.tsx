@@ -64,13 +64,8 @@ export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> })
   );
 }
 
-/** A reported call with steps is on one of the pages too. */
-export function callCount({
-  count: unfinished,
-  next,
-  reported,
-}: NonNullable<DashboardView['calls']>): number {
-  return unfinished + reported.filter((call) => !call.unfinished || next === '').length;
+export function callCount(calls: NonNullable<DashboardView['calls']>): number {
+  return calls.count + calls.reported.length;
 }
 
 function Row({ call }: { call: CallRow }): JSX.Element {

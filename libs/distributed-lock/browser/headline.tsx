@@ -123,7 +123,11 @@ function unfinished(calls: NonNullable<DashboardView['calls']>): Status | undefi
   if (total === 0) return undefined;
   const rows = [...calls.unfinished, ...calls.reported];
   const call = rows.find((row) => (row.unfinished ?? row.record)?.state === 'abandoned') ?? rows[0];
-  const title = [<b>{plural(total, 'call')}</b>, total === 1 ? ' is unfinished.' : ' are unfinished.'];
+  const title = [
+    calls.next && 'At least ',
+    <b>{plural(total, 'call')}</b>,
+    total === 1 ? ' is unfinished.' : ' are unfinished.',
+  ];
   if (!call) return { id: 'unfinished', tone: 'look', title };
   const { id, method, advice, failedRetries } = call;
   return {

@@ -20,8 +20,11 @@ import {
   IdempotencyService,
   LockConfigInvalidError,
   LockService,
+  memoryIdempotencyStore,
   memoryStore,
+  type IdempotencyStore,
   type LockStore,
+  type UnfinishedCall,
 } from 'nestjs-distributed-lock';
 import { LockDashboardModule, type LockDashboardOptions } from 'nestjs-distributed-lock/dashboard';
 
@@ -58,11 +61,16 @@ afterEach(async () => {
 
 async function serve(
   options: LockDashboardOptions = {},
-  { store = memoryStore(), adapter, prepare }: Serving = {},
+  { store = memoryStore(), records, adapter, prepare }: Serving = {},
 ): Promise<{ app: INestApplication; url: string; locks: LockService }> {
   @Module({
     imports: [
-      DistributedLockModule.forRoot({ store, name: 'office', shutdownGraceMs: 0 }),
+      DistributedLockModule.forRoot({
+        store,
+        name: 'office',
+        shutdownGraceMs: 0,
+        ...(records && { idempotency: { store: records } }),
+      }),
       LockDashboardModule.forRoot(options),
     ],
   })
@@ -77,6 +85,7 @@ async function serve(
 }
 interface Serving {
   readonly store?: LockStore | 'memory:';
+  readonly records?: IdempotencyStore;
   readonly adapter?: FastifyAdapter;
   readonly prepare?: (app: INestApplication) => void;
 }
@@ -275,5 +284,89 @@ describe('LockDashboardModule', () => {
     await eventually(() => expect(views.length).toBeGreaterThan(0));
     await app.close();
     await ended;
+  });
+});
+
+describe('the calls of the dashboard', () => {
+  const timeout = () => Promise.reject(new Error('timeout'));
+  const pay = (service: IdempotencyService) =>
+    service
+      .runOnce('payment:42', {}, async (attempt) => {
+        await attempt.step('reserve', { card: 'tok_secret' }, async () => 'result_secret', {
+          onUnknown: 'rerun',
+        });
+        await attempt.step('charge', {}, timeout, { onUnknown: 'reject' });
+      })
+      .catch(() => undefined);
+  const lastCalls = ({ views }: ReturnType<typeof watch>) => views.at(-1)?.['calls'];
+
+  it('cost an application without steps one command of the journal, even while retries fail', async () => {
+    const records = memoryIdempotencyStore();
+    const spies = (['open', 'get', 'list', 'count'] as const).map((name) =>
+      jest.spyOn(records.journal!, name),
+    );
+    const { app, url } = await serve({}, { records });
+    const service = app.get(IdempotencyService);
+    const page = watch(`${url}/locks/live`);
+    await service.runOnce('payout:42', {}, async () => {
+      await expect(service.runOnce('payout:42', { waitMs: 0 }, () => 1)).rejects.toThrow('in progress');
+      await eventually(() =>
+        expect(lastCalls(page)).toMatchObject({ reported: [{ key: 'payout:42', failedRetries: 1 }] }),
+      );
+    });
+    await eventually(() => expect(lastCalls(page)).toMatchObject({ reported: [] }));
+    expect(spies.map(({ mock }) => mock.calls.length)).toEqual([0, 0, 1, 0]);
+  });
+
+  it('include those of another process, without arguments and results, and are unknown during an outage', async () => {
+    const records = memoryIdempotencyStore();
+    const other = new IdempotencyService({ store: records });
+    open.push(other);
+    await pay(other);
+    const { url } = await serve({}, { records });
+    const page = watch(`${url}/locks/live`);
+    await eventually(() =>
+      expect(lastCalls(page)).toMatchObject({ count: 1, unfinished: [{ key: 'payment:42' }] }),
+    );
+    const details = await (await fetch(`${url}/locks/call?key=payment:42`)).text();
+    expect(details).toContain('"reserve":"done"');
+    expect(details + JSON.stringify(page.views)).not.toContain('secret');
+
+    jest.spyOn(records.journal!, 'list').mockRejectedValue(new Error('unavailable'));
+    await eventually(() => expect(lastCalls(page)).toMatchObject({ isUnavailable: true }));
+  });
+
+  it.each([
+    ['a read-only dashboard', { allowRelease: false }, {}, {}, 403, 'unknown'],
+    ['a failing guard', { guards: [{ canActivate: () => false }] }, {}, {}, 403, 'unknown'],
+    ['another site', {}, { 'sec-fetch-site': 'cross-site' }, {}, 403, 'unknown'],
+    ['no reason', {}, {}, { reason: ' ' }, 400, 'unknown'],
+    ['no revision', {}, {}, { revision: undefined }, 400, 'unknown'],
+    ['an unknown action', {}, {}, { action: 'delete' }, 400, 'unknown'],
+    ['no key', {}, {}, { key: 42 }, 400, 'unknown'],
+    ['a complete request', {}, {}, {}, 200, 'done'],
+  ])('are settled or not, with %s', async (_, options, headers, changes, status, charge) => {
+    const { app, url } = await serve(
+      { allowRelease: true, ...options },
+      { records: memoryIdempotencyStore() },
+    );
+    const service = app.get(IdempotencyService);
+    await pay(service);
+    const [{ id, revision }] = (await service.unfinished()) as [UnfinishedCall];
+    const response = await fetch(`${url}/locks/settle`, {
+      method: 'POST',
+      headers: { 'content-type': 'application/json', ...headers },
+      body: JSON.stringify({
+        key: id,
+        action: 'completed',
+        step: 'charge',
+        result: '1',
+        revision,
+        reason: 'paid',
+        ...changes,
+      }),
+    });
+    expect(response.status).toBe(status);
+    expect(await service.unfinished()).toMatchObject([{ steps: { charge } }]);
   });
 });

@@ -16,7 +16,7 @@ export interface CallsSnapshot {
   readonly next: string;
   /** The number of unfinished calls. With several pages, it omits later ones that are younger than `leaseMs`. */
   readonly count: number;
-  /** Other calls whose outcome is unknown, or that still run after a retry has failed. */
+  /** Calls without unfinished steps whose outcome is unknown, or that still run after a retry has failed. */
   readonly reported: readonly CallRow[];
   /** True if the store did not respond, so nothing is known. */
   readonly isUnavailable: boolean;
@@ -35,7 +35,7 @@ const RECHECK_MS = 30_000;
 
 interface Suspect extends ReportedRecord {
   readonly failedRetries: number;
-  /** When it was found done or absent. */
+  /** When it was found done, absent, or among the unfinished calls, which the pages list. */
   clearedAtMs?: number | undefined;
 }
 
@@ -104,8 +104,8 @@ export class CallWatch {
     const nowMs = this.clock.monotonicMs();
     if (nowMs - (suspect.clearedAtMs ?? -Infinity) < RECHECK_MS) return null;
     const call = await (openCalls.isInUse ? inspector.show(suspect) : inspector.showRecord(suspect));
-    const state = (call?.unfinished ?? call?.record)?.state;
-    const isCleared = !call || state === 'done' || state === 'absent';
+    const state = call?.record?.state;
+    const isCleared = !call?.record || state === 'done' || state === 'absent';
     suspect.clearedAtMs = isCleared ? nowMs : undefined;
     return isCleared || (state === 'running' && suspect.failedRetries === 0) ? null : this.rowOf(call);
   }

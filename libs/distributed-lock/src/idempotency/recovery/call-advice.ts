@@ -3,7 +3,7 @@
 
 import type { StoredRecord } from '../records/idempotency-store.js';
 import type { UnfinishedReason } from '../records/saved-call.js';
-import type { UnfinishedCall } from './unfinished-calls.js';
+import type { ListedCall } from './unfinished-calls.js';
 
 /**
  * - `completed`: the step has happened, with a result.
@@ -37,7 +37,15 @@ const REASONS: Readonly<Record<UnfinishedReason, string>> = {
     'Its recoveries have failed for retentionMs, and have stopped. Mend the cause, and start a recovery.',
 };
 
-export function adviceOnCall({ key, state, reason, step, steps, recoveries }: UnfinishedCall): CallAdvice {
+export function adviceOnCall({
+  key,
+  state,
+  reason,
+  step,
+  steps,
+  recoveries,
+  hasRecover,
+}: ListedCall): CallAdvice {
   if (key === '')
     return {
       status: 'unreadable',
@@ -51,7 +59,7 @@ export function adviceOnCall({ key, state, reason, step, steps, recoveries }: Un
   if (stepState && stepState !== 'refused') actions.push('completed');
   if (stepState === 'unknown' || (stepState === 'done' && reason === 'input-changed'))
     actions.push('no-effect');
-  if (reason !== 'no-recover') actions.push('recover');
+  if (hasRecover) actions.push('recover');
   actions.push('resolve');
   if (reason) {
     const status = state === 'abandoned' || reason === 'gave-up' ? 'needs an operator' : 'waits for a retry';

@@ -1,7 +1,7 @@
 // Passes failed retries, takeovers, unknown outcomes and the changes of operators to the report of this process, and logs
 // takeovers. `IdempotencyService` calls it with each event of a call.
 
-import { warn, type LockService, type ReportedRecord } from '../../core/index.js';
+import { hasCode, warn, type LockService, type ReportedRecord } from '../../core/index.js';
 import type { IdempotencyHappening } from '../records/idempotency-events.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
@@ -27,7 +27,9 @@ export class CallReports {
         this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
         return this.#noteUnknown(record);
       case 'failed':
-        if (event.ending === 'lapsed') this.#noteUnknown(record);
+        // The journal lists the calls with unfinished steps, so they need no place in the report.
+        if (event.ending === 'lapsed' && !hasCode(event.cause, 'IDEMPOTENCY_UNFINISHED'))
+          this.#noteUnknown(record);
         return;
       case 'lease-lost':
         return this.#noteUnknown(record);
