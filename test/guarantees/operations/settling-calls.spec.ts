@@ -2,6 +2,7 @@ import { createRequire } from 'node:module';
 import { join } from 'node:path';
 
 import {
+  IdempotencyLeaseLostError,
   IdempotencyService,
   LockService,
   type IdempotencyServiceOptions,
@@ -277,11 +278,13 @@ describeOn(['redis', 'postgres', 'mariadb', 'sqlite'], 'Settling calls on the co
     );
   });
 
-  it('logs a takeover', async () => {
+  it('logs a takeover after a lost lease, and not the retry of a failed step', async () => {
     const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
-    await crash('payout:42');
+    const lost = new IdempotencyLeaseLostError('lost', { reason: 'expired' });
+    await service.runOnce('payout:42', {}, () => Promise.reject(lost)).catch(() => undefined);
+    for (let i = 0; i < 2; i += 1) await pay('payment:42', timeout(), service, 'rerun');
     await service.runOnce('payout:42', {}, () => 'paid');
-    const warnings = [...warn.mock.calls];
+    const warnings = warn.mock.calls.filter(([, options]) => Object(options).code !== 'CALL_UNFINISHED');
     warn.mockRestore();
     expect(warnings).toEqual([
       [expect.stringContaining('"payout:42"'), expect.objectContaining({ code: 'CALL_TAKEN_OVER' })],

@@ -18,7 +18,8 @@ export class CallReports {
   note(record: NamedRecord, event: IdempotencyHappening): void {
     switch (event.type) {
       case 'claimed':
-        if (!event.takenOver) return;
+        // An attempt that leaves its record lapsed with an ordinary error is not counted, and its caller has the error.
+        if (!event.takenOver || event.attempt === 1) return;
         warn('CALL_TAKEN_OVER', { label: record.label, key: record.key });
         return this.locks?.inspector.mainActivity.noteTakeover(record.label);
       case 'in-progress':

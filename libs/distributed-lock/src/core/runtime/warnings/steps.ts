@@ -12,7 +12,7 @@ export const STEP_WARNINGS = {
   CALL_TAKEN_OVER: {
     title: 'An attempt has taken over a call whose outcome is unknown',
     message: ({ label, key }: Values<'label' | 'key'>) =>
-      `A retry or a recovery has taken over "${key}" (${label}). The earlier attempt has crashed, lost its lease or failed halfway.`,
+      `A retry or a recovery has taken over "${key}" (${label}). An earlier attempt has crashed, lost its lease, or failed with an unknown outcome.`,
     fix: 'If the method has an effect outside a step, and its receiver ignores the idempotency key, check for a duplicate.',
   },
   CALL_UNFINISHED: {
