@@ -128,6 +128,25 @@ describe('a stale owner', () => {
     expect(provider.keys).toEqual([]);
   });
 
+  it('keeps its own error as the cause, if a successor has the journal', async () => {
+    const { run, replica, charge, clock } = setUp();
+    const [charged, resumed] = [deferred(), deferred()];
+    const stale = run(async (attempt) => {
+      await charge(attempt);
+      charged.resolve();
+      await resumed.promise;
+      throw new Error('stale write');
+    }).catch((error: unknown) => error);
+    await charged.promise;
+    clock.block(2 * LEASE_MS);
+    await told(replica().run(failing()));
+    resumed.resolve();
+    expect(await stale).toMatchObject({
+      code: 'IDEMPOTENCY_LEASE_LOST',
+      cause: { code: UNFINISHED, cause: { message: 'stale write' } },
+    });
+  });
+
   it('cannot undo what an operator has decided', async () => {
     const { run, replica, clock } = setUp();
     const [sent, responded] = [deferred(), deferred()];

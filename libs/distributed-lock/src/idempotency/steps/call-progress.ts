@@ -149,7 +149,7 @@ export class CallProgress {
 
   /** Stores how an attempt without a result has ended, and when the recovery is due. */
   async leave(error: unknown): Promise<void> {
-    const { journal, call } = this;
+    const { journal, call, blockedBy } = this;
     if (!this.isUnfinished) return;
     const isRecovery = call.options.steps?.recovery !== undefined;
     if (!isRecovery) journal.update({ recoveries: 0 });
@@ -160,7 +160,10 @@ export class CallProgress {
     const saved = journal.call;
     const reason = saved && reasonToWait(saved);
     // If this fails, the entry stays due after its lease, and the next attempt finds out the rest.
-    await this.save(reason ? REMINDER_MS : saved ? pauseMs(saved) : 0).catch(() => undefined);
+    await this.save(reason ? REMINDER_MS : saved ? pauseMs(saved) : 0).catch((failure: unknown) => {
+      // A successor has the entry. That must not hide the error of this attempt, such as `FENCED_OUT`.
+      if (failure === this.blockedBy) this.blockedBy = blockedBy;
+    });
     if (reason && journal.isOpen && this.#mayChangeEntry)
       call.emit({ type: 'unfinished', method: saved.method, step: currentStepOf(journal.saved), reason });
   }
