@@ -17,6 +17,11 @@ const DEPLOYMENT: Partial<Story> = {
   calmAtMs: 8_000,
 };
 
+/** Payments with steps at this kind of provider. */
+function billing(provider: Story['provider'], faults: Story['faults']): Partial<Story> {
+  return { provider, faults, ttlMs: 1_000, latencyMs: 5, calmAtMs: 12_000 };
+}
+
 /** The simulation finds each of them. If it does not, it is blind for one of the rules. */
 export const MISTAKES: readonly Mistake[] = [
   // When a lease ends
@@ -407,5 +412,98 @@ export const MISTAKES: readonly Mistake[] = [
     instead: "if (state !== 'open' || ",
     write: 'if (',
     among: DEPLOYMENT,
+  },
+  // Steps
+  {
+    rule: 'a rate limit proves nothing about an earlier request',
+    file: 'idempotency/steps/step.ts',
+    instead: 'return !followsUnknown && isRefusal',
+    write: 'return isRefusal',
+    among: billing('keys', { 'answer-lost': 0.1 }),
+  },
+  {
+    rule: 'a step gets a new key after a refusal',
+    file: 'idempotency/steps/step.ts',
+    instead: 'refusals: begun.refusals + 1',
+    write: 'refusals: begun.refusals',
+    among: billing('keys', {}),
+  },
+  {
+    rule: 'a look-up proves nothing while the request may be on its way',
+    file: 'idempotency/steps/step.ts',
+    instead: '>= inFlightMs',
+    write: '>= 0',
+    among: billing('look-up', { 'request-late': 0.1 }),
+  },
+  {
+    rule: 'a step is not sent again if the provider cannot tell',
+    file: 'idempotency/steps/step.ts',
+    instead: "if (verdict === 'reject') throw progress.waitForOperator('unknown-step', this.name);",
+    write: "if (verdict === 'reject') return 'rerun';",
+    among: billing('neither', { 'machine-dies': 0.02 }),
+  },
+  {
+    rule: 'the owner is checked between the journal write and the request',
+    file: 'idempotency/steps/step.ts',
+    instead: 'progress.requireOwner();\n      return begun;',
+    write: 'return begun;',
+    among: billing('neither', { 'machine-stops': 0.1, 'request-late': 0.05 }),
+  },
+  {
+    rule: 'a takeover overwrites no steps that it has not seen',
+    file: 'idempotency/records/journal-store.ts',
+    instead: '{ ...stored, fence: write.fence, version: 0 }',
+    write: 'write',
+    among: billing('neither', { 'machine-dies': 0.02 }),
+  },
+  {
+    rule: 'an unfinished call is not continued with another card',
+    file: 'idempotency/steps/call-progress.ts',
+    instead: '!this.isSameRequest(saved.fingerprint)',
+    write: 'false',
+    among: billing('keys', { 'answer-lost': 0.1 }),
+  },
+  {
+    rule: 'the caller of an unfinished call learns that its outcome is unknown',
+    file: 'idempotency/steps/call-progress.ts',
+    instead:
+      "return unfinished(this.call, 'it has had an effect, or may have, and this attempt has failed', error);",
+    write: 'return error;',
+    among: billing('keys', { 'answer-lost': 0.1 }),
+  },
+  {
+    rule: 'a caught refusal is not tried again',
+    file: 'idempotency/steps/steps.ts',
+    instead: 'isCaught: true',
+    write: 'isCaught: false',
+    among: billing('keys', { 'answer-lost': 0.1 }),
+  },
+  {
+    rule: 'a caught refusal is stored before the next transaction',
+    file: 'idempotency/steps/attempt-transactions.ts',
+    instead: ' && !journal.hasUnstoredCatch',
+    write: '',
+    among: billing('keys', { 'request-lost': 0.05, 'server-error': 0.1 }),
+  },
+  {
+    rule: 'a marker stays while its call is unfinished',
+    file: 'idempotency/steps/steps.ts',
+    instead: '!progress.isUnfinished && this.#transactions.hasCommitted',
+    write: 'this.#transactions.hasCommitted',
+    among: billing('keys', { 'answer-lost': 0.1 }),
+  },
+  {
+    rule: 'a call that nobody retries is recovered',
+    file: 'idempotency/recovery/sweeps.ts',
+    instead: 'if (!reason) return await this.#recover(entry, call);',
+    write: 'if (!reason) return;',
+    among: billing('keys', { 'machine-dies': 0.02 }),
+  },
+  {
+    rule: 'crashes before the first step lock out no card',
+    file: 'idempotency/attempts/claimed-work.ts',
+    instead: ' && !steps?.isRecoverable',
+    write: '',
+    among: billing('keys', { 'machine-stops': 0.2 }),
   },
 ];

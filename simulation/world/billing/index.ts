@@ -10,7 +10,7 @@ import {
 import type { Machine } from '../machine.js';
 import type { Network } from '../network.js';
 import type { Surroundings } from '../surroundings.js';
-import { Declined, type Call } from '../witness.js';
+import { Declined } from '../witness.js';
 import { Books, type Write } from './books.js';
 import { Provider, RateLimited, type Payment } from './provider.js';
 
@@ -27,6 +27,7 @@ interface Bill {
   isBooked: boolean;
   reserved: number;
   receipts: number;
+  points: number;
 }
 
 /** Somebody who wants to pay one bill with one card. */
@@ -74,6 +75,7 @@ export class Billing {
       isBooked: false,
       reserved: 0,
       receipts: 0,
+      points: 0,
     };
     this.bills.set(name, bill);
     return bill;
@@ -101,7 +103,8 @@ export class Billing {
       const latestMs = world.nowMs + SETTLE_MS;
       while (!world.isOver && isBusy() && world.nowMs < latestMs) world.runUntil(world.nowMs + story.ttlMs);
     };
-    const isBusy = (): boolean => recordServer.openEntries.size + recordServer.running.length > 0;
+    const isBusy = (): boolean =>
+      witness.open.size + recordServer.openEntries.size + recordServer.running.length > 0;
     world.runUntil(world.nowMs + story.ttlMs * 5); // until the latest message has arrived
     runWhile(isBusy);
     witness.expect(!isBusy(), 'every call that has begun is finished', () =>
@@ -110,7 +113,7 @@ export class Billing {
     this.#auditBooks();
     for (const [name, { charge }] of this.bills)
       if (!charge) this.#replica?.pay(this.newCustomer('good', name));
-    runWhile(() => witness.open.size > 0 || isBusy());
+    runWhile(isBusy);
     for (const [name, { charge }] of this.bills)
       witness.expect(charge !== undefined, 'no good card is locked out', () => name);
     this.#auditBooks();
@@ -118,8 +121,9 @@ export class Billing {
 
   #auditBooks(): void {
     const { witness } = this.around;
-    for (const [name, { method, charge, isBooked, reserved, receipts }] of this.bills) {
+    for (const [name, { method, charge, isBooked, reserved, receipts, points }] of this.bills) {
       witness.expect(!charge || isBooked, 'every charge is booked', () => name);
+      witness.expect(points === Number(isBooked), 'a transaction beside a step commits once', () => name);
       witness.expect(!charge || receipts > 0, 'the steps after a booking run too', () => name);
       witness.expect(
         reserved === Number(method === 'reserves' && charge !== undefined),
@@ -165,11 +169,17 @@ class Replica {
   }
 
   start(): void {
-    this.#records.sweeps.add(METHOD, (recovery) =>
-      this.#run(JSON.parse(recovery.call.args as string) as Customer, undefined, recovery),
-    );
+    const { witness, story } = this.billing.around;
+    this.#records.sweeps.add(METHOD, (recovery) => {
+      const customer = JSON.parse(recovery.call.args as string) as Customer;
+      const { name: who, life } = this.machine;
+      const call = { who, life, what: `the recovery of ${customer.bill} for ${customer.name}`, begun: 0 };
+      witness.open.add(call);
+      witness.note(who, () => `begins ${call.what}`);
+      return this.#run(customer, recovery).finally(() => witness.open.delete(call));
+    });
     void this.#records.journals.open();
-    for (let user = 0; user < this.billing.around.story.users; user += 1) void this.#serve();
+    for (let user = 0; user < story.users; user += 1) void this.#serve();
     if (this.machine.index === 0) void this.#operate();
   }
 
@@ -212,7 +222,7 @@ class Replica {
     witness.open.add(call);
     witness.note(call.who, () => `calls ${call.what}`);
     try {
-      const chargeId = await this.#run(customer, call);
+      const chargeId = await this.#run(customer);
       witness.note(call.who, () => `${call.what} returns ${chargeId}`);
       witness.expect(
         truth.isBooked && truth.charge?.chargeId === chargeId && truth.charge.customer === name,
@@ -231,7 +241,7 @@ class Replica {
   }
 
   /** As `@Idempotent('<bill>', { recover: true })` and `@Locked('<bill>')` call the method. */
-  #run({ name, bill }: Customer, call?: Call, recovery?: Recovery): Promise<string> {
+  #run({ name, bill }: Customer, recovery?: Recovery): Promise<string> {
     const describe = () => ({ method: METHOD, args: JSON.stringify({ name, bill }) });
     const options = {
       fingerprint: name,
@@ -239,7 +249,6 @@ class Replica {
       steps: { isRecoverable: true, recovery, describe },
       around: (work: () => Promise<string>) => this.#locks.withLock(bill, {}, work),
     };
-    if (!call) this.billing.around.witness.note(this.machine.name, () => `recovers ${bill} of ${name}`);
     return this.#records.runOnce(bill, options, (attempt) => this.#method(attempt, bill, name));
   }
 
@@ -278,7 +287,10 @@ class Replica {
       bill.isBooked = true;
     });
     const mail = () => bank.query(machine, 'mail the receipt', () => (bill.receipts += 1));
-    await attempt.step('receipt', name, mail, { onUnknown: 'rerun' });
+    await Promise.all([
+      attempt.step('receipt', name, mail, { onUnknown: 'rerun' }),
+      commit('points', () => (bill.points += 1)),
+    ]);
     return chargeId;
   }
 
