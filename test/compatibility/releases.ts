@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 
-import type { Commands } from './replica-process.js';
+import type { Commands as SharedCommands } from './replica-process.js';
 
 const COMMITS = { '0.1': '0b14c72', '0.2': '6c55342', '0.3': 'a37ae7cb', '0.4': '70c22d40' };
 export type Release = keyof typeof COMMITS;
@@ -13,15 +13,15 @@ const REPOSITORY = join(import.meta.dirname, '../..');
 const APPLICATION = 'test/compatibility/replica-process.ts';
 
 /** The application in a process of its own. It takes one command at a time. */
-export class Replica {
+export class Replica<Commands extends Record<string, (...args: never[]) => unknown> = SharedCommands> {
   readonly #child;
   readonly #exited;
 
-  constructor(version: Release | 'present') {
-    const root = version === 'present' ? REPOSITORY : checkOut(version);
+  constructor(version: Release | 'present', application = APPLICATION) {
+    const root = version === 'present' ? REPOSITORY : checkOut(version, application);
     this.#child = fork(
       join(REPOSITORY, 'test/support/processes/run-typescript.mjs'),
-      [join(root, APPLICATION), version],
+      [join(root, application), version],
       { serialization: 'advanced', execArgv: ['--no-warnings'] },
     );
     this.#exited = once(this.#child, 'exit').then(() => [{ error: `the replica of ${version} has exited` }]);
@@ -39,6 +39,10 @@ export class Replica {
     return value;
   }
 
+  signal(signal: 'SIGSTOP' | 'SIGCONT') {
+    this.#child.kill(signal);
+  }
+
   async kill() {
     this.#child.kill('SIGKILL');
     await this.#exited;
@@ -46,7 +50,7 @@ export class Replica {
 }
 
 /** Takes the sources of a release from the git history, and puts the application beside them. */
-function checkOut(release: Release) {
+function checkOut(release: Release, application: string) {
   const root = join(REPOSITORY, '.cache/releases', release);
   if (!existsSync(join(root, 'tsconfig.json'))) {
     mkdirSync(root, { recursive: true });
@@ -59,7 +63,7 @@ function checkOut(release: Release) {
   }
   const { paths } = JSON.parse(readFileSync(join(root, 'tsconfig.json'), 'utf8')).compilerOptions;
   const sourceOf = (name: string) => `../../${paths[name][0]}`;
-  for (const file of [APPLICATION, 'test/support/store-places.ts']) {
+  for (const file of [application, 'test/support/store-places.ts']) {
     mkdirSync(dirname(join(root, file)), { recursive: true });
     writeFileSync(
       join(root, file),
