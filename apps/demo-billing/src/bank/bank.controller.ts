@@ -41,7 +41,7 @@ export class BankController {
   }
 
   @Post('transfers')
-  @Idempotent({ caller: 'anybody' }) // there is one operator
+  @Idempotent({ caller: 'anybody', onlyDelegates: true }) // there is one operator
   @ApiOperation({ summary: 'Move money between two accounts' })
   @ApiCreatedResponse({ type: TransferDto })
   @ApiNotFoundResponse({ description: 'There is no such account.' })

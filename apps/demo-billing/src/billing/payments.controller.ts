@@ -38,9 +38,11 @@ export class PaymentsController {
   /**
    * There are two records. This one recognises the client's retry by its key. The one in `settle()` recognises the
    * invoice, so a second key for the same invoice causes no second charge.
+   *
+   * With `onlyDelegates`, a client that finds the invoice busy is told that nothing has started.
    */
   @Post(':id/pay')
-  @Idempotent({ caller })
+  @Idempotent({ caller, onlyDelegates: true })
   @ApiOperation({ summary: 'Pay an invoice' })
   @ApiInvoiceId()
   @ApiBody({ type: NewPaymentDto, required: false })
@@ -59,7 +61,7 @@ export class PaymentsController {
 
   /** An invoice may have many refunds, so the client's key tells them apart. */
   @Post(':id/refunds')
-  @Idempotent({ caller })
+  @Idempotent({ caller, onlyDelegates: true })
   @ApiOperation({ summary: 'Refund a part of a paid invoice' })
   @ApiInvoiceId()
   @ApiCreatedResponse({ type: RefundDto, description: 'The money is back on the card.' })
