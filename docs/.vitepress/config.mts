@@ -154,6 +154,8 @@ export default defineConfig({
           page('Drizzle', '/recipes/drizzle'),
           page('Kysely', '/recipes/kysely'),
           page('@Transactional()', '/recipes/transactional'),
+          page('Stripe', '/recipes/stripe'),
+          page('A bank without keys', '/recipes/bank'),
           page('Transfers', '/recipes/transfers'),
           page('Multi-tenancy', '/recipes/tenants'),
           page('Webhooks', '/recipes/webhooks'),
