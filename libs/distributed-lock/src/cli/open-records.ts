@@ -47,9 +47,10 @@ async function loadEncryption(file: string): Promise<ResultEncryption> {
     throw new UsageError(`There is no file "${file}" for --encryption. Compile the application first.`);
   const exported = (await import(pathToFileURL(resolve(file)).href)) as Record<string, unknown>;
   // `default` is the default export of an ES module, or all exports of a CommonJS one.
-  const candidates = [exported, exported['default']].flatMap(
-    (one) => [one, ...Object.values(one ?? {})] as unknown[],
-  );
+  const candidates = [exported, exported['default']].flatMap((one) => [
+    one,
+    ...Object.values((one ?? {}) as Record<string, unknown>),
+  ]);
   const found = candidates.find(isEncryption);
   if (found) return found;
   throw new UsageError(

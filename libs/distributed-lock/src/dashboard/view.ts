@@ -66,7 +66,7 @@ export interface ShownStaleWrite extends StaleWrite {
 
 export interface DashboardView
   extends
-    Omit<RecentActivity, 'lateWrites' | 'timeouts' | 'failedRetries' | 'unknownOutcomes'>,
+    Omit<RecentActivity, 'lateWrites' | 'timeouts' | 'failedRetries'>,
     Pick<Snapshot, 'only' | 'answerMs' | 'awayMs' | 'ageMs' | 'unlisted' | 'calls'>,
     Pick<About, 'namespace' | 'mayRelease' | 'store'> {
   readonly lateWrites: readonly ShownStaleWrite[];
@@ -152,7 +152,7 @@ export function viewOf(
   const calls = new Map<string, WaitingCalls[]>();
   for (const one of waiting) calls.set(one.qualifiedKey, [...(calls.get(one.qualifiedKey) ?? []), one]);
   const callsFor = ({ qualifiedKey }: HeldLock): readonly WaitingCalls[] => calls.get(qualifiedKey) ?? [];
-  const { timeouts, failedRetries, unknownOutcomes: _, ...past } = activity;
+  const { timeouts, failedRetries, ...past } = activity;
   const retriesByRecord = new Map(failedRetries?.sums.map(([name, sum]) => [recordNamed(name).id, sum]));
   const failures = new Map(timeouts.sums);
 

@@ -443,8 +443,7 @@ export class IdempotencyService {
       emit: (details) => {
         this.#reports.note(identity, details);
         this.#listeners.emit(identity, details);
-        if (run && !options.perTick && details.type === 'replayed')
-          this.#checkReplay(call as RunOnceCall, run);
+        if (run && !options.perTick && details.type === 'replayed') this.#checkReplay(call, run);
       },
     };
     return call;
