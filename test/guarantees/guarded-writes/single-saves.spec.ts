@@ -201,6 +201,25 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
       expect(await locked(() => verbsOf(() => save({ id, label })))).toEqual(USUAL);
     });
 
+    it('while another branch reads under the lock', () =>
+      locked(async () => {
+        const blocker = outsider.dataSource.createQueryRunner();
+        opened.atEnd(() => blocker.release());
+        const otherId = `${id}-other`;
+        await outsider.repository(Bill).insert({ id: otherId });
+        await blocker.startTransaction();
+        await blocker.query(`SELECT id FROM bill WHERE id = '${otherId}' FOR UPDATE`);
+        const reading = owner.dataSource.transaction((manager) =>
+          manager.findOne(Bill, { where: { id: otherId }, lock: { mode: 'pessimistic_write' } }),
+        );
+        await until('the read is sent', () => sent.take().some((sql) => /bill.*FOR UPDATE/.test(sql)));
+        const beside = await pay();
+        await blocker.commitTransaction();
+        await reading;
+
+        expect([beside, await pay()]).toEqual([USUAL, ONE]);
+      }));
+
     it('under a second lock', async () => {
       expect(await owner.locks.withLock('bill:other', () => locked(() => pay()))).toEqual(USUAL);
     });

@@ -45,7 +45,10 @@ and COMMIT are omitted. The write then has the guarantees of \`update()\`. To ke
 
 ${table([
   ['Part', 'Condition'],
-  ['Call', 'The lock of the row is the only lock held. No transaction is open. No option is set but `data`.'],
+  [
+    'Call',
+    'The lock of the row is the only lock held. No transaction is open, and no other load of fenced rows runs under the lock. No option is set but `data`.',
+  ],
   ['Object', 'It is one row that exists. No relation is set, and the object is not frozen.'],
   [
     'Entity',

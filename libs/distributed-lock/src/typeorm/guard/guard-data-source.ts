@@ -366,7 +366,7 @@ function install(
   const singleSaves = new SingleSaves(shared, singleStatementSave, () => idleLimits.isDirect);
   const foreignSubscribers = dataSource.subscribers.length;
   if (policy.observing) tolerateFailedRaises(fence);
-  const { stamps, builders, check } = putGuardsIntoWrites(shared);
+  const { stamps, builders, check } = putGuardsIntoWrites(shared, singleSaves);
   new EntityManagers(shared, sqlite?.turns ?? noTurns, singleSaves).intercept();
   guardStatements(
     shared,
@@ -400,7 +400,10 @@ function install(
  * Before TypeORM writes, it notifies its subscribers, and builds the statement with a query builder. The guard hooks
  * into both.
  */
-function putGuardsIntoWrites(shared: GuardDependencies): {
+function putGuardsIntoWrites(
+  shared: GuardDependencies,
+  singleSaves: SingleSaves,
+): {
   stamps: RowStamps;
   builders: BuilderGuards;
   check: StatementCheck;
@@ -421,7 +424,9 @@ function putGuardsIntoWrites(shared: GuardDependencies): {
       );
       if (!fenced) return query();
       const call = currentPersistCall();
-      return call ? (call.single?.read(builder, query) ?? query()) : trackQuery(fenced.metadata.name, query);
+      return singleSaves.noteRead(
+        call ? (call.single?.read(builder, query) ?? query()) : trackQuery(fenced.metadata.name, query),
+      );
     },
     relation: (...change) => junctions.changeRelation(...change),
   });

@@ -12,7 +12,7 @@ import type {
   ObjectLiteral,
 } from 'typeorm';
 
-import { contextLeases } from '../../../core/index.js';
+import { contextLeases, type Lease } from '../../../core/index.js';
 import type { Dialect } from '../../../sql/index.js';
 import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
 import { isUnfenced } from '../calls/call-context.js';
@@ -46,6 +46,8 @@ export class SingleSaves {
   /** The entities whose rows are updated with one statement. */
   readonly #entities = new Map<EntityMetadata, FencedEntity>();
   readonly #ownSubscribers = new Set<EntitySubscriberInterface>();
+  /** By lock: how many loads of fenced rows are running under it. */
+  readonly #reads = new WeakMap<Lease, number>();
 
   /** @param canCancel whether a statement that outlasts its lock can be cancelled. If not, only the check before COMMIT stops it */
   constructor(
@@ -72,8 +74,30 @@ export class SingleSaves {
     const entity = row && this.#entityOf(args.target ?? row.constructor);
     if (!row || !entity || !hasOnlyData(args.options) || !this.canCancel()) return undefined;
     if (this.#hasSubscriber(entity.metadata) || !this.#hasOwnLock(entity, row)) return undefined;
-    const save = new SingleSave(this.shared.dialect, entity.metadata, row, args);
+    const lease = contextLeases()[0] as Lease;
+    const save = new SingleSave(
+      this.shared.dialect,
+      entity.metadata,
+      row,
+      args,
+      () => !this.#reads.get(lease),
+    );
     return save.isOnlyRow ? save : undefined;
+  }
+
+  /**
+   * Called with each load of fenced rows. A running one may belong to another branch that is about to save the same row. If its
+   * SELECT saw this write, TypeORM would undo the write. That can happen with a transaction too, but far less often, because the
+   * write commits two round trips later.
+   */
+  noteRead<T>(read: Promise<T>): Promise<T> {
+    const [lease] = this.#entities.size > 0 ? contextLeases() : [];
+    if (!lease) return read;
+    const count = (step: number): void => void this.#reads.set(lease, (this.#reads.get(lease) ?? 0) + step);
+    const end = (): void => count(-1);
+    count(1);
+    read.then(end, end);
+    return read;
   }
 
   #entityOf(target: unknown): FencedEntity | undefined {
@@ -115,6 +139,7 @@ export class SingleSave {
     private readonly metadata: EntityMetadata,
     private readonly row: object,
     private readonly args: SaveArguments,
+    private readonly isAlone: () => boolean,
   ) {}
 
   /**
@@ -153,7 +178,7 @@ export class SingleSave {
     const { metadata, row } = this;
     if (!this.#stored || !this.isOnlyRow || !metadata.compareEntities(row, this.#stored)) return false;
     // After the UPDATE, TypeORM assigns generated values and nulls. That fails on a frozen object.
-    return isAssignable(row, metadata);
+    return isAssignable(row, metadata) && this.isAlone();
   }
 }
 
