@@ -78,7 +78,7 @@ describe('a Mongoose service', () => {
       return order.toObject();
     }
 
-    @Idempotent('payment:<order._id>')
+    @Idempotent('document:<order._id>')
     async document(order: Order) {
       return order;
     }

@@ -3,7 +3,7 @@
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import { hasCode, isLockError, type Lifecycle } from '../core/index.js';
+import { hasCode, isLockError, systemClock, type Lifecycle } from '../core/index.js';
 import { onBullWorkers, type BullJob, type BullWorker } from './framework/nest-internals.js';
 
 /** Bounds the search in a chain of causes, which may be a cycle. */
@@ -65,6 +65,6 @@ export class BullWorkers {
 /** Leaves the job to another replica, without using up an attempt. BullMQ recognizes its `DelayedError` by name. */
 async function requeue(job: BullJob, token: string | undefined): Promise<never> {
   // If this fails, the job stalls, and BullMQ redelivers it as after a crash.
-  await job.moveToDelayed(Date.now(), token).catch(() => undefined);
+  await job.moveToDelayed(systemClock.wallMs(), token).catch(() => undefined);
   throw Object.assign(new Error('The job is left to another replica.'), { name: 'DelayedError' });
 }

@@ -20,7 +20,6 @@ import {
 } from '../../core/index.js';
 import {
   countdown,
-  driverCode,
   OwnConnections,
   type OwnSession,
   type SqlDatabase,
