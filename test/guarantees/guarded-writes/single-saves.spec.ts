@@ -15,7 +15,6 @@ import { Opened } from '../../support/opened.js';
 import { elsewhere, type Owner, Owners } from '../../support/owners.js';
 import { SentStatements } from '../../support/sent-statements.js';
 import { startProxy, type TcpProxy } from '../../support/servers/tcp-proxy.js';
-import { untilSessionsWait } from '../../support/waiting-sessions.js';
 import { type Base, Bill, ENTITIES, Versioned, WithAccessor, WithListener } from './single-saves-model.js';
 
 const ONE = ['SELECT', 'UPDATE'];
