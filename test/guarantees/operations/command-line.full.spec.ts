@@ -185,6 +185,7 @@ describeWithServers(['redis', 'postgres'], 'The command line, with locks on Redi
           expect.stringMatching(/does not write locks to disk .* Set appendonly yes/),
           expect.stringMatching(/has no table lock_fence .* createLockTables/),
         ],
+        notes: [expect.stringMatching(/has a connection limit of \d+/)],
       });
       await empty.stop();
     },

@@ -17,8 +17,8 @@ export const STEP_WARNINGS = {
   },
   CALL_UNFINISHED: {
     title: 'A call is unfinished, and no recovery will finish it',
-    message: ({ method, step, reason }: Values<'method' | 'step' | 'reason'>) =>
-      `A call of ${method} is unfinished at its step "${step}", and no recovery will finish it (${reason}).`,
+    message: ({ key, method, step, reason }: Values<'key' | 'method' | 'step' | 'reason'>) =>
+      `"${key}" is unfinished at the step "${step}" of ${method}, and no recovery will finish it (${reason}).`,
     fix: 'Find it in the dashboard, or with: npx nestjs-distributed-lock calls. Ask the provider, and settle the step or retry the call.',
     level: 'error',
   },
