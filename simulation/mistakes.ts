@@ -447,7 +447,7 @@ export const MISTAKES: readonly Mistake[] = [
     file: 'idempotency/steps/step.ts',
     instead: 'progress.requireOwner();\n      return begun;',
     write: 'return begun;',
-    among: billing('neither', { 'machine-stops': 0.1, 'request-late': 0.05 }),
+    among: billing('keys', { 'machine-stops': 0.05 }),
   },
   {
     rule: 'a takeover overwrites no steps that it has not seen',

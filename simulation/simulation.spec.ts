@@ -21,6 +21,12 @@ describe('the simulated world', () => {
     expect(explored.writes.taken).toBeGreaterThan(100);
   });
 
+  it('keeps every promise in 30 stories with steps', () => {
+    const stories = Array.from({ length: 30 }, (_, i) => world.billingOf(i + 1));
+    expect(stories.flatMap((story) => world.live(story).broken ?? [])).toEqual([]);
+    expect(new Set(stories.map(({ provider }) => provider)).size).toBe(3);
+  });
+
   it('lives through a story in the same way again, to the last event, also after twenty others', () => {
     const seeds = Array.from({ length: 4 }, (_, i) => i + 1);
     const first = seeds.map((seed) => world.live(world.storyOf(seed), { takesNotes: true }));

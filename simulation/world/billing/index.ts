@@ -254,7 +254,7 @@ class Replica {
 
   async #method(attempt: Attempt, name: string, customer: string): Promise<string> {
     const { billing, machine } = this;
-    const { witness, bank } = billing.around;
+    const { witness, bank, recordServer } = billing.around;
     const bill = billing.billOf(name);
     const commit = (what: string, change: () => void): Promise<void> =>
       attempt.transaction(what, (write: Write) =>
@@ -268,7 +268,11 @@ class Replica {
       attempt.step(
         source,
         { source, customer, bill: name },
-        (payment, key) => billing.provider.charge(machine, payment, key),
+        (payment, key) => {
+          const { id, ownerId } = attempt as Attempt & { readonly id: string; readonly ownerId: string };
+          witness.expect(recordServer.belongsTo(id, ownerId), 'only the owner sends a request', () => name);
+          return billing.provider.charge(machine, payment, key);
+        },
         this.#stepOptions,
       );
 
