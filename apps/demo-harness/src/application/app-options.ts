@@ -6,8 +6,6 @@ export interface AppOptions {
   readonly name?: string;
   readonly storage: StorageSettings;
   readonly gatewayAddress: string;
-  /** Default 5 seconds. */
-  readonly gatewayTimeoutMs?: number;
   /** Of locks and records: how long others wait for a process that has died. The library's defaults are 15 and 30 seconds. */
   readonly leaseMs: number;
   /** For a held lock: long enough for the lease of a dead owner to expire. */

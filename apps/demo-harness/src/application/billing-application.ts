@@ -43,16 +43,12 @@ export function moduleWithoutLogs(metadata: ModuleMetadata): TestingModuleBuilde
   return Test.createTestingModule(metadata).setLogger(new ConsoleLogger({ logLevels: [] }));
 }
 
-function appSettings({
-  gatewayAddress,
-  gatewayTimeoutMs = GATEWAY_TIMEOUT_MS,
-  hasJobs = false,
-}: AppOptions): AppConfig {
+function appSettings({ gatewayAddress, hasJobs = false }: AppOptions): AppConfig {
   return {
     host: '127.0.0.1',
     port: 0,
     gatewayUrl: gatewayAddress,
-    gatewayTimeoutMs,
+    gatewayTimeoutMs: GATEWAY_TIMEOUT_MS,
     gatewayHasKeys: true,
     sandboxDelayMs: 0,
     operatorPassword: undefined, // the harness listens on the loopback interface only

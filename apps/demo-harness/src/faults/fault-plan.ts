@@ -29,9 +29,9 @@ export interface Fault {
 export interface FaultPlan {
   /** What happens to the worker that settles the invoice first. */
   readonly strikes: ReadonlyMap<string, Fault>;
-  /** The gateway charges, and its first response never arrives. */
+  /** The gateway charges, and then the first request times out. */
   readonly lostResponses: ReadonlySet<string>;
-  /** The gateway ignores the first request: it neither charges nor responds. */
+  /** The gateway ignores the first request: it times out without a charge. */
   readonly lostRequests: ReadonlySet<string>;
   /** Some of the invoices above. Their client sends one message, and never retries once the charge has begun. */
   readonly neverRetried: ReadonlySet<string>;

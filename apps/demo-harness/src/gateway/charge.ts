@@ -16,7 +16,7 @@ export interface LedgerReport {
   readonly staleCallsRejected: number;
 }
 
-/** The requests that got no response. */
+/** The requests that have timed out. */
 export interface Timeouts {
   readonly beforeCharge: number;
   readonly afterCharge: number;

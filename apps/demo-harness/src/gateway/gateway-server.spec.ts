@@ -56,7 +56,7 @@ describe('the payment gateway', () => {
 
   it('loses the first response on demand: the caller does not know, and a second call is not charged', async () => {
     const charge = { ...money, invoiceId: 'lost', fencingToken: 1, idempotencyKey: 'payout:lost' };
-    await expect(new HttpGateway(address, 1_000).charge(charge)).rejects.toThrow(GatewayUnreachableError);
+    await expect(gateway.charge(charge)).rejects.toThrow(GatewayUnreachableError);
     expect(await chargesOf('lost')).toHaveLength(1);
     await gateway.charge(charge);
     expect(await chargesOf('lost')).toHaveLength(1);
@@ -64,7 +64,7 @@ describe('the payment gateway', () => {
 
   it('lets the first request time out before it charges, on demand', async () => {
     const charge = { ...money, invoiceId: 'ignored', idempotencyKey: 'payout:ignored' };
-    await expect(new HttpGateway(address, 1_000).charge(charge)).rejects.toThrow(GatewayUnreachableError);
+    await expect(gateway.charge(charge)).rejects.toThrow(GatewayUnreachableError);
     expect(await chargesOf('ignored')).toEqual([]);
     const { chargeId } = await gateway.charge(charge);
     expect(await chargesOf('ignored')).toMatchObject([{ chargeId }]);

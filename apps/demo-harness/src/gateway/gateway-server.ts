@@ -14,6 +14,8 @@ const STATUS: Readonly<Record<ChargeResponse['kind'], number>> = {
   'key-reused': 422,
 };
 
+/** Far below the client's own timeout. A short one there would also hit other requests on a busy machine. */
+const TIMEOUT_MS = 500;
 const LARGEST_BODY = 64 * 1024;
 /** A worker that slept for some seconds finds its connection as it left it. */
 const KEEP_ALIVE_MS = 60_000;
@@ -77,10 +79,16 @@ export class GatewayServer {
   }
 
   #charge(request: ChargeRequest, response: ServerResponse): void {
-    if (this.#dropsRequestOf.delete(request.invoiceId)) return this.onTimeout('beforeCharge');
+    if (this.#dropsRequestOf.delete(request.invoiceId)) return this.#timeOut('beforeCharge', response);
     const result = this.ledger.charge(request);
-    if (this.#dropsResponseOf.delete(request.invoiceId)) this.onTimeout('afterCharge');
+    if (this.#dropsResponseOf.delete(request.invoiceId)) this.#timeOut('afterCharge', response);
     else send(response, STATUS[result.kind], result);
+  }
+
+  /** The client cannot tell the two cases apart. */
+  #timeOut(when: keyof Timeouts, response: ServerResponse): void {
+    this.onTimeout(when);
+    setTimeout(() => send(response, 504, { message: 'Gateway Timeout' }), TIMEOUT_MS);
   }
 }
 

@@ -20,8 +20,6 @@ import { StallWatch } from './stall-watch.js';
 import { WorkerDeaths } from './worker-deaths.js';
 import { WorkerPool } from './worker-pool.js';
 
-/** Short, so that a run need not wait long for each request that times out. */
-const GATEWAY_TIMEOUT_MS = 1_000;
 const POLL_MS = 250;
 const GOODBYE_WITHIN_MS = 3_000;
 /** To store or check so many takes seconds, which would otherwise pass without output. */
@@ -61,13 +59,9 @@ export class BillingRun {
     );
     try {
       const gatewayAddress = await this.#unlessEnded(gateway.listening());
-      const settings = {
-        storage,
-        ...times,
-        gatewayTimeoutMs: GATEWAY_TIMEOUT_MS,
-        unsafe: this.options.unsafe,
-      };
-      if (gatewayAddress) await this.#work({ ...settings, gatewayAddress }, runTimes(times), book);
+      const { unsafe } = this.options;
+      if (gatewayAddress)
+        await this.#work({ storage, gatewayAddress, ...times, unsafe }, runTimes(times), book);
       if (this.#interrupted) throw new RunInterrupted('interrupted');
       this.#announce('checking');
       return drawUpAccount({

@@ -17,7 +17,7 @@ import { UnsafeTransfersService } from './unsafe-transfers.service.js';
 @Module({})
 export class UnsafeBillingModule {
   static forRun(
-    { storage, gatewayAddress, gatewayTimeoutMs = GATEWAY_TIMEOUT_MS, leaseMs, waitMs }: AppOptions,
+    { storage, gatewayAddress, leaseMs, waitMs }: AppOptions,
     onAcquired: (token: number, key: string) => void = () => undefined,
   ): DynamicModule {
     const times = { ttlMs: leaseMs, waitMs };
@@ -31,7 +31,7 @@ export class UnsafeBillingModule {
         UnsafeBillingService,
         UnsafeTransfersService,
         ReceiptMailer,
-        { provide: PaymentGateway, useFactory: () => new HttpGateway(gatewayAddress, gatewayTimeoutMs) },
+        { provide: PaymentGateway, useFactory: () => new HttpGateway(gatewayAddress, GATEWAY_TIMEOUT_MS) },
         {
           provide: BareTtlLock,
           useFactory: () => new BareTtlLock(lockStore(storage.locks), times, onAcquired),
