@@ -5,7 +5,7 @@ export const LONGEST_BOOT_MS = 600_000;
 const CHECK_EVERY_MS = 1_000;
 
 export class StallWatch {
-  readonly #timer = setInterval(() => this.#check(), CHECK_EVERY_MS);
+  #timer = setTimeout(() => this.#check(), CHECK_EVERY_MS);
   #workingMs = 0;
   #bootingMs = 0;
 
@@ -24,10 +24,11 @@ export class StallWatch {
   }
 
   stop(): void {
-    clearInterval(this.#timer);
+    clearTimeout(this.#timer);
   }
 
   #check(): void {
+    this.#timer = setTimeout(() => this.#check(), CHECK_EVERY_MS);
     if (this.isBooting()) this.#bootingMs += CHECK_EVERY_MS;
     else this.#workingMs += CHECK_EVERY_MS;
     if (this.#workingMs >= this.limitMs) this.#stalled(`no invoice was paid for ${this.limitMs / 1_000} s`);
