@@ -48,8 +48,11 @@ export class WorkerDesk {
         return void this.send({ kind: 'acquired', invoiceId: invoiceIdIn(news), token: news.token });
       case 'replayed':
         return void this.send({ kind: 'replayed' });
-      case 'claimed':
-        return void this.send({ kind: 'attempted', invoiceId: invoiceIdIn(news), attempt: news.attempt });
+      case 'claimed': {
+        // After a timeout in a step, the next attempt takes over under the same number.
+        const attempt = news.takenOver ? Math.max(news.attempt, 2) : news.attempt;
+        return void this.send({ kind: 'attempted', invoiceId: invoiceIdIn(news), attempt });
+      }
       case 'failed':
         return this.#failed(invoiceIdIn(news), news.cause);
       case 'recovered':
