@@ -8,6 +8,12 @@ import { bundleWorld, type SourceChange } from '../load-world.js';
 import { withoutProse, withoutUnused } from './smaller.js';
 
 const BROWSER = resolve(import.meta.dirname, 'browser');
+/** What idempotency uses of Node's `Buffer` in a story: sizes of results, and the revision of an unfinished call. */
+const BUFFER = `const Buffer = {
+  isBuffer: () => false,
+  byteLength: (text) => new TextEncoder().encode(text).length,
+  from: (text) => ({ toString: () => text }),
+};`;
 /** The default location of the page. */
 export const PAGE = resolve(import.meta.dirname, '../../dist/break-it-yourself');
 
@@ -23,7 +29,7 @@ export async function buildPage(folder: string, changes: readonly SourceChange[]
   const version = createHash('sha256').update(everything).digest('hex').slice(0, 8);
   const little = withoutProse(await bundleWorld(changes, [withoutUnused]));
   await bundle('main.ts', join(folder, 'page.js'), simulatedWorld(little, version));
-  await bundle('story.ts', join(folder, 'story.js'), simulatedWorld(everything, version));
+  await bundle('story.ts', join(folder, 'story.js'), simulatedWorld(BUFFER + everything, version));
   await build({ entryPoints: [`${BROWSER}/page.css`, `${BROWSER}/story.css`], outdir: folder, minify: true });
   const html = await readFile(`${BROWSER}/index.html`, 'utf8');
   await writeFile(join(folder, 'index.html'), html.replace(/(<pre>.*?<\/pre>)|\n\s*/gs, '$1 '));

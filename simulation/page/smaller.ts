@@ -7,9 +7,9 @@ import type { Plugin } from 'esbuild';
  * them.
  */
 
-/** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for idempotency, for warnings, for the dashboard, and for metrics. */
+/** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for idempotency, for wait queues, for warnings, for the dashboard, and for metrics. */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/channel|runtime\/strict|keys\/unsafe-numbers|idempotency\/(?:purging|records\/idempotency-options)|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease))\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/channel|runtime\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease|wait-queue))\.ts$/;
 
 /** In the place of each thing that such a file exports, there is something that does nothing. */
 export const withoutUnused: Plugin = {
@@ -39,11 +39,11 @@ export const withoutUnused: Plugin = {
 /** What is passed to these, or is in them, is only read by people, and the page never shows it. */
 const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT_ADVICE$|^PASS_(?:INNER_)?LEASE$/;
 
-/** Methods for operators, for several keys, for waiting, for failover and for shutdown. A bundler removes no methods. */
+/** Methods for operators, for several keys, for waiting, for failover, for shutdown and for the system clock. A bundler removes no methods. */
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
-  AcquirePolicy: 'help timedOut',
-  AmbientTransactions: 'watchRecord report',
-  Attempts: 'leaveToNext',
+  AcquirePolicy: 'help timedOut waited',
+  AmbientTransactions: 'watchRecord report isInTransaction',
+  Attempts: 'leaveToNext responseWithin',
   Bank: 'requireFence',
   BaseHold: 'extend abandon requestStop terminate',
   ChainWarnings: 'beforeJoining once',
@@ -51,29 +51,29 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
   Fences:
     'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
-    'probe outerTransaction',
+    'probe outerTransaction resetForTest observedBy beforeClaim requireOutside isInTransaction',
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns',
   Lease: 'extend join resume tokenOf isInside release run',
   LeaseMonitor: 'extend',
-  Lifecycle: 'run runAdmitted drain resume',
-  LocalKey: 'lookUpHolder',
+  Lifecycle: 'run runAdmitted runFetched afterGrace drain resume close',
+  LocalKey: 'lookUpHolder responseWithoutSending',
   LockServer: 'failOver repeatTo watch',
   LockService:
-    'acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
+    'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join',
   MemoryStore: 'look',
+  NodeTimer: 'arm',
   NumberRule: 'named expected',
-  QueuePlace:
-    'polling checkTurn keepAlive moveToEnd leave isStalled isOverdue enqueue update observe ' +
-    'isCurrent onNotification',
   Releases: 'close',
-  StoreLocks: 'overview releaseAll acquireFree acquireAhead waitForTurn',
+  ReplicaClock: 'goBack',
+  SharedTimer: 'add remove arm fire',
+  StoreLocks: 'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn',
   Terminations: 'terminateIfForced',
   TransactionTrackers: 'runIdempotent outerTransaction contextFor',
   TurnQueue: 'take',
   Waiters: 'watch',
-  WaitQueues: 'leaveAll senderFor noteContention',
+  Witness: 'judge',
 };
 
 /** The code without the texts of errors and of notes, and without the bodies of unused methods. */
