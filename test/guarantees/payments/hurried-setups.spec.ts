@@ -193,19 +193,32 @@ describe('with a foreign decorator', () => {
     ['swallows errors', 'above', 'step', swallow, 5],
     ['swallows errors', 'above', 'booking', swallow, 5],
     ['swallows errors', 'below', 'step', swallow, 5],
+    ['swallows errors', 'below', 'booking', swallow, 5],
+    ['converts an argument', 'above', 'booking', toCents, 500],
     ['converts an argument', 'below', 'booking', toCents, 500],
   ])('is right if that %s %s @Idempotent, and the %s fails', async (_, where, failure, decorator, booked) => {
     expect(await refund(decorator, where, failure)).toEqual({ refunds: 1, booked, ...QUIET });
   });
 
-  it('skips the booking if that swallows its error, as the docs say', async () => {
-    expect(await refund(swallow, 'below', 'booking')).toEqual({ refunds: 1, booked: 0, ...QUIET });
-    expect(MISTAKES).toContain('The method catches the error of its booking');
+  it('is listed and logged if that converts an argument above @Idempotent, and drops the others', async () => {
+    const dropping = around((run, [id, euros]) => run(id, Number(euros) * 100));
+    const { booked, listed, ...rest } = await refund(dropping, 'above', 'booking');
+    expect([booked, listed.length, JSON.stringify(rest)]).toEqual([
+      0,
+      1,
+      expect.stringContaining('RECOVERY_FAILED'),
+    ]);
   });
 
-  it('converts an argument twice if that is above @Idempotent, as the docs say', async () => {
-    expect(await refund(toCents, 'above', 'booking')).toEqual({ refunds: 1, booked: 50_000, ...QUIET });
-    expect(MISTAKES).toContain('A decorator above `@Idempotent` converts an argument');
+  it('is listed and logged if that returns from a cache above @Idempotent', async () => {
+    let cached: Promise<unknown> | undefined;
+    const cache = around((run, args) => (cached ??= run(...args).catch(() => 'failed')));
+    const { booked, listed, ...rest } = await refund(cache, 'above', 'booking');
+    expect([booked, listed.length, JSON.stringify(rest)]).toEqual([
+      0,
+      1,
+      expect.stringContaining('RECOVERY_FAILED'),
+    ]);
   });
 });
 

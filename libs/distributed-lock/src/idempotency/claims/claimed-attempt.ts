@@ -63,8 +63,8 @@ export abstract class ClaimedAttempt implements Attempt, RecordOwner {
 function rejectStep(name: string): Promise<never> {
   return Promise.reject(
     new LockConfigInvalidError(
-      `"${name}" did not run. Steps need a parameter with @CurrentAttempt(), or runOnce(). With transactional, a rollback would ` +
-        'not undo them: remove that option, and write in attempt.transaction().',
+      `"${name}" did not run. If the call is transactional, a rollback would not undo a step: remove that option, and write in ` +
+        'attempt.transaction(). Otherwise take the attempt from a parameter with @CurrentAttempt(), or from runOnce().',
     ),
   );
 }

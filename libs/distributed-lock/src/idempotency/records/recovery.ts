@@ -17,6 +17,10 @@ export class Recovery {
 
   readonly [BRAND] = true;
   over = false;
+  /** Set by the repeating code. They replace the arguments that arrive, which a decorator may have converted again. */
+  revivedArguments: (() => readonly unknown[]) | undefined;
+  /** False if a decorator has returned without calling the method, as a cache does. */
+  hasArrived = false;
   #obsolete: Error | undefined;
 
   /** @param id the id of the call's record */

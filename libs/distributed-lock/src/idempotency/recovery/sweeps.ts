@@ -137,6 +137,10 @@ export class Sweeps {
     const recovery = new Recovery(entry.id, call);
     try {
       await recovery.enter(() => repeat(recovery));
+      if (!recovery.hasArrived)
+        throw new Error(
+          'A decorator above @Idempotent has returned without calling the method. Put it below.',
+        );
     } catch (cause) {
       if (
         cause === recovery.obsolete ||
@@ -166,5 +170,5 @@ export function warnOfUnfinishedCall(event: IdempotencyEvent): void {
   const { message = String(event.cause), cause } = Object(event.cause) as Partial<Error>;
   const why =
     hasCode(event.cause, 'IDEMPOTENCY_UNFINISHED') && cause instanceof Error ? cause.message : message;
-  warn('RECOVERY_FAILED', { label: event.label, why }, event.cause);
+  warn('RECOVERY_FAILED', { key: event.key, label: event.label, why: why.replace(/\.?$/, '.') }, event.cause);
 }

@@ -32,6 +32,8 @@ class Run {
   refusal: { readonly step: string; readonly error: unknown; readonly keepsClass: boolean } | undefined;
   /** The latest step that has failed, if its `onUnknown` is `'reject'`. */
   rejectedStep: string | undefined;
+  /** A transaction that has failed, unless another has begun since. */
+  failedTransaction: { readonly name: string; readonly error: unknown } | undefined;
   /** The first table that was written outside all steps and transactions. */
   plainWrite: string | undefined;
   isOver = false;
@@ -57,7 +59,7 @@ export class Steps implements AttemptSteps, StepContext {
     this.#transactions = new AttemptTransactions(this.progress, this.values);
   }
 
-  /** Runs the work. It ends when all its steps and transactions have, and cannot succeed while a step is unknown. */
+  /** Runs the work. It ends when all its steps and transactions have, and cannot succeed while a step is unknown or unbooked. */
   async around<T>(work: () => Promise<T> | T): Promise<T> {
     const { progress, call } = this;
     const run = (this.#run = new Run());
@@ -89,6 +91,10 @@ export class Steps implements AttemptSteps, StepContext {
     const name = this.#stepIn('unknown');
     if (name !== undefined)
       throw unfinished(this.call, `it returned while its step "${name}" has an unknown outcome`);
+    const failed = this.#run?.failedTransaction;
+    if (!failed || this.#stepIn('done') === undefined) return;
+    const why = `it returned although its transaction "${failed.name}" had failed. Handle expected cases inside the transaction`;
+    throw unfinished(this.call, why, failed.error);
   }
 
   step<I, T>(
@@ -207,6 +213,7 @@ export class Steps implements AttemptSteps, StepContext {
     if (!run || problem) return Promise.reject(this.#invalid(kind, name, problem));
     run.used[kind].add(name);
     if (kind === 'step') run.refused.delete(name);
+    else run.failedTransaction = undefined;
     const result = begin(run);
     run.pending.add(result);
     result.then(
@@ -214,6 +221,7 @@ export class Steps implements AttemptSteps, StepContext {
       (error: unknown) => {
         run.pending.delete(result);
         run.used[kind].delete(name);
+        if (kind === 'transaction') run.failedTransaction = { name, error };
         if (run.refusal?.error !== error) run.refusal = undefined;
       },
     );
@@ -229,7 +237,7 @@ export class Steps implements AttemptSteps, StepContext {
         : 'write transaction(name, (manager) => …)';
     if (!run || run.isOver) return 'the method is not running. Await it inside the method';
     if (this.call.fences?.isInTransaction?.())
-      return 'it was called inside a transaction, whose rollback would not undo it. Call it before or after that transaction';
+      return 'it was called inside a transaction, whose rollback would not undo it. Call it before that transaction, and write in attempt.transaction()';
     return run.used[kind].has(name) ? 'its name is in use. In a loop, add the id of the item' : undefined;
   }
 

@@ -33,12 +33,19 @@ export function stepsOf(
   const locks = locksFor(method, self);
   // No boot has found an object that a test has created.
   if (locks === standaloneLocks()) register(method, self, locks, app);
-  const recovery = currentRecovery();
-  return {
-    isRecoverable: true,
-    recovery: recovery?.call.method === name ? recovery : undefined,
-    describe: () => ({ method: name, args: savedArguments(method, args, locks) }),
+  const current = currentRecovery();
+  const recovery = current?.call.method === name ? current : undefined;
+  if (recovery) recovery.hasArrived = true;
+  const describe: MethodWithSteps['describe'] = () => {
+    const saved = savedArguments(method, args, locks);
+    const expected = recovery?.revivedArguments?.();
+    if (!expected || saved === savedArguments(method, expected, locks)) return { method: name, args: saved };
+    throw new LockConfigInvalidError(
+      `The recovery of ${method.label} did not run, because a decorator above @Idempotent has changed its stored arguments. ` +
+        'Put that decorator below, or let it pass on all arguments.',
+    );
   };
+  return { isRecoverable: true, recovery, describe };
 }
 
 function savedArguments(method: IdempotentMethod, args: readonly unknown[], locks: LockService): string {
@@ -108,7 +115,9 @@ function register(method: IdempotentMethod, self: unknown, locks: LockService, a
   const { classes, leaseMs, tenant: fixedTenant } = method.options;
   const repeat = async (recovery: Recovery): Promise<unknown> => {
     const { args = '[]', tenant } = recovery.call;
-    const revived = fromTypedJson(args, classes, knownClassesOf(locks)) as unknown[];
+    const revive = (): unknown[] => fromTypedJson(args, classes, knownClassesOf(locks)) as unknown[];
+    recovery.revivedArguments = revive;
+    const revived = revive();
     // Default values apply to the parameters that the caller left out, even if a decorator passes the hidden argument on.
     revived.length = Math.max(revived.length, method.requestIndex - 1);
     const target = Reflect.get(method.owner, method.name) as Method;

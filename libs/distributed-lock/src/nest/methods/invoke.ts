@@ -35,7 +35,8 @@ export function enter(
       : invoke(plan, position, self, own, progress);
   const last = args.at(-1);
   if (last instanceof Progress) return start(args.slice(0, -1), last);
-  if (last instanceof Recovery) return last.enter(() => start(args.slice(0, -1), DIRECT_CALL));
+  if (last instanceof Recovery)
+    return last.enter(() => start(last.revivedArguments?.() ?? args.slice(0, -1), DIRECT_CALL));
   if (last instanceof ScheduledCall) return last.run(args.slice(0, -1), (own) => start(own, TICK));
   return start(args, DIRECT_CALL);
 }

@@ -30,7 +30,8 @@ export const STEP_WARNINGS = {
   },
   RECOVERY_FAILED: {
     title: 'A recovery has failed',
-    message: ({ label, why }: Values<'label' | 'why'>) => `The recovery of ${label} has failed: ${why}`,
+    message: ({ key, label, why }: Values<'key' | 'label' | 'why'>) =>
+      `The recovery of "${key}" (${label}) has failed: ${why}`,
     fix: 'It is tried again after a pause, unless it waits for an operator. If it keeps failing, see: npx nestjs-distributed-lock calls',
   },
   REFUSAL_CLASS_UNKNOWN: {
