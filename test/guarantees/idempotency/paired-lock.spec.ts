@@ -143,7 +143,7 @@ describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked'
       return other;
     }
 
-    it(`adds ${added} round trips to a guarded payment, omits 3 of its save(), and replays it in 1`, async () => {
+    it(`adds ${added} round trips to a guarded payment, omits BEGIN and COMMIT of its save(), and replays it in 1`, async () => {
       const place = kind === 'redis' ? await proxyTo(servers.postgres) : url;
       const database = await testDatabase(place, () => Promise.resolve()).connect({
         entities: [Invoice],
@@ -161,7 +161,7 @@ describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked'
       const unprotected = await requestsOf(billing.work);
       guardDataSource(database, locks);
 
-      expect(await requestsOf((id) => billing.pay(id))).toBe(unprotected + added - 3);
+      expect(await requestsOf((id) => billing.pay(id))).toBe(unprotected + added - 2);
       expect(await requestsOf((id) => billing.pay(id))).toBe(1);
       expect(await invoices.countBy({ paid: 2 })).toBe(6);
     });
