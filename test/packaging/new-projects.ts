@@ -12,53 +12,48 @@ const PROJECTS = [
   { nest: 12, node: 24, typeorm: '1', ioredis: '6', from: 'the tarball' }, // ES modules, tested by Vitest
 ] as const;
 
-/** Sends a request, its retry, the same payment with another key, and one without a key. */
+/** Sends a payment and its retry, and reads the invoice. */
 const REQUESTS = {
   name: 'src/requests.ts',
   code: `
     import { NestFactory } from '@nestjs/core';
     import { Locked } from 'nestjs-distributed-lock';
+    import { DataSource } from 'typeorm';
     import { AppModule } from './app.module.js';
 
     // @ts-expect-error there are types, and they are checked
     export const mistyped = () => Locked('invoice:<id>', { ttlMs: true });
 
     async function main() {
-      const charges: unknown[] = [];
-      console.log = (...line) => charges.push(line);
+      const log: unknown[] = [];
+      console.log = (...line) => log.push(line);
       const app = await NestFactory.create(AppModule, { logger: ['error'] });
       await app.listen(0, '127.0.0.1');
       const url = (await app.getUrl()) + '/invoices/42/pay';
       const responses: unknown[] = [];
-      for (const key of ['first', 'first', 'second']) {
-        const response = await fetch(url, { method: 'POST', headers: { 'Idempotency-Key': key, Cookie: 'theme=dark' } });
-        responses.push([response.headers.get('Idempotency-Status'), await response.json()]);
-      }
-      const withoutKey = (await fetch(url, { method: 'POST' })).status;
+      for (const _ of ['request', 'retry']) responses.push(await (await fetch(url, { method: 'POST' })).json());
+      const rows = await app.get(DataSource).query('SELECT status, chargeId, lockToken > 0 AS fenced FROM invoice');
       await app.close();
-      console.info(JSON.stringify({ charges, responses, withoutKey }));
+      console.info(JSON.stringify({ log, responses, rows }));
     }
     void main();
   `,
 };
 
-const responses = (body: object, ...statuses: string[]) => statuses.map((status) => [status, body]);
-const PAID = { invoice: '42', status: 'PAID' };
-const CHARGED_ONCE = {
-  charges: [['charged', '42', { idempotencyKey: 'payment:42', fencingToken: expect.any(Number) }]],
-  responses: responses(PAID, 'created', 'replayed', 'created'),
-  withoutKey: 400,
-};
+const RECEIPT = { invoice: '42', chargeId: 'ch_42' };
 const REPLAYED = {
-  charges: [],
-  responses: responses(PAID, 'replayed', 'replayed', 'replayed'),
-  withoutKey: 400,
+  log: [],
+  responses: [RECEIPT, RECEIPT],
+  rows: [{ status: 'PAID', chargeId: 'ch_42', fenced: 1 }],
 };
-const CHARGED_ONCE_IN_GUIDE = {
-  charges: [['charged', { invoiceId: '42', idempotencyKey: 'payout:42', fencingToken: expect.any(Number) }]],
-  responses: responses({ invoiceId: '42', status: 'SETTLED' }, 'created', 'replayed', 'created'),
-  withoutKey: 400,
+const CHARGED_ONCE = {
+  ...REPLAYED,
+  log: [
+    ['fencing token', expect.any(Number)],
+    ['charged', { id: '42', amount: 1900 }, expect.stringContaining('payment:42')],
+  ],
 };
+const IN_MEMORY = { LOCK_STORE: 'memory:' };
 
 /** `made()` is the library as it is published, and the folder of `installTools()`. */
 export function describeNewProjects(made: () => { readonly tarball: string; readonly tools: string }): void {
@@ -90,31 +85,40 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
     afterEach(() => project.remove('app.db'));
 
     it("charges the README's payment once", () => {
-      expect(project.run('dist/requests.js')).toEqual(CHARGED_ONCE);
+      expect(project.run('dist/requests.js', IN_MEMORY)).toEqual(CHARGED_ONCE);
       expect(project.audit('dist/app.module.js')).toContainEqual(
         expect.objectContaining({ method: 'BillingService.pay', warnings: [] }),
       );
     });
 
-    it('passes the unit test of the guide, and charges its payment once', () => {
-      const rootModule = project.read('src/app.module.ts');
-      try {
-        project.write(guide);
-        project.test('billing.service');
-        project.compile();
-        expect(project.run('dist/requests.js')).toEqual(CHARGED_ONCE_IN_GUIDE);
-      } finally {
-        project.write([rootModule]);
-        project.compile();
-      }
+    it('does not charge again once the stored result is gone', () => {
+      project.run('dist/requests.js', IN_MEMORY);
+      const conflict = expect.objectContaining({ statusCode: 409 });
+      expect(project.run('dist/requests.js', IN_MEMORY)).toEqual({
+        ...REPLAYED,
+        responses: [conflict, conflict],
+      });
+    });
+
+    // guide.full.spec.ts runs its application.
+    it("compiles the guide's files, and passes its unit tests", () => {
+      project.write(guide);
+      expect(() => project.compile()).not.toThrow();
+      expect(() => project.test('billing.service')).not.toThrow();
     });
 
     it('rejects a stale write, which passes without the guard', () => {
       project.write(staleWriteSpec);
       project.test('stale-write');
       project.remove('app.db');
-      project.change('src/billing.module.ts', /^.*LockTypeOrmModule\.forRoot\(\),.*\n/m, '');
-      expect(() => project.test('stale-write')).toThrow(/expected 1 to be \+?0|Expected: 0\s+Received: 1/);
+      const module = project.read('src/billing.module.ts');
+      try {
+        project.change(module.name, /^.*LockTypeOrmModule\.forRoot\(\),.*\n/m, '');
+        project.change(module.name, /,\s*strict: '0\.5'/, ''); // it would reject the lock
+        expect(() => project.test('stale-write')).toThrow(/expected 1 to be \+?0|Expected: 0\s+Received: 1/);
+      } finally {
+        project.write([module]);
+      }
     });
 
     describeWithServers(['redis'], 'and with its locks in Redis', () => {
