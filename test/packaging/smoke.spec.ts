@@ -113,7 +113,7 @@ describe('the tarball of npm pack', () => {
         library.project(),
         `${ENTRY_POINTS.map((name) => `import '${name}';`).join('\n')}
         import type { Claim, ${owners.filter((owner) => !aliases.includes(`type ${owner} `)).join()} } from '${NAME}';
-        import type { Busy, Claim as StoreClaim } from '${NAME}/store';
+        import type { Busy, LockClaim as StoreClaim } from '${NAME}/store';
         import { LockDashboardModule } from '${NAME}/dashboard';
         import { LockPageModule, type LockPageOptions } from '${NAME}/page';
         ${aliases}

@@ -156,7 +156,7 @@ describe('a recovery', () => {
       @Idempotent('payment:<0>')
       async pay(_id: string) {}
     }
-    const [idle, plain] = [await boot(), await boot(Plain as never)];
+    const [idle, plain] = [await boot(), await boot(Plain)];
     await clock.advance(2 * SWEEP_MS);
     expect([...new Set(idle.sent)]).toEqual(['open', 'takeDue']);
     expect(idle.sent.length).toBeLessThanOrEqual(5);

@@ -79,9 +79,7 @@ export interface IdempotencyServiceOptions extends KeySpaceOptions {
   readonly encryption?: ResultEncryption;
   readonly clock?: Clock;
   /** Default: the fences of {@link locks}. Pass `locks.fences` instead of `locks` to keep the two shutdowns apart. */
-  readonly fences?: Partial<
-    Pick<Fences, 'barOpenTransactions' | 'outerTransaction' | 'requireOutside' | 'isInTransaction'>
-  >;
+  readonly fences?: Partial<Pick<Fences, 'barOpenTransactions' | 'outerTransaction' | 'requireOutside'>>;
   /**
    * Pass it if the application has one. A record is then not done before the transactions that its work wrote in have
    * committed. Both services also share one shutdown: closing either waits for the running work of both.
