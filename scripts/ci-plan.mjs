@@ -18,6 +18,7 @@ export const TOO_LONG = [
   'test/demo/lock-servers.full.spec.ts',
   'test/demo/servers.full.spec.ts',
   'test/guarantees/races/random-owners.full.spec.ts',
+  'test/packaging/guide.full.spec.ts',
   'test/packaging/orm-recipes.full.spec.ts',
   'test/packaging/package.full.spec.ts',
   'test/soak',
