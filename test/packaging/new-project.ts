@@ -105,7 +105,7 @@ export class NewProject {
   }
 
   remove(name: string): void {
-    rmSync(join(this.#folder, name));
+    rmSync(join(this.#folder, name), { force: true });
   }
 
   /** @throws with what the compiler says */
@@ -125,9 +125,9 @@ export class NewProject {
   }
 
   /** What `npx nestjs-distributed-lock audit` says of the application. */
-  audit(file: string): unknown {
+  audit(file: string, environment: NodeJS.ProcessEnv): unknown {
     const program = 'node_modules/.bin/nestjs-distributed-lock';
-    return JSON.parse(run(this.#node(), [program, 'audit', file, '--json'], this.#folder));
+    return JSON.parse(run(this.#node(), [program, 'audit', file, '--json'], this.#folder, environment));
   }
 
   #node(version = this.#versions.node): string {

@@ -86,7 +86,7 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
 
     it("charges the README's payment once", () => {
       expect(project.run('dist/requests.js', IN_MEMORY)).toEqual(CHARGED_ONCE);
-      expect(project.audit('dist/app.module.js')).toContainEqual(
+      expect(project.audit('dist/app.module.js', IN_MEMORY)).toContainEqual(
         expect.objectContaining({ method: 'BillingService.pay', warnings: [] }),
       );
     });
