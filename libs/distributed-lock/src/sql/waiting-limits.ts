@@ -10,10 +10,14 @@
  */
 export function postgresIdleLimit(limitMs: number | undefined, columns = ''): string {
   const wholeMs = Math.max(1, Math.floor(limitMs ?? 0));
-  const keepsSetting = limitMs === undefined ? 'true' : `CAST(setting AS bigint) BETWEEN 1 AND ${wholeMs}`;
+  // The server shows `tcp_user_timeout` in milliseconds, without a unit.
+  const limit = "CAST(CASE WHEN setting ~ '[a-z]' THEN setting ELSE setting || 'ms' END AS interval)";
+  const keepsSetting = limitMs === undefined ? 'true' : `${limit} BETWEEN '1ms' AND '${wholeMs}ms'`;
   return (
     `SELECT set_config(name, CASE WHEN ${keepsSetting} THEN setting ELSE '${wholeMs}' END, true)${columns} ` +
-    "FROM pg_settings WHERE name IN ('idle_in_transaction_session_timeout', 'tcp_user_timeout')"
+    // Not from pg_settings, which builds a row for every setting of the server.
+    "FROM unnest(ARRAY['idle_in_transaction_session_timeout', 'tcp_user_timeout']) AS name, " +
+    'current_setting(name, true) AS setting WHERE setting IS NOT NULL'
   );
 }
 
