@@ -110,7 +110,10 @@ const ENCRYPTION_HINT =
 async function describeNone({ store }: IdempotencyService): Promise<string[]> {
   try {
     if (store.kind !== 'sqlite') await store.journal?.open();
-    return ['No call with steps is unfinished.'];
+    return [
+      'No call with steps is unfinished.',
+      'One that has just crashed is listed when its lease has expired.',
+    ];
   } catch (error) {
     if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
     return [
