@@ -149,6 +149,7 @@ export class IdempotencyService {
       options.locks && options.strict === undefined ? options.locks.strict : new Strictness(options.strict);
     if (this.#strict.version) this.#strict.checkOptions();
     this.#defaults = resolveDefaults(options.defaults);
+    this.checkOptions({});
     this.#clock = options.clock ?? systemClock;
     this.#keys = new KeySpace(options);
     this.#lifecycle = options.locks?.lifecycle ?? new Lifecycle(this.#clock);
@@ -173,7 +174,6 @@ export class IdempotencyService {
     this.openCalls = new OpenCalls(journals, defaults.leaseMs);
     listeners.subscribe(warnOfUnfinishedCall);
     if (options.onEvent) this.#listeners.subscribe(options.onEvent);
-    this.checkOptions({});
     this.#store.onRecordsLost?.((intactAgoMs) =>
       this.#listeners.emit(STORE_SUBJECT, { type: 'records-lost', intactAgoMs }),
     );
