@@ -24,9 +24,7 @@ const CALLERS = 4;
 const RUN_MS = 2_000;
 
 export async function measure() {
-  const [network] = await startContenders(new URL('./payment/network.mjs', import.meta.url).href, [
-    'network',
-  ]);
+  const [network] = await startContenders(new URL('./setup/network.mjs', import.meta.url).href, ['network']);
   await network.call('delay', 2);
   const [far, ...near] = await startContenders(import.meta.url, ['far', 'near', 'near']);
   const runs = [];
@@ -54,15 +52,16 @@ export async function measure() {
   const shares = runs.filter(({ replicas }) => replicas === 2).map(({ share }) => share);
   return [
     {
+      block: 'hot-key',
       title: `One hot key, ${CALLERS} callers per replica`,
       head: [
-        'store',
-        'replicas',
-        'work, ms',
-        'turns of the distant one, %',
-        'turns/s',
-        'longest wait, ms',
-        'timeouts',
+        'Store',
+        'Replicas',
+        'Work, ms',
+        'Turns of the distant one, %',
+        'Turns/s',
+        'Longest wait, ms',
+        'Timeouts',
       ],
       rows: runs.map(Object.values),
       aims: [

@@ -7,6 +7,7 @@ import { DataSource, EntitySchema } from 'typeorm';
 import { startPostgres } from './setup/postgres-server.mjs';
 import { startContenders, stop } from './setup/processes.mjs';
 import { startRedis } from './setup/redis-server.mjs';
+import { atMost } from './setup/results.mjs';
 import { interleaveSlices, mediansOf, ratioOf, runRound } from './setup/rounds.mjs';
 
 const OPERATIONS = {
@@ -21,7 +22,7 @@ export async function measure({ rounds, roundMs, warmUpMs }) {
   const effort = { rounds, roundMs, warmUpMs: 3 * warmUpMs }; // TypeORM needs thousands of calls until Node has optimized it
   const [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
   const head = ['Operation', 'No library, CPU ms', 'Guarded, CPU ms', 'Ratio'];
-  const result = { title: 'Code that takes no lock', head, rows: [], headlines: {} };
+  const result = { block: 'no-locks', title: 'Code that takes no lock', head, rows: [], aims: [] };
   let contenders = [];
   try {
     contenders = await startContenders(import.meta.filename, ['plain', 'guarded'], postgres.url, redis.port);
@@ -30,8 +31,9 @@ export async function measure({ rounds, roundMs, warmUpMs }) {
         call('cpuMs', id, forMs),
       );
       const { plain, guarded } = mediansOf(samples);
-      result.headlines[id] = ratioOf(samples.guarded, samples.plain);
-      result.rows.push([label, plain.toFixed(3), guarded.toFixed(3), result.headlines[id]]);
+      const ratio = ratioOf(samples.guarded, samples.plain);
+      result.rows.push([label, plain.toFixed(3), guarded.toFixed(3), ratio]);
+      if (id === 'unfenced-save') result.aims.push(atMost(1.2, ratio.figure, `× the CPU time of a ${label}`));
     }
     for (const { call } of contenders) await call('verify');
   } finally {
@@ -59,7 +61,9 @@ export async function contender(kind, url, redisPort) {
     await database.query(`INSERT INTO ${metadata.tableName} (id) SELECT generate_series(0, ${ROWS - 1})`);
 
   const store = `redis://127.0.0.1:${redisPort}`;
-  const imports = library ? [library.DistributedLockModule.forRoot({ store, namespace: 'billing' })] : [];
+  const imports = library
+    ? [library.DistributedLockModule.forRoot({ store, namespace: 'billing', strict: '0.5' })]
+    : [];
   const root = { module: class Application {}, imports };
   const app = await NestFactory.createApplicationContext(root, { logger: ['error'] });
   if (library) {

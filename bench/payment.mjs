@@ -1,225 +1,166 @@
-// The whole payment: @Idempotent, @Locked, findOne() and save(), beside an unprotected one and two hand-made ones.
+// The README's payment behind HTTP, beside the three usual ways to write it without this library.
 import { join } from 'node:path';
-import { isDeepStrictEqual } from 'node:util';
 
-import { DataSource } from 'typeorm';
+import { deploy } from './payment/deployment.mjs';
+import { PROVIDER_MS } from './payment/provider.mjs';
+import { startPostgres } from './setup/postgres-server.mjs';
+import { CPUS, startProcess, stop } from './setup/processes.mjs';
+import { countCommands, startRedis } from './setup/redis-server.mjs';
+import { atLeast } from './setup/results.mjs';
+import { figureOf, interleave, quantile, ratioOf } from './setup/rounds.mjs';
 
-import { CONTENDERS, isBatchedByHand, LOOPBACK, NETWORK } from './payment/cells.mjs';
-import { DATABASES } from './payment/databases.mjs';
-import { CPUS, startContenders, startProcess, stop } from './setup/processes.mjs';
-import { startRedis } from './setup/redis-server.mjs';
-import { atMost } from './setup/results.mjs';
-import { interleaveSlices, median, ratioOf } from './setup/rounds.mjs';
-
-/** @typedef {{ name: string, call: (name: string, ...args: unknown[]) => Promise<unknown> }} Contender */
-/** @typedef {{ rate: number, cpuMs: number, commits: number, connections: number }} Round */
-/** @typedef {import('./payment/cells.mjs').Cell} Cell */
+/** @typedef {import('./payment/deployment.mjs').Round} Round */
 /** @typedef {import('./setup/results.mjs').Result} Result */
-/** @typedef {import('./setup/rounds.mjs').Effort} Effort */
+/** @typedef {{ name: string, kind: string, inFlight: number, replicas: number }} Cell */
 
-/** Node optimizes code by the number of calls, so the warm-up is a count. A time limit keeps the run short on a slow machine. */
-const WARM_UP_PAYMENTS = 12_000;
-/** Over those of an unprotected payment, on PostgreSQL. */
-const MOST_ADDED_ROUND_TRIPS = 0;
-const HEAD = [
-  'Latency',
-  'In flight',
-  'Payment',
-  'Payments/s',
-  '× hand-made',
-  'CPU, ms',
-  'Commits',
-  'Connections',
+/** `guarantees` says whether a stale write is rejected, and what finishes a payment after a crash. */
+const CONTENDERS = {
+  redis: { label: '**This library on Redis**', guarantees: ['rejected', 'a replica'], replicas: 2 },
+  postgres: { label: '**This library on PostgreSQL**', guarantees: ['rejected', 'a replica'] },
+  row_lock: { label: 'Row lock', guarantees: ['rejected', 'only a retry'], replicas: 2 },
+  lock_and_record: { label: 'Hand-made lock and record', guarantees: ['accepted', 'only a retry'] },
+  pending_row: { label: 'Hand-made pending row', guarantees: ['rejected by your `WHERE`', 'your sweeper'] },
+};
+const KINDS = Object.keys(CONTENDERS);
+const [LIGHT, USUAL, HEAVY] = [8, 64, 256];
+const TIMES = ['Payments/s', 'p50, ms', 'p99, ms', 'Unrelated route, p50 / p99, ms'];
+
+/** @param {string} kind @param {number} inFlight @returns {Cell} */
+const cellOf = (kind, inFlight, replicas = 1) => ({
+  name: `${kind} ${inFlight} ${replicas}`,
+  kind,
+  inFlight,
+  replicas,
+});
+const USUAL_CELLS = KINDS.map((kind) => cellOf(kind, USUAL));
+const OTHER_CELLS = [
+  ...[LIGHT, HEAVY].flatMap((inFlight) => KINDS.map((kind) => cellOf(kind, inFlight))),
+  ...KINDS.filter((kind) => CONTENDERS[kind].replicas === 2).map((kind) => cellOf(kind, HEAVY, 2)),
 ];
 
-const databaseOf = (name) => `pay_${name.replaceAll('-', '_')}`;
-
-/** @param {Effort & { payments: import('./payment/cells.mjs').Selection }} settings @returns {Promise<Result[]>} */
-export async function measure({ payments, ...effort }) {
-  const results = [];
-  for (const type of payments.databases) {
-    const servers = await startServers(type);
-    const names = payments.names.filter((name) => type === 'postgres' || !isBatchedByHand(name));
-    let contenders = [];
-    try {
-      contenders = await startContenders(join(import.meta.dirname, 'payment/application.mjs'), names);
-      for (const contender of contenders) await createTables(servers, contender);
-      results.push(await throughput(servers, contenders, payments.cells, effort));
-      results.push(await counts(servers, contenders));
-    } finally {
-      await stop(...contenders, servers);
-    }
-  }
-  return results;
-}
-
-/** @typedef {Awaited<ReturnType<typeof startServers>>} Servers */
-/** @param {'postgres' | 'mariadb'} type */
-async function startServers(type) {
-  const { title, start, commits, connections } = DATABASES[type];
-  const [database, redis] = await Promise.all([start(), startRedis()]);
-  const admin = await new DataSource({ type, url: database.url }).initialize();
-  const network = await startProcess(
+/** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<Result[]>} */
+export async function measure({ rounds, roundMs, warmUpMs }) {
+  const [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
+  const clients = await startProcess(
     CPUS?.server ?? null,
-    join(import.meta.dirname, 'payment/network.mjs'),
-    'network',
+    join(import.meta.dirname, 'payment/clients.mjs'),
+    'clients',
   );
-  const { protocol, username, port } = new URL(database.url);
-  const direct = [Number(port), redis.port];
-  const proxied = await Promise.all(direct.map((target) => network.call('proxy', target)));
-  const count = async (...query) => Number((await admin.query(...query))[0].n);
-  return {
-    type,
-    title,
-    network,
-    create: (name) => admin.query(`CREATE DATABASE ${databaseOf(name)}`),
-    urlsOf(name, isProxied) {
-      const [databasePort, redisPort] = isProxied ? proxied : direct;
-      return {
-        database: `${protocol}//${username}@127.0.0.1:${databasePort}/${databaseOf(name)}`,
-        redis: `redis://127.0.0.1:${redisPort}`,
-      };
-    },
-    commits: () => count(commits),
-    // One connection creates and verifies the invoices.
-    connections: async (name) => (await count(connections, [databaseOf(name)])) - 1,
-    stop: () => admin.destroy().then(() => stop(network, redis, database)),
-  };
-}
-
-/** @param {Servers} servers @param {Contender} contender @returns {Promise<void>} */
-async function createTables(servers, { name, call }) {
-  await servers.create(name);
-  await call('createTables', servers.type, servers.urlsOf(name, false).database);
-}
-
-/** @param {Servers} servers @param {Contender[]} contenders @param {Cell[]} cells @param {Effort} effort @returns {Promise<Result>} */
-async function throughput(servers, contenders, cells, effort) {
-  const result = {
-    title: `The whole payment on ${servers.title}`,
-    head: HEAD,
-    rows: [],
-    headlines: {},
-    chart: [],
-  };
-  for (const cell of cells) {
-    const { latencyMs, inFlight } = cell;
-    await servers.network.call('delay', latencyMs);
-    // Each cell has a new application object, which undoes only a part of the warm-up.
-    const warmUpMs = effort.warmUpMs * (cell === cells[0] ? 8 : 0.5);
-    for (const one of contenders)
-      await connectAndWarmUp(one, servers.urlsOf(one.name, latencyMs > 0), warmUpMs);
-    const roundMs = effort.roundMs * (latencyMs > 0 ? 0.5 : 1); // timers set the pace then, not the CPU
-    const measureOnce = (contender, forMs) => measureSlice(servers, contender, inFlight, forMs);
-    const byName = await interleaveSlices(contenders, { ...effort, roundMs, warmUpMs: 0 }, measureOnce);
-    for (const { call } of contenders) await call('verifyAndDisconnect');
-
-    const all = (name, figure) => byName[name].map((round) => round[figure]);
-    const ratio = (name, baseline = 'hand-made') =>
-      byName[name] && byName[baseline] && ratioOf(all(name, 'rate'), all(baseline, 'rate'));
-    for (const { name } of contenders) {
-      const [rate, cpuMs, commits] = ['rate', 'cpuMs', 'commits'].map((figure) => median(all(name, figure)));
-      const connections = inFlight > 1 ? Math.ceil(Math.max(...all(name, 'connections'))) : ''; // the warm-up has filled the pools
-      result.rows.push([
-        `${latencyMs} ms`,
-        inFlight,
-        CONTENDERS[name],
-        rate,
-        ratio(name),
-        cpuMs,
-        commits,
-        connections,
-      ]);
+  const deployments = {};
+  try {
+    for (const [kind, { replicas = 1 }] of Object.entries(CONTENDERS)) {
+      deployments[kind] = await deploy(kind, replicas, { postgres, redis, clients });
+      for (let turn = 0; turn < 3; turn += 1)
+        await deployments[kind].run({ inFlight: HEAVY, replicas }, warmUpMs);
     }
-    const headlines = servers.type === 'postgres' && headlinesOf(cell, ratio);
-    if (!headlines) continue;
-    for (const [id, figure] of Object.entries(headlines)) if (figure) result.headlines[id] = figure;
-    result.chart.push({
-      title: `${latencyMs > 0 ? `${latencyMs} ms latency` : 'Loopback'}, ${inFlight} in flight`,
-      bars: contenders.map(({ name }) => [CONTENDERS[name], ratio(name)]),
-    });
+    const cells = [...USUAL_CELLS, ...OTHER_CELLS];
+    const samples = await interleave(cells, rounds, (cell) => deployments[cell.kind].run(cell, roundMs), 0);
+    const costs = [];
+    for (const kind of KINDS) costs.push(await costOf(kind, deployments[kind], redis.port, roundMs));
+    for (const { verify } of Object.values(deployments)) await verify();
+    return [headline(samples), otherLoads(samples), costTable(costs)];
+  } finally {
+    await stop(...Object.values(deployments), clients, redis, postgres);
   }
-  return result;
 }
 
-/** Undefined for a cell that is not in the summary. @param {Cell} cell @param {Function} ratio @returns {Result['headlines']} */
-function headlinesOf(cell, ratio) {
-  if (isDeepStrictEqual(cell, NETWORK)) return { 'payments-latency': ratio('redis') };
-  if (!isDeepStrictEqual(cell, LOOPBACK)) return undefined;
+/** @param {Record<string, Round[]>} samples @returns {Result} */
+function headline(samples) {
+  const rates = (kind, inFlight) => ratesOf(samples[cellOf(kind, inFlight).name]);
+  const against = (kind, inFlight) => ratioOf(rates('redis', inFlight), rates(kind, inFlight)).figure;
+  const bars = (figureFor) =>
+    USUAL_CELLS.map(({ kind, name }) => [CONTENDERS[kind].label, figureFor(samples[name])]);
   return {
-    'payments-redis': ratio('redis'),
-    'payments-sql': ratio('sql'),
-    'payments-update': ratio('redis', 'hand-made-update'),
+    block: 'payment',
+    title: `${USUAL} payments in flight, with a provider that takes ${PROVIDER_MS} ms`,
+    head: ['Payment', ...TIMES, 'A stale write is', 'After a crash, it is finished by'],
+    rows: USUAL_CELLS.map(({ kind, name }) => [
+      CONTENDERS[kind].label,
+      ...timesOf(samples[name]),
+      ...CONTENDERS[kind].guarantees,
+    ]),
+    aims: [
+      atLeast(1.8, against('row_lock', HEAVY), `× the row lock, ${HEAVY} in flight`),
+      atLeast(0.55, against('lock_and_record', USUAL), `× the hand-made lock and record, ${USUAL} in flight`),
+    ],
+    chart: [
+      { title: 'Payments per second', bars: bars((rounds) => figureOf(ratesOf(rounds))) },
+      {
+        title: 'Latency of an unrelated route, ms',
+        bars: bars((rounds) => figureOf(rounds.flatMap(({ readsMs }) => readsMs))),
+      },
+    ],
   };
 }
 
-/** @param {Contender} contender @param {object} urls @param {number} longestMs @returns {Promise<void>} */
-async function connectAndWarmUp({ call }, urls, longestMs) {
-  await call('connect', urls);
-  const endsAtMs = performance.now() + longestMs;
-  const stepMs = Math.min(longestMs, 500);
-  for (let paid = 0; paid < WARM_UP_PAYMENTS && performance.now() < endsAtMs;) {
-    await call('createInvoices', stepMs);
-    paid += (await call('round', LOOPBACK.inFlight, stepMs)).count;
-  }
-}
-
-/** @param {Servers} servers @param {Contender} contender @param {number} inFlight @param {number} forMs @returns {Promise<Round>} */
-async function measureSlice(servers, { name, call }, inFlight, forMs) {
-  await call('createInvoices', forMs);
-  await call('round', inFlight, forMs / 20); // reopens the connections that a pool has closed while the others ran
-  const before = await servers.commits();
-  const { rate, cpuMs, count } = await call('round', inFlight, forMs);
-  const commits = ((await servers.commits()) - before) / count;
-  return { rate, cpuMs, commits, connections: await servers.connections(name) };
-}
-
-/** @param {Servers} servers @param {Contender[]} contenders @returns {Promise<Result>} */
-async function counts(servers, contenders) {
-  const byName = {};
-  for (const contender of contenders) {
-    await contender.call('connect', servers.urlsOf(contender.name, true));
-    byName[contender.name] = await countOne(servers.network, contender);
-    await contender.call('verifyAndDisconnect');
-  }
-  const isPostgres = servers.type === 'postgres';
-  const result = {
-    title: `Counts of one payment on ${servers.title}`,
-    head: ['Payment', 'Round trips', 'Promises', ...(isPostgres ? ['SQL statements'] : [])],
-    rows: Object.entries(byName).map(([name, { roundTrips, promises, statements }]) => [
-      CONTENDERS[name],
-      roundTrips,
-      promises,
-      ...(isPostgres ? [statements] : []),
+/** @param {Record<string, Round[]>} samples @returns {Result} */
+function otherLoads(samples) {
+  return {
+    block: 'loads',
+    title: 'Other loads, and two replicas',
+    head: ['In flight', 'Replicas', 'Payment', ...TIMES],
+    rows: OTHER_CELLS.map(({ name, kind, inFlight, replicas }) => [
+      inFlight,
+      replicas,
+      CONTENDERS[kind].label,
+      ...timesOf(samples[name]),
     ]),
   };
-  if (!isPostgres) return result;
-  const { redis, unprotected, 'hand-made': handMade } = byName;
-  result.headlines = redis && {
-    statements: { figure: redis.statements },
-    promises: { figure: redis.promises / handMade.promises },
-  };
-  result.aims = ['redis', 'sql']
-    .filter((name) => unprotected && byName[name])
-    .map((name) => {
-      const added = byName[name].roundTrips - unprotected.roundTrips;
-      return {
-        ...atMost(MOST_ADDED_ROUND_TRIPS, added, `Added round trips, ${CONTENDERS[name]}`),
-        isCount: true,
-      };
-    });
-  return result;
 }
 
-/** @param {Contender} network @param {Contender} contender @returns {Promise<{ roundTrips: number, promises: number, statements: number }>} */
-async function countOne(network, { call }) {
-  await network.call('delay', 5); // long enough for concurrent requests to overlap
-  const roundTrips = [];
-  for (let i = 0; i < 7; i += 1) {
-    const before = await network.call('roundTrips');
-    await call('pay');
-    roundTrips.push((await network.call('roundTrips')) - before);
-  }
-  await network.call('delay', 0);
-  return { roundTrips: median(roundTrips), ...(await call('counts')) };
+/** @param {Result['rows']} rows @returns {Result} */
+function costTable(rows) {
+  const counts = ['Redis commands', 'SQL statements', 'Commits'];
+  return {
+    block: 'cost',
+    title: `What one payment costs, with ${USUAL} in flight (and alone)`,
+    head: ['Payment', ...counts, 'Redis CPU, ms', 'PostgreSQL CPU, ms', 'Node CPU, ms'],
+    rows,
+  };
+}
+
+/**
+ * These rounds leave out the unrelated route. Counting commands slows Redis, so the CPU times come from a separate round.
+ *
+ * @param {string} kind @param {import('./payment/deployment.mjs').Deployment} deployment @param {number} redisPort @param {number} forMs
+ * @returns {Promise<string[]>} a row of {@link costTable}
+ */
+async function costOf(kind, { run }, redisPort, forMs) {
+  const countsWith = async (inFlight) => {
+    const stopCounting = await countCommands(redisPort);
+    const { sent, cost } = await run({ inFlight, readsNotes: false }, forMs);
+    return [(await stopCounting()) / sent, cost.statements, cost.commits];
+  };
+  const { cost } = await run({ inFlight: USUAL, readsNotes: false }, 3 * forMs);
+  const [loaded, alone] = [await countsWith(USUAL), await countsWith(1)];
+  return [
+    CONTENDERS[kind].label,
+    ...loaded.map((count, index) => `${count.toFixed(1)} (${Math.round(alone[index])})`),
+    ...[cost.redisMs, cost.postgresMs, cost.nodeMs].map((cpuMs) => cpuMs.toFixed(2)),
+  ];
+}
+
+/** @param {Round[]} rounds @returns {number[]} */
+function ratesOf(rounds) {
+  return rounds.map(({ rate }) => rate);
+}
+
+/** @param {Round[]} rounds @returns {Result['rows'][number]} the cells below {@link TIMES} */
+function timesOf(rounds) {
+  const percentiles = (name) =>
+    [0.5, 0.99].map((share) =>
+      Math.round(
+        quantile(
+          rounds.flatMap((round) => round[name]),
+          share,
+        ),
+      ),
+    );
+  return [
+    figureOf(ratesOf(rounds)),
+    ...percentiles('paymentsMs'),
+    percentiles('readsMs')
+      .map((ms) => ms.toLocaleString('en'))
+      .join(' / '),
+  ];
 }

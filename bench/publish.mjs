@@ -1,5 +1,5 @@
-// node bench/publish.mjs RESULTS_FILE … [--page FILE]
-// Turns results files of `run.mjs` into the tables and the chart of docs/benchmarks.md. The first file supplies the chart.
+// node bench/publish.mjs RESULTS_FILE [--page FILE]
+// Turns a results file of `run.mjs` into the tables and the chart of docs/benchmarks.md.
 import { readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 
@@ -10,8 +10,8 @@ try {
     allowPositionals: true,
     options: { page: { type: 'string', default: PAGE } },
   });
-  if (positionals.length === 0) throw new Error('Name at least one results file of `npm run bench`.');
-  await writePage(positionals.map(readRun), values.page);
+  if (positionals.length !== 1) throw new Error('Name one results file of `npm run bench`.');
+  await writePage(readRun(positionals[0]), values.page);
   console.log(`Updated ${values.page}.`);
 } catch (error) {
   console.error(error.message);

@@ -28,14 +28,14 @@ const STYLE = `
 
 /** @param {string} title @param {string} footnote @param {Groups} groups @returns {string} */
 export function chartOf(title, footnote, groups) {
-  const highest = Math.max(...groups.flatMap(({ bars }) => bars.map(([, { high }]) => high)));
-  const xOf = (ratio) => MARGIN + Math.round((ratio / highest) * LONGEST_BAR);
   const shapes = [textAt(MARGIN, 28, title, 'title')];
   let y = 28;
   for (const group of groups) {
+    const highest = Math.max(...group.bars.map(([, { high }]) => high));
+    const xOf = (value) => MARGIN + Math.round((value / highest) * LONGEST_BAR);
     shapes.push(textAt(MARGIN, (y += 32), group.title, 'group'));
     y -= 12;
-    for (const [label, ratio] of group.bars) shapes.push(barOf(label, ratio, (y += ROW_HEIGHT), xOf));
+    for (const [label, figure] of group.bars) shapes.push(barOf(label, figure, (y += ROW_HEIGHT), xOf));
     y += BAR_HEIGHT + 6;
   }
   shapes.push(textAt(MARGIN, (y += 28), footnote));
@@ -49,7 +49,7 @@ export function chartOf(title, footnote, groups) {
   ].join('\n');
 }
 
-/** @param {string} label @param {import('../setup/rounds.mjs').Figure} ratio @param {number} y of the label @param {(ratio: number) => number} xOf @returns {string} */
+/** @param {string} label @param {import('../setup/rounds.mjs').Figure} figure @param {number} y of the label @param {(value: number) => number} xOf @returns {string} */
 function barOf(label, { figure, low, high }, y, xOf) {
   const top = y + 5;
   const whisker = `M${xOf(low)} ${top + 2}v8m0 -4H${xOf(high)}m0 -4v8`;
@@ -58,7 +58,7 @@ function barOf(label, { figure, low, high }, y, xOf) {
     textAt(MARGIN, y, label.replace(/[*`]/g, '')),
     `<rect class="bar" x="${MARGIN}" y="${top}" width="${xOf(figure) - MARGIN}" height="${BAR_HEIGHT}" rx="2"/>`,
     high > low ? `<path d="${whisker}"/>` : '',
-    textAt(xOf(high) + 6, top + BAR_HEIGHT - 1, figure.toFixed(2)),
+    textAt(xOf(high) + 6, top + BAR_HEIGHT - 1, Math.round(figure).toLocaleString('en')),
     '</g>',
   ].join('');
 }

@@ -13,13 +13,8 @@ const { version: ioredis } = createRequire(import.meta.url)('ioredis/package.jso
 
 export const VERSIONS = {
   redlock: '5.0.0-beta.2',
-  '@sesamecare-oss/redlock': '1.4.0',
   'redis-semaphore': '5.8.0',
-  'redlock-universal': '0.8.5',
   murlock: '4.4.0',
-  'simple-redis-mutex': '3.0.0',
-  '@redis-kit/lock': '0.1.0-3',
-  'node-redisson': '1.0.4',
   // What they need: the client that we use ourselves, and that of node-redis.
   ioredis,
   redis: '5.12.5',

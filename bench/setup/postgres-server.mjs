@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import pg from 'pg';
 
 import { adviceFor, locate } from '../../test/support/servers/binaries.mjs';
-import { CPUS, spawnOn } from './processes.mjs';
+import { cpuMsOf, CPUS, spawnOn } from './processes.mjs';
 import { freePort } from './redis-server.mjs';
 
 export async function startPostgres() {
@@ -23,7 +23,12 @@ export async function startPostgres() {
     stdio: 'ignore',
     env: { PATH: process.env.PATH, LC_ALL: 'C', ...(libraries && { LD_LIBRARY_PATH: libraries }) },
   };
-  const settings = ['listen_addresses=127.0.0.1', 'unix_socket_directories=', 'max_connections=200'];
+  const settings = [
+    'listen_addresses=127.0.0.1',
+    'unix_socket_directories=',
+    'max_connections=200',
+    'shared_preload_libraries=pg_stat_statements',
+  ];
   const init = ['-D', data, '--username=postgres', '--auth=trust', '--no-sync'];
   spawnSync(join(binaries.folder, 'initdb'), init, options);
   const args = ['-D', data, '-p', String(port), ...settings.flatMap((setting) => ['-c', setting])];
@@ -36,6 +41,14 @@ export async function startPostgres() {
   ]);
   return {
     url,
+    cpuMs: () => cpuMsOf(server.pid),
+    /** @param {string} name @returns {Promise<string>} its URL */
+    async createDatabase(name) {
+      const client = new pg.Client(url);
+      await client.connect();
+      await client.query(`CREATE DATABASE ${name}`).finally(() => client.end());
+      return url.replace(/postgres$/, name);
+    },
     async stop() {
       server.kill('SIGINT'); // ends sessions at once
       await gone;

@@ -1,9 +1,13 @@
 // Starts programs on a CPU of their own, and ends them with the benchmark, however that ends.
 import { spawn, spawnSync } from 'node:child_process';
-import { readFileSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 
 const CHILD = new URL('./child.mjs', import.meta.url).pathname;
+/** See proc_pid_stat(5): ppid, then utime, stime, cutime and cstime. */
+const PARENT_FIELD = 1;
+const CPU_FIELDS = [11, 12, 13, 14];
+const TICK_MS = 10;
 
 /** Servers run on the first CPU that we may use, and what is measured on the last. Null: the system decides. */
 export const CPUS = findCpus();
@@ -54,6 +58,27 @@ export async function startProcess(cpu, file, ...args) {
   const ready = call(null); // the first message says that it is ready
   await ready;
   return { name: args[0], call, stop: () => child.kill('SIGKILL') };
+}
+
+/** The CPU time of a process and its children, running or ended. It is NaN except on Linux. @param {number} pid @returns {number} */
+export function cpuMsOf(pid) {
+  if (!existsSync('/proc/self/stat')) return NaN;
+  let ticks = 0;
+  for (const id of readdirSync('/proc').filter(Number)) {
+    const fields = statOf(id);
+    if (Number(id) === pid || fields[PARENT_FIELD] === pid)
+      for (const field of CPU_FIELDS) ticks += fields[field] ?? 0;
+  }
+  return ticks * TICK_MS;
+}
+
+/** @param {string} pid @returns {number[]} the fields after the program's name; none if the process has ended */
+function statOf(pid) {
+  try {
+    return readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ').at(-1).split(' ').map(Number);
+  } catch {
+    return [];
+  }
 }
 
 function findCpus() {

@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 
-import { CPUS, spawnOn } from './processes.mjs';
+import { cpuMsOf, CPUS, spawnOn } from './processes.mjs';
 
 export async function startRedis() {
   const port = await freePort();
@@ -22,6 +22,7 @@ export async function startRedis() {
   await Promise.race([untilListening(port), gone]);
   return {
     port,
+    cpuMs: () => cpuMsOf(server.pid),
     async stop() {
       server.kill();
       await gone;

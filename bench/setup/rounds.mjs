@@ -1,10 +1,8 @@
 // Interleaved rounds and their statistics, for every measurement. Contenders alternate, so a slow phase of the machine affects all of them.
 
 /** @typedef {{ rounds: number, roundMs: number, warmUpMs: number }} Effort */
-/** @typedef {{ figure: number, low?: number, high?: number }} Figure A median with its quartiles, or a count. */
+/** @typedef {{ figure: number, low: number, high: number }} Figure A median with its quartiles. */
 
-/** Enough for code that has run before, or costs little. */
-const WARM_UP_MS = 700;
 /** The speed of a shared machine changes within a second. Contenders that alternate faster than that see the same speed. */
 const SLICES_PER_ROUND = 4;
 
@@ -12,10 +10,10 @@ const SLICES_PER_ROUND = 4;
  * Calls `measureOnce` for each contender in each round. The order reverses after each round, so that a trend favours none.
  *
  * @template {{ name: string }} Contender @template Sample
- * @param {Contender[]} contenders @param {number} rounds @param {(contender: Contender) => Promise<Sample>} measureOnce
+ * @param {Contender[]} contenders @param {number} rounds @param {(contender: Contender) => Promise<Sample>} measureOnce @param {number} warmUpMs
  * @returns {Promise<Record<string, Sample[]>>} the samples in the order of the rounds, by name
  */
-export async function interleave(contenders, rounds, measureOnce, warmUpMs = WARM_UP_MS) {
+export async function interleave(contenders, rounds, measureOnce, warmUpMs) {
   for (const contender of contenders) {
     const endsAtMs = performance.now() + warmUpMs;
     while (performance.now() < endsAtMs) await measureOnce(contender);
@@ -51,11 +49,6 @@ function mean(list) {
   );
 }
 
-/** As {@link interleave}, but resolves with the median of each contender. @returns {Promise<Record<string, number>>} */
-export async function takeTurns(contenders, rounds, measureOnce, warmUpMs) {
-  return mediansOf(await interleave(contenders, rounds, measureOnce, warmUpMs));
-}
-
 /** @param {Record<string, number[]>} samples @returns {Record<string, number>} */
 export function mediansOf(samples) {
   return Object.fromEntries(Object.entries(samples).map(([name, list]) => [name, median(list)]));
@@ -63,8 +56,12 @@ export function mediansOf(samples) {
 
 /** Divides each sample by the baseline's sample of the same round. @param {number[]} samples @param {number[]} baseline @returns {Figure} */
 export function ratioOf(samples, baseline) {
-  const ratios = samples.map((sample, round) => sample / baseline[round]);
-  return { figure: median(ratios), low: quantile(ratios, 0.25), high: quantile(ratios, 0.75) };
+  return figureOf(samples.map((sample, round) => sample / baseline[round]));
+}
+
+/** @param {number[]} samples @returns {Figure} */
+export function figureOf(samples) {
+  return { figure: median(samples), low: quantile(samples, 0.25), high: quantile(samples, 0.75) };
 }
 
 /**
@@ -96,7 +93,7 @@ export function median(list) {
 }
 
 /** Interpolates between the two nearest values. @param {number[]} list @param {number} share @returns {number} */
-function quantile(list, share) {
+export function quantile(list, share) {
   const sorted = list.toSorted((a, b) => a - b);
   const position = (sorted.length - 1) * share;
   const [below, above] = [sorted[Math.floor(position)], sorted[Math.ceil(position)]];

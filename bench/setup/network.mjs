@@ -1,20 +1,14 @@
-// A TCP proxy that delays requests, and counts sequential round trips.
+// A TCP proxy that delays requests, for `hot-key.mjs`.
 import { once } from 'node:events';
 import { connect, createServer } from 'node:net';
 
 export function contender() {
-  let [delayMs, delayed, roundTrips] = [0, 0, 0];
+  let delayMs = 0;
 
   /** @param {import('node:net').Socket} client @param {number} port @returns {void} */
   function forward(client, port) {
     const server = connect({ port, host: '127.0.0.1', noDelay: true });
-    client.on('data', (bytes) => {
-      if (delayed++ === 0) roundTrips += 1; // overlapping requests cost the caller one round trip
-      setTimeout(() => {
-        delayed -= 1;
-        server.write(bytes);
-      }, delayMs);
-    });
+    client.on('data', (bytes) => setTimeout(() => server.write(bytes), delayMs));
     server.pipe(client);
     client.on('error', () => server.destroy()).on('close', () => setTimeout(() => server.end(), delayMs));
     server.on('error', () => client.destroy());
@@ -29,6 +23,5 @@ export function contender() {
     },
     /** @param {number} ms */
     delay: (ms) => void (delayMs = ms),
-    roundTrips: () => roundTrips,
   };
 }
