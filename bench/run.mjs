@@ -11,7 +11,7 @@ import { tableOf, verdictOf } from './report/tables.mjs';
 import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 
-const MEASUREMENTS = ['payment', 'growth', 'no-locks', 'locks', 'hot-key'];
+const MEASUREMENTS = ['payment', 'growth', 'no-locks', 'locks'];
 /** Node compiles what runs often. A slow machine needs `warmUpMs` until rates no longer rise. */
 const EFFORT = { rounds: 5, roundMs: 1_000, warmUpMs: 2_500 };
 const SMOKE_TEST = { rounds: 2, roundMs: 200, warmUpMs: 50 };

@@ -10,7 +10,6 @@ import { CPUS } from './processes.mjs';
 const SERVERS = {
   Redis: ['redis', 'redis-server'],
   PostgreSQL: ['postgres', 'postgres'],
-  MariaDB: ['mariadb', 'mariadbd'],
 };
 
 /** @returns {string} */

@@ -71,7 +71,7 @@ async function untilResponding(url) {
 }
 
 /** PostgreSQL refuses to run as root: some other user of this machine, then. */
-export function unprivileged(folder) {
+function unprivileged(folder) {
   if (process.getuid() !== 0) return {};
   const users = readFileSync('/etc/passwd', 'utf8').split('\n');
   const [, , uid, gid] = users.find((line) => /^(?:postgres|nobody):/.test(line)).split(':');

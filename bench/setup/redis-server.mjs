@@ -50,7 +50,7 @@ export async function countCommands(port) {
   };
 }
 
-export async function untilListening(port) {
+async function untilListening(port) {
   for (;;) {
     const open = await new Promise((resolve) => {
       const socket = connect(port, '127.0.0.1', () => resolve(true)).once('error', () => resolve(false));
