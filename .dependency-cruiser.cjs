@@ -232,12 +232,12 @@ module.exports = {
       name: 'customers-use-entry-points',
       comment:
         'Apps, tests and benchmarks import the library as its users do: by package name. The command line has none, and a process for each ' +
-        'of its tests takes minutes.',
+        'of its tests takes minutes. Test tools are no part of the library.',
       severity: 'error',
       from: { path: '^(apps|test|bench)/' },
       to: {
         path: '^libs/',
-        pathNot: `${SRC}/cli/(run|audit)\\.ts$`,
+        pathNot: [`${SRC}/cli/(run|audit)\\.ts$`, '^libs/[^/]+/test/'],
         dependencyTypesNot: ['aliased', 'aliased-tsconfig', 'aliased-tsconfig-paths'],
       },
     },

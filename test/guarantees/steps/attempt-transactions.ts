@@ -5,10 +5,10 @@ import {
   memoryIdempotencyStore,
 } from 'nestjs-distributed-lock';
 
-import { logWarningsWith } from '../../../libs/distributed-lock/src/core/index.js';
 import { eventually } from '../../support/eventually.js';
 import { connectionTo, deliver, dropRequest } from './faulty-store.js';
 import { Declined, failing, Provider, RateLimited, told, WITH_KEYS } from './provider.js';
+import { collectWarnings } from './warnings.js';
 
 /** One account in a database, as one ORM sees it. */
 export interface Books {
@@ -24,8 +24,7 @@ export interface Books {
 
 const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 
-const warnings: string[] = [];
-logWarningsWith(({ code }) => warnings.push(code));
+const warnings = collectWarnings();
 
 /** The rules of `attempt.transaction()`, which every ORM must follow. The records are not in its database. */
 export function attemptTransactionRules(open: () => Promise<Books>): void {

@@ -6,7 +6,6 @@ import {
 } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
-import { logWarningsWith } from '../../../libs/distributed-lock/src/core/index.js';
 import { deferred } from '../../support/deferred.js';
 import {
   connectionTo,
@@ -17,17 +16,16 @@ import {
   sharedStore,
 } from './faulty-store.js';
 import { Declined, failing, Provider, told, WITH_KEYS } from './provider.js';
+import { collectWarnings } from './warnings.js';
 
 const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 const UNAVAILABLE = 'STORE_UNAVAILABLE';
 const LEASE_MS = 30_000;
 
-const warnings: string[] = [];
-logWarningsWith(({ code }) => warnings.push(code));
+const warnings = collectWarnings();
 let keys = 0;
 
 function setUp(options: Partial<IdempotencyServiceOptions> = {}) {
-  warnings.length = 0;
   const clock = new ManualClock();
   const shared = sharedStore(clock);
   const key = `payment-${(keys += 1)}`;

@@ -2,14 +2,14 @@ import { randomUUID } from 'node:crypto';
 
 import { type Attempt, IdempotencyService, type StepOptions } from 'nestjs-distributed-lock';
 
-import { logWarningsWith } from '../../../libs/distributed-lock/src/core/index.js';
 import { describeOnEachStore, type RecordPlace } from '../../support/stores.js';
 import { Declined, failing, type Fault, Provider, told, WITH_KEYS } from './provider.js';
+import { collectWarnings } from './warnings.js';
 
 const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 const WAITS = 'IDEMPOTENCY_OUTCOME_UNKNOWN';
 
-logWarningsWith(() => undefined); // step-rules.spec.ts tests the warnings
+collectWarnings(); // step-rules.spec.ts tests the warnings
 
 describeOnEachStore('a step', (start) => {
   let place: RecordPlace;

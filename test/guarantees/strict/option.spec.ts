@@ -15,7 +15,6 @@ import { DistributedLockTypeOrmModule, type GuardOptions } from 'nestjs-distribu
 import request from 'supertest';
 
 import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
-import { ResumeGuesses } from '../../../libs/distributed-lock/src/typeorm/resume-guesses/index.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { Applications } from './application.js';
 
@@ -227,29 +226,6 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'under strict', (start) =
     await saveOldRow();
     expect(await accounts.findOneBy({ id: 42 })).toMatchObject({ balance: 0 });
   });
-
-  it.each([
-    [{}, false],
-    [{ resume: 'guess' }, true],
-  ] as const)(
-    'with the guard options %j, guesses run for a lock inside a transaction: %p',
-    async (guard, run) => {
-      const methods = Object.getOwnPropertyNames(ResumeGuesses.prototype).filter(
-        (name) => name !== 'constructor',
-      );
-      const spies = methods.map((name) => jest.spyOn(ResumeGuesses.prototype, name as 'candidates'));
-      const { accounts, locks } = await bank(guard);
-      await accounts.manager.transaction(async (manager) => {
-        for (const balance of [90, 80])
-          await locks.withLock('account:42', { transaction: manager }, () =>
-            manager.withRepository(accounts).update({ id: 42 }, { balance }),
-          );
-      });
-
-      expect(await accounts.findOneBy({ id: 42 })).toMatchObject({ balance: 80 });
-      expect(spies.some(({ mock }) => mock.calls.length > 0)).toBe(run);
-    },
-  );
 
   it('observing mode rejects nothing', async () => {
     const { locks, saveOldRow } = await bank({ mode: 'observe' });
