@@ -99,7 +99,7 @@ export const IDEMPOTENCY_WARNINGS = {
       `${operation} went past the transaction of its idempotent call. If the call fails, the write stays, and the next ` +
       'attempt does it again.',
     fix:
-      'Write through the tx that attempt.transaction() or `@CurrentManager()` gives you. If a queue started this for another caller, wrap the queue where ' +
+      'Write through the parameter `@CurrentManager() tx`, or the argument in attempt.transaction(). If a queue started this for another caller, wrap the queue where ' +
       'it is made: keepContext(queue).',
     process: { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
   },

@@ -8,7 +8,7 @@ import type { Statement } from '../connection/statement.js';
 import type { Transactions } from './transactions.js';
 
 const INSTEAD =
-  "Write through the manager that attempt.transaction() or `@CurrentManager()` gives you. If this write may happen more than once, use unfenced('why', () => …). " +
+  "Write through the parameter `@CurrentManager() manager`, or the argument in attempt.transaction(). If this write may happen more than once, use unfenced('why', () => …). " +
   KEEP_CONTEXT_ADVICE;
 
 /** A write elsewhere would survive the rollback of the call, and a retry would repeat it. */

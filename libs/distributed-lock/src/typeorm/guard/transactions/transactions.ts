@@ -303,7 +303,7 @@ export class Transactions {
     if (isBeside(this.ofIdempotentCall()))
       throw new OutsideTransactionError(
         `A write to ${name} under "${key}" was not sent, because it went past the transaction of its idempotent call. If the call fails, ` +
-          'the write would stay, and the next attempt would do it again. Write through the manager that attempt.transaction() or `@CurrentManager()` gives you. ' +
+          'the write would stay, and the next attempt would do it again. Write through the parameter `@CurrentManager() manager`, or the argument in attempt.transaction(). ' +
           'Pass it on to transactions inside the call: fencedTransaction(work, { manager }).',
         { key, store },
       );
