@@ -1,5 +1,5 @@
 import type { Dialect } from './dialect.js';
-import { classify, type Control } from './sql-classification.js';
+import { classify, type Control, MOST_CACHED_TEXTS } from './sql-classification.js';
 
 describe('The effect of SQL', () => {
   it.each<[Dialect, string]>([
@@ -111,5 +111,33 @@ describe('The transaction control in SQL', () => {
     ['mysql', 'DROP PREPARE a', false],
   ])('on %s, of %j, ends the transaction: %s', (dialect, sql, ends) => {
     expect(classify(dialect, sql).endsTransaction).toBe(ends);
+  });
+});
+
+describe('The cache of classified SQL', () => {
+  it('scans a repeated text once for each dialect', () => {
+    const sql = 'SELECT 1 # ; COMMIT';
+    expect(classify('postgres', sql)).toBe(classify('postgres', sql));
+    expect([classify('postgres', sql).control(true), classify('mysql', sql).control(true)]).toEqual([
+      'commit',
+      null,
+    ]);
+  });
+
+  it('gives the same text different answers inside and outside a transaction', () => {
+    const sql = 'COMMIT; BEGIN';
+    expect([true, false, true].map((isOpen) => classify('postgres', sql).control(isOpen))).toEqual([
+      'commit',
+      'begin',
+      'commit',
+    ]);
+  });
+
+  it('keeps a limited number of texts, and no long ones', () => {
+    const first = classify('sqlite', 'SELECT 0');
+    for (let value = 1; value <= MOST_CACHED_TEXTS; value += 1) classify('sqlite', `SELECT ${value}`);
+    expect(classify('sqlite', 'SELECT 0')).not.toBe(first);
+    const long = `SELECT '${'x'.repeat(10_000)}'`;
+    expect(classify('sqlite', long)).not.toBe(classify('sqlite', long));
   });
 });

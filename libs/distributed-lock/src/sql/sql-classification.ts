@@ -40,9 +40,29 @@ const COMMITS_IMPLICITLY =
 const HAS_BODY =
   /^(?:begin not atomic|if|case|while|loop|repeat|for|declare|(?:create|alter) (?!(?:temporary )?table )(?:\S+ )*?(?:procedure|function|trigger|event|package)) /;
 
-/** Classifies all statements of `sql`. Each answer is derived when it is first needed. */
+/** These bound the memory of the cache, also for an application that writes its values into the text. */
+export const MOST_CACHED_TEXTS = 200;
+const LONGEST_CACHED_TEXT = 2_000;
+
+const caches: Readonly<Record<Dialect, Map<string, ClassifiedSql>>> = {
+  postgres: new Map(),
+  mysql: new Map(),
+  sqlite: new Map(),
+};
+
+/**
+ * Classifies all statements of `sql`. Each answer is derived when it is first needed. An ORM sends the same texts again
+ * and again, and the answers depend on the text alone, so they are cached.
+ */
 export function classify(dialect: Dialect, sql: string): ClassifiedSql {
-  return new ClassifiedSql(dialect, sql);
+  if (sql.length > LONGEST_CACHED_TEXT) return new ClassifiedSql(dialect, sql);
+  const cache = caches[dialect];
+  let classified = cache.get(sql);
+  if (!classified) {
+    if (cache.size >= MOST_CACHED_TEXTS) cache.clear();
+    cache.set(sql, (classified = new ClassifiedSql(dialect, sql)));
+  }
+  return classified;
 }
 
 export class ClassifiedSql {
@@ -54,6 +74,8 @@ export class ClassifiedSql {
   #parsed: readonly Command[] | undefined;
   #writes: readonly SqlWrite[] | undefined;
   #effect: Effect | undefined;
+  #controls: readonly NonNullable<Control>[] | undefined;
+  #savepoints: readonly SavepointCommand[] | undefined;
 
   constructor(
     private readonly dialect: Dialect,
@@ -72,7 +94,7 @@ export class ClassifiedSql {
   /** How it changes the state of its session. A text that begins a transaction and also ends it changes nothing. */
   control(isInTransaction: boolean): Control {
     if (this.isOrdinary) return null;
-    const controls = this.#commands.flatMap(({ control }) => control ?? []);
+    const controls = (this.#controls ??= this.#commands.flatMap(({ control }) => control ?? []));
     const end = controls.find((control) => control !== 'begin') ?? null;
     if (isInTransaction && end) return end;
     if (controls.at(-1) === 'begin') return 'begin';
@@ -81,7 +103,9 @@ export class ClassifiedSql {
 
   /** In the order of its statements. */
   get savepoints(): readonly SavepointCommand[] {
-    return this.isOrdinary ? [] : this.#commands.flatMap(({ savepoint }) => savepoint ?? []);
+    return (this.#savepoints ??= this.isOrdinary
+      ? []
+      : this.#commands.flatMap(({ savepoint }) => savepoint ?? []));
   }
 
   /** True if a failure leaves open whether it has rolled back: one statement may have run before another failed. */
@@ -196,6 +220,7 @@ function isUserVariable(tokens: readonly Token[], at: number): boolean {
 
 /** One statement of a text. */
 class Command {
+  readonly isolation: string | undefined;
   readonly #tokens: readonly Token[];
   /** Its keywords and unquoted names, in lower case. */
   readonly #words: readonly string[];
@@ -217,6 +242,7 @@ class Command {
     );
     this.#phrase = `${this.#words.join(' ')} `;
     this.#verb = firstWordOf(this.#tokens);
+    this.isolation = this.#readIsolation();
   }
 
   get hasBody(): boolean {
@@ -243,7 +269,7 @@ class Command {
     return { action, name: keepsCase ? last.text : last.text.toLowerCase() };
   }
 
-  get isolation(): string | undefined {
+  #readIsolation(): string | undefined {
     // On PostgreSQL, SESSION and LOCAL change nothing here. On MySQL, SESSION sets the default of later transactions.
     const phrase =
       this.dialect === 'postgres' ? this.#phrase.replace(/^set (?:local|session) /, 'set ') : this.#phrase;
