@@ -1,7 +1,13 @@
 // The statements of the idempotency table on PostgreSQL and SQLite, which share most of their SQL. `RecordTableStore`
 // runs them.
 
-import type { ClaimAnswer, FinalAnswer, RecordClaim, RecordEnding } from '../../../idempotency/index.js';
+import {
+  type ClaimAnswer,
+  claimedFrom,
+  type FinalAnswer,
+  type RecordClaim,
+  type RecordEnding,
+} from '../../../idempotency/index.js';
 import {
   type BatchRow,
   matchItems,
@@ -43,6 +49,11 @@ export function postgresRecords(table: string, name: string): RecordStatements {
   const claim = `
     WITH step AS (${sql.upsert} RETURNING ${sql.columns})
     SELECT * FROM step UNION ALL ${sql.select()} AND NOT EXISTS (SELECT FROM step)`;
+  // Without the advisory lock, a claim would wait for another transaction that has the record, and occupy a connection meanwhile.
+  const lockAndInsert = `
+    WITH lock AS (SELECT pg_try_advisory_xact_lock(${POSTGRES.number(7)}) AS free),
+      step AS (${sql.insert('FROM lock WHERE free')} ON CONFLICT (id) DO NOTHING RETURNING fence)
+    SELECT free, (SELECT CAST(fence AS TEXT) FROM step) AS fence FROM lock`;
   const changed = (statement: string): string => `WITH changed AS (${statement}) SELECT id FROM changed`;
   const claimed = async (session: Session, wanted: RecordClaim): Promise<ClaimAnswer | null> => {
     const [row] = await rowsOf<RecordRow>(session, claim, claimParameters(wanted));
@@ -67,15 +78,16 @@ export function postgresRecords(table: string, name: string): RecordStatements {
       );
       if (found['standby'] === true) return 'this server is a standby. Connect to the primary';
       if (found['leased_until'] !== TIME || found['expires_at'] !== TIME) return `its times are not ${TIME}`;
-      await session.query(`EXPLAIN ${claim}`, ['', '', '', 0, 0, 0, 0, '']);
+      await session.query(`EXPLAIN ${claim}`, ['', '', '', 0, 0, '', 0, 0]);
       return null;
     },
     claim: claimed,
     batched: batchedRecords(table),
     async claimWithin(session, wanted) {
-      // The claim itself would wait for the other transaction, and occupy a connection meanwhile.
-      const [lock] = await rowsOf<{ readonly free: boolean }>(session, TRY_LOCK, [lockNumber(wanted.id)]);
-      return lock?.free ? claimed(session, wanted) : { kind: 'running', retryAfterMs: null };
+      const parameters = [...newRecordParameters(wanted), lockNumber(wanted.id)];
+      const [row] = await rowsOf<LockedInsert>(session, lockAndInsert, parameters);
+      if (!row?.free) return { kind: 'running', retryAfterMs: null };
+      return row.fence === null ? claimed(session, wanted) : claimedFrom(0, Number(row.fence), 1);
     },
   };
 }
@@ -127,7 +139,11 @@ function batchedRecords(table: string): BatchedRecords {
   };
 }
 
-const TRY_LOCK = 'SELECT pg_try_advisory_xact_lock($1::bigint) AS free';
+interface LockedInsert {
+  readonly free: boolean;
+  /** Null if the record exists. */
+  readonly fence: string | null;
+}
 
 /** Ids are digests. If two share these 64 bits, the only effect is that one of the calls must retry. */
 function lockNumber(id: string): string {
@@ -213,10 +229,12 @@ function sharedStatements(sql: RecordSql, changed: (statement: string) => string
   };
 }
 
+function newRecordParameters({ id, ownerId, fingerprint, leaseMs, keepMs, label }: RecordClaim): unknown[] {
+  return [id, ownerId, fingerprint, Math.ceil(leaseMs), Math.ceil(leaseMs + keepMs), label];
+}
+
 function claimParameters(claim: RecordClaim): unknown[] {
-  const { id, ownerId, fingerprint, leaseMs, keepMs, takeOver, maxAttempts, label } = claim;
-  const times = [Math.ceil(leaseMs), Math.ceil(leaseMs + keepMs)];
-  return [id, ownerId, fingerprint, ...times, takeOver ? 1 : 0, maxAttempts, label];
+  return [...newRecordParameters(claim), claim.takeOver ? 1 : 0, claim.maxAttempts];
 }
 
 /** The SQL fragments that differ between PostgreSQL and SQLite. */
@@ -259,25 +277,31 @@ class RecordSql {
     );
   }
 
-  /** Parameters: id, owner, fingerprint, lease, lease and keep, take over (1 or 0), most attempts, label. */
+  /** Parameters: id, owner, fingerprint, lease, lease and keep, label. */
+  insert(from?: string): string {
+    const { nowMicros, text, number, after } = this.syntax;
+    const values = `${text(1)}, 'running', ${text(2)}, ${nowMicros}, 1, 0, ${text(3)}, ${after(number(4))}, ${after(number(5))}, ${text(6)}`;
+    return `
+      INSERT INTO ${this.table} AS held
+        (id, state, owner_id, fence, attempt, taken_over, fingerprint, leased_until, expires_at, label)
+      ${from ? `SELECT ${values} ${from}` : `VALUES (${values})`}`;
+  }
+
+  /** Parameters: those of {@link insert}, take over (1 or 0), most attempts. */
   get upsert(): string {
-    const { now, nowMicros, larger, text, number, after } = this.syntax;
+    const { now, larger, number } = this.syntax;
     const from = this.items && `FROM ${this.items} AS item`;
     const onConflict = (value: string): string =>
       from ? `(SELECT ${value} ${from} WHERE item.key = excluded.id)` : value;
-    const values = `${text(1)}, 'running', ${text(2)}, ${nowMicros}, 1, 0, ${text(3)}, ${after(number(4))}, ${after(number(5))}, ${text(8)}`;
     const expired = `held.expires_at <= ${now}`;
     const running = `held.state = 'running' AND held.expires_at > ${now}`;
     const mine = `(${running} AND COALESCE(held.owner_id, '') = excluded.owner_id)`;
     const lapsed = `(${running} AND held.leased_until <= ${now} AND NOT ${mine})`;
-    const givesUp = `(${lapsed} AND NOT (${onConflict(number(6))} = 1 AND held.attempt < ${onConflict(number(7))}))`;
+    const givesUp = `(${lapsed} AND NOT (${onConflict(number(7))} = 1 AND held.attempt < ${onConflict(number(8))}))`;
     const stays = `${givesUp} OR ${mine}`;
     const sameRequest =
       '(held.fingerprint = excluded.fingerprint OR substr(held.fingerprint, 1, 2) <> substr(excluded.fingerprint, 1, 2))';
-    return `
-      INSERT INTO ${this.table} AS held
-        (id, state, owner_id, fence, attempt, taken_over, fingerprint, leased_until, expires_at, label)
-      ${from ? `SELECT ${values} ${from}` : `VALUES (${values})`}
+    return `${this.insert(from)}
       ON CONFLICT (id) DO UPDATE SET
         state = CASE WHEN ${givesUp} THEN 'abandoned' ELSE 'running' END,
         owner_id = CASE WHEN ${givesUp} THEN NULL ELSE excluded.owner_id END,
