@@ -223,6 +223,17 @@ describe('runOnce', () => {
   );
 });
 
+describe('a store option that is no store', () => {
+  it.each([['redis://127.0.0.1'], [() => undefined], [undefined]])(
+    'is rejected with the fix: %p',
+    (store) => {
+      expect(() => new IdempotencyService({ store: store as never })).toThrow(
+        /needs an idempotency store.*records\(\)/,
+      );
+    },
+  );
+});
+
 describe('a body that fails', () => {
   const boom = new Error('gateway down');
 

@@ -142,8 +142,12 @@ export class IdempotencyService {
   readonly #reports: CallReports;
   readonly #strict: Strictness;
 
-  /** @throws {LockConfigInvalidError} a default is invalid */
+  /** @throws {LockConfigInvalidError} the store or a default is invalid */
   constructor(private readonly options: IdempotencyServiceOptions) {
+    if (options.store?.minLeaseMs === undefined)
+      throw new LockConfigInvalidError(
+        'IdempotencyService needs an idempotency store. For a URL, write store: (await storesAt(url)).records().',
+      );
     this.#store = options.store;
     this.#strict =
       options.locks && options.strict === undefined ? options.locks.strict : new Strictness(options.strict);
