@@ -94,7 +94,10 @@ class BookingWorker implements OnApplicationBootstrap, OnApplicationShutdown {
       inject: [ClsService],
       useFactory: (cls: ClsService) => ({
         store: redisStore({ url: REDIS_URL }),
-        idempotency: { store: redisIdempotencyStore({ url: REDIS_URL }) },
+        idempotency: {
+          store: redisIdempotencyStore({ url: REDIS_URL }),
+          caller: () => cls.get<string | undefined>('tenant'),
+        },
         namespace: 'billing',
         tenant: () => cls.get<string | undefined>('tenant'),
       }),
