@@ -152,7 +152,7 @@ export function viewOf(
   const calls = new Map<string, WaitingCalls[]>();
   for (const one of waiting) calls.set(one.qualifiedKey, [...(calls.get(one.qualifiedKey) ?? []), one]);
   const callsFor = ({ qualifiedKey }: HeldLock): readonly WaitingCalls[] => calls.get(qualifiedKey) ?? [];
-  const { timeouts, failedRetries, ...past } = activity;
+  const { timeouts, failedRetries, ...recent } = activity;
   const retriesByRecord = new Map(failedRetries?.sums.map(([name, sum]) => [recordNamed(name).id, sum]));
   const failures = new Map(timeouts.sums);
 
@@ -176,8 +176,8 @@ export function viewOf(
     return { ...row, guards: guardsOf(lock), methods: methodsOf(lock), calls: callsFor(lock), others };
   };
   return {
-    ...{ ...about, ...past, only, answerMs, awayMs, ageMs, unlisted, calls: unfinished },
-    lateWrites: past.lateWrites.map((write) => ({
+    ...{ ...about, ...recent, only, answerMs, awayMs, ageMs, unlisted, calls: unfinished },
+    lateWrites: recent.lateWrites.map((write) => ({
       ...write,
       takenOverAfterMs: TIMESTAMP_TOKEN_STORES.test(about.store) ? msBetweenTokens(write) : null,
     })),

@@ -11,8 +11,7 @@ export interface Report extends LockOverview {
   readonly unlisted?: number;
   /** How long its waits count as current, if longer than usual. */
   readonly validMs?: number;
-  /** Absent if nothing has happened. */
-  /** The recent activity. The name is part of the stored format. */
+  /** The recent activity. Absent if nothing has happened. The name is part of the stored format. */
   readonly past?: RecentActivity;
   /** The namespace that `past` belongs to. */
   readonly space?: string;
