@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { describeWithServers, startPostgres, type TestServer } from '../support/servers/index.js';
-import { startSecuredRedis } from '../support/servers/secured-stores.js';
+import { documentedPermissions, startSecuredRedis } from '../support/servers/secured-stores.js';
 import { COMPILE_TIMEOUT_MS, compileDemo, LARGEST_FILE, SAMPLE, withDemo } from './demo-run.js';
 import { expectDuplicatesToBeReplayed, expectToAddUp } from './expect-account.js';
 import { leftInPostgres } from './leftovers.js';
@@ -10,7 +10,8 @@ import { leftInPostgres } from './leftovers.js';
 const RUN_TIMEOUT_MS = 600_000;
 const AWAY_MS = 2_500;
 
-const startRedisWithTls = () => startSecuredRedis('redis', [], '~lock:* &lock:* ~idempotency:*');
+const startRedisWithTls = () =>
+  startSecuredRedis('redis', [], `~lock:* &lock:* ~idempotency:* ${documentedPermissions('redis-steps')}`);
 const urlOf = ({ url, folder }: TestServer) =>
   url.startsWith('rediss:') ? `${url}?ssl_ca_certs=${folder}/tls-ca.pem` : url;
 
