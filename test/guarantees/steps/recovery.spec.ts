@@ -13,6 +13,7 @@ import {
   Locked,
   LockService,
   memoryStore,
+  ScheduledJobs,
 } from 'nestjs-distributed-lock';
 import { LockTesting, ManualClock } from 'nestjs-distributed-lock/testing';
 
@@ -244,6 +245,17 @@ describe('a recovery', () => {
     ]);
   });
 
+  it('finishes a call with perTick under the key of its tick', async () => {
+    const { boot, body, provider, booked, clock } = deployment();
+    const { app, pay, calls } = await boot(billingWith(body, { perTick: true }));
+    provider.faults.push('timeout');
+    const onTick = app.get(ScheduledJobs).oncePerTick('fees', () => pay(), { everyMs: HOUR_MS });
+    void onTick();
+    await clock.advance(2 * SWEEP_MS);
+    expect([booked, provider.charges.length, await calls.unfinished()]).toEqual([['1'], 1, []]);
+    expect(provider.keys).toEqual(Array(2).fill(expect.stringMatching(/^payment:1@.+Z:charge$/)));
+  });
+
   it('runs in the tenant of its call', async () => {
     const tenants = new AsyncLocalStorage<string>();
     const idempotency = { enterTenant: (tenant: string, run: () => unknown) => tenants.run(tenant, run) };
@@ -315,6 +327,17 @@ describe('a method that cannot be recovered', () => {
   ])('fails the boot: %p', (type, advice) =>
     expect(deployment().boot(type as never)).rejects.toThrow(advice),
   );
+
+  it('fails the boot if several providers have it, since the wrong one would charge another account', async () => {
+    const { boot, body } = deployment();
+    const Billing = billingWith(body);
+    class AdyenBilling extends Billing {}
+    const second = { provide: 'US', useFactory: () => new Billing() };
+    await expect(boot(Billing, [AdyenBilling])).rejects.toThrow(/Billing in \w+ and AdyenBilling in/);
+    await expect(boot(Billing, [second as never])).rejects.toThrow(/Billing in \w+ and US in/);
+    const { pay } = await boot(Billing, [{ provide: 'alias', useExisting: Billing } as never]);
+    expect(await pay()).toBe('ok');
+  });
 
   it('fails the boot with tenants and without enterTenant', () =>
     expect(deployment({ tenant: () => 'nord' }).boot()).rejects.toThrow('enterTenant'));

@@ -426,7 +426,8 @@ export class IdempotencyService {
     const run = currentExecution()?.scheduledRun;
     // A scheduled run may be repeating that of a crashed replica, whose record stays claimed for up to a lease.
     const outwaitsLease = options.waitMs === undefined && run !== undefined;
-    const identity = identify(options.perTick ? keyedByTick(key, run) : key, this.#keys);
+    const keyed = options.perTick ? keyedByTick(key, run, resolved.steps?.recovery?.call.key) : key;
+    const identity = identify(keyed, this.#keys);
     const call: RunOnceCall<T> = {
       identity,
       options: outwaitsLease ? { ...resolved, waitMs: resolved.waitMs + resolved.leaseMs } : resolved,

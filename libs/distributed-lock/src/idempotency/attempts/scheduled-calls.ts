@@ -12,9 +12,14 @@ const CLOCK_SKEW_MS = 100;
 /**
  * The call with the planned time of its tick appended to the key, as in `fee:42@2026-03-02T06:00:00.000Z`.
  *
+ * @param recoveredKey the key of the call that a recovery repeats. Its tick counts then.
  * @throws {IdempotencyKeyInvalidError} the call is not part of a scheduled run
  */
-export function keyedByTick(call: string | IdempotentCall, run: ScheduledRun | undefined): IdempotentCall {
+export function keyedByTick(
+  call: string | IdempotentCall,
+  run: ScheduledRun | undefined,
+  recoveredKey?: string,
+): IdempotentCall {
   const {
     key: given,
     operation,
@@ -23,14 +28,15 @@ export function keyedByTick(call: string | IdempotentCall, run: ScheduledRun | u
     scope,
   }: IdempotentCall = typeof call === 'string' ? { key: call } : call;
   const { key, template } = exactKey(given);
-  if (!run) {
+  const tick = recoveredKey?.split('@').at(-1) ?? run?.plannedAt.toISOString();
+  if (tick === undefined) {
     throw new IdempotencyKeyInvalidError(
       `${operation ?? `"${key}"`} has perTick, and was called outside a scheduled run. The work did not start. Put @Locked on the ` +
         '@Cron or @Interval method that calls it. If other code calls it too, remove perTick, and put the period into the key.',
     );
   }
   return {
-    key: { key: `${key}@${run.plannedAt.toISOString()}`, template },
+    key: { key: `${key}@${tick}`, template },
     operation,
     caller,
     tenant,

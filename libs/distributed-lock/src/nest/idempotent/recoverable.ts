@@ -81,6 +81,7 @@ export async function startRecovery(providers: Iterable<NestProvider>, locks: Lo
   const app = idempotencyOf(locks);
   if (!app) return;
   let hasSteps = false;
+  const owners = new Map<string, { readonly self: unknown; readonly provider: NestProvider }>();
   for (const provider of providers) {
     for (const [method, self] of idempotentMethodsOf(provider)) {
       hasSteps ||= hasAttempt(method);
@@ -90,6 +91,10 @@ export async function startRecovery(providers: Iterable<NestProvider>, locks: Lo
           method,
           'its provider is request-scoped or transient. Move the method to a singleton',
         );
+      const name = storedNameOf(method, self);
+      const other = owners.get(name);
+      if (other && other.self !== self) throw inSeveralProviders(method, [other.provider, provider]);
+      owners.set(name, { self, provider });
       register(method, self, locks, app);
     }
   }
@@ -139,6 +144,19 @@ function obstacleOf(method: IdempotentMethod, cannotEnterTenant: boolean): strin
   return cannotEnterTenant && method.options.tenant === undefined
     ? 'a recovery would not know its tenant. Set forRoot({ idempotency: { enterTenant } })'
     : undefined;
+}
+
+/** They may be configured for different accounts, and the journal names only the class and the method. */
+function inSeveralProviders(
+  method: IdempotentMethod,
+  providers: readonly NestProvider[],
+): LockConfigInvalidError {
+  const names = providers.map(({ name, host }) => `${String(name)} in ${host?.name}`).join(' and ');
+  return cannotRecover(
+    method,
+    `several providers have a method of that name (${names}), so a recovery could call the wrong one. Provide the class once, ` +
+      'and export it. If the providers differ, give each its own class and decorated method, or pass the account as an argument',
+  );
 }
 
 function hasAttempt({ owner, name }: IdempotentMethod): boolean {
