@@ -86,6 +86,20 @@ export const STEP_MISTAKES = [
     ...on('step-rules'),
   },
   {
+    name: 'a step whose refusal was caught is tried again after a rerun on another path',
+    file: 'idempotency/steps/steps.ts',
+    instead: 'refusal.wasCaught && this.#hasSkippedEffect(used)',
+    write: 'false',
+    ...on('step-rules'),
+  },
+  {
+    name: 'a step that was not sent lets the method go on',
+    file: 'idempotency/steps/steps.ts',
+    instead: 'this.#run?.unsent.set(name, error);',
+    write: '',
+    ...on('step-rules'),
+  },
+  {
     name: 'the recovery of a step runs under another key',
     file: 'idempotency/idempotency-service.ts',
     instead: 'recovery.id !== call.identity.id',
@@ -112,7 +126,7 @@ export const STEP_MISTAKES = [
   {
     name: 'a rerun does not look for the markers after an unknown step',
     file: 'idempotency/steps/steps.ts',
-    instead: 'saved && !hasDoneStep',
+    instead: 'saved && (!hasDoneStep || hasCaughtRefusal)',
     write: 'false',
     test: 'makes a rerun resumed',
     ...on('attempt-transactions'),

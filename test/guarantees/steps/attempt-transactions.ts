@@ -161,6 +161,25 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     await expectNoMarkers();
   });
 
+  it.each([[false], [true]])(
+    'is neither repeated nor joined by the card if a rerun throws the refusal that it followed (a done step: %p)',
+    async (hasFee) => {
+      const { run, charge, book, balance, provider } = await setUp();
+      const hiccup = failing();
+      const pay = async (attempt: Attempt) => {
+        if (hasFee) await attempt.step('fee', {}, () => 'paid', WITH_KEYS);
+        await charge(attempt).catch(async (error: RateLimited) => {
+          if (!error.stack?.includes('provider')) throw error; // A rerun gets a copy, without the stack.
+          await book(attempt, -100, 'pay from balance');
+          await attempt.transaction('receipt', hiccup);
+        });
+      };
+      provider.faults.push('rate-limit');
+      for (let retry = 0; retry < 3; retry += 1) expect(await told(run(pay))).toBe(UNFINISHED);
+      expect([await balance(), provider.charges]).toEqual([-100, []]);
+    },
+  );
+
   it('does not run while a step is unknown', async () => {
     const { run, charge, book, balance, provider } = await setUp();
     provider.faults.push('timeout');

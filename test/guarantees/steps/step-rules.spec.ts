@@ -15,7 +15,7 @@ import {
   dropResponse,
   sharedStore,
 } from './faulty-store.js';
-import { Declined, failing, Provider, told, WITH_KEYS } from './provider.js';
+import { Declined, failing, Provider, RateLimited, told, WITH_KEYS } from './provider.js';
 import { collectWarnings } from './warnings.js';
 
 const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
@@ -74,6 +74,33 @@ describe('a store that fails', () => {
       outcome: 'unknown',
     });
     expect([provider.keys, await calls.unfinished()]).toEqual([[], []]);
+  });
+
+  it('before a step keeps the method from paying by other means, since a rerun would send that step', async () => {
+    const { run, puts, provider, charge } = setUp();
+    const hiccup = failing();
+    const pay = (attempt: Attempt) =>
+      charge(attempt)
+        .catch(() => charge(attempt, 'wallet', 'wallet'))
+        .then(hiccup);
+    puts.push(dropRequest);
+    expect(await told(run(pay))).toBe(UNAVAILABLE);
+    expect([await told(run(pay)), await told(run(pay))]).toEqual([UNFINISHED, 'ok']);
+    expect(provider.charges).toEqual([{ card: 'visa' }]);
+  });
+
+  it('before a step keeps the call from completing without it', async () => {
+    const { run, puts, provider, charge } = setUp();
+    const pay = (attempt: Attempt) => charge(attempt).then(() => told(charge(attempt, 'amex', 'fee')));
+    puts.push(deliver, deliver, dropRequest);
+    expect([await told(run(pay)), await told(run(pay))]).toEqual([UNAVAILABLE, 'ok']);
+    expect(provider.charges).toEqual([{ card: 'visa' }, { card: 'amex' }]);
+  });
+
+  it('before a step lets the method try that step again', async () => {
+    const { run, puts, charge } = setUp();
+    puts.push(dropRequest);
+    expect(await run((attempt) => charge(attempt).catch(() => charge(attempt)))).toEqual({ id: 'ch1' });
   });
 
   it('after a step lets the method go on', async () => {
@@ -211,6 +238,38 @@ describe('a method that catches the error of a step', () => {
     expect([caught[1] instanceof Declined, provider.keys.length]).toEqual([keepsClass, 2]);
     expect(warnings.filter((code) => code !== 'CALL_UNFINISHED')).toEqual(warned);
   });
+
+  it('never gets the card charged after the wallet, even if a rerun throws the refusal', async () => {
+    const { run, charge, provider } = setUp();
+    provider.faults.push('rate-limit');
+    const hiccup = failing();
+    const pay = (attempt: Attempt) =>
+      charge(attempt)
+        .catch((error: unknown) => {
+          if (!(error instanceof RateLimited)) throw error; // Its class is not registered.
+          return charge(attempt, 'wallet', 'wallet');
+        })
+        .then(hiccup);
+    for (let retry = 0; retry < 4; retry += 1) expect(await told(run(pay))).toBe(UNFINISHED);
+    expect(provider.charges).toEqual([{ card: 'wallet' }]);
+  });
+
+  it('gets a refusal again that a step has followed, until an operator resolves it', async () => {
+    const { run, charge, provider, calls } = setUp();
+    provider.faults.push('rate-limit');
+    const pay = (attempt: Attempt) =>
+      charge(attempt).catch(async (error: unknown) => {
+        await charge(attempt, 'wallet', 'wallet');
+        throw error;
+      });
+    expect([await told(run(pay)), await told(run(pay)), provider.keys.length]).toEqual([
+      UNFINISHED,
+      UNFINISHED,
+      2,
+    ]);
+    await calls.resolveStep((await calls.unfinished())[0]!, 'charge', 'no-effect');
+    expect([await told(run(pay)), provider.keys.length]).toEqual(['ok', 3]);
+  });
 });
 
 describe('a call', () => {
@@ -222,6 +281,25 @@ describe('a call', () => {
     expect(await calls.unfinished()).toMatchObject([{ state: 'refused', step: 'charge' }]);
     card = 'amex';
     expect([await told(run(pay)), provider.keys.length]).toEqual(['ok', 3]);
+  });
+
+  it('is listed as refused if a parallel step is done after the refusal', async () => {
+    const { run, charge, provider, calls } = setUp();
+    provider.faults.push('rate-limit');
+    const pay = async (attempt: Attempt) => {
+      const first = charge(attempt);
+      await Promise.all([first, attempt.step('fee', {}, () => told(first), WITH_KEYS)]);
+    };
+    expect(await told(run(pay))).toBe(UNFINISHED);
+    expect(await calls.unfinished()).toMatchObject([{ reason: 'refused', step: 'charge' }]);
+    expect([await told(run(pay)), provider.charges.length]).toEqual(['ok', 1]);
+  });
+
+  it('ends with a refusal whose message is no text', async () => {
+    const { run, calls } = setUp();
+    const refusal = Object.assign(new Declined(), { message: { de: 'abgelehnt' } });
+    const pay = ({ step }: Attempt) => step('charge', {}, () => Promise.reject(refusal), WITH_KEYS);
+    expect([await told(run(pay)), await calls.unfinished()]).toEqual(['card_declined', []]);
   });
 
   it('is resumed only after a done step, and warns if it skips one', async () => {

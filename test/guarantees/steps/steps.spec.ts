@@ -180,6 +180,14 @@ describeOnEachStore('a step', (start) => {
     expect([provider.keys.length, provider.charges.length]).toEqual([5, 4]);
   });
 
+  it('does not trust a rate limit after forget(), because its key was sent before', async () => {
+    const { pay, keys } = setUp(['timeout', 'rate-limit']);
+    await told(pay());
+    await calls.forget('payment:1');
+    expect([await told(pay()), await told(pay())]).toEqual([UNFINISHED, 'ok']);
+    expect(keys()).toEqual(Array(3).fill('payment:1:charge'));
+  });
+
   it('keeps its key after forget(), and is not sent again after resolve()', async () => {
     const { pay, keys } = setUp(['stored-500']);
     await told(pay());

@@ -19,6 +19,8 @@ export interface SavedStep {
   readonly refusal?: SavedError | undefined;
   /** The method caught the refusal and went on, so a rerun must get it again. */
   readonly isCaught?: boolean;
+  /** `forget()` has dropped it while it was unknown, so the provider may know its next key. */
+  readonly isForgotten?: boolean | undefined;
 }
 
 export interface SavedError {
@@ -64,7 +66,7 @@ export interface SavedCall {
   readonly lastError?: string | undefined;
 }
 
-/** A closed entry has no `call`, and of its steps only the counts of refusals. */
+/** A closed entry has no `call`, and of its steps only what their next keys depend on. */
 export interface SavedJournal {
   readonly call?: SavedCall | undefined;
   readonly steps: readonly (readonly [name: string, step: SavedStep])[];
@@ -74,12 +76,12 @@ export function hasEffect({ state }: SavedStep): boolean {
   return state !== 'refused';
 }
 
-/** The counts outlive the call, because the provider remembers the keys that it has refused. */
+/** These facts outlive the call, because the provider remembers the keys that it has got. */
 export function closed({ steps }: SavedJournal): SavedJournal {
   return {
     steps: steps
-      .filter(([, { refusals }]) => refusals > 0)
-      .map(([name, { refusals }]) => [name, { state: 'refused', refusals }]),
+      .filter(([, { refusals, isForgotten }]) => refusals > 0 || isForgotten)
+      .map(([name, { refusals, isForgotten }]) => [name, { state: 'refused', refusals, isForgotten }]),
   };
 }
 

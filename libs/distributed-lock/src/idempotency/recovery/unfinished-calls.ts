@@ -131,7 +131,8 @@ export class UnfinishedCalls {
       if (!step) return false;
       const { refusals, key } = step;
       if (outcome === 'no-effect') {
-        steps.set(name, { state: 'refused', refusals: refusals + Number(step.state !== 'refused') });
+        const isKeyUsed = step.state !== 'refused' || step.isForgotten === true;
+        steps.set(name, { state: 'refused', refusals: refusals + Number(isKeyUsed) });
         return true;
       }
       const acceptsInput = call?.waiting?.reason === 'input-changed' && call.waiting.step === name;
@@ -156,7 +157,7 @@ export class UnfinishedCalls {
     if (entry?.isOpen) {
       const outcome = await this.#change(id, revision, ({ steps }) => {
         for (const [name, { state, refusals }] of steps)
-          if (state === 'unknown') steps.set(name, { state: 'refused', refusals });
+          if (state === 'unknown') steps.set(name, { state: 'refused', refusals, isForgotten: true });
         return true;
       });
       if (outcome !== 'absent') return outcome;

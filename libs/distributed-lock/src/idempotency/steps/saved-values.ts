@@ -44,7 +44,7 @@ export class SavedValues {
     const properties = Object.entries({
       ...(error as object),
       name,
-      message: message?.slice(0, MAX_PROPERTY_LENGTH / 2),
+      message: typeof message === 'string' ? message.slice(0, MAX_PROPERTY_LENGTH / 2) : message,
     })
       .filter(([, value]) => isReturnable(value, classes))
       .filter(([, value]) => toTypedJson(value, { classes }).length <= MAX_PROPERTY_LENGTH);

@@ -18,6 +18,16 @@ const MAX_KEY_LENGTH = 250;
 /** The results of all steps share one entry. */
 const MAX_RESULTS_BYTES = 1_024 * 1_024;
 
+/** A refusal that a step throws. */
+export interface Refusal {
+  readonly step: string;
+  readonly error: unknown;
+  /** False for a stored refusal whose class is not registered. */
+  readonly keepsClass: boolean;
+  /** True for a stored refusal that the method has caught before. */
+  readonly wasCaught: boolean;
+}
+
 /** What a step needs of the run that it belongs to. */
 export interface StepContext {
   readonly progress: CallProgress;
@@ -25,7 +35,9 @@ export interface StepContext {
   /** Called before the first request of a step. It throws if that must not be sent. */
   beforeNewStep(name: string): void;
   /** Called before a refusal is thrown. */
-  onRefusal(name: string, error: unknown, keepsClass: boolean): void;
+  onRefusal(refusal: Refusal): void;
+  /** Called if a step fails before its first request, because the journal could not be written. */
+  onUnsent(name: string, error: unknown): void;
   /** For `LockTesting`. It never resolves if the attempt is interrupted here. */
   pauseAt(name: string, outcome: 'unknown' | 'done'): Promise<never> | undefined;
 }
@@ -45,7 +57,8 @@ export class Step<T> {
     const saved = this.#saved;
     if (saved?.refusal && (saved.isCaught || progress.call.options.steps?.recovery)) {
       const error = values.reviveError(saved.refusal);
-      this.context.onRefusal(this.name, error, values.keepsClass(saved.refusal));
+      const keepsClass = values.keepsClass(saved.refusal);
+      this.context.onRefusal({ step: this.name, error, keepsClass, wasCaught: saved.isCaught === true });
       throw error;
     }
     if (saved && hasEffect(saved)) {
@@ -118,6 +131,7 @@ export class Step<T> {
     } catch (error) {
       if (this.#saved !== begun) throw error;
       this.#saved = saved ?? { state: 'refused', refusals };
+      if (saved?.state !== 'unknown') this.context.onUnsent(this.name, error);
       // Otherwise the end of the attempt writes it. If this fails, the step stays unknown, which is safe.
       if (progress.hasEnded) progress.save().catch(() => undefined);
       throw error;
@@ -133,7 +147,8 @@ export class Step<T> {
     const { attempt, takenOver } = this.context.progress.record;
     const mayFollowOldCode = key !== undefined && !before?.refusals && (attempt > 1 || takenOver);
     // Without `'rerun'`, a request is only repeated after a look-up has proven that the earlier ones had no effect.
-    const followsUnknown = onUnknown === 'rerun' && (before?.state === 'unknown' || mayFollowOldCode);
+    const wasSent = before?.state === 'unknown' || before?.isForgotten === true || mayFollowOldCode;
+    const followsUnknown = onUnknown === 'rerun' && wasSent;
     return !followsUnknown && isRefusal?.(error) === true;
   }
 
@@ -171,7 +186,7 @@ export class Step<T> {
       this.#saved = begun;
       throw failure;
     });
-    this.context.onRefusal(this.name, error, true);
+    this.context.onRefusal({ step: this.name, error, keepsClass: true, wasCaught: false });
     throw error;
   }
 

@@ -17,7 +17,7 @@ import { knownClassesOf } from '../result-classes/known-classes.js';
 import { AttemptTransactions } from './attempt-transactions.js';
 import { CallProgress } from './call-progress.js';
 import { SavedValues } from './saved-values.js';
-import { Step, type StepContext } from './step.js';
+import { type Refusal, Step, type StepContext } from './step.js';
 
 type Kind = 'step' | 'transaction';
 
@@ -29,7 +29,9 @@ class Run {
   /** The steps that have thrown a refusal. */
   readonly refused = new Set<string>();
   /** Set while the latest outcome is a refusal, apart from transactions that were committed since. */
-  refusal: { readonly step: string; readonly error: unknown; readonly keepsClass: boolean } | undefined;
+  refusal: Refusal | undefined;
+  /** The steps that failed before their request, with the error. A rerun would send them, so they count as unknown here. */
+  readonly unsent = new Map<string, unknown>();
   /** The latest step that has failed, if its `onUnknown` is `'reject'`. */
   rejectedStep: string | undefined;
   /** A transaction that has failed, unless another has begun since. */
@@ -66,8 +68,9 @@ export class Steps implements AttemptSteps, StepContext {
     progress.leases = contextLeases();
     const saved = progress.journal.call;
     const hasDoneStep = this.#stepIn('done') !== undefined;
+    const hasCaughtRefusal = [...progress.journal.steps.values()].some(({ isCaught }) => isCaught);
     // The locks are held by now, so no transaction of an earlier attempt can still commit.
-    if (saved && !hasDoneStep) await this.#transactions.findCommitted(saved);
+    if (saved && (!hasDoneStep || hasCaughtRefusal)) await this.#transactions.findCommitted(saved);
     this.resumed = hasDoneStep || this.#transactions.hasCommitted;
     let value: T;
     try {
@@ -91,6 +94,7 @@ export class Steps implements AttemptSteps, StepContext {
     const name = this.#stepIn('unknown');
     if (name !== undefined)
       throw unfinished(this.call, `it returned while its step "${name}" has an unknown outcome`);
+    for (const error of this.#run?.unsent.values() ?? []) throw error;
     const failed = this.#run?.failedTransaction;
     if (!failed || this.#stepIn('done') === undefined) return;
     const why = `it returned although its transaction "${failed.name}" had failed. Handle expected cases inside the transaction`;
@@ -106,9 +110,10 @@ export class Steps implements AttemptSteps, StepContext {
     return this.#start('step', name, request, async (run) => {
       const options = readStepOptions(given);
       const step = new Step(this, name, this.#fingerprintOf(name, input), options);
+      const earlier = run.refusal;
       try {
         const value = await step.run((key) => request(input, key));
-        run.refusal = undefined;
+        if (run.refusal === earlier) run.refusal = undefined;
         return value;
       } catch (error) {
         if (options.onUnknown === 'reject') run.rejectedStep = name;
@@ -151,10 +156,14 @@ export class Steps implements AttemptSteps, StepContext {
     this.progress.begin();
   }
 
-  onRefusal(step: string, error: unknown, keepsClass: boolean): void {
+  onRefusal(refusal: Refusal): void {
     const run = this.#run as Run;
-    run.refused.add(step);
-    run.refusal = { step, error, keepsClass };
+    run.refused.add(refusal.step);
+    run.refusal = refusal;
+  }
+
+  onUnsent(name: string, error: unknown): void {
+    this.#run?.unsent.set(name, error);
   }
 
   pauseAt(name: string, outcome: 'unknown' | 'done'): Promise<never> | undefined {
@@ -190,7 +199,7 @@ export class Steps implements AttemptSteps, StepContext {
   }
 
   /** Notes what the end of the run says about the next attempt. */
-  #noteEnding({ refusal, rejectedStep, pending }: Run, error: unknown): void {
+  #noteEnding({ refusal, rejectedStep, pending, used }: Run, error: unknown): void {
     const { journal } = this.progress;
     if (
       rejectedStep !== undefined &&
@@ -199,6 +208,8 @@ export class Steps implements AttemptSteps, StepContext {
     )
       return journal.update({ waiting: { reason: 'unknown-step', step: rejectedStep } });
     if (!refusal || pending.size > 0 || this.#stepIn('unknown') !== undefined) return;
+    // An earlier attempt may have paid by other means after this refusal, on a path that this run has not taken.
+    if (refusal.wasCaught && this.#hasSkippedEffect(used)) return;
     // The refusal ends the call, with what the method has booked for it. That needs the error's class, to catch it.
     if (!journal.hasStepWithEffect && (refusal.keepsClass || !this.#transactions.hasCommitted))
       return journal.update({ mayHaveCommitted: false });
@@ -207,12 +218,16 @@ export class Steps implements AttemptSteps, StepContext {
     journal.update({ waiting: { reason: 'refused', step: refusal.step } });
   }
 
+  #hasSkippedEffect({ step, transaction }: Run['used']): boolean {
+    return this.#stepIn('done', step) !== undefined || this.#transactions.hasCommittedBesides(transaction);
+  }
+
   #start<T>(kind: Kind, name: string, work: unknown, begin: (run: Run) => Promise<T>): Promise<T> {
     const run = this.#run;
     const problem = this.#problemWith(kind, name, work);
     if (!run || problem) return Promise.reject(this.#invalid(kind, name, problem));
     run.used[kind].add(name);
-    if (kind === 'step') run.refused.delete(name);
+    if (kind === 'step') for (const failed of [run.refused, run.unsent]) failed.delete(name);
     else run.failedTransaction = undefined;
     const result = begin(run);
     run.pending.add(result);
@@ -246,6 +261,7 @@ export class Steps implements AttemptSteps, StepContext {
     const skipped = this.#stepIn('unknown', run.used.step);
     if (skipped !== undefined)
       throw unfinished(this.call, `its step "${skipped}" has an unknown outcome, so "${name}" did not run`);
+    for (const error of run.unsent.values()) throw error;
   }
 
   /** The method goes on after these refusals. If a rerun tried them again, both ways could succeed. */
