@@ -245,3 +245,10 @@ describe('The command line', () => {
     expect(complained).not.toContain('secret');
   });
 });
+
+describe('audit', () => {
+  it('exits if the application fails to boot, and leaves something open', async () => {
+    const ending = await runProgram(['audit', join(__dirname, 'failing-application.mjs')]);
+    expect(ending).toMatchObject({ code: 1, complained: expect.stringContaining('GATEWAY_URL is not set.') });
+  });
+});

@@ -3,4 +3,7 @@
 
 import { run } from './run.js';
 
-process.exitCode = await run(process.argv.slice(2), process);
+const argv = process.argv.slice(2);
+process.exitCode = await run(argv, process);
+// `audit` creates the application's providers. After a failed boot, nothing can close what they have opened.
+if (argv.includes('audit')) process.stdout.write('', () => process.exit());
