@@ -15,6 +15,14 @@ groups:
           summary: The lock store "{{ $labels.store }}" is unavailable.
           description: Calls that need a lock fail with STORE_UNAVAILABLE. Running work loses its locks when their TTL expires.
 
+      - alert: IdempotencyStoreAway
+        expr: sum(increase(idempotency_store_errors_total[5m])) > 5
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: The idempotency store is unavailable.
+          description: Idempotent calls fail with STORE_UNAVAILABLE before they request their lock. Unfinished calls are not recovered meanwhile.
+
       - alert: LockHeldTooLong
         expr: max by (store, template) ({__name__=~"distributed_lock_oldest_hold(_seconds)?"}) > 900
         labels: { severity: warning }

@@ -55,6 +55,10 @@ describeWithServers(['prometheus'], "OpenTelemetry's Prometheus exporter", () =>
         /\b(?:distributed_lock|fence|idempotency|leader_election)_(?:\w|\(_seconds\)\?)+/g,
       ) ?? [];
     expect(names.length).toBeGreaterThan(7);
+    // With @Idempotent above @Locked, an outage shows only in the second one.
+    expect(names).toEqual(
+      expect.arrayContaining(['distributed_lock_store_errors_total', 'idempotency_store_errors_total']),
+    );
     const empty: string[] = [];
     for (const query of [
       ...panels.map(({ targets }) => targets[0].expr),

@@ -340,7 +340,7 @@ export const SIGNALS: readonly Signal[] = [
     name: 'idempotency.store_errors',
     kind: 'counter',
     labels: ['template', 'step'],
-    help: 'Idempotency store commands that failed or timed out. The step is "claim", "renew" or "settle".',
+    help: 'Idempotency store commands that failed or timed out. The step is "claim", "renew", "settle" or "journal".',
     from: { 'idempotency-store-unanswered': ({ step }) => once({ step }) },
   },
   {
