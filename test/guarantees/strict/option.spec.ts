@@ -1,5 +1,6 @@
 // The option `strict` itself: its values, who inherits it, the audit, and correct programs that it must not reject.
 import { Controller, Module, Param, ParseIntPipe, Post, UseGuards } from '@nestjs/common';
+import type { TestingModuleBuilder } from '@nestjs/testing';
 import {
   IdempotencyService,
   Idempotent,
@@ -156,6 +157,43 @@ describe('the audit', () => {
 
     expect(codesIn(text)).toEqual(['BUSINESS_KEY_SHARED', 'CALLER_MISSING']);
     expect(isFine).toBe(false);
+  });
+});
+
+describe('LockTesting in place of the lock service', () => {
+  @Controller('orders')
+  class Orders {
+    created = 0;
+    @Post()
+    @Idempotent()
+    async create() {
+      return { order: (this.created += 1) };
+    }
+  }
+  const idempotency = { caller: ({ headers }: { headers: Record<string, string> }) => headers['x-user'] };
+  const replacedBy = (locks: LockService) => (builder: TestingModuleBuilder) =>
+    builder.overrideProvider(LockService).useValue(locks);
+
+  it.each([
+    [
+      'inherits the caller of a strict module',
+      () => apps.root({ idempotency }),
+      () => replacedBy(LockTesting.install()),
+    ],
+    [
+      'takes a caller without a store',
+      () => apps.root(),
+      () => replacedBy(LockTesting.install({ idempotency })),
+    ],
+    ['takes it in its module too', () => LockTesting.module({ strict: '0.5', idempotency }), () => undefined],
+  ])('%s', async (_, root, change) => {
+    const app = await apps.boot({ imports: [root()], controllers: [Orders] }, change());
+    const orders: unknown[] = [];
+    for (const user of ['ann', 'bob', 'ann']) {
+      const headers = { 'Idempotency-Key': 'k1', 'X-User': user };
+      orders.push((await request(app.getHttpServer()).post('/orders').set(headers)).body.order);
+    }
+    expect(orders).toEqual([1, 2, 1]);
   });
 });
 

@@ -21,7 +21,7 @@ import { adaptCatchAllFilters, UnconvertedErrors } from './filters/catch-all-fil
 import { overriddenModules } from './framework/nest-internals.js';
 import { explainMissingModule } from './injection/missing-module.js';
 import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/service-providers.js';
-import { LOCKS, STRICTNESS } from './methods/app-services.js';
+import { idempotencyOf, LOCKS, STRICTNESS } from './methods/app-services.js';
 import {
   staticOptions,
   checkOptions,
@@ -124,9 +124,13 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
   };
 }
 
-function strictnessOf({ self: { strict } }: LockService, options: DistributedLockOptions): Strictness {
-  strict.inherit(readStrict(options.strict));
-  return strict;
+/** A test may have replaced the service. That inherits `strict`, and the `caller` that `strict` requires. */
+function strictnessOf({ self: locks }: LockService, options: DistributedLockOptions): Strictness {
+  const version = readStrict(options.strict);
+  locks.strict.inherit(version);
+  const app = idempotencyOf(locks);
+  if (app && version) app.caller ??= options.idempotency?.caller;
+  return locks.strict;
 }
 
 function asyncProviders({ useFactory, inject = [], useClass, useExisting }: AsyncLockOptions): Provider[] {

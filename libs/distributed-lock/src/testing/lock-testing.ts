@@ -123,7 +123,7 @@ export class LockTesting {
   static install(options: LockTestingOptions & IdempotencyOptions = {}): LockService {
     const bench = LockTesting.#begin(options);
     const locks = new LockService({ ...options, stores: bench.stores });
-    const idempotency = options.idempotency ?? { store: bench.records };
+    const idempotency = { ...options.idempotency, store: options.idempotency?.store ?? bench.records };
     bench.watch(locks, provideIdempotency(locks, options, idempotency));
     serveStandalone(locks);
     serveTestingModules();
@@ -288,7 +288,8 @@ export class LockTesting {
 function onBench({ stores, records }: TestBench, options: TestModuleOptions): DistributedLockOptions {
   const { default: store, ...named } = stores;
   const { campaign = false } = options;
-  return { idempotency: { store: records }, ...options, campaign, store, stores: named };
+  const idempotency = { ...options.idempotency, store: options.idempotency?.store ?? records };
+  return { ...options, idempotency, campaign, store, stores: named };
 }
 
 function nameOf(key: KeyInput): string {

@@ -214,7 +214,7 @@ interface IdempotencySetting {
 export interface AppIdempotency {
   readonly service: IdempotencyService;
   readonly finalResults: FinalResults;
-  readonly caller: CallerOfRequest | undefined;
+  caller: CallerOfRequest | undefined;
   readonly enterTenant?: IdempotencyModuleOptions['enterTenant'];
   /** See {@link allowDirectCalls}. */
   allowsDirectCalls?: boolean;
