@@ -13,6 +13,7 @@ import {
 } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import {
+  createLockTables,
   DistributedLockTypeOrmModule,
   FencedBy,
   LockTokenColumn,
@@ -43,15 +44,24 @@ afterEach(async () => {
 describeOnEachDialect('An end-to-end suite', (start, dialect) => {
   let database: TestDatabase;
 
-  async function boot(store: 'LockTesting' | 'memory' | 'the database') {
+  async function boot(
+    store: 'LockTesting' | 'memory' | 'the database',
+    migrate?: (source: DataSource) => Promise<unknown>,
+  ) {
     database = await start();
     cleanUps.push(() => database.stop());
-    const source = await database.connect({ entities: [Invoice], synchronize: true });
+    const source = await database.connect({ entities: [Invoice], synchronize: !migrate });
+    await migrate?.(source);
     class Billing {
       @Idempotent('payment:<id>', { waitMs: 0 })
       @Locked('invoice:<id>', { waitMs: 0 })
       async pay(id: string) {
         await source.manager.update(Invoice, { id }, { status: 'PAID' });
+      }
+
+      @Idempotent('booking:<id>')
+      async book(id: string, @CurrentAttempt() attempt?: Attempt) {
+        return attempt?.transaction('book', () => id);
       }
 
       @Idempotent('refund:<id>')
@@ -114,6 +124,30 @@ describeOnEachDialect('An end-to-end suite', (start, dialect) => {
       seen.push(await unfinished());
     }
     expect(seen).toEqual([1, 0, 1, 0, 1, 0]);
+  });
+
+  describe('with migrations', () => {
+    const migrate = (source: DataSource) => source.synchronize().then(() => createLockTables(source));
+    const warnings = () =>
+      jest.spyOn(Logger.prototype, 'warn').mockImplementation(() => undefined).mock.calls;
+
+    it('gets the table for attempt.transaction() back', async () => {
+      const warned = warnings();
+      const { app, source, billing } = await boot('LockTesting', migrate);
+      await LockTesting.resetDatabase(app, () => source.synchronize(true));
+      expect([await billing.book('1'), String(warned)]).toEqual([
+        '1',
+        expect.not.stringContaining('MARKER_TABLE'),
+      ]);
+    });
+
+    it('is warned at boot if that table is missing, since a payment would find out after its charge', async () => {
+      const warned = warnings();
+      await boot('LockTesting', (source) =>
+        migrate(source).then(() => source.query('DROP TABLE idempotency_record')),
+      );
+      expect(String(warned)).toMatch(/MARKER_TABLE_UNUSABLE.*createLockTables/);
+    });
   });
 
   it('is told of the call when clear() is rejected, and when its next insert is', async () => {

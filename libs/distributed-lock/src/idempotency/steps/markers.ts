@@ -3,7 +3,7 @@
 //
 // A marker is a done record in the application's database. It is committed with the transaction, so it proves the commit.
 
-import { globalSlot, type Lease, LockConfigInvalidError, sha256 } from '../../core/index.js';
+import { globalSlot, hasCode, type Lease, LockConfigInvalidError, sha256, warn } from '../../core/index.js';
 import type { RecordTransactions } from '../records/idempotency-store.js';
 
 /** A database of the application, with its table of markers. */
@@ -16,6 +16,10 @@ export interface MarkerDatabase extends Pick<RecordTransactions, 'claimWithin'> 
   /** The ids of the markers that begin with `prefix`. None if the table is missing. */
   find(prefix: string): Promise<readonly string[]>;
   remove(ids: readonly string[]): Promise<void>;
+  /** @throws {LockConfigInvalidError} the table cannot be used */
+  check?(): Promise<unknown>;
+  /** Deletes all markers, and creates the table if a test has dropped it. */
+  resetForTest?(): Promise<void>;
 }
 
 export class MarkerDatabases {
@@ -58,6 +62,19 @@ export class MarkerDatabases {
   async removeAll(callId: string, tenant: string | null | undefined): Promise<void> {
     const found = await this.find(callId, tenant).catch(() => []);
     await Promise.allSettled(found.map(([database, ids]) => database.remove(ids)));
+  }
+
+  /** For the boot. It only warns, because an application with steps need not use `attempt.transaction()`. */
+  async warnOfUnusable(): Promise<void> {
+    for (const database of this.#of(undefined))
+      await database.check?.().catch((error: unknown) => {
+        if (hasCode(error, 'LOCK_CONFIG_INVALID'))
+          warn('MARKER_TABLE_UNUSABLE', { why: (error as Error).message.replace(/\.?$/, '.') });
+      });
+  }
+
+  async resetForTest(): Promise<void> {
+    for (const database of this.#databases) await database.resetForTest?.();
   }
 
   #of(tenant: string | null | undefined): MarkerDatabase[] {

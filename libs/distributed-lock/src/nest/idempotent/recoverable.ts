@@ -6,6 +6,7 @@ import {
   currentRecovery,
   fromTypedJson,
   knownClassesOf,
+  markerDatabasesOf,
   toTypedJson,
   type MethodWithSteps,
   type Recovery,
@@ -98,7 +99,9 @@ export async function startRecovery(providers: Iterable<NestProvider>, locks: Lo
       register(method, self, locks, app);
     }
   }
-  if (hasSteps) await app.service.journals.open();
+  if (!hasSteps) return;
+  await app.service.journals.open();
+  await markerDatabasesOf(locks.fences).warnOfUnusable();
 }
 
 function idempotentMethodsOf({ instance, metatype, inject }: NestProvider): [IdempotentMethod, unknown][] {

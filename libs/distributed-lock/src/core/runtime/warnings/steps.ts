@@ -28,6 +28,12 @@ export const STEP_WARNINGS = {
       `"${label}" has failed, and a retry will run it again: onCrash applies only to crashes. After a timeout, the provider may have acted.`,
     fix: 'Call the provider in attempt.step(), with onUnknown. See node_modules/nestjs-distributed-lock/docs/steps.md.',
   },
+  MARKER_TABLE_UNUSABLE: {
+    title: 'The table that attempt.transaction() needs cannot be used',
+    message: ({ why }: Values<'why'>) =>
+      `attempt.transaction() would fail, and leave a payment charged but not booked. ${why}`,
+    fix: 'If you do not call attempt.transaction() on this database, ignore this.',
+  },
   RECOVERY_FAILED: {
     title: 'A recovery has failed',
     message: ({ key, label, why }: Values<'key' | 'label' | 'why'>) =>

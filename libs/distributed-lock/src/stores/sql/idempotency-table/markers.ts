@@ -4,7 +4,7 @@
 import { type Lease, runOutside } from '../../../core/index.js';
 import type { MarkerDatabase, RecordTransactions } from '../../../idempotency/index.js';
 import type { DatabaseFence } from '../../../sql/fence/index.js';
-import { isMissingOrDenied, requireUsableTable, tableIn } from '../../../sql/index.js';
+import { isMissingOrDenied, requireUsableTable, resetTable, tableIn } from '../../../sql/index.js';
 import { type RecordStatements, rowsOf } from './records.js';
 import { DEFAULT_IDEMPOTENCY_TABLE, recordStatements } from './sql-idempotency-store.js';
 
@@ -37,13 +37,24 @@ export class SqlMarkers implements MarkerDatabase {
     return this.options.fence.concerns(lease);
   }
 
-  readonly claimWithin: RecordTransactions['claimWithin'] = async (...claim) => {
-    this.#transactions ??= runOutside(() => this.#open()).catch((error: unknown) => {
+  readonly claimWithin: RecordTransactions['claimWithin'] = async (...claim) =>
+    (await this.check()).claimWithin(...claim);
+
+  check(): Promise<RecordTransactions> {
+    return (this.#transactions ??= runOutside(() => this.#open()).catch((error: unknown) => {
       this.#transactions = undefined;
       throw error;
-    });
-    return (await this.#transactions).claimWithin(...claim);
-  };
+    }));
+  }
+
+  resetForTest(): Promise<void> {
+    const { database, own } = this.options.fence;
+    return resetTable(
+      own,
+      `DELETE FROM ${this.#table}`,
+      recordStatements(database, DEFAULT_IDEMPOTENCY_TABLE).create,
+    );
+  }
 
   async find(prefix: string): Promise<readonly string[]> {
     const sql = `SELECT id FROM ${this.#table} WHERE id > ${this.#placeholder(0)} AND id < ${this.#placeholder(1)}`;
