@@ -370,8 +370,8 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'PostgreSQL lets any owner settle a record',
     file: 'stores/sql/idempotency-table/standard-records.ts',
-    instead: 'AND owner_id = ${text(2)}',
-    write: 'AND ${text(2)} IS NOT NULL',
+    instead: 'AND owner_id = ${this.syntax.text(2)}',
+    write: 'AND ${this.syntax.text(2)} IS NOT NULL',
     spec: 'test/stores/postgres/conformance-idempotency.spec.ts',
     test: 'only the owner renew',
     on: 'postgres',

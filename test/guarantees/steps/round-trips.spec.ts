@@ -88,7 +88,8 @@ describeWithServers(['redis', 'postgres'], 'The round trips of a payment', () =>
     });
   });
 
-  it('include six statements for a booking, besides its write', async () => {
+  /** The statements of one booking. */
+  async function booking() {
     const { locks, pay } = await start(servers.redis);
     const database = await connect();
     opened.atEnd(() => database.destroy());
@@ -96,12 +97,28 @@ describeWithServers(['redis', 'postgres'], 'The round trips of a payment', () =>
     const book = (attempt: Attempt, id: string) =>
       attempt.transaction('book', (manager: EntityManager) => manager.update(Invoice, { id }, { paid: 1 }));
     await pay(book);
-    const statements: string[] = [];
-    database.subscribers.push({ beforeQuery: ({ query }) => void statements.push(query) });
-
+    const statements: { query: string; parameters?: unknown[] }[] = [];
+    const subscriber = database.subscribers.push({ beforeQuery: (event) => void statements.push(event) });
     await pay(book);
+    database.subscribers.splice(subscriber - 1);
+    return { database, statements };
+  }
 
-    expect(statements).toEqual(
+  it('find the marker of a booking by its primary key, also if the statistics show an empty table', async () => {
+    const { database, statements } = await booking();
+    await database.query(`
+      INSERT INTO idempotency_record (id, state, fence, attempt, taken_over, fingerprint, expires_at, label)
+        SELECT repeat(md5(n::text), 2), 'done', 1, 1, 0, '', now() + interval '1 day', '' FROM generate_series(1, 20000) AS n;
+      DELETE FROM idempotency_record`);
+    await database.query('ANALYZE idempotency_record');
+    const { query, parameters } = statements.at(-2)!;
+    const plan = JSON.stringify(await database.query(`EXPLAIN ${query}`, parameters));
+    expect(plan.match(/Seq Scan|idempotency_record_\w+/g)).toEqual(['idempotency_record_pkey']);
+  });
+
+  it('include six statements for a booking, besides its write', async () => {
+    const { statements } = await booking();
+    expect(statements.map(({ query }) => query)).toEqual(
       [
         /^START TRANSACTION/,
         /idle_in_transaction_session_timeout/,

@@ -48,7 +48,7 @@ export function postgresRecords(table: string, name: string): RecordStatements {
   // snapshot.
   const claim = `
     WITH step AS (${sql.upsert} RETURNING ${sql.columns})
-    SELECT * FROM step UNION ALL ${sql.select()} AND NOT EXISTS (SELECT FROM step)`;
+    SELECT * FROM step UNION ALL ${sql.select} AND NOT EXISTS (SELECT FROM step)`;
   // Without the advisory lock, a claim would wait for another transaction that has the record, and occupy a connection meanwhile.
   const lockAndInsert = `
     WITH lock AS (SELECT pg_try_advisory_xact_lock(${POSTGRES.number(7)}) AS free),
@@ -169,7 +169,7 @@ export function sqliteRecords(table: string, name: string): RecordStatements {
   const upsert = `${sql.upsert} RETURNING ${sql.columns}`;
   const claim = async (session: Session, wanted: RecordClaim): Promise<ClaimAnswer | null> => {
     // Read first, so that replays and waiting calls do not queue for the write lock.
-    const [found] = await rowsOf<RecordRow>(session, sql.select(), [wanted.id]);
+    const [found] = await rowsOf<RecordRow>(session, sql.select, [wanted.id]);
     const response = claimResponseOf(found, wanted);
     if (response && response.kind !== 'claimed') return response;
     const [row] = await rowsOf<RecordRow>(session, upsert, claimParameters(wanted));
@@ -204,7 +204,7 @@ function sharedStatements(sql: RecordSql, changed: (statement: string) => string
   const count = async (session: Session, statement: string, parameters: unknown[]): Promise<number> =>
     (await rowsOf(session, changed(statement), parameters)).length;
   const read = async (session: Session, id: string): Promise<RecordRow | undefined> =>
-    (await rowsOf<RecordRow>(session, sql.select(), [id]))[0];
+    (await rowsOf<RecordRow>(session, sql.select, [id]))[0];
   return {
     async renew(session, { id, ownerId, leaseMs, keepMs }) {
       const times = [Math.ceil(leaseMs), Math.ceil(leaseMs + keepMs)];
@@ -314,8 +314,8 @@ class RecordSql {
       WHERE ${expired} OR held.state = 'absent' OR ${mine} OR ${lapsed}`;
   }
 
-  select(id = this.syntax.text(1)): string {
-    return `SELECT ${this.columns} FROM ${this.table} WHERE id = ${id} AND expires_at > ${this.syntax.now}`;
+  get select(): string {
+    return `SELECT ${this.columns} FROM ${this.table} WHERE ${this.#live}`;
   }
 
   /** Parameters: id, owner, lease, lease and keep. */
@@ -373,18 +373,17 @@ class RecordSql {
     const result = `outcome = ${text(3)}, codec = ${text(4)}, body = ${text(5)}`;
     return this.#change(
       `state = 'done', owner_id = NULL, leased_until = NULL, expires_at = ${after(number(2))}, ${result}`,
-      `id = ${text(1)} AND expires_at > ${now}
-        AND (state = 'abandoned' OR (state = 'running' AND leased_until <= ${now}))`,
+      `${this.#live} AND (state = 'abandoned' OR (state = 'running' AND leased_until <= ${now}))`,
     );
   }
 
   /** Parameters: id. The row stays until it is purged, only to preserve its fence. */
   get forget(): string {
-    const { now, text } = this.syntax;
+    const { now } = this.syntax;
     const nothing = `owner_id = NULL, leased_until = NULL, label = '', fingerprint = '', outcome = NULL, codec = NULL, body = NULL`;
     return this.#change(
       `state = 'absent', attempt = 0, ${nothing}, expires_at = ${now}`,
-      `id = ${text(1)} AND expires_at > ${now} AND NOT (state = 'running' AND leased_until > ${now})`,
+      `${this.#live} AND NOT (state = 'running' AND leased_until > ${now})`,
     );
   }
 
@@ -407,8 +406,16 @@ class RecordSql {
 
   /** Parameters: id, owner. */
   #ownedAs(state: 'running' | 'done'): string {
+    return `${this.#live} AND owner_id = ${this.syntax.text(2)} AND state = '${state}'`;
+  }
+
+  /**
+   * Parameters: id. `IS TRUE` keeps PostgreSQL from using the index on `expires_at`. It would choose that for a table that
+   * looks empty, as one with only markers does, and then read all its rows.
+   */
+  get #live(): string {
     const { now, text } = this.syntax;
-    return `id = ${text(1)} AND owner_id = ${text(2)} AND state = '${state}' AND expires_at > ${now}`;
+    return `id = ${text(1)} AND (expires_at > ${now}) IS TRUE`;
   }
 
   #change(set: string, where: string): string {
