@@ -19,7 +19,8 @@ const ROWS = 10_000;
 
 /** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
 export async function measure({ rounds, roundMs, warmUpMs }) {
-  const effort = { rounds, roundMs, warmUpMs: 3 * warmUpMs }; // TypeORM needs thousands of calls until Node has optimized it
+  // TypeORM needs thousands of calls until Node has optimized it, and the difference is small beside the noise of one round.
+  const effort = { rounds: 3 * rounds, roundMs, warmUpMs: 3 * warmUpMs };
   const [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
   const head = ['Operation', 'No library, CPU ms', 'Guarded, CPU ms', 'Ratio'];
   const result = { block: 'no-locks', title: 'Code that takes no lock', head, rows: [], aims: [] };

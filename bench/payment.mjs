@@ -23,6 +23,9 @@ const CONTENDERS = {
 };
 const KINDS = Object.keys(CONTENDERS);
 const [LIGHT, USUAL, HEAVY] = [8, 64, 256];
+/** With the usual turn of 2.5 seconds, a replica gets 10,000 payments. */
+const WARM_UP_PAYMENTS_PER_MS = 4;
+const MOST_WARM_UP_TURNS = 12;
 const TIMES = ['Payments/s', 'p50, ms', 'p99, ms', 'Unrelated route, p50 / p99, ms'];
 
 /** @param {string} kind @param {number} inFlight @returns {Cell} */
@@ -50,8 +53,7 @@ export async function measure({ rounds, roundMs, warmUpMs }) {
   try {
     for (const [kind, { replicas = 1 }] of Object.entries(CONTENDERS)) {
       deployments[kind] = await deploy(kind, replicas, { postgres, redis, clients });
-      for (let turn = 0; turn < 3; turn += 1)
-        await deployments[kind].run({ inFlight: HEAVY, replicas }, warmUpMs);
+      await warmUp(deployments[kind], replicas, warmUpMs);
     }
     const cells = [...USUAL_CELLS, ...OTHER_CELLS];
     const samples = await interleave(cells, rounds, (cell) => deployments[cell.kind].run(cell, roundMs), 0);
@@ -62,6 +64,18 @@ export async function measure({ rounds, roundMs, warmUpMs }) {
   } finally {
     await stop(...Object.values(deployments), clients, redis, postgres);
   }
+}
+
+/**
+ * Node optimizes code by how often it has run, so each contender gets the same number of payments. Only a slow one ends by time.
+ *
+ * @param {import('./payment/deployment.mjs').Deployment} deployment @param {number} replicas @param {number} turnMs
+ * @returns {Promise<void>}
+ */
+async function warmUp({ run }, replicas, turnMs) {
+  let left = replicas * WARM_UP_PAYMENTS_PER_MS * turnMs;
+  for (let turn = 0; left > 0 && turn < MOST_WARM_UP_TURNS; turn += 1)
+    left -= (await run({ inFlight: HEAVY, replicas }, turnMs)).sent;
 }
 
 /** @param {Record<string, Round[]>} samples @returns {Result} */

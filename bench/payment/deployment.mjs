@@ -22,8 +22,10 @@ export async function deploy(kind, replicaCount, { postgres, redis, clients }) {
     redis: `redis://127.0.0.1:${redis.port}`,
   };
   const replicas = [];
-  for (const cpu of [CPUS?.client, CPUS?.server].slice(0, replicaCount))
-    replicas.push(await startProcess(cpu ?? null, join(import.meta.dirname, 'application.mjs'), kind, urls));
+  // All replicas share one CPU. On that of the servers, PostgreSQL's many processes would starve a replica.
+  const program = join(import.meta.dirname, 'application.mjs');
+  while (replicas.length < replicaCount)
+    replicas.push(await startProcess(CPUS?.client ?? null, program, kind, urls));
   const ports = await Promise.all(replicas.map(({ call }) => call('port')));
   const database = new pg.Client(urls.database);
   await database.connect();
@@ -56,6 +58,8 @@ export async function deploy(kind, replicaCount, { postgres, redis, clients }) {
     /** @param {{ inFlight: number, replicas?: number, readsNotes?: boolean }} load @param {number} forMs @returns {Promise<Round>} */
     async run({ inFlight, replicas: used = 1, readsNotes = true }, forMs) {
       await createInvoices();
+      // Each session mark is a new text. A full pg_stat_statements would drop entries, and their counts.
+      await database.query('SELECT pg_stat_statements_reset()');
       const before = await counters();
       const load = { ports: ports.slice(0, used), firstId: paid, inFlight, forMs, readsNotes };
       const responses = await clients.call('run', load);
