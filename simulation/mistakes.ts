@@ -474,8 +474,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a caught refusal is not tried again',
     file: 'idempotency/steps/steps.ts',
-    instead: 'isCaught: true',
-    write: 'isCaught: false',
+    instead: '{ ...step, caughtAt }',
+    write: 'step',
     among: billing('keys', { 'answer-lost': 0.1 }),
   },
   {

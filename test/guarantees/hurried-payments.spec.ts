@@ -333,9 +333,10 @@ describe('a hurried program is listed with a log line', () => {
     await recover();
     expect(provider.charges).toEqual([{ id: '1', card: 'wallet' }]);
     expect(await invoice()).toMatchObject({ status: 'OPEN' });
+    // Not `refused`: a retry would then send the card again, although the wallet has paid.
     expect(await report()).toEqual({
-      listed: ['refused'],
-      logged: ['CALL_UNFINISHED', 'RECOVERY_FAILED', 'REFUSAL_CLASS_UNKNOWN'],
+      listed: ['recovering'],
+      logged: ['RECOVERY_FAILED', 'REFUSAL_CLASS_UNKNOWN'],
     });
   });
 

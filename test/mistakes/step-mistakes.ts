@@ -80,15 +80,15 @@ export const STEP_MISTAKES = [
   {
     name: 'a step whose refusal was caught is tried again',
     file: 'idempotency/steps/steps.ts',
-    instead: 'isCaught: true',
-    write: 'isCaught: false',
+    instead: '{ ...step, caughtAt }',
+    write: 'step',
     test: 'gets a caught refusal again',
     ...on('step-rules'),
   },
   {
     name: 'a step whose refusal was caught is tried again after a rerun on another path',
     file: 'idempotency/steps/steps.ts',
-    instead: 'refusal.wasCaught && this.#hasSkippedEffect(used)',
+    instead: 'this.#mayHavePaidInstead(refused, used.transaction)',
     write: 'false',
     ...on('step-rules'),
   },
@@ -126,7 +126,7 @@ export const STEP_MISTAKES = [
   {
     name: 'a rerun does not look for the markers after an unknown step',
     file: 'idempotency/steps/steps.ts',
-    instead: 'saved && (!hasDoneStep || hasCaughtRefusal)',
+    instead: 'saved && !hasDoneStep',
     write: 'false',
     test: 'makes a rerun resumed',
     ...on('attempt-transactions'),

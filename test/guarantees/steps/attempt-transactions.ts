@@ -180,6 +180,38 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     },
   );
 
+  it('ends a declined call whose rerun skips the transaction before the charge', async () => {
+    const { run, charge, book, add, balance, calls } = await setUp();
+    const deadlock = failing();
+    const pay = async (attempt: Attempt) => {
+      if (!attempt.resumed) await book(attempt, 10, 'reserve');
+      await charge(attempt, 'bad').catch(async (error: unknown) => {
+        await attempt.transaction('release', (manager: never) => add(manager, -10).then(deadlock));
+        throw error;
+      });
+    };
+    expect([await told(run(pay)), await told(run(pay))]).toEqual([UNFINISHED, 'card_declined']);
+    expect([await balance(), await calls.unfinished()]).toEqual([0, []]);
+  });
+
+  it('lets a retry send a refused step again, after a rerun has passed a step that began before the refusal', async () => {
+    const { run, charge, book, balance, provider } = await setUp();
+    provider.faults.push('rate-limit');
+    const hiccup = failing();
+    const pay = async (attempt: Attempt) => {
+      const [first, fee] = [charge(attempt), attempt.step('fee', {}, provider.charge, WITH_KEYS)];
+      await Promise.allSettled([first, fee]);
+      await book(attempt).then(hiccup);
+      await first;
+    };
+    expect([await told(run(pay)), await told(run(pay)), await told(run(pay))]).toEqual([
+      UNFINISHED,
+      UNFINISHED,
+      'ok',
+    ]);
+    expect([await balance(), provider.charges.length]).toEqual([100, 2]);
+  });
+
   it('does not run while a step is unknown', async () => {
     const { run, charge, book, balance, provider } = await setUp();
     provider.faults.push('timeout');

@@ -103,6 +103,16 @@ describe('a store that fails', () => {
     expect(await run((attempt) => charge(attempt).catch(() => charge(attempt)))).toEqual({ id: 'ch1' });
   });
 
+  it('before parallel steps lets the method try each of them again', async () => {
+    const { run, puts, charge, provider } = setUp();
+    const pay = (attempt: Attempt) => {
+      const twice = (card: string) => charge(attempt, card, card).catch(() => charge(attempt, card, card));
+      return Promise.all([twice('visa'), twice('amex')]);
+    };
+    puts.push(dropRequest);
+    expect([await told(run(pay)), provider.charges.length]).toEqual(['ok', 2]);
+  });
+
   it('after a step lets the method go on', async () => {
     const { run, puts, charge } = setUp();
     puts.push(deliver, dropRequest);

@@ -39,8 +39,8 @@ export class CallJournal {
   #hasSeenEntry = false;
   /** The bodies that were sent with version 0. */
   readonly #firstBodies: string[] = [];
-  /** The steps as the store has confirmed them. */
-  #storedSteps = new Map<string, SavedStep>();
+  /** The call as the store has confirmed it. */
+  #storedCall: SavedCall | undefined;
   #dueInMs = 0;
   #latest: Promise<unknown> | undefined;
   /** The write that waits for the one in flight. Concurrent steps share it. */
@@ -61,9 +61,9 @@ export class CallJournal {
     return false;
   }
 
-  /** True if the method has caught a refusal, and the store may not know that. */
+  /** True if the method has begun something after a refusal, and the store may not know that. */
   get hasUnstoredCatch(): boolean {
-    return [...this.steps].some(([name, { isCaught }]) => isCaught && !this.#storedSteps.get(name)?.isCaught);
+    return this.call?.afterRefusals !== this.#storedCall?.afterRefusals;
   }
 
   /** Whether this attempt has sent a write. */
@@ -126,14 +126,14 @@ export class CallJournal {
     if (isForeign) return 'adopted';
     // Another body is that of an unconfirmed write of this attempt.
     if (version === 0 && stored.body !== body) return this.#send();
-    this.#storedSteps = new Map(saved.steps);
+    this.#storedCall = saved.call;
     return 'written';
   }
 
   #adopt({ call, steps }: SavedJournal): void {
     this.call = call;
     this.steps = new Map(steps);
-    this.#storedSteps = new Map(steps);
+    this.#storedCall = call;
     this.mayGetLateWrite = true;
     this.owner.onAdopted?.();
   }

@@ -17,8 +17,11 @@ export interface SavedStep {
   /** Typed JSON. A done step has none if its result could not be stored. */
   readonly result?: string | undefined;
   readonly refusal?: SavedError | undefined;
-  /** The method caught the refusal and went on, so a rerun must get it again. */
-  readonly isCaught?: boolean;
+  /**
+   * Set if the method caught the refusal and went on, so a rerun must get it again. What it has begun since is in
+   * `afterRefusals`, from this index on.
+   */
+  readonly caughtAt?: number | undefined;
   /** `forget()` has dropped it while it was unknown, so the provider may know its next key. */
   readonly isForgotten?: boolean | undefined;
 }
@@ -61,6 +64,8 @@ export interface SavedCall {
   readonly recoveries: number;
   /** A transaction of the call has been committed, or may have been. */
   readonly mayHaveCommitted?: boolean | undefined;
+  /** The steps and transactions that have begun after a refusal, in order. */
+  readonly afterRefusals?: readonly (readonly [kind: 'step' | 'transaction', name: string])[] | undefined;
   /** Set while the call waits: after a refusal for a client's retry, and otherwise for an operator. */
   readonly waiting?: { readonly reason: Obstacle | 'refused'; readonly step: string | undefined } | undefined;
   readonly lastError?: string | undefined;

@@ -146,7 +146,7 @@ export class UnfinishedCalls {
   recoverNow(id: string, revision?: string): Promise<ChangeOutcome> {
     return this.#change(id, revision, ({ steps }) => {
       for (const [name, step] of steps)
-        if (step.refusal && !step.isCaught) steps.set(name, { ...step, refusal: undefined });
+        if (step.refusal && step.caughtAt === undefined) steps.set(name, { ...step, refusal: undefined });
       return true;
     });
   }

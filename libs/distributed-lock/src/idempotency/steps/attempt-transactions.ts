@@ -51,13 +51,6 @@ export class AttemptTransactions {
     return (this.#latest = this.#latest.then(run, run));
   }
 
-  /** Whether a transaction with none of these names is known to be committed. */
-  hasCommittedBesides(names: ReadonlySet<string>): boolean {
-    const callId = this.progress.journal.call?.callId ?? '';
-    const named = new Set([...names].map((name) => markerId(callId, name)));
-    return [...this.#markers.values()].some((ids) => [...ids].some((id) => !named.has(id)));
-  }
-
   /** Call it only when the store has confirmed that the entry is closed. A marker that stays only takes up space. */
   async removeMarkers(): Promise<void> {
     await Promise.allSettled([...this.#markers].map(([database, ids]) => database.remove([...ids])));

@@ -24,8 +24,6 @@ export interface Refusal {
   readonly error: unknown;
   /** False for a stored refusal whose class is not registered. */
   readonly keepsClass: boolean;
-  /** True for a stored refusal that the method has caught before. */
-  readonly wasCaught: boolean;
 }
 
 /** What a step needs of the run that it belongs to. */
@@ -55,10 +53,9 @@ export class Step<T> {
     const { progress, values } = this.context;
     progress.requireOwner();
     const saved = this.#saved;
-    if (saved?.refusal && (saved.isCaught || progress.call.options.steps?.recovery)) {
+    if (saved?.refusal && (saved.caughtAt !== undefined || progress.call.options.steps?.recovery)) {
       const error = values.reviveError(saved.refusal);
-      const keepsClass = values.keepsClass(saved.refusal);
-      this.context.onRefusal({ step: this.name, error, keepsClass, wasCaught: saved.isCaught === true });
+      this.context.onRefusal({ step: this.name, error, keepsClass: values.keepsClass(saved.refusal) });
       throw error;
     }
     if (saved && hasEffect(saved)) {
@@ -186,7 +183,7 @@ export class Step<T> {
       this.#saved = begun;
       throw failure;
     });
-    this.context.onRefusal({ step: this.name, error, keepsClass: true, wasCaught: false });
+    this.context.onRefusal({ step: this.name, error, keepsClass: true });
     throw error;
   }
 

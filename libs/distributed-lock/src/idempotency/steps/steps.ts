@@ -28,7 +28,7 @@ class Run {
   readonly used: Record<Kind, Set<string>> = { step: new Set(), transaction: new Set() };
   /** The steps that have thrown a refusal. */
   readonly refused = new Set<string>();
-  /** Set while the latest outcome is a refusal, apart from transactions that were committed since. */
+  /** The latest refusal, unless another error has followed it, or its step has succeeded since. */
   refusal: Refusal | undefined;
   /** The steps that failed before their request, with the error. A rerun would send them, so they count as unknown here. */
   readonly unsent = new Map<string, unknown>();
@@ -41,6 +41,11 @@ class Run {
   isOver = false;
   /** For `LockTesting`: ends the run while its work hangs. */
   interrupt: ((error: Error) => void) | undefined;
+
+  /** Throws the error of an unsent step that has not been tried again. */
+  requireNoUnsentStep(): void {
+    for (const [name, error] of this.unsent) if (!this.used.step.has(name)) throw error;
+  }
 }
 
 export class Steps implements AttemptSteps, StepContext {
@@ -68,9 +73,8 @@ export class Steps implements AttemptSteps, StepContext {
     progress.leases = contextLeases();
     const saved = progress.journal.call;
     const hasDoneStep = this.#stepIn('done') !== undefined;
-    const hasCaughtRefusal = [...progress.journal.steps.values()].some(({ isCaught }) => isCaught);
     // The locks are held by now, so no transaction of an earlier attempt can still commit.
-    if (saved && (!hasDoneStep || hasCaughtRefusal)) await this.#transactions.findCommitted(saved);
+    if (saved && !hasDoneStep) await this.#transactions.findCommitted(saved);
     this.resumed = hasDoneStep || this.#transactions.hasCommitted;
     let value: T;
     try {
@@ -94,7 +98,7 @@ export class Steps implements AttemptSteps, StepContext {
     const name = this.#stepIn('unknown');
     if (name !== undefined)
       throw unfinished(this.call, `it returned while its step "${name}" has an unknown outcome`);
-    for (const error of this.#run?.unsent.values() ?? []) throw error;
+    this.#run?.requireNoUnsentStep();
     const failed = this.#run?.failedTransaction;
     if (!failed || this.#stepIn('done') === undefined) return;
     const why = `it returned although its transaction "${failed.name}" had failed. Handle expected cases inside the transaction`;
@@ -110,10 +114,9 @@ export class Steps implements AttemptSteps, StepContext {
     return this.#start('step', name, request, async (run) => {
       const options = readStepOptions(given);
       const step = new Step(this, name, this.#fingerprintOf(name, input), options);
-      const earlier = run.refusal;
       try {
         const value = await step.run((key) => request(input, key));
-        if (run.refusal === earlier) run.refusal = undefined;
+        if (run.refusal?.step === name) run.refusal = undefined;
         return value;
       } catch (error) {
         if (options.onUnknown === 'reject') run.rejectedStep = name;
@@ -131,7 +134,7 @@ export class Steps implements AttemptSteps, StepContext {
       const options = convertOptions(given, { database: 'any', isolation: 'any' }, 'attempt.transaction()');
       if (options.isolation !== undefined && !ISOLATION_LEVELS.includes(options.isolation))
         throw this.#invalid('transaction', name, `isolation takes one of ${ISOLATION_LEVELS.join(', ')}`);
-      this.#noteCaught(run);
+      this.#noteCaught(run, 'transaction', name);
       const value = await this.#transactions.run(
         name,
         (manager) => work(manager as Manager),
@@ -150,7 +153,7 @@ export class Steps implements AttemptSteps, StepContext {
   beforeNewStep(name: string): void {
     const run = this.#run as Run;
     this.#requireNoSkippedStep(run, name);
-    this.#noteCaught(run, name);
+    this.#noteCaught(run, 'step', name);
     if (run.plainWrite !== undefined)
       warnOnce('WRITE_BEFORE_STEP', { label: this.call.identity.label, table: run.plainWrite });
     this.progress.begin();
@@ -159,6 +162,7 @@ export class Steps implements AttemptSteps, StepContext {
   onRefusal(refusal: Refusal): void {
     const run = this.#run as Run;
     run.refused.add(refusal.step);
+    run.unsent.delete(refusal.step);
     run.refusal = refusal;
   }
 
@@ -208,18 +212,27 @@ export class Steps implements AttemptSteps, StepContext {
     )
       return journal.update({ waiting: { reason: 'unknown-step', step: rejectedStep } });
     if (!refusal || pending.size > 0 || this.#stepIn('unknown') !== undefined) return;
-    // An earlier attempt may have paid by other means after this refusal, on a path that this run has not taken.
-    if (refusal.wasCaught && this.#hasSkippedEffect(used)) return;
+    const refused = journal.steps.get(refusal.step) as SavedStep;
+    if (this.#mayHavePaidInstead(refused, used.transaction)) return;
     // The refusal ends the call, with what the method has booked for it. That needs the error's class, to catch it.
     if (!journal.hasStepWithEffect && (refusal.keepsClass || !this.#transactions.hasCommitted))
       return journal.update({ mayHaveCommitted: false });
     if (error !== refusal.error && (error as Error | undefined)?.cause !== refusal.error) return;
-    journal.steps.set(refusal.step, { ...(journal.steps.get(refusal.step) as SavedStep), isCaught: false });
+    journal.steps.set(refusal.step, { ...refused, caughtAt: undefined });
     journal.update({ waiting: { reason: 'refused', step: refusal.step } });
   }
 
-  #hasSkippedEffect({ step, transaction }: Run['used']): boolean {
-    return this.#stepIn('done', step) !== undefined || this.#transactions.hasCommittedBesides(transaction);
+  /**
+   * Whether the method may have paid by other means after it caught this refusal: in a step that is done, or in a
+   * transaction on a path that this run has not taken. Then the refusal must neither end the call nor be tried again.
+   */
+  #mayHavePaidInstead({ caughtAt = Infinity }: SavedStep, transactionsOfRun: ReadonlySet<string>): boolean {
+    const { call, steps } = this.progress.journal;
+    return (call?.afterRefusals ?? [])
+      .slice(caughtAt)
+      .some(([kind, name]) =>
+        kind === 'step' ? steps.get(name)?.state === 'done' : !transactionsOfRun.has(name),
+      );
   }
 
   #start<T>(kind: Kind, name: string, work: unknown, begin: (run: Run) => Promise<T>): Promise<T> {
@@ -227,7 +240,7 @@ export class Steps implements AttemptSteps, StepContext {
     const problem = this.#problemWith(kind, name, work);
     if (!run || problem) return Promise.reject(this.#invalid(kind, name, problem));
     run.used[kind].add(name);
-    if (kind === 'step') for (const failed of [run.refused, run.unsent]) failed.delete(name);
+    if (kind === 'step') run.refused.delete(name);
     else run.failedTransaction = undefined;
     const result = begin(run);
     run.pending.add(result);
@@ -261,22 +274,28 @@ export class Steps implements AttemptSteps, StepContext {
     const skipped = this.#stepIn('unknown', run.used.step);
     if (skipped !== undefined)
       throw unfinished(this.call, `its step "${skipped}" has an unknown outcome, so "${name}" did not run`);
-    for (const error of run.unsent.values()) throw error;
+    if (!run.unsent.has(name)) run.requireNoUnsentStep();
   }
 
   /** The method goes on after these refusals. If a rerun tried them again, both ways could succeed. */
-  #noteCaught({ refused }: Run, next?: string): void {
-    const { steps } = this.progress.journal;
+  #noteCaught({ refused }: Run, kind: Kind, next: string): void {
+    const { journal } = this.progress;
+    const begun = journal.call?.afterRefusals ?? [];
+    const listedAt = begun.findLastIndex((one) => one[0] === kind && one[1] === next);
+    let isListed = true;
     for (const name of refused) {
-      const step = steps.get(name);
-      if (name === next || !step?.refusal) continue;
-      steps.set(name, { ...step, isCaught: true });
+      const step = journal.steps.get(name);
+      if (!step?.refusal) continue;
+      const caughtAt = step.caughtAt ?? begun.length;
+      journal.steps.set(name, { ...step, caughtAt });
+      isListed &&= listedAt >= caughtAt;
       if (!this.values.keepsClass(step.refusal))
         warnOnce('REFUSAL_CLASS_UNKNOWN', {
           label: this.call.identity.label,
           className: step.refusal.className,
         });
     }
+    if (!isListed) journal.update({ afterRefusals: [...begun, [kind, next]] });
   }
 
   #stepIn(state: StepState, except?: ReadonlySet<string>): string | undefined {
