@@ -6,7 +6,7 @@ export async function expectToAddUp(run: DemoRun, file: string): Promise<void> {
   const exitCode = await run.exited();
   const { count, totalsMinor } = expectedTotals(file);
   const output = `${run.stdout}\n${run.stderr}`;
-  expect({ exitCode, output }).toEqual({ exitCode: 0, output });
+  expect(exitCode === 0 ? '' : `Exit code ${exitCode}:\n${output}`).toBe('');
   expect(run.account).toMatchObject({
     invoices: count,
     settled: count,

@@ -10,8 +10,13 @@ import { leftInPostgres } from './leftovers.js';
 const RUN_TIMEOUT_MS = 600_000;
 const AWAY_MS = 2_500;
 
+/** With its append-only file, as the checklist requires. Without it, the kill loses the calls between booking and receipt. */
 const startRedisWithTls = () =>
-  startSecuredRedis('redis', [], `~lock:* &lock:* ~idempotency:* ${documentedPermissions('redis-steps')}`);
+  startSecuredRedis(
+    'redis',
+    ['appendonly yes'],
+    `~lock:* &lock:* ~idempotency:* ${documentedPermissions('redis-steps')}`,
+  );
 const urlOf = ({ url, folder }: TestServer) =>
   url.startsWith('rediss:') ? `${url}?ssl_ca_certs=${folder}/tls-ca.pem` : url;
 
