@@ -55,6 +55,8 @@ async function deploy(
   };
   const old = start();
   await until('the old replica works', () => paid.length > 0, 120_000);
+  // With two members in a group, the mock broker may reject a SyncGroup request as invalid. KafkaJS then stops for good.
+  if (kind === 'kafka') await old.exited;
   const next = start();
   await old.exited;
   const isHandled = async () => new Set([...paid, ...failed]).size + (await failedInQueue()) >= IDS.length;
