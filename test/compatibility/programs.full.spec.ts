@@ -16,6 +16,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '0.3': ['fakeAttempt'],
   '0.4': ['switchOnEvent'],
   '0.5': ['switchOnReason'],
+  '0.6': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');

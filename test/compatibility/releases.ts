@@ -11,6 +11,7 @@ const COMMITS = {
   '0.3': 'a37ae7cb',
   '0.4': '70c22d40',
   '0.5': '3acafec3',
+  '0.6': '570b068d',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
