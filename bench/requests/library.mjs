@@ -36,7 +36,7 @@ function libraryModule(store, idempotency) {
   return DistributedLockModule.forRoot({
     store,
     namespace: `shop-${process.pid}`,
-    strict: '0.6',
+    strict: '0.7',
     idempotency,
   });
 }

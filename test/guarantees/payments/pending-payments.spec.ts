@@ -29,7 +29,7 @@ async function start(kind: DatabaseKind = 'sqlite') {
     kind,
     entities: [Wallet, Withdrawal],
     seed: ({ manager }) => manager.insert(Wallet, { id: 'w', cents: 1_000 }),
-    lockOptions: { strict: '0.6', defaults: { waitMs: 60_000 } },
+    lockOptions: { strict: '0.7', defaults: { waitMs: 60_000 } },
     imports: [PendingPaymentsModule],
     providers: [Withdrawals, { provide: Bank, useValue: bank }],
   });

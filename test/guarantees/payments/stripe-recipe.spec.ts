@@ -27,7 +27,7 @@ async function start(sdk: object = {}) {
   const { app, db, report } = await boot({
     entities: [Invoice, Payment, Refund],
     seed: ({ manager }) => manager.insert(Invoice, { id: '1', amount: 500 }),
-    lockOptions: { strict: '0.6' },
+    lockOptions: { strict: '0.7' },
     controllers: [StripeWebhook],
     providers: [Payments, Refunds, { provide: Stripe, useValue: stripe }],
   });

@@ -34,11 +34,11 @@ afterEach(async () => {
 });
 
 describe('the option strict', () => {
-  it.each([true, 'true', 0.5, '0.7', 'toString', null])(
+  it.each([true, 'true', 0.5, '0.8', 'toString', null])(
     'fails the boot with the value %p, and names the newest set',
     async (strict) => {
       await expect(apps.boot({ imports: [apps.root({ strict: strict as never })] })).rejects.toThrow(
-        "Write strict: '0.6'",
+        "Write strict: '0.7'",
       );
     },
   );
@@ -196,7 +196,7 @@ describe('the audit', () => {
     class Root {}
     const { text, isFine } = await reportOn(Root);
 
-    expect(text).toMatch(/strict: '0.6' is not set. It would reject:\n {2}\[KEY_PLACEHOLDER_MISSED\]/);
+    expect(text).toMatch(/strict: '0.7' is not set. It would reject:\n {2}\[KEY_PLACEHOLDER_MISSED\]/);
     expect(isFine).toBe(true);
   });
 });

@@ -14,7 +14,7 @@ export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
   const records = envText('RECORD_STORE');
   return {
     // 0.6 rejects steps whose records are not in SQL, because a failover or a restart can lose them.
-    strict: /^(redis|memory)/.test(records ?? '') ? '0.5' : '0.6',
+    strict: /^(redis|memory)/.test(records ?? '') ? '0.5' : '0.7',
     store: envText('LOCK_STORE') ?? inDatabase.locks,
     idempotency: {
       store: records ?? inDatabase.records,

@@ -63,7 +63,7 @@ function lockSettings(
   onEvent: IdempotencyListener | undefined,
 ): DistributedLockOptions {
   return {
-    strict: '0.6',
+    strict: '0.7',
     store: () => lockStore(storage.locks),
     defaults: { ttlMs: leaseMs, waitMs },
     idempotency: {

@@ -7,7 +7,7 @@ import { WarnOnce } from '../warnings/warn-once.js';
 import { raise, warningText, type Warning, type WarningCode } from '../warnings/index.js';
 
 /** The name of a set of rules. */
-export type StrictVersion = '0.5' | '0.6';
+export type StrictVersion = '0.5' | '0.6' | '0.7';
 
 const RULES_OF_0_5: readonly WarningCode[] = [
   'BUSINESS_KEY_SHARED',
@@ -25,24 +25,27 @@ const RULES_OF_0_5: readonly WarningCode[] = [
   'STORE_MISSING',
 ];
 
+const RULES_OF_0_6: readonly WarningCode[] = [
+  ...RULES_OF_0_5,
+  'ARGUMENT_UNSTORABLE',
+  'CALL_CODE_CHANGED',
+  'KEY_PLACEHOLDER_MISSED',
+  'STEPS_NAMESPACE_MISSING',
+  'STEPS_STORE_VOLATILE',
+  'STEP_KEY_TTL_MISSING',
+  'STEP_SKIPPED',
+  'TRANSACTION_UNPROTECTED',
+  'WRITE_IN_OUTER_TRANSACTION',
+  'WRITE_IN_WRONG_TRANSACTION',
+];
+
 /** A rule has the code of the warning that it replaces. A released set never changes: add a new one. */
 export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>> = {
   '0.5': RULES_OF_0_5,
-  '0.6': [
-    ...RULES_OF_0_5,
-    'ARGUMENT_UNSTORABLE',
-    'CALL_CODE_CHANGED',
-    'KEY_PLACEHOLDER_MISSED',
-    'STEPS_NAMESPACE_MISSING',
-    'STEPS_STORE_VOLATILE',
-    'STEP_KEY_TTL_MISSING',
-    'STEP_SKIPPED',
-    'TRANSACTION_UNPROTECTED',
-    'WRITE_IN_OUTER_TRANSACTION',
-    'WRITE_IN_WRONG_TRANSACTION',
-  ],
+  '0.6': RULES_OF_0_6,
+  '0.7': [...RULES_OF_0_6],
 };
-export const NEWEST_STRICT: StrictVersion = '0.6';
+export const NEWEST_STRICT: StrictVersion = '0.7';
 
 /** Bounds memory and log volume, because templates may come from data. */
 const MAX_TEMPLATES = 100;
