@@ -117,7 +117,12 @@ export default defineConfig({
     sidebar: [
       {
         text: 'Start',
-        items: [page('Quick start', '/start'), page('Guide', '/guide'), page('Payment guide', '/payment-guide'), page('Choosing a tool', '/choose')],
+        items: [
+          page('Quick start', '/start'),
+          page('Guide', '/guide'),
+          page('Payment guide', '/payment-guide'),
+          page('Choosing a tool', '/choose'),
+        ],
       },
       {
         text: 'Use',

@@ -1,5 +1,11 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { describeWithServers, startPostgres, startRedis, type PostgresServer, type RedisServer } from '../support/servers/index.js';
+import {
+  describeWithServers,
+  startPostgres,
+  startRedis,
+  type PostgresServer,
+  type RedisServer,
+} from '../support/servers/index.js';
 import { GuideProject } from './guide-project.js';
 import { packLibrary, type PackedLibrary } from './packed-library.js';
 
@@ -21,7 +27,10 @@ describeWithServers(['postgres', 'redis'], 'the guide, in a project from the new
 
   beforeAll(async () => {
     [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
-    project = new GuideProject('docs/guide.md', library, { DATABASE_URL: postgres.url, REDIS_URL: redis.url });
+    project = new GuideProject('docs/guide.md', library, {
+      DATABASE_URL: postgres.url,
+      REDIS_URL: redis.url,
+    });
   });
   afterEach(() => project.killReplicas());
   afterAll(() => Promise.all([postgres.stop(), redis.stop()]));
@@ -31,7 +40,9 @@ describeWithServers(['postgres', 'redis'], 'the guide, in a project from the new
     const one = await project.startReplica();
     const two = await project.startReplica();
     const curl = (line: string) =>
-      project.shell([line.replace(/localhost:300([01])/, (_, i) => `127.0.0.1:${(i === '0' ? one : two).port}`)]);
+      project.shell([
+        line.replace(/localhost:300([01])/, (_, i) => `127.0.0.1:${(i === '0' ? one : two).port}`),
+      ]);
     const [, ...orders] = project.commands(/^curl /).map(curl);
     expect(orders).toEqual(['{"left":4}', '{"left":4}', '{"left":3}']);
 

@@ -115,7 +115,7 @@ function addToModule(project: NewProject, imports: string, list: string, entries
 /** `made()` is the library as it is published, and the folder of `installTools()`. */
 export function describeNewProjects(made: () => { readonly tarball: string; readonly tools: string }): void {
   const readme = stepsOf('README.md').flat();
-  const guide = stepsOf('docs/guide.md').at(-1) ?? [];
+  const guide = stepsOf('docs/payment-guide.md').at(-1) ?? [];
   const staleWriteSpec = stepsOf('docs/recipes/testing.md')
     .flat()
     .filter(({ name }) => name === 'src/stale-write.spec.ts');
@@ -202,7 +202,7 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
       });
 
       // guide.full.spec.ts runs its application.
-      it("compiles the guide's files, and passes its unit tests", () => {
+      it("compiles the payment guide's files, and passes its unit tests", () => {
         project.write(guide);
         expect(() => project.compile()).not.toThrow();
         expect(() => project.test('billing.service')).not.toThrow();

@@ -1,0 +1,29 @@
+import { exportsOf } from '../guarantees/payments/recipe-files.js';
+import { HttpApp } from './idempotent/http-adapters.js';
+
+let app: HttpApp;
+afterEach(() => app.nest.close());
+
+describe('the background task of docs/locking.md', () => {
+  it.each(['returns', 'throws'])(
+    'responds with 202, and holds the lock until the task %s',
+    async (ending) => {
+      const { ExportsController } = await exportsOf('docs/locking.md');
+      app = await HttpApp.start('Express', { controllers: [ExportsController] });
+      app.nest.get(ExportsController).writeExport = () => app.calls.run('written');
+      if (ending === 'throws') app.calls.failWith = new Error('The disk is full');
+      const isRunning = async () => JSON.parse((await app.send('/export', { method: 'GET' })).text).running;
+      const finish = app.calls.close();
+
+      expect(await isRunning()).toBe(false);
+      const responses = await app.twice('/export');
+      expect(responses.map(({ status }) => status)).toEqual([202, 409]);
+      expect(await isRunning()).toBe(true);
+
+      finish();
+      while (await isRunning());
+      expect((await app.send('/export')).status).toBe(202);
+      expect(app.calls.count).toBe(2);
+    },
+  );
+});
