@@ -60,11 +60,15 @@ const HIDDEN_TAGS = ['deprecated', 'internal'];
 const TYPE_FORMAT = ts.TypeFormatFlags.NoTruncation | ts.TypeFormatFlags.UseSingleQuotesForStringLiteralType;
 const PRINTER = ts.createPrinter({ removeComments: true });
 
+/** Unions that are hard to read, and what the page shows instead. */
+const SHORTER_TYPES = /** @type {const} */ ([
+  [/^'READ UNCOMMITTED' .*/, "'READ COMMITTED' | 'SERIALIZABLE' | …"],
+  [/\{ totalCount: number \}.*/, 'Pool'],
+]);
+
 const HEAD = `# Options
 
-Generated from the docstrings. [Upgrading](upgrading.md#deprecated-names) lists the deprecated options.
-
-Durations are in milliseconds. Options also accept text from the environment, such as \`5000\`, \`30s\`, \`7d\`, \`true\` or \`off\`. An empty number or URL counts as unset.
+Generated from the docstrings. An option that ends in \`Ms\` is a number of milliseconds. Options also accept text from the environment, such as \`5000\`, \`30s\`, \`7d\`, \`true\` or \`off\`. An empty number or URL counts as unset.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */
@@ -111,7 +115,10 @@ function section(heading, options, described) {
   /** @type {Map<string, string[]>} */
   const shared = new Map();
   for (const { option, type, isRequired, text } of options) {
-    const entry = `- **\`${option}\`** (${inlineCode(type)}${isRequired ? ', required' : ''}): ${text}`;
+    const shownType = SHORTER_TYPES.reduce((long, [pattern, short]) => long.replace(pattern, short), type);
+    const isDuration = option.endsWith('Ms') && type === 'number';
+    const notes = [!isDuration && inlineCode(shownType), isRequired && 'required'].filter(Boolean).join(', ');
+    const entry = `- **\`${option}\`**${notes && ` (${notes})`}: ${text}`;
     const earlier = described.get(entry);
     if (earlier) shared.set(earlier, [...(shared.get(earlier) ?? []), `\`${option}\``]);
     else {

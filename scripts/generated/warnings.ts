@@ -1,5 +1,5 @@
 // Makes docs/warnings.md from the catalogue of warnings.
-import { STRICT_SETS } from '../../libs/distributed-lock/src/core/validation/strict.js';
+import { NEWEST_STRICT, STRICT_SETS } from '../../libs/distributed-lock/src/core/validation/strict.js';
 import { WARNING_GROUPS } from '../../libs/distributed-lock/src/core/warnings/catalogue.js';
 import type { WarningEntry } from '../../libs/distributed-lock/src/core/warnings/entry.js';
 
@@ -7,7 +7,7 @@ const HEAD = `# Warnings
 
 Each warning has a code that never changes, and a message that names its fix. In Nest, it is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. Without Nest, it is a process warning. Some are also process warnings in Nest; \`node --disable-warning=TYPE\` keeps those off stderr.
 
-"Strict" names the first [set of rules](strict.md) that rejects the mistake. "Error" is the log level.
+"Strict" marks a mistake that [strict mode](strict.md) rejects. "Error" is the log level.
 `;
 
 export function warningsPage(): string {
@@ -19,7 +19,7 @@ export function warningsPage(): string {
 }
 
 function lineOf([code, { title, level }]: [string, WarningEntry]): string {
-  const [version] = Object.entries(STRICT_SETS).find(([, codes]) => codes.some((one) => one === code)) ?? [];
-  const notes = [version && `strict ${version}`, level === 'error' && 'error'].filter(Boolean).join(', ');
+  const isStrict = STRICT_SETS[NEWEST_STRICT].some((rule) => rule === code);
+  const notes = [isStrict && 'strict', level === 'error' && 'error'].filter(Boolean).join(', ');
   return `- \`${code}\`${notes && ` (${notes})`}: ${title}.\n`;
 }
