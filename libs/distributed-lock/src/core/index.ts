@@ -157,7 +157,14 @@ export {
   type SubscriberConnection,
 } from './store/release-subscription.js';
 export { Waiters } from './store/subscribers.js';
-export { isTick, findUnfinishedTicks, runOncePerTick, TickQueue, type Tick } from './scheduling/ticks.js';
+export {
+  isTick,
+  findUnfinishedTicks,
+  runOncePerTick,
+  TickQueue,
+  type HeldTick,
+  type Tick,
+} from './scheduling/ticks.js';
 export { ConcurrencyLimit, TurnQueue } from './runtime/concurrency-limit.js';
 export { markUnsent, wasUnsent } from './store/unsent.js';
 export {

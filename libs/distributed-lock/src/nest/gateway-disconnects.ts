@@ -9,7 +9,8 @@ import { isGateway, providersOf } from './framework/nest-internals.js';
 type Handler = (...args: unknown[]) => unknown;
 
 const wrappers = new WeakSet<Handler>();
-const lifecycles = new WeakMap<object, Lifecycle>();
+/** A property of the gateway, so that it is found through a proxy too, as under Nest's option `instrument`. */
+const LIFECYCLE = Symbol('lifecycle');
 
 /**
  * Runs `handleDisconnect` of every gateway as admitted work, which a drain waits for and does not reject. Nest does not
@@ -20,7 +21,8 @@ const lifecycles = new WeakMap<object, Lifecycle>();
 export function admitDisconnects(modules: ModulesContainer, lifecycle: Lifecycle): void {
   for (const { metatype, instance } of providersOf(modules)) {
     if (typeof metatype !== 'function' || !isGateway(metatype)) continue;
-    if (instance) lifecycles.set(instance, lifecycle);
+    if (instance)
+      Reflect.defineProperty(instance as object, LIFECYCLE, { value: lifecycle, configurable: true });
     const prototype = metatype.prototype as { handleDisconnect?: Handler };
     const handler = prototype.handleDisconnect;
     if (handler && !wrappers.has(handler)) prototype.handleDisconnect = admitted(handler);
@@ -29,9 +31,9 @@ export function admitDisconnects(modules: ModulesContainer, lifecycle: Lifecycle
 
 function admitted(handler: Handler): Handler {
   const wrapper = new Proxy(handler, {
-    apply(_, gateway: object, args: unknown[]): unknown {
+    apply(_, gateway: { readonly [LIFECYCLE]?: Lifecycle } | undefined, args: unknown[]): unknown {
       const run = (): unknown => handler.apply(gateway, args);
-      const lifecycle = lifecycles.get(gateway);
+      const lifecycle = gateway?.[LIFECYCLE];
       return lifecycle ? lifecycle.runAdmitted(run) : run();
     },
   });

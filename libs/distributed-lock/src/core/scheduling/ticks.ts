@@ -16,7 +16,20 @@ import { TickMarkers, type Tick } from './tick-markers.js';
 
 export { isTick, type Tick } from './tick-markers.js';
 
-type Work = () => Promise<unknown>;
+/** What the work of a tick needs in order to make several attempts. */
+export interface HeldTick {
+  readonly ttlMs: number;
+  /** One of them aborts when the tick is lost. */
+  readonly signals: readonly AbortSignal[];
+  /** Runs `work` as a part of the tick, from any async context. */
+  enter<T>(work: () => Promise<T> | T): Promise<T>;
+  /** @throws another replica may have the tick */
+  assertHeld(): void;
+  /** Whether a run that ends with `error` is left to another replica, after a shutdown or the loss of the tick. */
+  isInterruptedBy(error: unknown): boolean;
+}
+
+type Work = (held: HeldTick) => Promise<unknown>;
 interface Failure {
   readonly error: unknown;
 }
@@ -24,7 +37,7 @@ interface Failure {
 const COMMAND_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 const RUN_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 10_000 };
 const MAX_QUEUED = 100;
-/** A job with `maxHoldMs: Infinity` and a key for each run must not block its later runs for ever. */
+/** The longest that a run waits for the previous one in its process, which may hang if it has `maxHoldMs: Infinity`. */
 const MAX_TURN_MS = 3_600_000;
 /** A late run may start only in the first half of the markers' lifetime. The rest allows for clock skew. */
 const LATE_SHARE = 0.5;
@@ -118,7 +131,7 @@ class TickRun {
 
   async run(turn: Promise<unknown> | undefined): Promise<void> {
     const { locks, tick } = this;
-    // If this fails, the replica that gets the tick's lock tries again.
+    // If the `due` marker cannot be written now, it is written once the tick's lock is held.
     const isMarked = tick.origin !== 'timer' || !(await failureOf(this.#markers.markDue()));
     await turn;
     const backoff = new Backoff(RUN_RETRIES);
@@ -168,13 +181,19 @@ class TickRun {
   async #execute(leases: readonly Lease[]): Promise<Failure | undefined> {
     const { locks, tick } = this;
     // The work is nested in the tick, but the tick's leases are not in its context: they protect no rows.
-    const { execution } = (leases[0] as Lease).hold;
+    const { execution, ttlMs } = (leases[0] as Lease).hold;
     execution.scheduledRun = tick;
-    const failure = await failureOf(execution.run(this.work));
-    const isShutDown =
-      execution.isCutShort || (failure !== undefined && this.#isShutdownError(failure.error));
-    if (failure && !isShutDown && didNotRun(failure.error)) return failure;
-    if (isShutDown || (failure && leases.some(({ state }) => !isLive(state)))) {
+    const isShutDownBy = (error: unknown): boolean => execution.isCutShort || this.#isShutdownError(error);
+    const held: HeldTick = {
+      ttlMs,
+      signals: leases.map(({ signal }) => signal),
+      enter: (work) => execution.run(work),
+      assertHeld: () => leases.forEach((lease) => lease.assertHeld()),
+      isInterruptedBy: (error) => isShutDownBy(error) || leases.some(({ state }) => !isLive(state)),
+    };
+    const failure = await failureOf(execution.run(() => this.work(held)));
+    if (failure && !isShutDownBy(failure.error) && didNotRun(failure.error)) return failure;
+    if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort) {
       report(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: failure?.error });
       return undefined;
     }
@@ -188,7 +207,7 @@ class TickRun {
     return this.#closing.aborted && (error === this.#closing.reason || hasCode(error, 'SHUTTING_DOWN'));
   }
 
-  /** Retries until a lease has ended. Another replica then owns the tick. */
+  /** Retries a store command until it succeeds. Throws once the tick's lock is lost. */
   async #retryCommand<T>(leases: readonly Lease[], command: () => Promise<T>): Promise<T> {
     const backoff = new Backoff(COMMAND_RETRIES);
     for (;;) {
@@ -212,7 +231,7 @@ function failureOf(promise: Promise<unknown>): Promise<Failure | undefined> {
   );
 }
 
-/** `LOCK_TIMEOUT` is final: a job waits without limit unless it has a `waitMs` of its own. */
+/** Whether to try again. A `LOCK_TIMEOUT` is not retried, because it means that the job's own `waitMs` is over. */
 function isTransient(error: unknown): boolean {
   const final = [
     'LOCK_TIMEOUT',

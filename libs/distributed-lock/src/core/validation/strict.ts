@@ -43,7 +43,7 @@ const RULES_OF_0_6: readonly WarningCode[] = [
 export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>> = {
   '0.5': RULES_OF_0_5,
   '0.6': RULES_OF_0_6,
-  '0.7': [...RULES_OF_0_6],
+  '0.7': [...RULES_OF_0_6, 'JOB_NOT_ARMED', 'SCHEDULE_UNREADABLE'],
 };
 export const NEWEST_STRICT: StrictVersion = '0.7';
 

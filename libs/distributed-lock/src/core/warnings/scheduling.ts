@@ -12,8 +12,8 @@ export const SCHEDULING_WARNINGS = {
   JOB_ARGUMENTS_DROPPED: {
     title: 'A decorator hides the planned run from a scheduled method',
     message: ({ method }: Values<'method'>) =>
-      `${method} has run in every process. A decorator above @Locked does not pass on all arguments.`,
-    fix: 'Let it call original.apply(this, args), or write it below @Locked.',
+      `${method} has run in every process, or not at all. A decorator above @Locked does not pass on all arguments, or has not called it.`,
+    fix: 'Let that decorator call original.apply(this, args).',
     level: 'error',
   },
   JOB_IDEMPOTENT_NOT_LOCKED: {
@@ -21,6 +21,19 @@ export const SCHEDULING_WARNINGS = {
     message: ({ method }: Values<'method'>) =>
       `${method} is scheduled, and its @Idempotent key is the same in every run. So it does nothing until its record has expired.`,
     fix: 'To run it once per tick, replace @Idempotent with @Locked.',
+  },
+  JOB_NAME_SHARED: {
+    title: 'Several dynamic jobs have the same name',
+    message: ({ name }: Values<'name'>) =>
+      `Several jobs of this process are named "${name}". They share their ticks, so only one of them runs each time.`,
+    fix: 'Give each its own name in oncePerTick(), such as `report:${shop.id}`. Stop a job before you replace it.',
+    level: 'error',
+  },
+  JOB_NOT_ARMED: {
+    title: 'A scheduled method with @Locked does not run once per tick',
+    message: ({ method, reason }: Values<'method' | 'reason'>) =>
+      `${method} is scheduled, but will not run once per tick. ${reason}`,
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   JOB_NOT_LOCKED: {
     title: 'A scheduled method only calls a locked method',

@@ -19,6 +19,7 @@ import { EscapingLogger } from '../framework/loggers.js';
 import { providersOf, type NestProvider } from '../framework/nest-internals.js';
 import { leadingMethodsOf } from '../locked/leading.js';
 import { chainOf } from '../methods/method-source.js';
+import { instanceIdOf } from '../methods/provider-identity.js';
 import { labelOf } from '../methods/wrap-method.js';
 
 const logger = new EscapingLogger('LeaderElection');
@@ -41,14 +42,21 @@ export class Campaigns implements OnApplicationBootstrap {
   onApplicationBootstrap(): void {
     if (!this.isEnabled) return;
     // One instance may be registered under several provider tokens.
-    const providers = new Map(providersOf(this.modules).map((provider) => [provider.instance, provider]));
-    for (const provider of providers.values()) this.#begin(provider);
+    const begun = new Set<unknown>();
+    for (const provider of providersOf(this.modules)) {
+      const instance: unknown = provider.instance;
+      if (typeof instance !== 'object' || instance === null) continue;
+      const owners = chainOf(Object.getPrototypeOf(instance)).filter(
+        (one) => leadingMethodsOf(one).length > 0,
+      );
+      if (owners.length === 0 || begun.has(instanceIdOf(instance))) continue;
+      begun.add(instanceIdOf(instance));
+      this.#begin(provider, instance, owners);
+    }
   }
 
-  #begin(provider: NestProvider): void {
-    const instance: unknown = provider.instance;
-    if (typeof instance !== 'object' || instance === null) return;
-    for (const owner of chainOf(Object.getPrototypeOf(instance))) {
+  #begin(provider: NestProvider, instance: object, owners: readonly object[]): void {
+    for (const owner of owners) {
       for (const { name, role, options } of leadingMethodsOf(owner)) {
         if (!provider.isDependencyTreeStatic()) {
           throw new LockConfigInvalidError(

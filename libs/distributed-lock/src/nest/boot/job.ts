@@ -7,6 +7,7 @@ import {
   runOncePerTick,
   systemClock,
   TickQueue,
+  type HeldTick,
   type LockService,
   type Tick,
 } from '../../core/index.js';
@@ -28,16 +29,20 @@ type Args = readonly unknown[];
 interface JobDefinition {
   /** The period of an interval. Undefined for a cron job. */
   readonly everyMs: number | undefined;
-  /** False: an overlapping run goes straight to the job's lock, where `onBusy` decides. */
+  /** Whether a run waits for the previous run of this process. If not, it tries the job's lock, and `onBusy` applies. */
   readonly queues: boolean;
   identify(planned: PlannedRun, args: Args): JobIdentity;
   runDirectly(args: Args): Promise<void>;
-  /** @param once runs the work on one replica */
-  runPlanned(
-    planned: PlannedRun,
-    args: Args,
-    once: (args: Args, work: () => Promise<unknown>) => Promise<void>,
-  ): Promise<void>;
+  /** @param tickOf returns the tick for the arguments that have reached `@Locked`, in the current tenant */
+  runPlanned(planned: PlannedRun, args: Args, tickOf: (args: Args) => JobTick): Promise<void>;
+}
+
+/** A tick that this replica is about to compete for. */
+export interface JobTick {
+  /** Unique within its store, across tenants. */
+  readonly id: string;
+  /** Runs `work` if this replica gets the tick. */
+  readonly run: (work: (held: HeldTick) => Promise<unknown>) => Promise<void>;
 }
 
 const JOB = Symbol.for('nestjs-distributed-lock/job');
@@ -95,11 +100,14 @@ export class Job {
   }
 
   #run(planned: PlannedRun, args: Args, origin: Tick['origin']): Promise<void> {
-    return this.definition.runPlanned(planned, args, (given, work) => {
+    const { locks, definition } = this;
+    return definition.runPlanned(planned, args, (given) => {
       const tick = { ...this.#tickOf(planned, given), origin };
-      return this.definition.queues
-        ? this.#queue.run(this.locks, tick, work)
-        : runOncePerTick(this.locks, tick, work);
+      return {
+        id: locks.qualify(`${tick.name} @ ${tick.plannedAt.toISOString()}`, tick.tenant),
+        run: (work) =>
+          definition.queues ? this.#queue.run(locks, tick, work) : runOncePerTick(locks, tick, work),
+      };
     });
   }
 

@@ -45,6 +45,7 @@ import { registerObjectTypes } from '../transports/graphql.js';
 import { wrapHandlers } from '../transports/request-context.js';
 import { oncePerTick } from './schedules.js';
 import { transactionLibrariesOf } from './transaction-libraries.js';
+import { unarmedJobs } from './unarmed-jobs.js';
 
 type ClassLike = { readonly name: string; readonly prototype: unknown };
 type Factory = (...dependencies: unknown[]) => unknown;
@@ -108,8 +109,9 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
       for (const warning of this.#audit().flatMap(({ warnings }) => warnings)) raise(warning);
   }
 
-  /** Runs the checks that need GraphQL schemas and migrated tables. `audit` does not run it. */
+  /** Runs the checks that need GraphQL schemas, registered jobs and migrated tables. `audit` does not run it. */
   async onApplicationBootstrap(): Promise<void> {
+    this.strict.check(...unarmedJobs(this.modules));
     wrapFieldResolvers(this.modules, this.#checked);
     await startRecovery(providersOf(this.modules), this.locks);
   }

@@ -21,6 +21,7 @@ import {
   type LockTimeoutError,
   type OptionRules,
   warn,
+  WarnOnce,
 } from '../../core/index.js';
 import { withCode } from '../errors/error-log.js';
 import { logger } from '../framework/loggers.js';
@@ -59,6 +60,7 @@ const MAX_RECOVERY_DELAY_MS = 600_000;
 @Injectable()
 export class ScheduledJobs implements OnApplicationBootstrap {
   private readonly recovery: Recovery;
+  private readonly sharedNames: SharedNames;
 
   constructor(
     @Inject(LockService) private readonly locks: LockService,
@@ -69,6 +71,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     this.recovery = new Recovery(this.locks, modules, (callback) =>
       warnOfDynamicJob(callback, providers.lockedMethods),
     );
+    this.sharedNames = new SharedNames(this.locks);
     locks.events.subscribeToRare(logTick);
   }
 
@@ -81,7 +84,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
   /**
    * Returns the callback for `new CronJob(time, callback)`. Errors of `work` are logged.
    *
-   * @param name identifies the job on all replicas. A run holds the lock `<name> (job)`, so `work` may itself lock `name`
+   * @param name identifies the job on all replicas, so each job needs its own. A run holds the lock `<name> (job)`, so `work` may itself lock `name`
    * @throws {LockKeyInvalidError | LockConfigInvalidError} the name or an option is invalid
    */
   oncePerTick(
@@ -124,8 +127,37 @@ export class ScheduledJobs implements OnApplicationBootstrap {
       queues: onBusy === undefined,
       identify: () => ({ name: key, store: lock.store, tenant: lock.tenant, ttlMs: lock.ttlMs }),
       runDirectly: () => logged(() => run(new Date(locks.clock.wallMs()))),
-      runPlanned: ({ plannedAt }, args, once) => logged(() => once(args, () => run(plannedAt))),
+      runPlanned: ({ plannedAt }, args, tickOf) =>
+        logged(async () => {
+          const tick = tickOf(args);
+          this.sharedNames.check(name, `${lock.store ?? DEFAULT_STORE} ${tick.id}`, run, everyMs);
+          await tick.run(() => run(plannedAt));
+        }),
     }).onTick;
+  }
+}
+
+/** Cron timers of one process fire for a tick within this time, unless the event loop is blocked. */
+const TIMER_SPREAD_MS = 60_000;
+
+/**
+ * Reports two jobs of this process that compete for one tick, because only one of them will run. A name alone proves
+ * nothing: a new job may replace an old one.
+ */
+class SharedNames {
+  readonly #jobsByTick = new Map<string, object>();
+  readonly #warned = new WarnOnce(100);
+
+  constructor(private readonly locks: LockService) {}
+
+  /** @param everyMs the period of an interval, whose timers fire at any time within it */
+  check(name: string, tickId: string, job: object, everyMs: number | undefined): void {
+    const id = `${tickId} ${everyMs}`;
+    const other = this.#jobsByTick.get(id);
+    if (other && other !== job && this.#warned.isFirst(name)) warn('JOB_NAME_SHARED', { name });
+    if (other) return;
+    this.#jobsByTick.set(id, job);
+    this.locks.clock.schedule(everyMs ?? TIMER_SPREAD_MS, () => this.#jobsByTick.delete(id)).unref?.();
   }
 }
 

@@ -1,23 +1,30 @@
 // Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick, and warns of jobs that only seem to.
 // providers.ts installs it at boot. For the names of ticks, see docs/adr/0027-stored-identities.md.
 
-import { labelledKey, type LockService, warn } from '../../core/index.js';
+import { isLockError, labelledKey, type LockService, warn, warningOf } from '../../core/index.js';
 import { fieldOf, nodesIn, pathOf } from '../diagnostics/method-syntax.js';
+import { withCode } from '../errors/error-log.js';
+import { copyMetadata } from '../framework/copy-metadata.js';
+import { logger } from '../framework/loggers.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
 import {
   intervalMsOf,
   isTimeoutJob,
   scheduleOf,
+  sharesSchedule,
   type ScheduledFunction,
+  type ScheduledMethod,
 } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { locksFor } from '../methods/app-services.js';
-import { chainOf, readMethodSource } from '../methods/method-source.js';
+import { chainOf, readMethodSource, type Method } from '../methods/method-source.js';
 import { storedNameOf } from '../methods/provider-identity.js';
 import { ScheduledCall, type PlannedRun } from '../methods/scheduled-call.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { Job, type JobIdentity } from './job.js';
+import { WrappedRun } from './tick-attempts.js';
+import { markArmed } from './unarmed-jobs.js';
 
 type Place = Pick<LockedMethod, 'owner' | 'name' | 'method'>;
 
@@ -30,44 +37,64 @@ interface DeclaredJob {
 const declaredJobs = new WeakMap<LockService, DeclaredJob[]>();
 
 /** For a `@Locked` method with `@Cron` or `@Interval`: returns the function that calls it once per tick, across all replicas. */
-export function oncePerTick(
-  scheduled: ScheduledFunction,
-  target: unknown,
-  instance: object,
-): ScheduledFunction {
-  const place = placeOf(target, instance);
-  if (!place) return scheduled;
+export function oncePerTick({ instance, name, target, toCallback }: ScheduledMethod): ScheduledFunction {
+  const place = placeOf(instance, name);
+  if (!place) return toCallback(target);
   const schedule = scheduleOf(place);
   const method = decoratedMethodsOf(place.owner, place.name).findLast(isLocked);
   if (schedule === undefined) {
-    // The scheduler has found a schedule. Only that of `@Timeout()` has no ticks.
-    if (method && !isTimeoutJob(place)) warn('SCHEDULE_UNREADABLE', { method: method.label });
-    return scheduled;
+    // The scheduler has found a schedule that we cannot read. That is expected only for `@Timeout()`, which has no ticks.
+    if (method && !isTimeoutJob(place))
+      locksFor(method, instance).strict.check(warningOf('SCHEDULE_UNREADABLE', { method: method.label }));
+    return toCallback(target);
   }
   if (!method) {
     unlessItThrows(() => warnIfOnlyCallsLocked(place, instance));
     warnIfKeyIsFixed(place);
-    return scheduled;
+    return toCallback(target);
   }
   const locks = locksFor(method, instance);
   const declared = { method, instance, schedule };
   const all = declaredJobs.get(locks) ?? [];
   declaredJobs.set(locks, all);
   all.push(declared);
+  markArmed(instance, name);
+  const scheduled = toCallback(asOuterCall(target));
   return new Job(locks, {
     everyMs: intervalMsOf(method),
     queues: method.onBusy === 'throw' || (method.options.waitMs ?? Infinity) === Infinity,
     identify: (planned, args) => identityOf(declared, all, planned, args),
     runDirectly: (args) => scheduled(...args),
-    async runPlanned(planned, args, once) {
-      const call = new ScheduledCall(planned, (given, proceed) =>
-        once(given, async () => await proceed(withDate(method, planned, given))),
+    async runPlanned(planned, args, tickOf) {
+      const run = new WrappedRun(locks.clock);
+      const call = new ScheduledCall(
+        planned,
+        async (given, proceed) => {
+          const tick = tickOf(given);
+          const all = withDate(method, planned, given);
+          return await run.attempt(tick.id, tick.run, given, (beforeBody) => proceed(all, beforeBody));
+        },
+        (outer) => run.outerCall(outer),
       );
       await scheduled(...args, call);
-      if (call.hasArrived) return;
-      warn('JOB_ARGUMENTS_DROPPED', { method: method.label });
+      if (!call.hasArrived) warn('JOB_ARGUMENTS_DROPPED', { method: method.label });
+      await run.ended().catch((error: unknown) => logger.error(isLockError(error) ? withCode(error) : error));
     },
   }).onTick;
+}
+
+/**
+ * Wraps the method with all its decorators, so that a run sees the outer call settle. The scheduler's own callback would
+ * hide its error. Tracing agents read the name and the metadata.
+ */
+function asOuterCall(target: Method): Method {
+  const wrapper = function (this: unknown, ...args: unknown[]): unknown {
+    const call = args.at(-1);
+    const run = (): unknown => target.apply(this, args);
+    return call instanceof ScheduledCall ? call.outerCall(run) : run();
+  };
+  copyMetadata(target, wrapper);
+  return Object.defineProperty(wrapper, 'name', { value: target.name });
 }
 
 /**
@@ -118,14 +145,17 @@ function withDate(
   return types?.[0] === Date || types?.[0]?.name === 'Date' ? [plannedAt, ...args.slice(1)] : args;
 }
 
-function placeOf(method: unknown, instance: object): Place | undefined {
-  for (const owner of chainOf(Object.getPrototypeOf(instance))) {
-    const name = Reflect.ownKeys(owner).find(
-      (key) => Object.getOwnPropertyDescriptor(owner, key)?.value === method,
-    );
-    if (name !== undefined) return { owner, name, method: method as Place['method'] };
-  }
-  return undefined;
+/**
+ * Finds the class that declares a scheduled method. A class decorator may have put a wrapper of an inherited method on a
+ * subclass. That has the inherited schedule, whereas an override declares its own.
+ */
+function placeOf(instance: object, name: string): Place | undefined {
+  const places = chainOf(Object.getPrototypeOf(instance))
+    .filter((owner) => Object.hasOwn(owner, name))
+    .map((owner) => ({ owner, name, method: Object.getOwnPropertyDescriptor(owner, name)?.value as Method }));
+  const [nearest] = places;
+  const isLockedAt = ({ owner }: Place): boolean => decoratedMethodsOf(owner, name).some(isLocked);
+  return places.find((one) => isLockedAt(one) && sharesSchedule(one, nearest as Place)) ?? nearest;
 }
 
 /**

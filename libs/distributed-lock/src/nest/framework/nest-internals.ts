@@ -201,6 +201,43 @@ export function scheduleOf(place: Place): string | undefined {
     : ((metadataAt(place, SCHEDULER_NAME) as string | undefined) ?? String(time));
 }
 
+/** Whether both methods have their schedule from the same `@Cron()` or `@Interval()`. */
+export function sharesSchedule(a: Place, b: Place): boolean {
+  return [CRON_OPTIONS, INTERVAL_OPTIONS].every((key) => metadataAt(a, key) === metadataAt(b, key));
+}
+
+/** The schedules that have ticks, each named as the option of `ScheduleModule.forRoot()` that turns it off. */
+export type ScheduleKind = 'cronJobs' | 'intervals';
+
+export function scheduleKindOf(method: unknown): ScheduleKind | undefined {
+  if (typeof method !== 'function') return undefined;
+  if (Reflect.hasMetadata(CRON_OPTIONS, method)) return 'cronJobs';
+  return Reflect.hasMetadata(INTERVAL_OPTIONS, method) ? 'intervals' : undefined;
+}
+
+/** The schedules that the application runs. Empty if it has no `ScheduleModule.forRoot()`. */
+export function enabledSchedules(modules: ModulesContainer): ScheduleKind[] {
+  type Explorer = { readonly moduleOptions?: Partial<Record<ScheduleKind, boolean>> } | undefined;
+  // Early versions have no options, and an unknown version has no explorer that we recognize.
+  const explorers = explorersOf(modules).map(({ instance }) => instance as Explorer);
+  if (explorers.length === 0 && activeCronJobs(modules) && hasScheduleModule(modules))
+    explorers.push(undefined);
+  return (['cronJobs', 'intervals'] as const).filter((kind) =>
+    explorers.some((explorer) => !explorer?.moduleOptions || explorer.moduleOptions[kind]),
+  );
+}
+
+function hasScheduleModule(modules: ModulesContainer): boolean {
+  return [...modules.values()].some(({ metatype }) => metatype.name === 'ScheduleModule');
+}
+
+function explorersOf(modules: ModulesContainer): NestProvider[] {
+  return providersOf(modules).filter(({ metatype }) => {
+    const prototype = metatype?.prototype as object | undefined;
+    return prototype && FIND_SCHEDULED in prototype && MAKE_SCHEDULED in prototype;
+  });
+}
+
 interface SchedulerRegistry {
   /** `running` became `isActive` in version 4 of `cron`. */
   getCronJobs(): Map<string, { isActive?: boolean; running?: boolean; _callbacks?: object[] }>;
@@ -223,10 +260,25 @@ export function activeCronJobs(modules: ModulesContainer): [callback: object, jo
 export type ScheduledFunction = (this: unknown, ...args: unknown[]) => Promise<void>;
 /** Marks a wrapped method, so that two copies of this package wrap it only once. */
 const CHANGED = Symbol.for('nestjs-distributed-lock/changed');
-type MakeScheduled = (this: object, method: unknown, instance: object) => ScheduledFunction;
+type Callable = (...args: unknown[]) => unknown;
+
+interface ScheduleExplorer {
+  [FIND_SCHEDULED]: (this: object, instance: object, name: string) => unknown;
+  [MAKE_SCHEDULED]: (this: object, method: Callable, instance: object) => ScheduledFunction;
+}
+
+/** A method that the scheduler is about to register. */
+export interface ScheduledMethod {
+  readonly instance: object;
+  readonly name: string;
+  /** What the scheduler would call. Under instrumentation it is a wrapper, and not the function on the prototype. */
+  readonly target: Callable;
+  /** Makes the scheduler's callback for a function. It calls that on `instance`, and logs its errors. */
+  readonly toCallback: (method: Callable) => ScheduledFunction;
+}
 
 /**
- * Passes each function that a schedule will call to `change`. The schedule calls the returned function instead.
+ * Passes each scheduled method to `change`, which returns the callback for its timer.
  *
  * It patches the explorer's class, before Nest has created the instance. It is safe to call twice.
  *
@@ -234,21 +286,32 @@ type MakeScheduled = (this: object, method: unknown, instance: object) => Schedu
  */
 export function changeScheduled(
   modules: ModulesContainer,
-  change: (scheduled: ScheduledFunction, method: unknown, instance: object) => ScheduledFunction,
+  change: (method: ScheduledMethod) => ScheduledFunction,
 ): boolean {
-  let isKnown = ![...modules.values()].some(({ metatype }) => metatype.name === 'ScheduleModule');
-  for (const { metatype } of providersOf(modules)) {
-    const prototype = (metatype as { readonly prototype?: Record<string, MakeScheduled> } | null)?.prototype;
-    const make = prototype?.[MAKE_SCHEDULED];
-    if (!prototype || typeof make !== 'function' || !(FIND_SCHEDULED in prototype)) continue;
-    isKnown = true;
-    if (CHANGED in make) continue;
-    const makeChanged: MakeScheduled = function (method, instance) {
-      return change(make.call(this, method, instance), method, instance);
+  const explorers = explorersOf(modules);
+  for (const { metatype } of explorers) {
+    const prototype = metatype?.prototype as ScheduleExplorer;
+    const { [FIND_SCHEDULED]: find, [MAKE_SCHEDULED]: make } = prototype;
+    // The mark is also on the prototype, because a tracing agent may wrap our function.
+    if (CHANGED in prototype || CHANGED in make) continue;
+    Object.defineProperty(prototype, CHANGED, { value: true });
+    // Only the first method gets the name. It calls the second one synchronously.
+    let name: string | undefined;
+    prototype[FIND_SCHEDULED] = function (...args) {
+      name = args[1];
+      try {
+        return find.apply(this, args);
+      } finally {
+        name = undefined;
+      }
+    };
+    const makeChanged: typeof make = function (target, instance) {
+      const toCallback = (method: Callable): ScheduledFunction => make.call(this, method, instance);
+      return name === undefined ? toCallback(target) : change({ instance, name, target, toCallback });
     };
     prototype[MAKE_SCHEDULED] = Object.assign(makeChanged, { [CHANGED]: true });
   }
-  return isKnown;
+  return explorers.length > 0 || !hasScheduleModule(modules);
 }
 
 /** Whether the handler sends the response itself: it has `@Res()` without `passthrough`, or `@Next()`. */

@@ -12,7 +12,7 @@ import { isGraphQlMethod, isHttpHandler, type NestProvider } from '../framework/
 import { idempotencyOf, locksFor, standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
 import { positionsOf } from '../methods/filled-parameters.js';
 import { chainOf, type Method } from '../methods/method-source.js';
-import { storedNameOf } from '../methods/provider-identity.js';
+import { instanceIdOf, storedNameOf } from '../methods/provider-identity.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { isIdempotent, type IdempotentMethod } from '../requests/idempotent-method.js';
 import { currentNameOf, rejectFormerNames, type ProvidedMethod } from './renamed-methods.js';
@@ -53,7 +53,7 @@ export function stepsOf(
       return { method: name, args: saved, parameters };
     throw new LockConfigInvalidError(
       `The recovery of ${method.label} did not run, because a decorator above @Idempotent has changed its stored arguments. ` +
-        'Put that decorator below, or let it pass on all arguments.',
+        'Let that decorator pass on all arguments unchanged, and convert them in the method.',
     );
   };
   return { isRecoverable: true, recovery, describe };
@@ -68,7 +68,7 @@ export async function startRecovery(providers: Iterable<NestProvider>, locks: Lo
   const app = idempotencyOf(locks);
   if (!app) return;
   const methods: ProvidedMethod[] = [];
-  const owners = new Map<string, { readonly self: unknown; readonly provider: NestProvider }>();
+  const owners = new Map<string, { readonly id: unknown; readonly provider: NestProvider }>();
   for (const provider of providers) {
     for (const [method, self] of idempotentMethodsOf(provider)) {
       const name = storedNameOf(method, self);
@@ -84,8 +84,9 @@ export async function startRecovery(providers: Iterable<NestProvider>, locks: Lo
           'its provider is request-scoped or transient. Move the method to a singleton',
         );
       const other = owners.get(name);
-      if (other && other.self !== self) throw inSeveralProviders(method, [other.provider, provider]);
-      owners.set(name, { self, provider });
+      const id = instanceIdOf(self as object);
+      if (other && other.id !== id) throw inSeveralProviders(method, [other.provider, provider]);
+      owners.set(name, { id, provider });
       register(method, self, locks, app);
     }
   }

@@ -15,11 +15,12 @@ class Progress {
   constructor(
     readonly isTick: boolean,
     readonly runner?: BodyRunner,
+    /** For the retry of a tick: throws if the tick was lost while the call waited for its locks. */
+    readonly beforeBody?: () => void,
   ) {}
 }
 
 const DIRECT_CALL = new Progress(false);
-const TICK = new Progress(true);
 
 /** A call has arrived at the wrapper of `method`: from its caller, from a schedule, or from a foreign decorator above. */
 export function enter(
@@ -37,7 +38,10 @@ export function enter(
   if (last instanceof Progress) return start(args.slice(0, -1), last);
   if (last instanceof Recovery)
     return last.enter(() => start(last.revivedArguments?.() ?? args.slice(0, -1), DIRECT_CALL));
-  if (last instanceof ScheduledCall) return last.run(args.slice(0, -1), (own) => start(own, TICK));
+  if (last instanceof ScheduledCall)
+    return last.run(args.slice(0, -1), (own, beforeBody) =>
+      start(own, new Progress(true, undefined, beforeBody)),
+    );
   return start(args, DIRECT_CALL);
 }
 
@@ -50,10 +54,16 @@ function invoke(
   progress: Progress,
 ): unknown {
   const stage = plan.stages[position] as Stage;
-  const { isTick, runner } = progress;
+  const { isTick, runner, beforeBody } = progress;
   const proceed = (nextArgs = args, newRunner?: BodyRunner): unknown =>
-    invoke(plan, position + 1, self, nextArgs, newRunner ? new Progress(isTick, newRunner) : progress);
-  // A foreign decorator has called the method again, with the hidden argument.
+    invoke(
+      plan,
+      position + 1,
+      self,
+      nextArgs,
+      newRunner ? new Progress(isTick, newRunner, beforeBody) : progress,
+    );
+  // The record is already claimed: a foreign decorator has called the method again, and passed the hidden argument on.
   if (stage.kind === 'claim' && runner) return proceed();
   switch (stage.kind) {
     case 'token':
@@ -65,6 +75,7 @@ function invoke(
     case 'foreign':
       return Reflect.apply(stage.target, self, progress === DIRECT_CALL ? args : [...args, progress]);
     case 'body':
+      beforeBody?.();
       if (!runner) return Reflect.apply(stage.target, self, args);
       return runner.runBody((attempt) =>
         Reflect.apply(stage.target, self, attempt ? withFilledParameters(plan, args, attempt) : args),

@@ -1,7 +1,18 @@
-// Holds the name under which a provider's method appears in records and ticks. stored-names.ts sets it at boot, and
-// call-identity.ts and schedules.ts read it.
+// Identifies a provider's instance behind any proxy, and holds the name under which its method appears in records and
+// ticks. stored-names.ts sets that name at boot, and call-identity.ts and schedules.ts read it.
 
 import type { DecoratedMethod } from './method-source.js';
+
+const IDENTITY = Symbol.for('nestjs-distributed-lock/identity');
+
+/**
+ * A value that is the same for an instance and all its proxies. Under Nest's option `instrument`, each provider token has
+ * its own proxy, and `this` may be the instance itself.
+ */
+export function instanceIdOf(instance: object): unknown {
+  if (!Object.hasOwn(instance, IDENTITY)) Reflect.defineProperty(instance, IDENTITY, { value: Symbol() });
+  return Object.getOwnPropertyDescriptor(instance, IDENTITY)?.value ?? instance;
+}
 
 /** The names are a property of the provider, so that a proxy of it and another copy of the package find them too. */
 const STORED_NAMES = Symbol.for('nestjs-distributed-lock/stored-names');

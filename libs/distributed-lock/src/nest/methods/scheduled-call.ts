@@ -1,4 +1,4 @@
-// Defines the hidden argument that marks a call as a tick of a schedule. boot/schedules.ts appends it, and invoke.ts
+// Defines the hidden argument that marks a call as a tick of a schedule. boot/job.ts creates it, and invoke.ts
 // removes it.
 
 /** A run that a schedule has planned. */
@@ -8,7 +8,10 @@ export interface PlannedRun {
   readonly everyMs: number;
 }
 
-type RunTick = (args: readonly unknown[], proceed: (args: readonly unknown[]) => unknown) => Promise<unknown>;
+/** Continues the call. `beforeBody` is called once the method has its locks, and throws if it must not start. */
+export type ContinueCall = (args: readonly unknown[], beforeBody?: () => void) => unknown;
+
+type RunTick = (args: readonly unknown[], proceed: ContinueCall) => Promise<unknown>;
 
 const BRAND = Symbol.for('nestjs-distributed-lock/scheduled-call');
 
@@ -30,6 +33,8 @@ export class ScheduledCall {
   constructor(
     readonly planned: PlannedRun,
     private readonly runTick: RunTick,
+    /** Surrounds the call of the outermost decorator. */
+    readonly outerCall: (call: () => unknown) => Promise<void>,
   ) {}
 
   /** False if a decorator above ours has dropped the argument. Then each process has run the method. */
@@ -37,7 +42,7 @@ export class ScheduledCall {
     return this.#hasArrived;
   }
 
-  /** Continues the call on one replica only. */
+  /** Continues the call if this replica holds the tick. A retry above `@Locked` calls it once for each attempt. */
   run(...call: Parameters<RunTick>): Promise<unknown> {
     this.#hasArrived = true;
     return this.runTick(...call);

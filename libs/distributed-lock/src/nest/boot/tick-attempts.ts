@@ -1,0 +1,213 @@
+// Holds a tick for as long as the decorators above `@Locked` may call the method again, as a retry does. `Job` creates a
+// `WrappedRun` for each timer call of a decorated method. See docs/adr/0023-scheduled-ticks-and-leader-terms.md.
+
+import { AsyncResource } from 'node:async_hooks';
+
+import { didNotRun, errorOfStartedWork, pause, type Clock, type HeldTick } from '../../core/index.js';
+
+/** Calls the method. `beforeBody` is called once it has its locks, and throws if the method must not start. */
+type Proceed = (beforeBody?: () => void) => unknown;
+/** Runs `work` if this replica gets the tick, as `runOncePerTick()` does. */
+type RunTick = (work: (held: HeldTick) => Promise<void>) => Promise<void>;
+
+type Start = (held: HeldTick, beforeBody?: () => void) => Promise<unknown>;
+
+interface Failure {
+  readonly error: unknown;
+}
+
+/** One call of the method by the decorators above `@Locked`, waiting for its turn. */
+interface Attempt {
+  readonly args: readonly unknown[];
+  start: Start;
+  readonly result: Promise<unknown>;
+  readonly resolve: (value: unknown) => void;
+  readonly reject: (error: unknown) => void;
+}
+
+/**
+ * One timer call of a decorated method: the outer call, and the attempts that its decorators make.
+ *
+ * It usually has one tick. It has several if a decorator calls the method for several tenants or keys.
+ */
+export class WrappedRun {
+  readonly #ticks = new Map<string, TickAttempts>();
+  #hasSettled = false;
+
+  constructor(private readonly clock: Clock) {}
+
+  /** Runs the outer call. Rethrows its error, unless that is an interruption, which has its own warning. */
+  async outerCall(call: () => unknown): Promise<void> {
+    let failure: Failure | undefined;
+    try {
+      await call();
+    } catch (error) {
+      failure = { error };
+    }
+    this.#hasSettled = true;
+    const ticks = [...this.#ticks.values()];
+    for (const tick of ticks) tick.close(failure);
+    if (failure && !ticks.some((tick) => tick.wasInterruptedBy(failure.error))) throw failure.error;
+  }
+
+  /**
+   * Runs one attempt if this replica holds the tick, and returns its result. Resolves with undefined if another replica
+   * has run the tick.
+   *
+   * @param tickId equal for the attempts of one tick
+   */
+  attempt(tickId: string, runTick: RunTick, args: readonly unknown[], proceed: Proceed): Promise<unknown> {
+    let tick = this.#ticks.get(tickId);
+    if (!tick) {
+      // The call has moved on. Holding an idle tick while it waits for the next could deadlock two replicas.
+      for (const earlier of this.#ticks.values()) if (earlier.isIdle) earlier.close();
+      tick = new TickAttempts(this.clock, runTick, () => this.#hasSeveralOpenTicks());
+      this.#ticks.set(tickId, tick);
+    }
+    const result = tick.add(args, proceed);
+    if (this.#hasSettled) tick.close();
+    return result;
+  }
+
+  /** Resolves when all ticks have ended. @throws a tick could not be marked as done */
+  async ended(): Promise<void> {
+    const failures = await Promise.all([...this.#ticks.values()].map(({ ended }) => ended));
+    for (const failure of failures) if (failure) throw failure.error;
+  }
+
+  #hasSeveralOpenTicks(): boolean {
+    let count = 0;
+    for (const { isOpen } of this.#ticks.values()) if (isOpen && (count += 1) > 1) return true;
+    return false;
+  }
+}
+
+/** The attempts of one tick on this replica. They run one after another, and only while it holds the tick. */
+class TickAttempts {
+  /** Resolves when the tick has ended, with a failure if no attempt has reported it. */
+  readonly ended: Promise<Failure | undefined>;
+  readonly #waiting: Attempt[] = [];
+  readonly #interruptions = new Set<unknown>();
+  /** `standby`: no attempt has started. `idle`: the tick is held between two attempts. */
+  #state: 'standby' | 'running' | 'idle' | 'ended' = 'standby';
+  /** The result of the tick: the failure of the last attempt that started, or undefined if it succeeded. */
+  #failure: Failure | undefined;
+  #isClosed = false;
+  #wake: AbortController | undefined;
+
+  /** @param hasSiblings whether the outer call also waits for other ticks */
+  constructor(
+    private readonly clock: Clock,
+    runTick: RunTick,
+    private readonly hasSiblings: () => boolean,
+  ) {
+    this.ended = runTick((held) => this.#runAll(held)).then(
+      () => this.#end(undefined),
+      (error: unknown) => this.#end({ error }),
+    );
+  }
+
+  get isIdle(): boolean {
+    return this.#state === 'idle' && this.#waiting.length === 0;
+  }
+
+  get isOpen(): boolean {
+    return this.#state !== 'ended' && !this.#isClosed;
+  }
+
+  wasInterruptedBy(error: unknown): boolean {
+    return this.#interruptions.has(error);
+  }
+
+  add(args: readonly unknown[], proceed: Proceed): Promise<unknown> {
+    // A late retry must not look like a success.
+    // eslint-disable-next-line @typescript-eslint/prefer-promise-reject-errors -- whatever the job has thrown
+    if (this.#state === 'ended')
+      return this.#failure ? Promise.reject(this.#failure.error) : Promise.resolve();
+    // The attempt keeps the async context that its decorators have set, such as a transaction.
+    const start = AsyncResource.bind<Start, undefined>((held, check) => held.enter(() => proceed(check)));
+    // A timeout may expire several times while a standby waits. If that takes over, it runs only the newest attempt.
+    const earlier = this.#state === 'standby' && this.#waiting.find((one) => areSame(one.args, args));
+    if (earlier) {
+      earlier.start = start;
+      return earlier.result;
+    }
+    let settlers!: Pick<Attempt, 'resolve' | 'reject'>;
+    const result = new Promise((resolve, reject) => (settlers = { resolve, reject }));
+    this.#waiting.push({ args, start, result, ...settlers });
+    this.#wake?.abort();
+    return result;
+  }
+
+  /**
+   * Ends the tick as soon as no attempt is running or waiting.
+   *
+   * @param outer the failure of the outer call. It fails the tick, unless an attempt ends later, as after a timeout
+   */
+  close(outer?: Failure): void {
+    if (this.isIdle && !this.#isClosed) this.#failure ??= outer;
+    this.#isClosed = true;
+    this.#wake?.abort();
+  }
+
+  /** The work of the tick. It rejects if the tick has failed. */
+  async #runAll(held: HeldTick): Promise<void> {
+    for (let attempt = this.#waiting.shift(); attempt; attempt = await this.#next(held))
+      await this.#run(attempt, held);
+    // After an attempt has started, the tick must not be released as if none had.
+    if (this.#failure) throw errorOfStartedWork(this.#failure.error);
+  }
+
+  async #run(attempt: Attempt, held: HeldTick): Promise<void> {
+    const isRetry = this.#state === 'idle';
+    // A retry may wait for the job's lock, and another replica may take the tick meanwhile. So it checks twice.
+    const check = isRetry ? (): void => held.assertHeld() : undefined;
+    this.#state = 'running';
+    try {
+      check?.();
+      attempt.resolve(await attempt.start(held, check));
+      this.#failure = undefined;
+    } catch (error) {
+      if (!isRetry && didNotRun(error)) {
+        // The tick is released, and this attempt waits until it is acquired again.
+        this.#state = 'standby';
+        this.#waiting.unshift(attempt);
+        throw error;
+      }
+      const isInterrupted = held.isInterruptedBy(error);
+      if (isInterrupted) this.#interruptions.add(error);
+      // An interrupted retry does not undo an earlier success, and one that did not start changes nothing.
+      if (isInterrupted ? !isRetry || this.#failure : !didNotRun(error)) this.#failure = { error };
+      attempt.reject(error);
+    }
+    if (this.#state === 'running') this.#state = 'idle';
+  }
+
+  /** Waits for another attempt. Returns undefined if the tick is to end. */
+  async #next(held: HeldTick): Promise<Attempt | undefined> {
+    if (this.#waiting.length === 0 && !this.#isClosed) {
+      // The outer call may be waiting for a tick of a replica that waits for this one. So the wait needs a limit.
+      const timeoutMs = !this.hasSiblings() ? Infinity : this.#failure ? held.ttlMs : 0;
+      this.#wake = new AbortController();
+      if (timeoutMs > 0)
+        await pause(this.clock, { timeoutMs, signals: [this.#wake.signal, ...held.signals] });
+    }
+    const attempt = this.#waiting.shift();
+    if (!attempt) this.#state = 'ended';
+    return attempt;
+  }
+
+  #end(failure: Failure | undefined): Failure | undefined {
+    const isReported = this.#waiting.length > 0 || (this.#failure && this.#failure.error === failure?.error);
+    this.#state = 'ended';
+    this.#failure ??= this.#waiting.length > 0 ? failure : undefined;
+    for (const { resolve, reject } of this.#waiting.splice(0))
+      if (this.#failure) reject(this.#failure.error);
+      else resolve(undefined);
+    return isReported ? undefined : failure;
+  }
+}
+
+function areSame(a: readonly unknown[], b: readonly unknown[]): boolean {
+  return a.length === b.length && a.every((value, index) => Object.is(value, b[index]));
+}

@@ -1,0 +1,80 @@
+// Finds the scheduled methods with `@Locked` that have no job, and so run on every replica or never.
+// `DecoratedProviders` calls it at bootstrap, after the scheduler has registered its jobs.
+
+import 'reflect-metadata';
+
+import type { ModulesContainer } from '@nestjs/core';
+
+import { warningOf, type Warning } from '../../core/index.js';
+import {
+  enabledSchedules,
+  providersOf,
+  scheduleKindOf,
+  type NestProvider,
+  type ScheduleKind,
+} from '../framework/nest-internals.js';
+import { unlessItThrows } from '../framework/unless-it-throws.js';
+import { isLocked } from '../locked/locked-call.js';
+import { chainOf, isStaticOwner } from '../methods/method-source.js';
+import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
+
+/** It is metadata, so that another copy of the package finds it too. */
+const HAS_JOB = Symbol.for('nestjs-distributed-lock/has-job');
+
+export function markArmed(instance: object, name: string | symbol): void {
+  Reflect.defineMetadata(HAS_JOB, true, instance, name);
+}
+
+const CAUSES = {
+  override: {
+    reason: 'It overrides a locked method and has no @Locked itself, so it runs on every replica.',
+    advice: 'Add @Locked to it, with a key of its own if it calls the inherited method.',
+  },
+  scope: {
+    reason: 'It never runs, because it is static or its provider is request-scoped.',
+    advice: 'Make it an instance method of a singleton provider.',
+  },
+  metadata: {
+    reason: 'It never runs, because a decorator above its schedule has dropped the metadata.',
+    advice: 'Make @Cron or @Interval its topmost decorator.',
+  },
+  unknown: {
+    reason: 'The scheduler has not registered it in a known way, so it runs on every replica or never.',
+    advice: 'List its class under providers, do not replace the method, and use @nestjs/schedule 3 to 12.',
+  },
+} as const;
+
+export function unarmedJobs(modules: ModulesContainer): Warning[] {
+  const enabled = enabledSchedules(modules);
+  if (enabled.length === 0) return [];
+  const found = providersOf(modules).flatMap((one) => unlessItThrows(() => unarmedIn(one, enabled)) ?? []);
+  return [...new Map(found.map((warning) => [warning.message, warning])).values()];
+}
+
+function unarmedIn(provider: NestProvider, enabled: readonly ScheduleKind[]): Warning[] {
+  const { metatype, inject, isAlias } = provider;
+  const instance: unknown = provider.instance;
+  const type = typeof metatype === 'function' && !inject ? metatype : undefined;
+  const object = typeof instance === 'object' && instance !== null ? instance : undefined;
+  if (isAlias) return [];
+  return [chainOf(object ? Object.getPrototypeOf(object) : type?.prototype), chainOf(type)].flatMap(
+    (chain) => {
+      const locked = chain.flatMap((owner) => decoratedMethodsOf(owner)).filter(isLocked);
+      return [...new Set(locked.map(({ name }) => name))].flatMap((name) => {
+        // Only the most derived method counts: an override without a schedule turns the inherited job off.
+        const owner = chain.find((one) => Object.hasOwn(one, name));
+        if (!owner || (object && !isStaticOwner(owner) && Reflect.hasOwnMetadata(HAS_JOB, object, name)))
+          return [];
+        const own = decoratedMethodsOf(owner, name);
+        const visible = scheduleKindOf(Reflect.get(owner, name));
+        const kind = visible ?? own.map(({ wrapper }) => scheduleKindOf(wrapper)).find(Boolean);
+        if (!kind || !enabled.includes(kind)) return [];
+        let cause: keyof typeof CAUSES = 'unknown';
+        if (isStaticOwner(owner) || !provider.isDependencyTreeStatic()) cause = 'scope';
+        else if (!visible) cause = 'metadata';
+        else if (!own.some(isLocked)) cause = 'override';
+        return warningOf('JOB_NOT_ARMED', { method: labelOf(owner, name), ...CAUSES[cause] });
+      });
+    },
+  );
+}
