@@ -19,6 +19,7 @@ import {
 
 import type { TestDatabase } from './databases.js';
 import { Invoice, InvoiceLine, Label } from './invoices.js';
+import { NEWEST_STRICT, type StrictOption } from './strict.js';
 
 /** What one process has: its connections, its locks, and the events that it emitted. */
 export interface Owner {
@@ -27,6 +28,12 @@ export interface Owner {
   readonly events: LockEvent[];
   repository<E extends ObjectLiteral>(entity: new () => E): Repository<E>;
   stop(): Promise<void>;
+}
+
+export interface OwnerOptions extends GuardOptions, StrictOption {
+  /** Leaves the DataSource without the guard. */
+  readonly plain?: boolean;
+  readonly clock?: Clock;
 }
 
 const outside = new AsyncResource('another process');
@@ -74,11 +81,11 @@ export class Owners {
   }
 
   async add(
-    { plain, clock, ...options }: GuardOptions & { readonly plain?: boolean; readonly clock?: Clock } = {},
+    { plain, clock, strict = NEWEST_STRICT, ...options }: OwnerOptions = {},
     source: Partial<DataSourceOptions> = {},
   ): Promise<Owner> {
     const dataSource = await this.database.connect({ entities: [...this.entities], ...source });
-    const locks = new LockService({ stores: { default: this.store }, clock });
+    const locks = new LockService({ stores: { default: this.store }, clock, strict });
     const events: LockEvent[] = [];
     locks.events.subscribe((event) => void events.push(event));
     if (!plain) guardDataSource(dataSource, locks, options);
@@ -101,8 +108,8 @@ export class Owners {
   }
 
   /**
-   * What a pause beyond the lease comes to: the store gives the key to `successor`, and the old owner, whose clocks stood
-   * still, does not know. Returns the successor's lease.
+   * Simulates a pause that outlasts the lease: the store grants the key to `successor`, and the old owner is not told.
+   * Returns the successor's lease.
    */
   async takeOver(lease: Lease, successor: Owner): Promise<Lease> {
     await this.store.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 1_000);

@@ -1,6 +1,6 @@
 // A fixture: two owners on one database, and a new invoice for each test.
 import type { TestDatabase } from './databases.js';
-import { empty, Owners, seed, type Owner } from './owners.js';
+import { empty, Owners, seed, type Owner, type OwnerOptions } from './owners.js';
 
 export interface TwoOwners {
   readonly owners: Owners;
@@ -14,14 +14,15 @@ export interface TwoOwners {
 export function useTwoOwners(
   start: () => Promise<TestDatabase>,
   receive: (fixture: TwoOwners) => void,
+  options?: OwnerOptions,
 ): void {
   let owners: Owners, first: Owner, second: Owner;
   let lastId = 0;
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
-    first = await owners.add();
-    second = await owners.add();
+    first = await owners.add(options);
+    second = await owners.add(options);
     receive({ owners, first, second, id: '' });
   });
   beforeEach(async () => {

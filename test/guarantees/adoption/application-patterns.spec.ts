@@ -54,6 +54,8 @@ describeOnEachDialect('An application', (start, dialect) => {
   let owners: Owners;
   let owner: Owner;
   let other: Owner;
+  /** Without strict, it resumes a retained lock for a call that does not pass its transaction. */
+  let guessing: Owner;
   let db: EntityManager;
   let lastShop = 0;
   let shop: string;
@@ -62,6 +64,7 @@ describeOnEachDialect('An application', (start, dialect) => {
     jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     owners = await Owners.on(await start(), [Wallet, Voucher, Label]);
     [owner, other] = [await owners.add({ readBeforeLock: 'refuse' }), await owners.add()];
+    guessing = await owners.add({ strict: false, readBeforeLock: 'refuse' });
     db = owner.dataSource.manager;
   });
   beforeEach(async () => {
@@ -76,6 +79,8 @@ describeOnEachDialect('An application', (start, dialect) => {
   const credit = (manager = db, id = 1, amount = 1) => manager.increment(Wallet, row(id), 'balance', amount);
   const locked = <T>(work: (lease: Lease) => Promise<T>, { locks } = owner) =>
     locks.withLock(key(), LONG, work);
+  const lockedIn = <T>(transaction: EntityManager, work: (lease: Lease) => Promise<T>, { locks } = owner) =>
+    locks.withLock(key(), { ...LONG, transaction }, work);
   const balances = async () =>
     (await other.repository(Wallet).find({ where: { shop }, order: { id: 'ASC' } })).map(
       ({ balance }) => balance,
@@ -209,9 +214,9 @@ describeOnEachDialect('An application', (start, dialect) => {
     let calls: Promise<unknown>[] = [];
     const failing = db.transaction((manager) => {
       calls = [
-        locked(() => credit(manager).then(() => Promise.reject(new Error('declined')))),
-        locked(() => credit(manager)),
-        locked(() => credit(manager)),
+        lockedIn(manager, () => credit(manager).then(() => Promise.reject(new Error('declined')))),
+        lockedIn(manager, () => credit(manager)),
+        lockedIn(manager, () => credit(manager)),
       ];
       return Promise.all(calls);
     });
@@ -236,20 +241,20 @@ describeOnEachDialect('An application', (start, dialect) => {
     async (where) => {
       await db.transaction(async (manager) => {
         await locked(() => credit(manager));
-        const read = () => (where === 'in' ? locked(() => load(manager)) : load(manager));
+        const read = () => (where === 'in' ? lockedIn(manager, () => load(manager)) : load(manager));
         const add = (wallet: Wallet) =>
-          locked(() => manager.save(Object.assign(wallet, { balance: wallet.balance + 10 })));
+          lockedIn(manager, () => manager.save(Object.assign(wallet, { balance: wallet.balance + 10 })));
         await add(await read());
         const early = await read();
-        await locked(() => credit(manager));
+        await lockedIn(manager, () => credit(manager));
         await expect(add(early)).rejects.toThrow(STALE_READ);
       });
       expect(await balances()).toEqual([12, 0]);
     },
   );
 
-  const begin = async () => {
-    const runner = owner.dataSource.createQueryRunner();
+  const begin = async ({ dataSource } = owner) => {
+    const runner = dataSource.createQueryRunner();
     await runner.connect();
     await runner.startTransaction('READ COMMITTED');
     return runner;
@@ -257,35 +262,39 @@ describeOnEachDialect('An application', (start, dialect) => {
   const addTwice = async (runner: QueryRunner) => {
     const { manager } = runner;
     const add = async () => manager.update(Wallet, row(), { balance: (await load(manager)).balance + 1 });
-    await locked(add);
-    await locked(add);
+    await locked(add, guessing);
+    await locked(add, guessing);
     await runner.commitTransaction();
     await runner.release();
   };
 
-  it('commits nothing of a call that still waited for its lock at ROLLBACK', async () => {
-    const runner = await begin();
-    const blocking = await elsewhere(() => owners.hold(other, key()));
-    const waiting = locked(() => credit(runner.manager));
-    await runner.rollbackTransaction();
-    await blocking.release();
-    await expect(waiting.finally(() => runner.release())).rejects.toMatchObject({
-      code: 'OUTSIDE_TRANSACTION',
-    });
-    expect(await balances()).toEqual([0, 0]);
-  });
+  it.each(['passed', 'guessed'])(
+    'commits nothing of a call that still waited for its lock at ROLLBACK (transaction %s)',
+    async (how) => {
+      const runner = await begin(how === 'passed' ? owner : guessing);
+      const blocking = await elsewhere(() => owners.hold(other, key()));
+      const work = () => credit(runner.manager);
+      const waiting = how === 'passed' ? lockedIn(runner.manager, work) : locked(work, guessing);
+      await runner.rollbackTransaction();
+      await blocking.release();
+      await expect(waiting.finally(() => runner.release())).rejects.toMatchObject({
+        code: 'OUTSIDE_TRANSACTION',
+      });
+      expect(await balances()).toEqual([0, 0]);
+    },
+  );
 
-  it('resumes the lock in a transaction that a helper began', async () => {
-    await Promise.all([1, 2, 3].map(async () => addTwice(await begin())));
+  it('without strict resumes the lock in a transaction that a helper began', async () => {
+    await Promise.all([1, 2, 3].map(async () => addTwice(await begin(guessing))));
     expect([await balances(), await isHeld()]).toEqual([[6, 0], false]);
   });
 
-  it('resumes the lock in a transaction that its request has used', async () => {
+  it('without strict resumes the lock in a transaction that its request has used', async () => {
     @Controller()
     class Payments {
       @Get()
       async pay() {
-        await addTwice(await elsewhere(() => Promise.resolve().then(begin)));
+        await addTwice(await elsewhere(() => Promise.resolve().then(() => begin(guessing))));
       }
     }
     const imports = [DistributedLockModule.forRoot({ store: 'memory:' })];
@@ -303,7 +312,10 @@ describeOnEachDialect('An application', (start, dialect) => {
     async (count) => {
       await db.transaction(async (manager) => {
         await locked((lease) => owner.locks.withLock(key(), { lease }, () => credit(manager)));
-        const lease = await owner.locks.acquire(count === 1 ? key() : [key(), 'report'], { waitMs: 0 });
+        const lease = await owner.locks.acquire(count === 1 ? key() : [key(), 'report'], {
+          waitMs: 0,
+          transaction: manager,
+        });
         await lease.run<unknown>(() => (count === 1 ? credit(manager) : load(manager)));
         expect(await owner.locks.tryAcquire(key())).toBeNull();
         expect([await lease.release(), await lease.release(), await isHeld()]).toEqual([
@@ -311,7 +323,7 @@ describeOnEachDialect('An application', (start, dialect) => {
           'released',
           true,
         ]);
-        await locked((own) => owner.locks.withLock(key(), { lease: own }, () => load(manager)));
+        await lockedIn(manager, (own) => owner.locks.withLock(key(), { lease: own }, () => load(manager)));
       });
       expect([await balances(), await isHeld()]).toEqual([[count === 1 ? 2 : 1, 0], false]);
     },
@@ -338,7 +350,7 @@ describeOnEachDialect('An application', (start, dialect) => {
       const transaction = closing.dataSource.transaction(async (manager) => {
         await locked(() => manager.insert(Label, { name: shop }), closing);
         closed = elsewhere(() => closing.locks.lifecycle.close(graceMs));
-        await (graceMs === 0 ? closed : locked(() => credit(manager), closing));
+        await (graceMs === 0 ? closed : lockedIn(manager, () => credit(manager), closing));
       });
       expect(
         await transaction.then(

@@ -19,6 +19,7 @@ const MODES = {
   observing: { mode: 'observe' },
   enforcing: { singleStatementSave: false },
   'single-statement saves': {},
+  'without strict': { singleStatementSave: false, strict: false },
 } as const;
 type Mode = keyof typeof MODES;
 export type GuardMode = Exclude<Mode, 'unguarded'>;
@@ -81,8 +82,12 @@ export class Comparison {
   }
 
   private modesFor(program: Program): readonly GuardMode[] {
-    const hasSingleSaves = this.owners.database.dialect !== 'sqlite' && hasSave(program);
-    return ['observing', 'enforcing', ...(hasSingleSaves ? (['single-statement saves'] as const) : [])];
+    const { dialect } = this.owners.database;
+    const modes: GuardMode[] = ['observing', 'enforcing'];
+    if (dialect !== 'sqlite' && hasSave(program)) modes.push('single-statement saves');
+    // What strict changes depends on whether calls share one connection, and not on the kind of server.
+    if (dialect !== 'mysql') modes.push('without strict');
+    return modes;
   }
 
   /** Removes steps for as long as a difference remains. */
@@ -137,6 +142,7 @@ async function replicasOf(owners: Owners, source: Partial<DataSourceOptions>): P
     observing: await owners.add(MODES.observing, source),
     enforcing: await owners.add(MODES.enforcing, source),
     'single-statement saves': await owners.add(MODES['single-statement saves'], source),
+    'without strict': await owners.add(MODES['without strict'], source),
   };
   // The guard's self-test runs before its first lock.
   for (const { locks } of Object.values(replicas)) await locks.withLock('invoice:a', () => undefined);

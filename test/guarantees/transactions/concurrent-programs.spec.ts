@@ -102,7 +102,7 @@ describeOnDatabases(
     it(
       'lose no confirmed update of a fenced row, if each call reads what it changes',
       async () => {
-        const guarded = await owners.add({ currentManager: () => ambientManager.getStore() });
+        const guarded = await owners.add({ strict: false, currentManager: () => ambientManager.getStore() });
         const { manager } = (await owners.add({ plain: true })).dataSource;
         for (const sql of INDIRECT_READS[dialect as 'postgres' | 'mysql']) await manager.query(sql);
         const failures = new Set<string>();

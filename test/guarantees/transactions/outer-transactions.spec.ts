@@ -11,17 +11,33 @@ import {
   LockService,
   memoryIdempotencyStore,
   type Lease,
+  type StrictVersion,
 } from 'nestjs-distributed-lock';
 import { fencedTransaction, guardDataSource } from 'nestjs-distributed-lock/typeorm';
 
-import { describeOnEachDatabase } from '../../support/databases.js';
+import { describeOnDatabases, describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
 import { Invoice, Label } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
 import { deferred } from '../../support/deferred.js';
+import { NEWEST_STRICT } from '../../support/strict.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
 
-describeOnEachDatabase('A transaction that begins outside the lock', (start, dialect) => {
+describeOnEachDatabase('A transaction that begins outside the lock', (start, dialect) =>
+  outerTransactionRules(start, dialect, NEWEST_STRICT),
+);
+
+describeOnDatabases(
+  ['postgres', 'mariadb'],
+  'A transaction that begins outside the lock, without strict',
+  (start, dialect) => outerTransactionRules(start, dialect, false),
+);
+
+function outerTransactionRules(
+  start: () => Promise<TestDatabase>,
+  dialect: TestDatabase['dialect'],
+  strict: StrictVersion | false,
+): void {
   let owners: Owners;
   let owner: Owner;
   let other: Owner;
@@ -32,9 +48,9 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
-    [owner, other] = [await owners.add(), await owners.add()];
+    [owner, other] = [await owners.add({ strict }), await owners.add({ strict })];
     for (const { locks } of [owner, other]) await locks.withLock('invoice:boot', LONG, () => undefined);
-    calls = new IdempotencyService({ store: memoryIdempotencyStore(), fences: owner.locks.fences });
+    calls = new IdempotencyService({ store: memoryIdempotencyStore(), fences: owner.locks.fences, strict });
   });
   beforeEach(async () => {
     await seed(owner, (id = `${++lastId}`));
@@ -54,12 +70,10 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
   const labels = () => other.repository(Label).countBy({ name: id });
   const isHeld = async () => (await other.locks.show(key)).holder !== null;
   const events = (type: string) => owner.events.filter((event) => event.type === type);
+  /** Without strict, the library finds the transaction of a call by a guess. */
+  const joining = (manager: EntityManager) => ({ transaction: strict ? manager : undefined });
   const locked = <T>(manager: EntityManager, work: (lease: Lease) => Promise<T>, options = {}) =>
-    owner.locks.withLock(
-      key,
-      { ...LONG, transaction: dialect === 'sqlite' ? manager : undefined, ...options },
-      work,
-    );
+    owner.locks.withLock(key, { ...LONG, ...joining(manager), ...options }, work);
   const transaction = <T>(work: (manager: EntityManager) => Promise<T>) => owner.dataSource.transaction(work);
   const rolledBack = (parent: EntityManager, work: (manager: EntityManager) => Promise<unknown>) =>
     expect(
@@ -83,11 +97,15 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
   });
 
   it('runs further calls for the key one at a time under the same lock', async () => {
-    await transaction(async (manager) => {
-      await Promise.all([1, 2, 3, 4].map(() => locked(manager, () => add(manager))));
-      await locked(manager, () => add(manager));
-      await owner.locks.withLock([key, 'report'], () => add(manager));
-    });
+    // The lock "report" is taken late, so the transaction must not read from an older snapshot.
+    await owner.dataSource.transaction(
+      dialect === 'sqlite' ? 'SERIALIZABLE' : 'READ COMMITTED',
+      async (manager) => {
+        await Promise.all([1, 2, 3, 4].map(() => locked(manager, () => add(manager))));
+        await locked(manager, () => add(manager));
+        await owner.locks.withLock([key, 'report'], joining(manager), () => add(manager));
+      },
+    );
     expect([await paid(), events('acquired').length, events('gave-up')]).toEqual([6, 2, []]);
     expect(owner.locks.busy).toBe(false);
   });
@@ -151,7 +169,7 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
           await add(request.manager);
         }
       }
-      const imports = [DistributedLockModule.forRoot({ store: 'memory:' })];
+      const imports = [DistributedLockModule.forRoot({ store: 'memory:', strict })];
       const app = (
         await Test.createTestingModule({ imports, controllers: [Payments] }).compile()
       ).createNestApplication();
@@ -184,24 +202,11 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
     expect([await isHeld(), await paid()]).toEqual([false, 0]);
   });
 
-  it('makes a queued call of another request wait for its COMMIT', async () => {
-    let queued!: Promise<unknown>;
-    await transaction(async (manager) => {
-      await locked(manager, () => add(manager));
-      const entered = deferred();
-      queued = locked(manager, () => (entered.resolve(), add(owner.dataSource.manager)));
-      await entered.promise;
-      for (let turn = 0; turn < 5; turn += 1) await paid(manager);
-    });
-    await queued;
-    expect([await paid(), await isHeld()]).toEqual([2, false]);
-  });
-
   it.each([
     ['READ COMMITTED', 'passed'],
     ['REPEATABLE READ', 'LOCK_INSIDE_TRANSACTION'],
   ])('judges an earlier read by the session default %s', async (level, expected) => {
-    const { dataSource, locks } = await owners.add({}, { poolSize: 1 });
+    const { dataSource, locks } = await owners.add({ strict }, { poolSize: 1 });
     await locks.withLock(key, LONG, () => undefined);
     await dataSource.query(
       `SET SESSION ${dialect === 'postgres' ? 'CHARACTERISTICS AS ' : ''}TRANSACTION ISOLATION LEVEL ${level}`,
@@ -216,16 +221,6 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
     expect(await paid()).toBe(expected === 'passed' ? 2 : 1);
   });
 
-  it('reports an unfenced write under an older snapshot', async () => {
-    await owner.dataSource.transaction('REPEATABLE READ', async (manager) => {
-      await manager.count(Label);
-      await locked(manager, () => label(manager));
-    });
-    expect(events('guard-violation')).toMatchObject([
-      { entity: 'label', fix: expect.stringContaining('READ COMMITTED') },
-    ]);
-  });
-
   describe.each(['outside', 'inside'])('or %s, and hangs', (order) => {
     it.each(['forceRelease here', 'forceRelease elsewhere', 'maxHoldMs'])(
       'is rolled back by %s',
@@ -238,12 +233,14 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
           written.resolve();
           await resume.promise;
         };
-        const lock = (work: () => Promise<unknown>) =>
-          owner.locks.withLock(key, LONG, (own) => ((lease = own), work()));
+        const lock = (work: () => Promise<unknown>, options = {}) =>
+          owner.locks.withLock(key, { ...LONG, ...options }, (own) => ((lease = own), work()));
         const hanging = (
           order === 'inside'
             ? lock(() => transaction(hang))
-            : transaction((manager) => lock(() => manager.count(Label)).then(() => lock(() => hang(manager))))
+            : transaction((manager) =>
+                lock(() => manager.count(Label)).then(() => lock(() => hang(manager), joining(manager))),
+              )
         ).then(
           () => 'committed',
           () => 'rejected',
@@ -268,4 +265,29 @@ describeOnEachDatabase('A transaction that begins outside the lock', (start, dia
       },
     );
   });
-});
+
+  if (strict) return; // strict makes no guess, and rejects the write that is only reported here
+
+  it('makes a queued call of another request wait for its COMMIT', async () => {
+    let queued!: Promise<unknown>;
+    await transaction(async (manager) => {
+      await locked(manager, () => add(manager));
+      const entered = deferred();
+      queued = locked(manager, () => (entered.resolve(), add(owner.dataSource.manager)));
+      await entered.promise;
+      for (let turn = 0; turn < 5; turn += 1) await paid(manager);
+    });
+    await queued;
+    expect([await paid(), await isHeld()]).toEqual([2, false]);
+  });
+
+  it('reports an unfenced write under an older snapshot', async () => {
+    await owner.dataSource.transaction('REPEATABLE READ', async (manager) => {
+      await manager.count(Label);
+      await locked(manager, () => label(manager));
+    });
+    expect(events('guard-violation')).toMatchObject([
+      { entity: 'label', fix: expect.stringContaining('READ COMMITTED') },
+    ]);
+  });
+}

@@ -3,11 +3,9 @@ import { isDeepStrictEqual } from 'node:util';
 
 import type { EntityManager } from 'typeorm';
 
-import type { GuardOptions } from 'nestjs-distributed-lock/typeorm';
-
 import { describeOnDatabases } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
+import { elsewhere, Owners, seed, type Owner, type OwnerOptions } from '../../support/owners.js';
 import { deferred } from '../../support/deferred.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
@@ -20,7 +18,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
   let lastId = 0;
   let id: string;
   let key: string;
-  let warnings: string[];
+  let warnings: { code: string | undefined; text: string }[];
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
@@ -29,11 +27,16 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
   });
   beforeEach(() => {
     warnings = [];
-    jest.spyOn(process, 'emitWarning').mockImplementation((text) => void warnings.push(String(text)));
+    jest
+      .spyOn(process, 'emitWarning')
+      .mockImplementation(
+        (text, options) =>
+          void warnings.push({ code: (options as { code?: string })?.code, text: String(text) }),
+      );
   });
   afterAll(() => owners.stop());
 
-  function guardedWith(options: GuardOptions) {
+  function guardedWith(options: OwnerOptions) {
     beforeAll(async () => {
       owner = await owners.add(options);
       db = owner.dataSource.manager;
@@ -58,7 +61,8 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
     db.transaction('READ COMMITTED', work);
   const withAmbient = <T>(work: (manager: EntityManager) => Promise<T>) =>
     transaction((manager) => ambient.run(manager, work, manager));
-  const guessWarnings = () => warnings.filter((text) => text.includes("resume: 'explicit'"));
+  const guessWarnings = () =>
+    warnings.filter(({ code }) => code === 'LOCK_RESUME_GUESSED').map(({ text }) => text);
 
   /** Neither the async context nor a request shows this transaction. */
   async function unidentified(work: (manager: EntityManager) => Promise<unknown>): Promise<void> {
@@ -180,8 +184,8 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
     });
   });
 
-  describe('by default', () => {
-    guardedWith({});
+  describe('without strict', () => {
+    guardedWith({ strict: false });
 
     it('is resumed without a warning by a call that then uses the transaction', async () => {
       await transaction(async (manager) => {
@@ -262,7 +266,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
         ['upsert()', (m) => m.upsert(Invoice, { id, paid: 9 }, ['id'])],
         ['save() of an object from before', (m, old) => m.save(Object.assign(old, { paid: 9 }))],
       ])('with %s, and warns', async (_name, write) => {
-        const own = await owners.add({}); // each guard warns once per call site
+        const own = await owners.add({ strict: false }); // each guard warns once per call site
         [owner, db] = [own, own.dataSource.manager];
         await transaction(async (manager) => {
           const old = await locked(() => load(manager));

@@ -7,7 +7,7 @@ import { deferred } from '../../support/deferred.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
 
-describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key', (start) => {
+describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key, without strict', (start) => {
   let owners: Owners;
   let owner: Owner;
   let db: EntityManager;
@@ -17,7 +17,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key',
   beforeAll(async () => {
     jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     owners = await Owners.on(await start());
-    owner = await owners.add();
+    owner = await owners.add({ strict: false });
     db = owner.dataSource.manager;
   });
   beforeEach(async () => {

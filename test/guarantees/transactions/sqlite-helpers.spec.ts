@@ -15,7 +15,7 @@ describeOnDatabases(['sqlite'], 'A lock inside a transaction that a helper began
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
-    [owner, other] = [await owners.add({ resume: 'explicit' }), await owners.add()];
+    [owner, other] = [await owners.add(), await owners.add({ strict: false })];
     await owner.locks.withLock('invoice:boot', () => undefined);
   });
   beforeEach(async () => {
@@ -64,7 +64,7 @@ describeOnDatabases(['sqlite'], 'A lock inside a transaction that a helper began
     expect(await paid()).toBe(1);
   });
 
-  it('may be taken again without the manager by default, if it protects no fenced row', async () => {
+  it('may be taken again without the manager and without strict, if it protects no fenced row', async () => {
     const runner = other.dataSource.createQueryRunner();
     await Promise.resolve().then(() => runner.startTransaction());
     for (const transaction of [runner.manager, undefined])

@@ -59,7 +59,7 @@ function decoratedMethods(Transactional: () => MethodDecorator) {
     }
 
     @Transactional()
-    @Idempotent('settle:<0>', { fingerprint: false })
+    @Idempotent('settle-inside:<0>', { fingerprint: false })
     async transactionAboveIdempotent(_id: string, work: () => Promise<unknown>): Promise<unknown> {
       return work();
     }
@@ -264,7 +264,9 @@ describeOnEachDialect('An application whose transactions are begun', (start, dia
         await billing.transactionAboveIdempotent(id, work);
         await billing.transactionAboveIdempotent(id, work);
         expect(await labels(name)).toBe(1);
-        expect(await module.get(IdempotencyService).inspect(`settle:${id}`)).toMatchObject({ state: 'done' });
+        expect(await module.get(IdempotencyService).inspect(`settle-inside:${id}`)).toMatchObject({
+          state: 'done',
+        });
       });
 
       it('enters a hold with its lease, inside the transaction', async () => {

@@ -8,6 +8,7 @@ import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import type { Owners } from '../../support/owners.js';
+import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
 /** What both applications below have, whichever library begins their transactions. */
 export interface Billing {
@@ -25,7 +26,7 @@ export interface Billing {
   label(name: string): Promise<unknown>;
 }
 
-interface Wiring {
+interface Wiring extends StrictOption {
   readonly service: Type<Billing>;
   /** What the library needs from the DataSource. */
   readonly prepare: (dataSource: DataSource) => DataSource;
@@ -37,7 +38,13 @@ interface Wiring {
 /** A Nest application on the database and lock store of `owners`. */
 export async function startBilling(
   owners: Owners,
-  { service, prepare, guard = DistributedLockTypeOrmModule.forRoot(), imports = [] }: Wiring,
+  {
+    service,
+    prepare,
+    guard = DistributedLockTypeOrmModule.forRoot(),
+    imports = [],
+    strict = NEWEST_STRICT,
+  }: Wiring,
 ): Promise<TestingModule> {
   const entities = [Invoice, InvoiceLine, Label];
   const module = await Test.createTestingModule({
@@ -48,6 +55,7 @@ export async function startBilling(
       }),
       TypeOrmModule.forFeature(entities),
       DistributedLockModule.forRoot({
+        strict,
         store: () => owners.store,
         idempotency: { store: () => memoryIdempotencyStore() },
       }),
