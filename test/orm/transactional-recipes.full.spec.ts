@@ -98,7 +98,7 @@ describeWithServers(['postgres', 'redis'], 'the recipes for @Transactional()', (
         deleteDataSourceByName('default');
       }
       expect(await balance()).toBe(40);
-      expect(warnings.filter((text) => text.includes('ended inside'))).toEqual([]);
+      expect(warnings.filter((text) => text.includes('[TRANSACTION_UNPROTECTED]'))).toEqual([]);
       while ((await sessions()) > 0); // the server removes a session shortly after its client has left
     },
   );

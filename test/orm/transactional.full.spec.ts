@@ -172,7 +172,7 @@ for (const [name, library] of Object.entries({
       await Promise.all(Array.from({ length: 5 }, () => app.accounts[order](id)));
       expect(await balance()).toBe(5);
       expect(app.locks.leases.filter((lease) => lease.key === key)).toEqual([]);
-      expect(app.warnings.filter((text) => text.includes('ended inside'))).toEqual([]);
+      expect(app.warnings.filter((text) => text.includes('[TRANSACTION_UNPROTECTED]'))).toEqual([]);
     });
 
     it.each(['lockFirst', 'transactionFirst'] as const)(
@@ -222,7 +222,7 @@ for (const [name, library] of Object.entries({
       for (let call = 0; call < 2; call += 1)
         expect(await app.host.withTransaction(() => app.accounts.credit(id))).toBe('credited');
       expect(await balance()).toBe(100);
-      expect(app.warnings.filter((text) => text.includes('ended inside'))).toEqual([]);
+      expect(app.warnings.filter((text) => text.includes('[TRANSACTION_UNPROTECTED]'))).toEqual([]);
     });
 
     it('runs an inner idempotent call again after its savepoint was rolled back', async () => {

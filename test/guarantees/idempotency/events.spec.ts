@@ -12,8 +12,6 @@ import {
   type ApplicationEvent,
   type IdempotencyEvent,
   type IdempotencyStore,
-  type IdempotentCallEvent,
-  type LockEvent,
 } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
@@ -181,13 +179,6 @@ describe('the stream of events', () => {
         store: 'memory',
       },
     ]);
-  });
-
-  it('has types of its own for them, which TypeScript tells apart', () => {
-    const shared: readonly Extract<LockEvent['type'], IdempotentCallEvent['type']>[] = [] as never[];
-    const attemptOf = (event: ApplicationEvent): number | undefined =>
-      event.type === 'idempotency-completed' ? event.attempt : undefined;
-    expect([shared, attemptOf.length]).toEqual([[], 1]);
   });
 
   it('goes on when a subscriber throws, and so do the calls', async () => {

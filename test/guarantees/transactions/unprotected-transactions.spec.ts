@@ -44,7 +44,7 @@ async function startApplication(...imports: DynamicModule[]) {
     locks,
     idempotency: module.get(IdempotencyService),
     inCls: (work: Work) => module.get(TransactionHost).withTransaction(work),
-    warnings: () => logged.filter((text) => text.includes('ended inside')),
+    warnings: () => logged.filter((text) => text.startsWith('[TRANSACTION_UNPROTECTED]')),
   };
 }
 
