@@ -1,10 +1,12 @@
 import { writeSync } from 'node:fs';
+import { relative } from 'node:path';
 
 /** @typedef {import('@jest/reporters').AggregatedResult} AggregatedResult */
 
 const REASON = /\[skipped: (.+)\]$/;
+const SLOWEST_FILES = 10;
 
-/** Ends the run with one line that a person or a script can read, after the reasons of what was skipped. */
+/** Prints the slowest files, why tests were skipped, and as the last line the counts, which scripts read. */
 export default class SummaryReporter {
   /**
    * @param {unknown} _contexts
@@ -16,9 +18,25 @@ export default class SummaryReporter {
     const failed = results.numFailedTests + results.numRuntimeErrorTestSuites;
     const skipped = results.numPendingTests + results.numTodoTests;
     const verdict = `${results.numPassedTests} passed, ${failed} failed, ${skipped} skipped\n`;
-    // At the exit, because Jest's own summary comes after its reporters.
-    process.once('exit', () => writeSync(process.stdout.fd, `${reasons.join('')}${verdict}`));
+    const summary = [...slowestFiles(results), ...reasons, verdict].join('');
+    // Printed on exit, because Jest prints its own summary after those of the reporters.
+    process.once('exit', () => writeSync(process.stdout.fd, summary));
   }
+}
+
+/**
+ * No lines for a run of only a few files. A file's time includes its waits for servers and for the processor.
+ *
+ * @param {AggregatedResult} results
+ */
+function slowestFiles({ testResults }) {
+  if (testResults.length <= SLOWEST_FILES) return [];
+  const lines = testResults
+    .map(({ testFilePath, perfStats }) => ({ path: relative('.', testFilePath), ms: perfStats.runtime }))
+    .sort((one, other) => other.ms - one.ms)
+    .slice(0, SLOWEST_FILES)
+    .map(({ path, ms }) => `${(ms / 1_000).toFixed(1).padStart(7)} s  ${path}\n`);
+  return ['Slowest files:\n', ...lines];
 }
 
 /** @param {AggregatedResult} results */
