@@ -7,6 +7,7 @@ import { type DataSource, type EntityManager, EntitySchema, type EntitySubscribe
 
 import { describeBehindPgBouncer, describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { Opened } from '../../support/opened.js';
+import { instrumentPg, overwriteApplicationName } from '../../support/tracing-agent.js';
 
 const Invoice = new EntitySchema<{ id: string; paid: number; lockToken: number }>({
   name: 'invoice',
@@ -204,6 +205,37 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
     const { book } = await start({ pipeline: true });
     await book();
     expect(await stored()).toMatchObject({ paid: 1, markers: ['done'] });
+  });
+
+  const COMMENT = " /*traceparent='00-1-2-01'*/";
+  const changing = (change: (query: { text: string }) => { text: string }) => () =>
+    instrumentPg((query) => (typeof query === 'string' ? query + COMMENT : change(query)));
+
+  describe.each([
+    ['copies each query', changing((query) => ({ ...query, text: query.text + COMMENT }))],
+    [
+      'clones each query with its prototype',
+      changing((query) => Object.assign(Object.create(Object.getPrototypeOf(query)), query)),
+    ],
+    ['derives an object from each query', changing((query) => Object.create(query))],
+    ['wraps each query in a proxy', changing((query) => new Proxy(query, {}))],
+    [
+      'rewrites each query in place',
+      changing((query) => Object.assign(query, { text: COMMENT + query.text })),
+    ],
+    ['sets application_name before each query', overwriteApplicationName],
+  ])('beside an agent that %s', (_, instrument) => {
+    afterEach(() => jest.restoreAllMocks());
+
+    it('commits a booking, and nothing of one that has lost its marker', async () => {
+      const { book } = await start();
+      instrument();
+      const work = (manager: EntityManager) => manager.query('DELETE FROM idempotency_record');
+      await expect(book({ work })).rejects.toThrow();
+      expect(await stored()).toEqual(NOTHING);
+      await book();
+      expect(await stored()).toMatchObject({ paid: 1, markers: ['done'] });
+    });
   });
 
   it("does not hold back the BEGIN of the application's own transaction", async () => {

@@ -10,7 +10,7 @@ import { driverCode } from './transient.js';
 
 export interface PipelinedStatement {
   readonly sql: string;
-  /** Text, numbers and null. */
+  /** Only strings, numbers and null are supported. */
   readonly parameters?: readonly unknown[] | undefined;
   /** Set once the server has run it. */
   result?: { readonly command: string; readonly rows: readonly Row[] } | undefined;
@@ -30,7 +30,7 @@ interface Protocol {
 }
 
 export interface PipelineClient {
-  /** `pg-native` has none. */
+  /** Undefined with `pg-native`, which cannot pipeline. */
   readonly connection?: Partial<Protocol>;
   /** The pipeline mode of `pg`, which rejects queries that submit themselves. */
   readonly pipeline?: boolean;
@@ -47,7 +47,7 @@ interface Prepared {
 
 /** A plan that was made for a small table scans all of it. So statements are prepared again after this long. */
 const PLAN_AGE_MS = 5_000;
-const MOST_NAMES = 16;
+const MAX_PREPARED_STATEMENTS = 16;
 const UNKNOWN_STATEMENT = '26000';
 
 /** Before 8.2, `pg` builds all messages in one buffer, its `writer`. Each would overwrite the one before. */
@@ -56,7 +56,7 @@ export function canPipeline({ connection, pipeline }: PipelineClient): boolean {
 }
 
 export class Pipelines {
-  /** The random part keeps names apart if two processes share a session without our knowing. */
+  /** Random, so that statement names do not collide if an undetected pooler gives two processes one session. */
   readonly #prefix = `lock_${randomBytes(6).toString('hex')}_`;
   readonly #names = new Map<string, string>();
   readonly #prepared = new WeakMap<PipelineClient, Prepared>();
@@ -84,7 +84,7 @@ export class Pipelines {
     try {
       await submit(query, statements, (statement) => this.#name(statement, names));
     } catch (error) {
-      this.#prepared.delete(client); // the server has skipped the rest, also what it was to prepare
+      this.#prepared.delete(client); // after an error, the server has not prepared the remaining statements
       if (driverCode(error) !== UNKNOWN_STATEMENT) throw error;
       // The application sends DEALLOCATE ALL or DISCARD ALL. None of its statements has run in this transaction yet.
       this.#isDeallocated = true;
@@ -103,7 +103,7 @@ export class Pipelines {
 
   #name({ sql, parameters }: PipelinedStatement, prepared: Set<string>): StatementName {
     if (!parameters?.length) return UNNAMED;
-    if (!this.#names.has(sql) && this.#names.size < MOST_NAMES)
+    if (!this.#names.has(sql) && this.#names.size < MAX_PREPARED_STATEMENTS)
       this.#names.set(sql, this.#prefix + this.#names.size);
     const name = this.#names.get(sql);
     if (name === undefined) return UNNAMED;
@@ -128,71 +128,82 @@ function submit(
   nameOf: NameOf,
 ): Promise<void> {
   return new Promise((resolve, reject) => {
-    query(new Submission(statements, nameOf, (error) => (error ? reject(error) : resolve())));
+    query(submissionOf(statements, nameOf, (error) => (error ? reject(error) : resolve())));
   });
 }
 
-/** A query in the sense of `pg`. The client calls `submit()`, and then a handler for each message of the server. */
-class Submission {
-  /** Tracing agents read it. */
+interface Field {
+  readonly name: string;
+  readonly dataTypeID: number;
+}
+
+/** A custom query of `pg`. The client calls `submit()`, and then a handler for each message of the server. */
+interface Submission {
+  /** Only for tracing agents. It is never sent, so a change to it has no effect. */
   text: string;
-  #fields: readonly { readonly name: string; readonly dataTypeID: number }[] = [];
-  #rows: Row[] = [];
-  #completed = 0;
+  /** The client replaces it to enforce `query_timeout`, and tracing agents to end their span. */
+  callback: (error?: Error) => void;
+  submit(protocol: Protocol): void;
+  handleRowDescription(message: { readonly fields: readonly Field[] }): void;
+  handleDataRow(message: { readonly fields: readonly (string | null)[] }): void;
+  handleCommandComplete(message: { readonly text: string }): void;
+  handleError(error: Error): void;
+  handleReadyForQuery(): void;
+}
 
-  /** @param callback the client replaces it to enforce `query_timeout`, and so do tracing agents */
-  constructor(
-    private readonly statements: readonly PipelinedStatement[],
-    private readonly nameOf: NameOf,
-    public callback: (error?: Error) => void,
-  ) {
-    this.text = joinedText(statements);
-  }
+/**
+ * A tracing agent may pass a copy or a proxy of the query to the client. So this is not a class: a copy would lose the
+ * methods of the prototype and the private fields.
+ */
+function submissionOf(
+  statements: readonly PipelinedStatement[],
+  nameOf: NameOf,
+  callback: Submission['callback'],
+): Submission {
+  let fields: readonly Field[] = [];
+  let rows: Row[] = [];
+  let completed = 0;
+  return {
+    text: joinedText(statements),
+    callback,
+    submit: (protocol) => writeMessages(protocol, statements, nameOf),
+    handleRowDescription(message) {
+      fields = message.fields;
+    },
+    handleDataRow({ fields: values }) {
+      const row: Row = {};
+      fields.forEach(({ name, dataTypeID }, index) => {
+        const value = values[index] ?? null;
+        row[name] = value === null ? null : parserOf(dataTypeID)(value);
+      });
+      rows.push(row);
+    },
+    handleCommandComplete({ text }) {
+      const statement = statements[completed++] as PipelinedStatement;
+      statement.result = { command: text.split(' ', 1)[0] as string, rows };
+      rows = [];
+    },
+    handleError(error) {
+      this.callback(error);
+    },
+    handleReadyForQuery() {
+      this.callback();
+    },
+  };
+}
 
-  submit(protocol: Protocol): void {
-    protocol.stream.cork?.();
-    for (const statement of this.statements) {
-      const { name, isPrepared } = this.nameOf(statement);
-      if (name && !isPrepared) protocol.close({ type: 'S', name }); // it may exist with an expired plan
-      if (!isPrepared) protocol.parse({ name, text: statement.sql });
-      protocol.bind({ statement: name, values: statement.parameters?.map(asText) ?? [] });
-      protocol.describe({ type: 'P' });
-      protocol.execute({});
-    }
-    protocol.sync();
-    protocol.stream.uncork?.();
+function writeMessages(protocol: Protocol, statements: readonly PipelinedStatement[], nameOf: NameOf): void {
+  protocol.stream.cork?.();
+  for (const statement of statements) {
+    const { name, isPrepared } = nameOf(statement);
+    if (name && !isPrepared) protocol.close({ type: 'S', name }); // it may exist with an expired plan
+    if (!isPrepared) protocol.parse({ name, text: statement.sql });
+    protocol.bind({ statement: name, values: statement.parameters?.map(asText) ?? [] });
+    protocol.describe({ type: 'P' });
+    protocol.execute({});
   }
-
-  handleRowDescription({
-    fields,
-  }: {
-    readonly fields: readonly { name: string; dataTypeID: number }[];
-  }): void {
-    this.#fields = fields;
-  }
-
-  handleDataRow({ fields: values }: { readonly fields: readonly (string | null)[] }): void {
-    const row: Row = {};
-    this.#fields.forEach(({ name, dataTypeID }, index) => {
-      const value = values[index] ?? null;
-      row[name] = value === null ? null : parserOf(dataTypeID)(value);
-    });
-    this.#rows.push(row);
-  }
-
-  handleCommandComplete({ text }: { readonly text: string }): void {
-    const statement = this.statements[this.#completed++] as PipelinedStatement;
-    statement.result = { command: text.split(' ', 1)[0] as string, rows: this.#rows };
-    this.#rows = [];
-  }
-
-  handleError(error: Error): void {
-    this.callback(error);
-  }
-
-  handleReadyForQuery(): void {
-    this.callback();
-  }
+  protocol.sync();
+  protocol.stream.uncork?.();
 }
 
 /** The statements as one text, for logs and traces. */
