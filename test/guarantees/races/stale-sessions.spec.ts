@@ -9,6 +9,7 @@ import { until } from '../../support/eventually.js';
 import { Invoice } from '../../support/invoices.js';
 import { Owners, seed, type Owner } from '../../support/owners.js';
 import { deferred } from '../../support/deferred.js';
+import { overwriteApplicationName } from '../../support/tracing-agent.js';
 
 const LONG = { ttlMs: 120_000 };
 /** Several polls of a blocked owner. */
@@ -95,6 +96,46 @@ describeOnDatabases(['postgres'], 'A session that blocks a lock owner', (start) 
     expect(await resume()).toBe('terminated');
     await untilReported();
   });
+
+  describe.each(['under its lock', 'before its lock'])(
+    'beside an agent that overwrites its mark, in a transaction that began %s',
+    (shape) => {
+      const IDLE_LIMIT_MS = 1_500;
+      let traced: Owner;
+
+      beforeAll(async () => void (traced = await owners.add({ idleLimitMs: IDLE_LIMIT_MS })));
+      beforeEach(overwriteApplicationName);
+      afterEach(() => jest.restoreAllMocks());
+
+      const locked = (onLease: (lease: Lease) => void) => (work: Work) => {
+        const withLock = (body: () => Promise<unknown>) =>
+          traced.locks.withLock(key, LONG, (lease) => (onLease(lease), body()));
+        return shape === 'under its lock'
+          ? withLock(() => traced.dataSource.transaction('READ COMMITTED', work))
+          : traced.dataSource.transaction((manager) => withLock(() => work(manager)));
+      };
+
+      it('is ended by the idle limit if its process freezes', async () => {
+        let lease!: Lease;
+        let client!: { query: unknown };
+        const resume = await freeze(
+          locked((own) => (lease = own)),
+          async (manager) => ((client = await manager.queryRunner!.connect()), pay(manager)),
+        );
+        const { query } = client;
+        client.query = () => new Promise(() => undefined); // a frozen process sends nothing
+        const successor = await owners.takeOver(lease, next);
+        await successor.run(() => pay(next.dataSource.manager)).finally(() => (client.query = query));
+        expect(await resume()).toBe('terminated');
+      });
+
+      it('survives if its owner waits for a slow service', async () => {
+        const resume = await freeze(locked(() => undefined));
+        await sleep(IDLE_LIMIT_MS + WATCH_MS);
+        expect(await resume()).toBe('committed');
+      });
+    },
+  );
 
   const innocent: Record<string, () => Promise<[() => Promise<string>, Lease, Owner?]>> = {
     'it holds no lock': async () => [await freeze(transaction), await owners.hold(next, key)],

@@ -14,6 +14,7 @@ import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startPostgres, type PostgresServer } from '../../support/servers/index.js';
 import { processNumberOfPostgres, startPooler } from '../../support/pooler.js';
 import { clockWithoutPolling } from '../../support/clocks.js';
+import { overwriteApplicationName } from '../../support/tracing-agent.js';
 
 const TIMEOUT_MS = 30_000;
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 200_000 };
@@ -52,6 +53,28 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     expect(await holders()).toEqual([]);
     await behind.close();
     await pooler.stop();
+  });
+
+  describe('beside an agent that overwrites application_name', () => {
+    beforeEach(overwriteApplicationName);
+    afterEach(() => jest.restoreAllMocks());
+
+    it('are free after a renewal and a release', async () => {
+      const store = storeOn(dataSource());
+      await store.tryAcquire(claim, TIMEOUT_MS);
+      expect(await store.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
+      await store.release({ ...claim, keepForMs: 0 }, TIMEOUT_MS);
+      expect(await holders()).toEqual([]);
+    });
+
+    it('are taken from a frozen owner whose lease has expired', async () => {
+      const [frozen, other] = [storeOn(dataSource()), storeOn(dataSource())];
+      await frozen.tryAcquire(claim, TIMEOUT_MS);
+      await raw.query("UPDATE lock_lease SET expires_at = now() - interval '1 minute'");
+      const tryNext = () => other.tryAcquire({ ...claim, ownerId: 'b' }, TIMEOUT_MS);
+      await until('the next owner has the lock', async () => (await tryNext()).kind === 'granted');
+      expect(await frozen.renew([claim], TIMEOUT_MS)).toEqual(['lost']);
+    });
   });
 
   it('report an unreachable server and a missing table at boot', async () => {

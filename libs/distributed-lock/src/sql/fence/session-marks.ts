@@ -13,7 +13,7 @@ export type Owner = Pick<Lease, 'key' | 'template' | 'store' | 'qualifiedKey' | 
 /** A session as `pg_stat_activity` and `pg_locks` show it. */
 export interface MarkedSession {
   readonly name: string;
-  /** From `classid` to `objid`. */
+  /** Its advisory locks, as a map from `classid` to `objid`. */
   readonly advisory: Readonly<Record<string, string>> | null;
 }
 
@@ -28,8 +28,8 @@ const NEEDS_ESCAPING = /[^\w .,:+-]/;
 const MARK = /(?:^| )lock:[\w-]{8}\.\w+(?:,[\w-]{8}\.\w+)?\+?$|(?:^| )lock:$/;
 
 /**
- * Takes no snapshot, so it can be sent with BEGIN. But SET takes no expression, so the caller has to assume `applicationName`. The response
- * shows the real one: see {@link replacedName}.
+ * The SQL that sets the mark. It uses SET, which takes no snapshot and so can be sent with BEGIN. SET accepts no
+ * expression, so the caller passes the name that it expects the session to have. {@link replacedName} reads the real one.
  */
 export function nameMark(applicationName: string, owners: readonly Owner[]): string {
   const mark = markOf(owners);
@@ -43,13 +43,13 @@ export function hasNameMark(sql: string): boolean {
   return sql.includes(SET_NAME);
 }
 
-/** From the response to a {@link nameMark}: the name that the session had before, without an earlier mark. */
-export function replacedName(response: unknown): string | undefined {
+/** Reads the response to a {@link nameMark}: the session's previous name without its mark, and whether it had one. */
+export function replacedName(response: unknown): { name: string; hadMark: boolean } | undefined {
   if (!Array.isArray(response)) return undefined;
   const results = response as readonly { readonly rows: readonly { readonly application_name?: string }[] }[];
   for (const { rows } of results) {
     const name = rows[0]?.application_name;
-    if (name !== undefined) return name.replace(MARK, '');
+    if (name !== undefined) return { name: name.replace(MARK, ''), hadMark: MARK.test(name) };
   }
   return undefined;
 }
@@ -79,7 +79,7 @@ function markOf(owners: readonly Owner[]): string {
   return ` lock:${entries.join(',')}${owners.length > KEYS_IN_NAME ? '+' : ''}`;
 }
 
-/** For the keys that do not fit in the name. */
+/** The SQL that marks the keys for which the name has no room. Undefined if there are none. */
 export function advisoryMarks(owners: readonly Owner[]): string | undefined {
   const calls = owners.slice(KEYS_IN_NAME).flatMap((owner) => {
     const [high, low] = classesOf(owner);

@@ -86,7 +86,12 @@ export class RunnerGuard {
     private readonly options: RunnerGuardOptions,
   ) {
     this.#idempotentWrites = new IdempotentWrites(shared.transactions);
-    this.#owners = new TransactionOwners(shared.dialect, options.staleSessions, shared.policy.observing);
+    this.#owners = new TransactionOwners(
+      shared.dialect,
+      options.staleSessions,
+      options.idleLimits,
+      shared.policy.observing,
+    );
     this.#waitingWrites = new WaitingWrites(shared, options.idleLimits, options.staleSessions.cancellation);
     this.#rollbacks = new Rollbacks(shared.policy);
     this.#poolWaits = new PoolWaits(shared.dataSource, shared.transactions);

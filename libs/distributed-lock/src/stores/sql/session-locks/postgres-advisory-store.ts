@@ -34,11 +34,14 @@ const CHANNEL = 'nestjs_distributed_lock';
  * This name and the role distinguish our sessions, which may be terminated, from others that use the same lock number.
  */
 const SESSION_NAME = 'nestjs-distributed-lock session';
+/** OpenTelemetry's `enableTraceContextPropagation` replaces the name of each session with a W3C `traceparent`. */
+const HAS_OUR_NAME = `(activity.application_name = '${SESSION_NAME}'
+  OR activity.application_name ~ '^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$')`;
 /** A session that has been idle for this long, although its lease has expired, belongs to a frozen process. */
 const IDLE_MS = 500;
 const NEVER_LEASED_MS = -Number.MAX_SAFE_INTEGER;
 
-/** Advisory locks of one database, each under 64 bits of a digest. */
+/** The advisory locks of one database. The number of a lock is the first 64 bits of a hash of its key. */
 export class AdvisoryLocks implements SessionLocks {
   readonly #table: string;
   readonly #waiters = new Waiters({ hears: () => this.#isSubscribed() });
@@ -55,7 +58,7 @@ export class AdvisoryLocks implements SessionLocks {
 
   async prepare(session: LockSession): Promise<void> {
     const [row] = await rowsOf(session, 'SELECT pg_backend_pid() AS pid');
-    requireOwnBackend(session, Number(row?.['pid'])); // before anything is set, which a pooler would keep for others
+    requireOwnBackend(session, Number(row?.['pid'])); // first, because a pooler would pass our settings on to other clients
     await session.query(PREPARE, [SESSION_NAME]);
     const client = session.connection;
     client.on('notification', (notification: { readonly channel: string; readonly payload?: string }) => {
@@ -78,7 +81,7 @@ export class AdvisoryLocks implements SessionLocks {
 
   async keep(session: LockSession, names: readonly string[]): Promise<ReadonlySet<string>> {
     if (names.length === 0) return new Set();
-    const rows = await rowsOf(session, KEEP, [[...new Set(names)], SESSION_NAME]);
+    const rows = await rowsOf(session, KEEP, [[...new Set(names)]]);
     return new Set(rows.filter((row) => row['got'] === true).map((row) => String(row['name'])));
   }
 
@@ -125,23 +128,24 @@ function lookStatement(table: string): string {
     ) AS held ON true`;
 }
 
+/** Takes only the locks that are missing. A session that took a lock twice would still hold it after one release. */
 const KEEP = `
   WITH held AS MATERIALIZED (
     SELECT (lock.classid::bigint << 32) | lock.objid::bigint AS name
     FROM pg_locks AS lock JOIN pg_stat_activity AS activity USING (pid)
     WHERE lock.locktype = 'advisory' AND lock.objsubid = 1 AND lock.granted AND lock.database = activity.datid
-      AND activity.datname = current_database() AND activity.application_name = $2::text
+      AND activity.datname = current_database() AND (pid = pg_backend_pid() OR ${HAS_OUR_NAME})
   )
   SELECT name::text, CASE WHEN name IN (SELECT name FROM held) THEN true ELSE pg_try_advisory_lock(name) END AS got
   FROM unnest($1::bigint[]) AS requested (name)`;
 
-/** Terminates only sessions of this library, and only those of the same login user, which may not terminate others. */
+/** Terminates the idle holder of a lock, if it is a session of this library. PostgreSQL allows that only for the same login user. */
 function evictStatement(name: string): string {
   return asLoginUser(`
     SELECT pg_terminate_backend(activity.pid) FROM pg_locks AS held JOIN pg_stat_activity AS activity USING (pid)
     WHERE held.locktype = 'advisory' AND held.objsubid = 1 AND held.granted AND activity.datname = current_database()
       AND held.database = activity.datid AND (held.classid::bigint << 32) | held.objid::bigint = '${BigInt(name)}'::bigint
-      AND activity.usename = session_user AND activity.application_name = '${SESSION_NAME}' AND activity.state = 'idle'
+      AND activity.usename = session_user AND ${HAS_OUR_NAME} AND activity.state = 'idle'
       AND activity.state_change < clock_timestamp() - ${IDLE_MS} * interval '1 millisecond'`);
 }
 

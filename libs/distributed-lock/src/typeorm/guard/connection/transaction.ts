@@ -26,8 +26,10 @@ interface SessionMark {
   trackedWrites?: number;
   /** The `application_name` that the last mark was appended to. */
   assumedName?: string;
-  /** The name that this mark has really replaced, as the server has shown it. */
-  replacedName?: string | undefined;
+  /** The name that the session really had before the last mark, from the server's response. */
+  replaced?: { readonly name: string; readonly hadMark: boolean } | undefined;
+  /** True if something removes the mark between statements, such as a tracing agent that sets `application_name`. */
+  isOverwritten?: boolean;
 }
 
 /** See `NewRows`. */
@@ -63,7 +65,7 @@ export class GuardedTransaction extends Transaction {
 
   /** The locks of its writes, and those that pin a fence. It commits only while all of them are held. */
   readonly leases = new Set<Lease>();
-  /** The list that was last added to `leases`. */
+  /** The list that was last added to `leases`, kept so that the same list is not added for each statement. */
   lastNeeded: readonly Lease[] | undefined;
   readonly mark: SessionMark = { isCurrent: true };
   /** True when it keeps a fence from being raised. */

@@ -21,13 +21,13 @@ import {
   type SqlSession,
 } from '../../../sql/index.js';
 import type { SessionWatch, WatchedConnection } from '../../../sql/transaction/index.js';
-import { driverQuery } from '../connection/driver-query.js';
+import { driverQuery, unguarded } from '../connection/driver-query.js';
 import type { Statement } from '../connection/statement.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
 import type { Transaction, Transactions } from './transactions.js';
 
-/** As {@link maxIdleMs}, for a lock without a ttl. Undefined: no limit. */
+/** The idle limit under a lock that has no TTL. Undefined: no limit. */
 export function usualIdleLimitMs(limits: IdleLimits | undefined): number | undefined {
   return limits ? limits.usualMs : USUAL_IDLE_LIMIT_MS;
 }
@@ -40,7 +40,8 @@ export function usualIdleLimitMs(limits: IdleLimits | undefined): number | undef
  * | --------------------- | ------------------------------------------------------------------------- |
  * | MariaDB, MySQL        | all under a lock                                                          |
  * | PostgreSQL            | pinned ones; the next owner ends the others by itself, see `StaleSessions`|
- * | PostgreSQL, by pooler | all under a lock, because a pooler does not show who blocks               |
+ * | PostgreSQL, pooler    | all under a lock, because a pooler does not show who blocks               |
+ * | PostgreSQL, traced    | all under a lock, if a tracing agent overwrites their session mark        |
  * | SQLite                | none, as it has no such limit                                             |
  */
 export class IdleLimits {
@@ -61,7 +62,7 @@ export class IdleLimits {
     checkLimit(limitMs);
   }
 
-  /** For an owner without a ttl. Undefined: no limit. */
+  /** The idle limit of an owner whose lock has no TTL. Undefined: no limit. */
   get usualMs(): number | undefined {
     return idleLimitFor(this.limitMs, USUAL_IDLE_LIMIT_MS);
   }
@@ -122,7 +123,21 @@ export class IdleLimits {
     return isLate ? driverQuery(runner, this.#pooledLimits(limitMs)) : undefined;
   }
 
-  /** From now on, the end of its session ends the transaction. */
+  /**
+   * Limits a transaction whose session mark is overwritten, because the next owner cannot prove that it is stale.
+   * Undefined when there is nothing to wait for.
+   */
+  limitIfUnmarked(transaction: Transaction): Promise<unknown> | undefined {
+    const limitMs = transaction.mark.isOverwritten ? this.#limitOf(transaction) : undefined;
+    if (limitMs === undefined) return undefined;
+    this.#noteActivity(transaction, limitMs);
+    if (!this.#keepAlive(transaction, limitMs / 3)) return undefined;
+    return unguarded(transaction.runner)
+      .query(...postgresIdleLimit(limitMs))
+      .catch(() => undefined); // the application's statement fails for the same reason
+  }
+
+  /** Listens to the transaction's connection, and ends the transaction if the server closes it. */
   watch(transaction: Transaction): void {
     if (transaction.isWatched || this.dialect === 'sqlite') return;
     transaction.isWatched = true;
@@ -137,22 +152,26 @@ export class IdleLimits {
     this.watch(transaction);
   }
 
-  /** False if the transaction has heartbeats that are frequent enough. */
+  /** Starts heartbeats at this interval. Returns false, and does nothing, if the transaction has them at least as often. */
   #keepAlive(transaction: Transaction, everyMs: number): boolean {
     if (transaction.heartbeatMs <= everyMs) return false;
     transaction.heartbeatMs = everyMs;
     const timer = setTimeout(() => {
-      const { runner, owners, isActive, maxIdleMs: pinnedMs } = transaction;
-      const isOwner = owners.size > 0 && [...owners].every(({ state }) => isLive(state));
-      if (!isOwner || !isActive || pinnedMs !== Infinity || this.limitMs !== undefined) return;
+      if (!this.#needsHeartbeat(transaction)) return;
       transaction.noteActivity(Infinity);
-      driverQuery(runner, this.dialect === 'mysql' ? 'DO 0' : 'SHOW server_version').then(
+      driverQuery(transaction.runner, this.dialect === 'mysql' ? 'DO 0' : 'SHOW server_version').then(
         () => transaction.over || timer.refresh(),
         () => undefined, // the application's next statement fails for the same reason
       );
     }, everyMs).unref();
     transaction.end.cleanups.push(() => clearTimeout(timer));
     return true;
+  }
+
+  #needsHeartbeat({ owners, isActive, maxIdleMs: pinnedMs, mark }: Transaction): boolean {
+    if (!isActive || pinnedMs !== Infinity || ![...owners].every(({ state }) => isLive(state))) return false;
+    // Without the tracing agent this transaction would have no limit, so only a frozen or stale owner may reach it.
+    return mark.isOverwritten === true || (owners.size > 0 && this.limitMs === undefined);
   }
 
   /** Limits a transaction that pins its fence, and so keeps the next owner out. */

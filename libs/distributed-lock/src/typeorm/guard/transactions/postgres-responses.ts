@@ -68,7 +68,7 @@ export class PostgresResponses {
   }
 
   #noteFor(transaction: Transaction, sql: string): ((response: unknown) => void) | undefined {
-    if (hasNameMark(sql)) return (response) => (transaction.mark.replacedName = replacedName(response));
+    if (hasNameMark(sql)) return (response) => (transaction.mark.replaced = replacedName(response));
     const classified = classify('postgres', sql);
     const { verb } = classified;
     const isEnd = verb === 'commit' || verb === 'end' || classified.control(true) === 'rollback';

@@ -13,9 +13,10 @@ import type { ClassifiedSql, Dialect } from '../../../sql/index.js';
 import { dataSourceOf } from '../../database/index.js';
 import { driverQuery } from '../connection/driver-query.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
+import type { IdleLimits } from './idle-transactions.js';
 import type { Transaction } from './transactions.js';
 
-/** A forced release in another process is seen here as `taken-over`. */
+/** The losses that roll a transaction back at once. A forced release in another process is seen here as `taken-over`. */
 const ENDS_WORK: readonly LossReason[] = ['max-hold', 'released-by-hand', 'taken-over'];
 
 export class TransactionOwners {
@@ -24,6 +25,7 @@ export class TransactionOwners {
   constructor(
     private readonly dialect: Dialect,
     private readonly sessions: StaleSessions,
+    private readonly idleLimits: IdleLimits,
     private readonly observing: boolean,
   ) {}
 
@@ -36,19 +38,26 @@ export class TransactionOwners {
     return `${sql}\n; ${nameMark(this.#assumeName(transaction), owners)}`;
   }
 
-  /** Called with the response to a mark. Sets it again if the application had changed the name. Undefined if it had not. */
+  /**
+   * Call it after the response to a mark. If the session had another name than assumed, this marks it again with that
+   * name. Otherwise it returns undefined.
+   */
   restoreName(transaction: Transaction): Promise<unknown> | undefined {
     const { runner, mark, over } = transaction;
-    const { assumedName, replacedName } = mark;
-    if (replacedName === undefined || replacedName === assumedName || over) return undefined;
-    mark.assumedName = replacedName;
+    if (!mark.replaced || mark.replaced.name === mark.assumedName || over) return undefined;
+    mark.assumedName = mark.replaced.name;
+    mark.replaced = undefined;
     const sql = nameMark(this.#assumeName(transaction), markedOwners(transaction));
     return driverQuery(runner, sql)
       .catch(() => undefined) // the application's next statement fails for the same reason
-      .finally(() => (mark.replacedName = undefined));
+      .finally(() => {
+        // The previous statement has set a mark, so this one must have found it.
+        if (mark.replaced?.hadMark === false) mark.isOverwritten = true;
+        mark.replaced = undefined;
+      });
   }
 
-  /** Undefined when there is nothing to wait for. */
+  /** Marks the session, or gives it an idle limit if marks do not last. Undefined when there is nothing to wait for. */
   beforeStatement(
     transaction: Transaction,
     { usesData, verb }: ClassifiedSql,
@@ -56,7 +65,11 @@ export class TransactionOwners {
   ): Promise<unknown> | undefined {
     this.#track(transaction, leases);
     // Marks wait for a statement that can lock rows: a SELECT before `SET TRANSACTION` would make that fail.
-    return transaction.mark.isCurrent || !usesData || verb === 'set' ? undefined : this.#mark(transaction);
+    if (!usesData || verb === 'set') return undefined;
+    const marking = transaction.mark.isCurrent ? undefined : this.#mark(transaction);
+    return marking
+      ? marking.then(() => this.idleLimits.limitIfUnmarked(transaction))
+      : this.idleLimits.limitIfUnmarked(transaction);
   }
 
   #mark(transaction: Transaction): Promise<unknown> | undefined {
@@ -116,7 +129,7 @@ export class TransactionOwners {
     return (transaction.mark.assumedName ??= this.#configuredName ??= configuredName(transaction));
   }
 
-  /** Frees the row locks of a body that may never return. */
+  /** Rolls the transaction back after its lock was lost, because its work may hang and keep the row locks. */
   async #abort(transaction: Transaction, lease: Lease): Promise<void> {
     const loss = lease.lossError();
     if (!loss || this.observing || transaction.failure || !transaction.isActive) return;
