@@ -85,7 +85,7 @@ import { FencedReads, RowStamps } from './writes/row-stamps.js';
 import { SingleSaves } from './writes/single-saves.js';
 import { StatementCheck } from './writes/statement-check.js';
 import { WriteAccess } from './writes/write-access.js';
-import { TokenValues, WriteGuard } from './writes/write-guard.js';
+import { tokenChangeFilter, TokenValues, WriteGuard } from './writes/write-guard.js';
 import { tolerateFailedRaises } from './writes/write-probes.js';
 
 /** How writes are guarded. */
@@ -375,7 +375,7 @@ function install(
     violations,
   };
   const singleSaves = new SingleSaves(shared, singleStatementSave, () => idleLimits.isDirect);
-  const foreignSubscribers = dataSource.subscribers.length;
+  const foreignSubscribers = new Set(dataSource.subscribers);
   if (policy.observing) tolerateFailedRaises(fence);
   const { stamps, builders, check } = putGuardsIntoWrites(shared, singleSaves);
   new EntityManagers(shared, sqlite?.turns ?? noTurns, singleSaves).intercept();
@@ -383,7 +383,7 @@ function install(
     shared,
     new RunnerGuard(shared, { check, builders, idleLimits, staleSessions, prepared, sqlite }),
   );
-  singleSaves.ignoreSubscribers(dataSource.subscribers.slice(foreignSubscribers));
+  singleSaves.ignoreSubscribers(dataSource.subscribers.filter((one) => !foreignSubscribers.has(one)));
   bypassQueryCacheUnderLocks(dataSource);
   const reads = new FencedReads(shared, stamps);
   const emitInsertPrevented = ({ name }: EntityMetadata): void =>
@@ -427,6 +427,7 @@ function putGuardsIntoWrites(
   const writeGuards = entities.map((entity) => new WriteGuard(entity, shared, tokenValues, stamps, access));
   const junctions = new JunctionGuard(shared, stamps, access);
   const builders = new BuilderGuards(shared, access, tokenValues, junctions);
+  dataSource.subscribers.unshift(tokenChangeFilter(entityOf));
   dataSource.subscribers.push(...writeGuards, junctions);
   interceptBuilders(dataSource, {
     write: (builder, method) => builders.intercept(builder, method),

@@ -98,7 +98,10 @@ export class WriteGuard implements EntitySubscriberInterface {
     this.shared.readings.read(row, runner);
   }
 
-  /** Without a row, as for `delete()` and orphans, or without a transaction, the statement gets a guard of its own instead. */
+  /**
+   * Plans a guarded UPDATE of the row before it is removed or recovered. That needs the entity and a transaction.
+   * Otherwise, as for `delete()` and orphans, the statement itself gets the guard.
+   */
   #stampRow(
     { metadata, entity: row, databaseEntity, queryRunner }: RowEvent,
     verb: Stamp['verb'],
@@ -116,6 +119,20 @@ export class WriteGuard implements EntitySubscriberInterface {
         this.stamps.stamp(write, tokens, databaseEntity ?? row, { table: metadata.tablePath, verb }),
       );
   }
+}
+
+/**
+ * Removes the token column from `updatedColumns`, where TypeORM lists it because it holds the guard. All subscribers
+ * get the same array, so this one must come before those of the application, such as an audit log.
+ */
+export function tokenChangeFilter(entityOf: GuardDependencies['entityOf']): EntitySubscriberInterface {
+  return {
+    afterUpdate({ metadata, updatedColumns }): void {
+      const tokenColumn = entityOf(metadata)?.tokenColumn;
+      const index = tokenColumn ? updatedColumns.indexOf(tokenColumn) : -1;
+      if (index >= 0) updatedColumns.splice(index, 1);
+    },
+  };
 }
 
 interface RowEvent {
@@ -148,11 +165,11 @@ const PENDING = Symbol('pending guard');
  * nothing behind.
  */
 export class TokenValues {
-  /** By entity, or by the values of an insert. */
+  /** The guards that TypeORM has not yet put into a statement, by entity or by the values of an insert. */
   readonly #waiting = new WeakMap<object, SqlFunction>();
   /** The token that was last written for each entity. */
   readonly #written = new WeakMap<object, number>();
-  /** Children of a single-table inheritance have the same columns as their parent. */
+  /** The columns that are already wrapped. Under single-table inheritance, several entities share one column. */
   readonly #attached = new WeakSet<object>();
 
   attach({ metadata, tokenColumn }: FencedEntity): void {
@@ -168,7 +185,7 @@ export class TokenValues {
     };
   }
 
-  /** For `save()` and inserts. */
+  /** Registers the guard for the next statement of `subject`, in a `save()` or an insert. */
   set(subject: object, make: MakeTokenValue): void {
     this.#waiting.set(subject, this.#sqlFunction({ make, subject }));
   }
@@ -218,7 +235,7 @@ function pendingOf(value: unknown): Pending | undefined {
   return typeof value === 'function' ? (value as SqlFunction)[PENDING] : undefined;
 }
 
-/** Otherwise TypeORM reads the column back after each insert, for its default. On SQLite that is one more statement for each row. */
+/** Keeps TypeORM from reading the token back after each insert, which on SQLite costs one more statement per row. */
 function leaveOutOfReturning(metadata: EntityMetadata, tokenColumn: FencedEntity['tokenColumn']): void {
   const columns = metadata.getInsertionReturningColumns.bind(metadata);
   metadata.getInsertionReturningColumns = () => columns().filter((column) => column !== tokenColumn);
