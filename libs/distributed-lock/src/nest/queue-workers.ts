@@ -6,20 +6,34 @@
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import { type Lifecycle, promiseOf } from '../core/index.js';
+import {
+  type Lifecycle,
+  promiseOf,
+  raiseOnce,
+  type Strictness,
+  type Warning,
+  warningOf,
+} from '../core/index.js';
 import {
   type AmqpConnection,
   amqpConnectionsOf,
   type BullMqWorker,
+  bullMqWorkersOf,
   type BullQueue,
   bullQueuesOf,
+  isMock,
   onBullMqWorkers,
 } from './framework/queue-libraries.js';
+
+const TESTED_VERSIONS = { bullmq: 5, '@nestjs/bullmq': 12, bull: 4, '@golevelup/nestjs-rabbitmq': 9 };
 
 /** The workers of one application. */
 export class QueueWorkers {
   /** For each worker, the function that stops it. The drain waits for its result. */
   readonly #stops = new Map<object, () => unknown>();
+  /** The libraries' objects that lack a member which we wrap. */
+  readonly #unhooked = new Map<object, Warning>();
+  #isChecked = false;
 
   constructor(private readonly lifecycle: Lifecycle) {}
 
@@ -28,6 +42,20 @@ export class QueueWorkers {
     onBullMqWorkers(modules, (worker) => this.#adoptBullMq(worker));
     for (const queue of bullQueuesOf(modules)) this.#adoptBull(queue);
     for (const connection of amqpConnectionsOf(modules)) this.#adoptAmqp(connection);
+  }
+
+  /**
+   * Warns of each hook that could not be installed. Call it after `onModuleInit`, in which Nest creates the workers.
+   *
+   * @throws {LockConfigInvalidError} a hook is missing under `strict`
+   */
+  checkHooks(modules: ModulesContainer, strict: Strictness): void {
+    for (const worker of bullMqWorkersOf(modules))
+      if (!this.#stops.has(worker) && !this.#unhooked.has(worker))
+        this.#noteMissing(worker, '@nestjs/bullmq', '_worker');
+    this.#isChecked = true;
+    const missing = new Map([...this.#unhooked.values()].map((warning) => [warning.message, warning]));
+    strict.check(...missing.values());
   }
 
   /** Stops fetching. Call it before the drain, which then waits for the jobs that are fetched. */
@@ -40,7 +68,8 @@ export class QueueWorkers {
   }
 
   #adoptBullMq(worker: BullMqWorker): void {
-    if (!worker.processFn || this.#stops.has(worker)) return;
+    if (isMock(worker) || this.#stops.has(worker)) return;
+    if (!worker.processFn) return this.#noteMissing(worker, 'bullmq', 'processFn');
     this.#stops.set(worker, () => worker.close());
     worker.processFn = this.#admitted(worker.processFn.bind(worker));
     // An event handler, such as `@OnWorkerEvent('completed')`, is part of its job.
@@ -50,16 +79,20 @@ export class QueueWorkers {
   /** The queue is only paused in this process, not closed, because running calls may still add jobs to it. */
   #adoptBull(queue: BullQueue): void {
     if (this.#stops.has(queue)) return;
-    this.#stops.set(queue, () => Object.keys(queue.handlers).length > 0 && queue.pause(true));
+    const { handlers: registered } = queue;
+    if (!registered) return this.#noteMissing(queue, 'bull', 'handlers');
+    this.#stops.set(queue, () => Object.keys(registered).length > 0 && queue.pause(true));
     // Nest may register the handlers before or after this hook.
-    queue.handlers = new Proxy(queue.handlers, {
+    queue.handlers = new Proxy(registered, {
       get: (handlers, name: string) => handlers[name] && this.#admitted(handlers[name]),
     });
     queue.emit = this.#admitted(queue.emit.bind(queue));
   }
 
   #adoptAmqp(connection: AmqpConnection): void {
-    if (!connection.wrapConsumer || this.#stops.has(connection)) return;
+    if (this.#stops.has(connection)) return;
+    if (!connection.wrapConsumer)
+      return this.#noteMissing(connection, '@golevelup/nestjs-rabbitmq', 'wrapConsumer');
     this.#stops.set(connection, () =>
       Promise.allSettled(connection.consumerTags.map((tag) => connection.cancelConsumer(tag))),
     );
@@ -71,7 +104,14 @@ export class QueueWorkers {
       );
   }
 
-  /** The same function, whose locked calls are admitted during a drain. */
+  #noteMissing(owner: object, library: keyof typeof TESTED_VERSIONS, member: string): void {
+    const warning = warningOf('QUEUE_HOOK_MISSING', { library, member, version: TESTED_VERSIONS[library] });
+    this.#unhooked.set(owner, warning);
+    // With `manualRegistration`, a worker may be created after the boot.
+    if (this.#isChecked) raiseOnce(warning);
+  }
+
+  /** Wraps `work`, so that it may still acquire locks during the drain. */
   #admitted<Args extends unknown[], Result>(work: (...args: Args) => Result): (...args: Args) => Result {
     return (...args) => this.lifecycle.runFetched(() => work(...args));
   }

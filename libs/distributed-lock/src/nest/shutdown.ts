@@ -86,6 +86,7 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
 
   onApplicationBootstrap(): void {
     admitDisconnects(this.modules, this.locks.lifecycle);
+    this.#workers.checkHooks(this.modules, this.locks.strict);
     this.#warnWithoutHooks();
   }
 

@@ -74,6 +74,14 @@ export const SETUP_WARNINGS = {
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
     process: AS_INVALID_CONFIG,
   },
+  QUEUE_HOOK_MISSING: {
+    title: 'A queue library lacks a member that the shutdown needs',
+    message: ({ library, member }: Values<'library' | 'member'>) =>
+      `This version of ${library} has no ${member}, which the shutdown needs. So its workers keep fetching jobs during a ` +
+      'shutdown, and those that need a lock fail.',
+    fix: ({ library, version }: Values<'library' | 'version'>) => `Install ${library} ${version}.`,
+    level: 'error',
+  },
   SHUTDOWN_HOOKS_OFF: {
     title: 'The shutdown hooks are not enabled',
     message: ({ template }: Values<'template'>) =>

@@ -1,6 +1,8 @@
 // Finds the workers of the queue libraries among an application's providers, for `QueueWorkers`. The libraries are not
 // imported, so their metadata keys and the members that we use are repeated here.
 
+import { EventEmitter } from 'node:events';
+
 import type { ModulesContainer } from '@nestjs/core';
 
 import { providersOf } from './nest-internals.js';
@@ -25,7 +27,7 @@ export interface BullMqWorker {
 
 export interface BullQueue {
   /** By job name. Undocumented in Bull. The queue reads it for each job. */
-  handlers: Record<string, Handler | undefined>;
+  handlers?: Record<string, Handler | undefined>;
   emit: Handler;
   /** Resolves when the running jobs have ended. */
   pause(isLocal: true): Promise<void>;
@@ -40,10 +42,7 @@ export interface AmqpConnection {
 
 /** Passes the worker of each `@Processor()` to `listener`, also one that is registered later. */
 export function onBullMqWorkers(modules: ModulesContainer, listener: (worker: BullMqWorker) => void): void {
-  for (const provider of providersOf(modules)) {
-    const host: unknown = provider.instance;
-    if (typeof host !== 'object' || typeof host?.constructor !== 'function') continue;
-    if (!Reflect.hasMetadata(BULLMQ_PROCESSOR, host.constructor)) continue;
+  for (const host of bullMqHostsOf(modules)) {
     let worker = Reflect.get(host, BULLMQ_WORKER) as BullMqWorker | undefined;
     if (worker) listener(worker);
     Reflect.defineProperty(host, BULLMQ_WORKER, {
@@ -57,12 +56,40 @@ export function onBullMqWorkers(modules: ModulesContainer, listener: (worker: Bu
   }
 }
 
-/** Leaves out the queues of BullMQ, and those that a test has replaced with a mock. */
+/** The workers that exist now, from the public getter of `WorkerHost`. Mocks are left out. */
+export function bullMqWorkersOf(modules: ModulesContainer): BullMqWorker[] {
+  return bullMqHostsOf(modules).flatMap((host) => {
+    try {
+      const { worker } = host as { readonly worker?: BullMqWorker };
+      return worker && !isMock(worker) ? [worker] : [];
+    } catch {
+      return []; // the getter throws until the worker is registered, which `manualRegistration` delays
+    }
+  });
+}
+
+function bullMqHostsOf(modules: ModulesContainer): object[] {
+  return providersOf(modules)
+    .map(({ instance }): unknown => instance)
+    .filter(
+      (host): host is object =>
+        typeof host === 'object' &&
+        typeof host?.constructor === 'function' &&
+        Reflect.hasMetadata(BULLMQ_PROCESSOR, host.constructor),
+    );
+}
+
+/** The queues of Bull. Mocks are left out, and so are the queues of BullMQ, which have no `process()`. */
 export function bullQueuesOf(modules: ModulesContainer): BullQueue[] {
   return providersOf(modules)
     .filter(({ token }) => typeof token === 'string' && token.startsWith(QUEUE_TOKEN))
-    .map(({ instance }) => instance as Partial<BullQueue> | undefined)
-    .filter((queue): queue is BullQueue => typeof queue?.handlers === 'object' && !!queue.emit);
+    .map(({ instance }): unknown => instance)
+    .filter((queue): queue is BullQueue => !isMock(queue) && 'process' in (queue as object));
+}
+
+/** Real queues and workers are event emitters. A test that replaces one with a plain object needs no hooks in it. */
+export function isMock(queueOrWorker: unknown): boolean {
+  return !(queueOrWorker instanceof EventEmitter);
 }
 
 export function amqpConnectionsOf(modules: ModulesContainer): AmqpConnection[] {

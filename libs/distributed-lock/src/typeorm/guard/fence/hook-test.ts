@@ -11,10 +11,12 @@ import {
   type EntitySubscriberInterface,
 } from 'typeorm';
 
-import { warnOnce } from '../../../core/index.js';
+import { type Warning, warningOf } from '../../../core/index.js';
 import { classify } from '../../../sql/index.js';
 import { override } from '../../database/index.js';
 import { interceptBuilders } from '../hooks/typeorm-hooks.js';
+
+type QueryResultCache = NonNullable<DataSource['queryResultCache']>;
 
 const ENTITY = 'LockHookTest';
 
@@ -27,6 +29,8 @@ const BUILDER_METHODS = {
   softDelete: [...OF_EACH_BUILDER, 'createUpdateExpression'],
   restore: [...OF_EACH_BUILDER, 'createUpdateExpression'],
 };
+
+const CACHE_METHODS = ['getFromCache', 'storeInCache'] as const;
 
 /** What is lost without each hook. */
 const GUARANTEES: readonly { readonly hooks: readonly string[]; readonly consequence: string }[] = [
@@ -52,22 +56,34 @@ const GUARANTEES: readonly { readonly hooks: readonly string[]; readonly consequ
     hooks: ['afterLoad', 'afterInsert', 'afterUpdate', 'executeEntitiesAndRawResults'],
     consequence: 'the guard cannot tell whether a row was read before its lock, and updates may be lost',
   },
+  {
+    hooks: ['createEntityManager'],
+    consequence: 'the guard cannot group the statements of one call, such as a save() in a transaction',
+  },
+  {
+    hooks: ['relation().add', 'relation().remove'],
+    consequence: 'the database cannot reject stale changes to many-to-many relations',
+  },
+  {
+    hooks: CACHE_METHODS,
+    consequence: 'a query under a lock may return cached rows that are older than the lock',
+  },
 ];
 
-/** Logs an error for each guarantee that is lost. */
-export async function testHooks(dataSource: DataSource): Promise<void> {
-  const called = new Set<string>();
+/** Returns a warning for each guarantee that is lost. */
+export async function missingHooks(dataSource: DataSource): Promise<Warning[]> {
+  // A DataSource without a query cache needs no hooks in it.
+  const called = new Set<string>(dataSource.queryResultCache ? [] : CACHE_METHODS);
   let cause: unknown;
   try {
     await useEveryHook(await scratchManager(dataSource, called));
   } catch (error) {
     cause = error;
   }
-  for (const { hooks, consequence } of GUARANTEES) {
-    const missing = hooks.filter((hook) => !called.has(hook));
-    if (missing.length > 0)
-      warnOnce('TYPEORM_HOOK_MISSING', { hooks: missing.join(', '), consequence }, cause);
-  }
+  return GUARANTEES.flatMap(({ hooks, consequence }) => {
+    const missing = hooks.filter((hook) => !called.has(hook)).join(', ');
+    return missing ? [warningOf('TYPEORM_HOOK_MISSING', { hooks: missing, consequence }, cause)] : [];
+  });
 }
 
 async function useEveryHook(manager: EntityManager): Promise<void> {
@@ -77,6 +93,11 @@ async function useEveryHook(manager: EntityManager): Promise<void> {
   await manager.softRemove(ENTITY, { id: 1 }, options);
   await manager.recover(ENTITY, { id: 1 }, options);
   await manager.remove(ENTITY, { id: 1 }, options);
+  await manager.find(ENTITY, { cache: true });
+  // These come last: without their hooks they throw, because the entity has no such relation.
+  const relation = manager.createQueryBuilder().relation(ENTITY, 'links').of(1);
+  await relation.add(2);
+  await relation.remove(2);
 }
 
 /** A manager whose database has one row. Each hook that TypeORM calls is added to `called`. */
@@ -92,8 +113,13 @@ async function scratchManager(real: DataSource, called: Set<string>): Promise<En
     write: (builder, verb) =>
       BUILDER_METHODS[verb].forEach((name) => record(builder, name, `${verb}().${name}`)),
     read: (_builder, query) => (called.add('executeEntitiesAndRawResults'), query()),
-    relation: (builder, _method, _value, change) => change(builder),
+    relation: (_builder, method) => Promise.resolve(void called.add(`relation().${method}`)),
   });
+  record(dataSource, 'createEntityManager');
+  for (const method of CACHE_METHODS)
+    override(dataSource.queryResultCache as QueryResultCache, method, () =>
+      Promise.resolve(void called.add(method)),
+    );
   dataSource.subscribers.push(recordingSubscriber(called));
   const runner = dataSource.createQueryRunner();
   override(runner, 'query', (sql: string, _parameters?: unknown, isStructured?: boolean) => {
@@ -103,7 +129,7 @@ async function scratchManager(real: DataSource, called: Set<string>): Promise<En
   return runner.manager;
 }
 
-/** It comes from the same copy of TypeORM as `real`, but not from a subclass of the application. */
+/** Creates a DataSource with the same copy of TypeORM as `real`. It uses the base class, even if the application has a subclass. */
 async function scratchDataSource(real: DataSource): Promise<DataSource> {
   let prototype = Object.getPrototypeOf(real) as object;
   while (Object.getPrototypeOf(prototype) !== Object.prototype)
@@ -116,7 +142,14 @@ async function scratchDataSource(real: DataSource): Promise<DataSource> {
   const { type, driver } = real.options as { readonly type: string; readonly driver?: unknown };
   const connectorPackage = driver ? 'mysql2' : undefined; // otherwise TypeORM logs a warning about a given driver
   const entities = [new EntitySchema({ name: ENTITY, columns })];
-  const options = { type, driver, connectorPackage, database: ':memory:', entities } as DataSourceOptions;
+  const options = {
+    type,
+    driver,
+    connectorPackage,
+    database: ':memory:',
+    entities,
+    cache: true,
+  } as DataSourceOptions;
   const dataSource = new (prototype.constructor as typeof DataSource)(options);
   await (dataSource as unknown as { buildMetadatas(): Promise<void> }).buildMetadatas();
   return dataSource;

@@ -5,20 +5,29 @@ import { randomBytes } from 'node:crypto';
 
 import type { DataSource, QueryRunner } from 'typeorm';
 
-import { LockConfigInvalidError, lockKey, Opening, warnOnce } from '../../../core/index.js';
+import {
+  LockConfigInvalidError,
+  lockKey,
+  type LockService,
+  Opening,
+  raiseOnce,
+  type Warning,
+  warningOf,
+} from '../../../core/index.js';
 import type { FenceRows } from '../../../sql/fence/index.js';
 import { type Dialect, quoteName, rowsMatched } from '../../../sql/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { type GuardedRow, GuardExpressions, type WriteToken } from '../expression/guard-expression.js';
 import type { IdleLimits } from '../transactions/idle-transactions.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
-import { testHooks } from './hook-test.js';
+import { missingHooks } from './hook-test.js';
 import { unmetRequirements } from './table-requirements.js';
 
 interface SelfTestOptions {
   readonly dataSource: DataSource;
   readonly dialect: Dialect;
   readonly entities: readonly FencedEntity[];
+  readonly locks: Pick<LockService, 'strict'>;
   readonly rows: FenceRows;
   readonly fenceTable: string;
   readonly idleLimits: IdleLimits;
@@ -33,7 +42,7 @@ const STATEMENTS_UNSEEN = {
 };
 
 /** Thrown to roll the test back. It does not mean a failure. */
-class Undone extends Error {}
+class RollbackSignal extends Error {}
 
 /**
  * Real guards must evaluate to NULL for stale tokens, and each token column must be NOT NULL. Checking the two separately needs no failing
@@ -47,7 +56,7 @@ export class SelfTest {
   /**
    * Runs the test if it has not passed yet.
    *
-   * @throws {LockConfigInvalidError} a stale write passed, or a table or session cannot be guarded; says what was seen
+   * @throws {LockConfigInvalidError} a stale write passed, a table or session cannot be guarded, or a hook is missing under `strict`
    */
   passed(): Promise<void> {
     return this.#passed.get();
@@ -59,23 +68,32 @@ export class SelfTest {
     const unmet = await unmetRequirements(dataSource, dialect, entities);
     for (const { problem, isFatal } of unmet) if (isFatal) reject(problem);
     for (const { problem } of unmet) transactions.policy.checkSetup(() => reject(problem));
-    await testHooks(dataSource);
+    this.#report(...(await missingHooks(dataSource)));
     await idleLimits.detectSupport(dataSource);
-    // Guards cannot be evaluated then, but observing still needs the table.
+    // Only observing mode gets here with unmet requirements. It skips the test of the guards, but needs the fence table.
     if (unmet.length > 0) return void (await this.options.rows.read(dataSource, 'lock self-test'));
-    const undone = new Undone();
+    const rollback = new RollbackSignal();
     let seen: Transaction | undefined;
     await dataSource.manager
       .transaction(async (manager) => {
         seen = transactions.of(manager.queryRunner as QueryRunner);
         await evaluateGuards(this.options, manager.queryRunner as QueryRunner);
-        throw undone;
+        throw rollback;
       })
       .catch((error: unknown) => {
-        if (error !== undone) throw error;
+        if (error !== rollback) throw error;
       });
-    if (!seen?.hasBegun || !seen.rolledBack) warnOnce('TYPEORM_HOOK_MISSING', STATEMENTS_UNSEEN);
-    else if (dialect === 'postgres' && seen.endTag !== 'ROLLBACK') warnOnce('COMMIT_UNCHECKED');
+    if (!seen?.hasBegun || !seen.rolledBack)
+      this.#report(warningOf('TYPEORM_HOOK_MISSING', STATEMENTS_UNSEEN));
+    else if (dialect === 'postgres' && seen.endTag !== 'ROLLBACK')
+      this.#report(warningOf('COMMIT_UNCHECKED'));
+  }
+
+  /** Logs missing hooks, or throws under `strict`. Observing mode never rejects, so it only logs. */
+  #report(...missing: readonly Warning[]): void {
+    const { locks, transactions } = this.options;
+    if (!transactions.policy.observing) locks.strict.checkSilently(...missing);
+    for (const warning of missing) raiseOnce(warning);
   }
 }
 
