@@ -58,7 +58,8 @@ describe('The log of a process that has lost a lock while its work hangs', () =>
 
   it('says that its time is over, although no other owner wants it', async () => {
     await application.get(LockService).acquire('invoice:44', { maxHoldMs: 100 });
-    const line = /^\[LOCK_LOST\] Lock "invoice:44" was lost after \d+ ms\. It exceeded maxHoldMs\./;
+    const line =
+      /^\[LOCK_LOST\] Lock "invoice:44" was lost after \d+ ms\. It exceeded maxHoldMs\..*raise maxHoldMs/;
     await eventually(() => expect(warned).toHaveBeenCalledWith(expect.stringMatching(line)));
   });
 });

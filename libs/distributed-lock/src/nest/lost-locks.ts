@@ -38,7 +38,7 @@ export function warnOfLostLocks(locks: LockService): void {
   });
 }
 
-/** A pause ends the locks of a job's tick together with the job's own lock or record, whose loss is logged. */
+/** True if a pause of the process has ended a tick's lock. It also ends the job's own lock, and one warning is enough. */
 function isTickOfPausedJob({ key, reason }: Loss): boolean {
   return (reason === 'expired' || reason === 'clock-jump') && isTick(key);
 }
@@ -46,7 +46,12 @@ function isTickOfPausedJob({ key, reason }: Loss): boolean {
 async function warnOfLoss(loss: Loss, reasons: ForceReleaseReasons): Promise<void> {
   const wasTooShort = loss.reason === 'expired' && loss.heldMs < SHORTEST_LIKELY_TTL_MS;
   const why = wasTooShort ? TOO_SHORT : (WHY[loss.reason] ?? (await reasons.of(loss)));
-  warn('LOCK_LOST', { key: readableKey(loss.key), duration: describeDuration(loss.heldMs), reason: why });
+  const advice =
+    loss.reason === 'max-hold'
+      ? 'If the work needs that long, raise maxHoldMs. If it hangs, restart this process.'
+      : 'If it hangs, restart this process.';
+  const duration = describeDuration(loss.heldMs);
+  warn('LOCK_LOST', { key: readableKey(loss.key), duration, reason: why, advice });
 }
 
 /**

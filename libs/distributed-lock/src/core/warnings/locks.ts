@@ -65,7 +65,7 @@ export const LOCK_WARNINGS = {
     message: ({ key, duration, reason }: Values<'key' | 'duration' | 'reason'>) =>
       `Lock "${key}" was lost after ${duration}. ${reason} Work under it is notified through lease.signal, and is not ` +
       'stopped.',
-    fix: 'If it hangs, restart this process.',
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   METHOD_UNFENCED: {
     title: 'A locked method writes without a fence',
@@ -73,6 +73,12 @@ export const LOCK_WARNINGS = {
       `${method}: it writes, and nothing rejects its stale writes after its lock is lost.`,
     fix: ({ template }: Values<'template'>) =>
       `Put @FencedBy('${template}') on the entity, with its columns as placeholders.`,
+  },
+  NESTED_CALL_BLOCKED: {
+    title: 'A locked method seems to wait for its own lock',
+    message: ({ call }: Values<'call'>) =>
+      `${call} That is so unless the other decorator on one of these methods defers or skips the call.`,
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   NESTED_CALL_WAITS: {
     title: 'A nested call waits for a key that its caller holds',

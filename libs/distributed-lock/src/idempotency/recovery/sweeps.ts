@@ -225,7 +225,7 @@ export class Sweeps {
       await recovery.enter(() => repeat(recovery));
       if (!recovery.hasArrived)
         throw new Error(
-          'A decorator above @Idempotent has returned without calling the method. Put it below.',
+          'A decorator above @Idempotent has returned without calling the method. Let it call the method with all arguments. If it is a cache, move it to the caller.',
         );
     } catch (cause) {
       if (

@@ -29,15 +29,15 @@ export function methodsInUse(start: object): (readonly DecoratedMethod[])[] {
   return [...new Set(names)].map((name) => methodInUse(start, name));
 }
 
-/**
- * The method that `start[name]()` runs, with one entry for each of our decorators, from the bottom up.
- *
- * Empty if another decorator has replaced the method, because the behaviour of its replacement is unknown.
- */
+/** The method that `start[name]()` runs, with one entry for each of our decorators, from the bottom up. */
 export function methodInUse(start: unknown, name: string | symbol): readonly DecoratedMethod[] {
   const owner = chainOf(start).find((link) => Object.hasOwn(link, name));
-  const decorated = owner ? decoratedMethodsOf(owner, name) : [];
-  return decorated.at(-1)?.wrapper === fieldOf(owner, name) ? decorated : [];
+  return owner ? decoratedMethodsOf(owner, name) : [];
+}
+
+/** Whether another library's decorator is above all of ours. It may defer or skip a call, so the source proves less. */
+export function isWrapped({ owner, name }: DecoratedMethod): boolean {
+  return decoratedMethodsOf(owner, name).at(-1)?.wrapper !== fieldOf(owner, name);
 }
 
 /** The name of the method's `@CurrentLease()` parameter, for messages. */

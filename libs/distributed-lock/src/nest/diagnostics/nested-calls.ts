@@ -3,12 +3,13 @@
 
 import type { AnyNode, CallExpression } from 'acorn';
 
-import { DEFAULT_STORE, LockConfigInvalidError, renderKey } from '../../core/index.js';
+import { DEFAULT_STORE, LockConfigInvalidError, renderKey, warn } from '../../core/index.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { readMethodSource, type DecoratedMethod, type MethodSource } from '../methods/method-source.js';
 import {
   assignedNames,
   isArrow,
+  isWrapped,
   leaseName,
   memberCall,
   methodInUse,
@@ -32,7 +33,8 @@ import { unlessItThrows } from '../framework/unless-it-throws.js';
  * }
  * ```
  *
- * It rejects only certain cases. Any other shows at run time, when the inner call waits for the lock.
+ * It rejects only proven cases, and warns if another library's decorator is above one of the two methods. Any other case
+ * shows at run time, when the inner call waits for the lock.
  *
  * @param target the prototype of an instantiated class, or the class itself for its static methods. Do not pass a base
  * class, because a subclass may have overridden a method that the base class calls
@@ -46,7 +48,7 @@ export function rejectNestedCalls(target: object): void {
       const start: unknown = call.on === 'this' ? target : Object.getPrototypeOf(call.caller.owner);
       const callee = innermostLock(methodInUse(start, call.name));
       if (callee && !passesLease(call, callee) && isSameKey(call, callee) && isAwaited(call))
-        throw waitsForItself(call, callee);
+        reportSelfDeadlock(call, callee);
       // The parent's method runs on the same object, so this loop must visit it too.
       if (call.on === 'super') methods.add(callee);
     }
@@ -202,7 +204,7 @@ function valueOfArgument({ node, source }: OwnCall, index: number, path: readonl
   return placeholder(parameter, [...rest, ...path]);
 }
 
-function waitsForItself(call: OwnCall, callee: LockedMethod): LockConfigInvalidError {
+function reportSelfDeadlock(call: OwnCall, callee: LockedMethod): void {
   const { caller } = call;
   const method = `${call.on}.${call.name}`;
   const given = call.node.arguments.map(textOf);
@@ -217,9 +219,11 @@ function waitsForItself(call: OwnCall, callee: LockedMethod): LockConfigInvalidE
   );
   const labels = lacking.map(({ label }) => label).join(' and ');
   const outcome = callee.onBusy === 'throw' ? 'It would wait for itself' : 'It would always find it busy';
-  return new LockConfigInvalidError(
-    `${caller.label} holds "${caller.templates.map(({ text }) => text).join('", "')}" and calls ${method}(${given.join(', ')}), which takes the same lock. ` +
-      `${outcome}. Pass the lease on: ${method}(${withLease.join(', ')}).` +
-      (labels && ` Add the parameter "@CurrentLease() lease?: Lease" to ${labels}.`),
-  );
+  const keys = caller.templates.map(({ text }) => text).join('", "');
+  const problem = `${caller.label} holds "${keys}" and calls ${method}(${given.join(', ')}), which takes the same lock. ${outcome}.`;
+  const advice =
+    `Pass the lease on: ${method}(${withLease.join(', ')}).` +
+    (labels && ` Add the parameter "@CurrentLease() lease?: Lease" to ${labels}.`);
+  if (!isWrapped(caller) && !isWrapped(callee)) throw new LockConfigInvalidError(`${problem} ${advice}`);
+  warn('NESTED_CALL_BLOCKED', { call: problem, advice });
 }
