@@ -28,9 +28,12 @@ export const CALLS_PER_PAGE = 20;
 /** A record that needed no attention is read again after this time, or when another retry has failed. */
 const RECHECK_MS = 30_000;
 
+/** A record that a process has reported, and that may need an operator. */
 interface Suspect extends ReportedRecord {
   readonly failedRetries: number;
-  /** When it was found done, absent, or among the unfinished calls, which the pages list. */
+  /** True if a process has reported an unknown outcome for the record, and not only failed retries. */
+  readonly hasUnknownOutcome: boolean;
+  /** When a check last found that the record needs no row of its own. */
   clearedAtMs?: number | undefined;
 }
 
@@ -43,7 +46,7 @@ export class CallWatch {
     private readonly clock: Clock,
   ) {}
 
-  /** Called when a dashboard is opened, and during an outage. Another application may have begun to use steps meanwhile. */
+  /** Makes the next read check whether the store has steps. Another application may have begun to use them since the last check. */
   restart(): void {
     this.#mayProbe = true;
   }
@@ -77,21 +80,28 @@ export class CallWatch {
     };
   }
 
-  /** The retries that have failed before a call was settled no longer matter. */
+  /** Adds the number of failed retries to the view. It is 0 once the record is done or deleted. */
   withRetries(call: CallView): CallView {
     const isSettled = call.record?.state === 'done' || call.record?.state === 'absent';
     return { ...call, failedRetries: isSettled ? 0 : (this.#suspects.get(call.id)?.failedRetries ?? 0) };
   }
 
   #updateSuspects({ unknownOutcomes = [], failedRetries }: RecentActivity): void {
-    const reported = [
-      ...unknownOutcomes.map(({ id, label, key }) => ({ id, label, key, failedRetries: 0 })),
-      ...(failedRetries?.sums ?? []).map(([name, count]) => ({ ...recordNamed(name), failedRetries: count })),
-    ];
-    const suspects = new Map<string, Suspect>(reported.map((suspect) => [suspect.id, suspect]));
+    const suspects = new Map<string, Suspect>();
+    for (const { id, label, key } of unknownOutcomes)
+      suspects.set(id, { id, label, key, failedRetries: 0, hasUnknownOutcome: true });
+    for (const [name, count] of failedRetries?.sums ?? []) {
+      const record = recordNamed(name);
+      const hasUnknownOutcome = suspects.get(record.id)?.hasUnknownOutcome ?? false;
+      suspects.set(record.id, { ...record, failedRetries: count, hasUnknownOutcome });
+    }
     for (const [id, suspect] of suspects) {
       const known = this.#suspects.get(id);
-      if (known?.failedRetries === suspect.failedRetries) suspects.set(id, known);
+      if (
+        known?.failedRetries === suspect.failedRetries &&
+        known.hasUnknownOutcome === suspect.hasUnknownOutcome
+      )
+        suspects.set(id, known);
     }
     this.#suspects = suspects;
   }
@@ -102,7 +112,9 @@ export class CallWatch {
     if (nowMs - (suspect.clearedAtMs ?? -Infinity) < RECHECK_MS) return null;
     const call = await (inspector.hasSteps ? inspector.show(suspect) : inspector.showRecord(suspect));
     const state = call?.record?.state;
-    const isCleared = !call?.record || state === 'done' || state === 'absent';
+    // A crash counts as an attempt, and a busy lock does not. So this record only waits for the client's next retry.
+    const hadBusyLock = state === 'lapsed' && call?.record?.attempt === 0 && !suspect.hasUnknownOutcome;
+    const isCleared = !call?.record || state === 'done' || state === 'absent' || hadBusyLock;
     suspect.clearedAtMs = isCleared ? nowMs : undefined;
     return isCleared || (state === 'running' && suspect.failedRetries === 0) ? null : this.withRetries(call);
   }

@@ -107,6 +107,7 @@ export type { UnfinishedCall } from './operator/unfinished-calls.js';
 export { currentRecovery, isInRecoverableCall, noteWrite } from './steps/enclosing-attempt.js';
 export { KEEP_MARKER_MS, markerDatabasesOf, type MarkerDatabase } from './steps/markers.js';
 export { stepsOnRedis } from './journal/setup-mistakes.js';
+export { isRetryableBusyLock } from './outcomes/busy-locks.js';
 export { UndoneError } from './outcomes/undone-error.js';
 export type { Steps } from './steps/steps.js';
 export { ISOLATION_LEVELS } from './options/step-options.js';

@@ -17,6 +17,15 @@ export const IDEMPOTENCY_WARNINGS = {
       'returns that result and does not run.',
     fix: 'Give each method a key of its own. If they are one operation, set { sharedKey: true } on each.',
   },
+  BUSY_LOCK_IN_ROUTE: {
+    title: 'An idempotent route responds to a busy lock with 503',
+    message: ({ method }: Values<'method'>) =>
+      `${method} met a busy lock after it had started, so it responded with 503 and Retry-After. A retry with the same key ` +
+      'runs it again from the start.',
+    fix:
+      'If it only reads and calls locked or idempotent methods, set @Idempotent({ onlyDelegates: true }): a busy lock then ' +
+      'gives 423, unless another of those calls has started. If it has effects of its own, set onlyDelegates: false.',
+  },
   CALLER_MISSING: {
     title: 'A route has client keys and no caller',
     message: ({ routes }: Values<'routes'>) =>
@@ -24,8 +33,7 @@ export const IDEMPOTENCY_WARNINGS = {
       'who sent the same key.',
     fix:
       "Without authentication, write forRoot({ idempotency: { caller: 'anybody' } }). With it, return the user's id: " +
-      'caller: (request: { user: { id: string } }) => request.user.id. A route can set its own caller on @Idempotent. Earlier ' +
-      'records are still found, unless request.user has an id and caller returns another value: then their retries run again.',
+      'caller: (request) => request.user.id. A route can set its own caller on @Idempotent.',
   },
   CALLER_UNIDENTIFIED: {
     title: 'A request has credentials that identify no caller',

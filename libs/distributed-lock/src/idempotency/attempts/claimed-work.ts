@@ -23,6 +23,7 @@ import type {
 import { FREED_AFTER_TAKEOVER, type RecordEnding, type StoredResult } from '../store/idempotency-store.js';
 import type { PendingCompletion } from '../records/paired-lock.js';
 import type { RecordCompletion } from '../store/paired-stores.js';
+import { noteBusyLock } from '../outcomes/busy-locks.js';
 import { UndoneError } from '../outcomes/undone-error.js';
 import { Steps } from '../steps/steps.js';
 import { readRecord } from '../claims/claiming.js';
@@ -36,7 +37,7 @@ export class ClaimedWork<T> {
   /** Set when the body has returned inside its transaction. From then on, the transaction may have been committed. */
   #mayBeCommitted = false;
   #committed: { readonly value: T } | undefined;
-  /** The latest transaction. The promise settles when it has ended. */
+  /** The latest transaction of a `transactional` call. The promise settles after its commit or rollback. */
   #transaction: Promise<T> | undefined;
   /** Set if the completion was prepared to be sent together with the release of the lock. */
   #completion: PendingCompletion | undefined;
@@ -75,7 +76,8 @@ export class ClaimedWork<T> {
   /** If the `onCrash` hook fails, the outcome stays unknown, and the next retry calls the hook again. */
   async #verdict(): Promise<CrashVerdict<T>> {
     const { onCrash, maxAttempts, steps } = this.call.options;
-    // With `recover`, an attempt gets here only if no step had an effect. So `maxAttempts` need not block the key.
+    // `maxAttempts` does not apply to a method with `recover`: it gets here only if no earlier step had an effect, so a
+    // rerun repeats nothing.
     const isExhausted = this.record.attempt > maxAttempts && !steps?.isRecoverable;
     if (steps && (onCrash === 'reject' || isExhausted)) return 'reject';
     try {
@@ -228,8 +230,8 @@ export class ClaimedWork<T> {
     if (!this.#hasBegun) return notDone(call, record, NOT_BEGUN);
     if (this.#steps?.isUndone && !withUnknownEffect.has(record))
       return notDone(call, { takenOver: false }, NOT_BEGUN);
-    // No step has had an effect, so the record is freed even after a crash. A decline does not count for `maxAttempts`, which a
-    // later recovery needs.
+    // The journal shows that no step has had an effect, so the record can be freed even if an earlier attempt crashed.
+    // The attempt is not counted, so that declined payments do not use up the `maxAttempts` of a later call with this key.
     if (progress?.journal.isUsed) {
       const ending = await failedWith(
         call,
@@ -252,13 +254,15 @@ export class ClaimedWork<T> {
   async #endFailed(ending: RecordEnding, cause: unknown): Promise<SettleOutcome> {
     const isFreedByProof = ending.kind === 'freed' && this.record.takenOver;
     const settlement = await this.record.end(isFreedByProof ? FREED_AFTER_TAKEOVER : ending);
-    emitFailed(this.call, this.record, ending, cause);
+    const progress = this.#steps?.progress;
+    const hasBegunStep = progress !== undefined && (progress.isUnfinished || progress.journal.isUsed);
+    reportFailure(this.call, this.record, ending, cause, hasBegunStep || this.#mayBeCommitted);
     return settlement;
   }
 
   /**
-   * This attempt has completed the record: either with this final error, or with the result, by a COMMIT whose response
-   * was lost.
+   * Reads the record after a COMMIT that got no response and a final error. If it has the result, the COMMIT succeeded,
+   * and the result is replayed. If it has the error, that is thrown.
    */
   async #replayUnlessFailed(error: unknown): Promise<T> {
     const result = await this.#recordedResult();
@@ -283,7 +287,7 @@ export class ClaimedWork<T> {
   }
 }
 
-/** Attempts with an unconfirmed COMMIT. */
+/** Attempts in which a COMMIT got no response, so their writes may or may not be stored. */
 const withUnknownEffect = new WeakSet<TakenOver>();
 
 /** Runs the user's function under the shared rules for outcomes, termination and shutdown. */
@@ -342,7 +346,8 @@ export async function failedWith<T>(
 ): Promise<RecordEnding> {
   if (hasCode(error, ...UNKNOWN_OUTCOME) || withUnknownEffect.has(attempt)) return CRASHED;
   const description = call.options.finalErrors?.describe(error);
-  // The caller gets an unknown outcome, so `onCrash` decides on the retry. Contention must not use up `maxAttempts`.
+  // After an error with an unknown outcome, such as a busy nested lock, the record lapses and `onCrash` decides on the
+  // retry. The attempt is not counted, or contention would use up `maxAttempts`.
   if (description === undefined && (error as Partial<LockError> | undefined)?.outcome === 'unknown')
     return { kind: 'lapsed', countsAttempt: false };
   if (description === undefined) return notDone(call, attempt, { countsAttempt: true });
@@ -376,11 +381,32 @@ export function abandoned<T>({ options }: RunOnceCall<T>): RecordEnding {
   return { kind: 'abandoned', keepMs: options.unknownRetentionMs };
 }
 
-export function emitFailed<T>(
-  { emit }: RunOnceCall<T>,
-  { attempt }: Pick<Attempt, 'attempt'>,
-  { kind }: RecordEnding,
+/**
+ * Emits the event of a failed attempt. If it failed on a busy lock, this also notes whether a retry is routine.
+ *
+ * @param hasStepOrCommit true if a step has begun, or the transaction of the call may have been committed
+ */
+export function reportFailure<T>(
+  call: RunOnceCall<T>,
+  attempt: Pick<Attempt, 'attempt' | 'takenOver'>,
+  ending: RecordEnding,
   cause: unknown,
+  hasStepOrCommit: boolean,
 ): void {
-  if (kind !== 'abandoned') emit({ type: 'failed', attempt, ending: kind, cause });
+  noteBusyLock(
+    cause,
+    !hasStepOrCommit && !withUnknownEffect.has(attempt) && retryRuns(call, attempt, ending),
+  );
+  if (ending.kind !== 'abandoned')
+    call.emit({ type: 'failed', attempt: attempt.attempt, ending: ending.kind, cause });
+}
+
+/** Whether the next call with this key runs the work, without asking an `onCrash` function or an operator. */
+function retryRuns<T>(
+  { options }: RunOnceCall<T>,
+  { attempt }: Pick<Attempt, 'attempt'>,
+  ending: RecordEnding,
+): boolean {
+  if (ending.kind !== 'lapsed') return ending.kind === 'freed';
+  return options.onCrash === 'rerun' && !ending.countsAttempt && attempt <= options.maxAttempts;
 }

@@ -30,7 +30,7 @@ import {
   type StoredResult,
 } from '../store/idempotency-store.js';
 import { claimUntilDecided } from '../claims/claim-loop.js';
-import { abandoned, crashVerdict, doneWith, failedWith, runBody, emitFailed } from './claimed-work.js';
+import { abandoned, crashVerdict, doneWith, failedWith, runBody, reportFailure } from './claimed-work.js';
 import {
   requireClaimResponse,
   CLAIM_BACKOFF,
@@ -157,7 +157,7 @@ export class TransactionWithClaim<T> {
       );
       if (attempt.mayBeCommitted) throw commitUnconfirmed(call, error);
     }
-    emitFailed(call, attempt, ending, error);
+    reportFailure(call, attempt, ending, error, attempt.mayBeCommitted);
     throw error;
   }
 

@@ -77,15 +77,17 @@ export function adviceOnCall({
       actions: [],
     };
   if (state === 'running') return RUNNING;
-  // Other code takes the same path again, whatever an operator says of a step.
+  // After `code-changed`, no action on a step is offered: the changed code would stop at the same place again.
   const stepState = step === undefined || reason === 'code-changed' ? undefined : steps[step];
   const actions: CallAction[] = [];
-  // The result of a done step can be corrected. "No effect" would send it again, so it is offered only for a changed input.
+  // A done step offers `completed`, to correct its result. It offers `no-effect`, which sends the step again, only if its
+  // input has changed.
   if (stepState && stepState !== 'refused') actions.push('completed');
   if (stepState === 'unknown') actions.push('refused');
   if (stepState === 'unknown' || (stepState === 'done' && reason === 'input-changed'))
     actions.push('no-effect');
-  // Only `recover` lets a client's retry in again after `code-changed`, so it is offered without that option too.
+  // After `code-changed`, retries are rejected until the action `recover` is taken. So it is offered even if the method
+  // lacks the option `recover`.
   if (hasRecover || reason === 'code-changed') actions.push('recover');
   actions.push('resolve');
   if (reason) return { status: describeWait(reason).status, advice: REASONS[reason].join(' '), actions };
@@ -114,7 +116,9 @@ const RECORD_ADVICE: Readonly<Record<StoredRecord['state'], CallAdvice>> = {
   running: RUNNING,
   lapsed: {
     status: 'outcome unknown',
-    advice: `An attempt has ended without a known outcome. At the next retry, onCrash decides whether it runs again. ${FIND_OUT}`,
+    advice:
+      'An attempt has ended without a known outcome. With the default onCrash, the next retry runs it again, and you need not act. ' +
+      `With another onCrash, the retry may be rejected. ${FIND_OUT}`,
     actions: ['resolve', 'forget'],
   },
   abandoned: {

@@ -2,6 +2,7 @@
 // `IdempotencyService` calls it with each event of a call.
 
 import { hasCode, type LockService, type ReportedRecord, type SettledCall } from '../../core/index.js';
+import { isRetryableBusyLock } from '../outcomes/busy-locks.js';
 import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
 import type { CallName } from './call-view.js';
 
@@ -17,7 +18,7 @@ export class CallReports {
   note(record: NamedRecord, event: IdempotencyHappening): void {
     switch (event.type) {
       case 'claimed':
-        // An attempt that leaves its record lapsed with an ordinary error is not counted, and its caller has the error.
+        // Only a takeover after a crash is reported. A crash counts as an attempt, so attempt 1 cannot follow one.
         if (!event.takenOver || event.attempt === 1) return;
         return this.locks?.inspector.mainActivity.noteTakeover(record.label);
       case 'in-progress':
@@ -26,16 +27,16 @@ export class CallReports {
         this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
         return this.#noteUnknown(record);
       case 'failed':
-        // The journal lists the calls with unfinished steps, so they need no place in the report.
-        if (event.ending === 'lapsed' && !hasCode(event.cause, 'IDEMPOTENCY_UNFINISHED'))
-          this.#noteUnknown(record);
+        if (event.ending !== 'lapsed' || isRetryableBusyLock(event.cause)) return;
+        // The dashboard finds calls with unfinished steps in the journal, so they are not reported here.
+        if (!hasCode(event.cause, 'IDEMPOTENCY_UNFINISHED')) this.#noteUnknown(record);
         return;
       case 'lease-lost':
         return this.#noteUnknown(record);
     }
   }
 
-  /** Publishes it at once, because the command line exits before its next report. Never rejects. */
+  /** Publishes an operator's change at once, because the command line exits before its next report. Never rejects. */
   async publishChange(
     record: NamedRecord,
     change: Pick<SettledCall, 'change' | 'reason' | 'isLogged'>,

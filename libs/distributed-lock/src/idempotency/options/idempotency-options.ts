@@ -25,7 +25,7 @@ export type IdempotentWork<T> = (attempt: Attempt) => Promise<T> | T;
  */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the core knows no ORM, and `unknown` would force a cast
 export interface Attempt<Manager = any> {
-  /** As it was given to `runOnce()`. */
+  /** The key, as it was given to `runOnce()`. */
   readonly key: string;
   /**
    * The key to forward to downstream services, such as a payment provider. It is the same in every attempt,
@@ -123,8 +123,8 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   /**
    * `true` declares that the work has no effects of its own: it only reads, and makes locked or idempotent
    * calls. If none of those has started, a busy lock keeps the outcome `not-started` (HTTP 423), and the key
-   * stays free. `false`: the outcome is always `unknown`. Default: true only if the source shows that the
-   * work begins with that one call.
+   * stays free. `false`: the outcome is `unknown` (503). Default: false under `strict`. Without `strict`, true if
+   * the source shows that the work begins with that one call.
    */
   readonly onlyDelegates?: boolean;
   /**

@@ -6,7 +6,7 @@ import type { ArgumentsHost } from '@nestjs/common';
 import { isLogged, readableKey, WarnOnce, type LockError } from '../../core/index.js';
 import { escapingLogger } from '../framework/loggers.js';
 import { explainByOutage } from './store-outages.js';
-import { retryDelayMs, statusOf } from './lock-problem.js';
+import { isServerFault, retryDelayMs } from './lock-problem.js';
 import { expectsReply, rmqContextOf } from '../framework/rabbitmq-context.js';
 
 /**
@@ -18,7 +18,7 @@ import { expectsReply, rmqContextOf } from '../framework/rabbitmq-context.js';
 export function logFault(error: LockError): boolean {
   const { code, message, key = '', help } = error as LockError & { readonly help?: string | null };
   if (isLogged(error) || (code === 'STORE_UNAVAILABLE' && isOutageLogged(error))) return true;
-  if (statusOf(error) >= 500) escapingLogger.error(withCode(error), error.stack);
+  if (isServerFault(error)) escapingLogger.error(withCode(error), error.stack);
   // Only a lock that is held for a long time has `help`.
   else if (help && stuckLocks.isNew(key)) escapingLogger.warn(`${withCode(error)} ${help}`);
   else if (code === 'LOCK_KEY_INVALID' && invalidKeys.isNew(message)) escapingLogger.warn(withCode(error));
@@ -26,7 +26,10 @@ export function logFault(error: LockError): boolean {
   return true;
 }
 
-/** An error that no outage of a store explains, such as one of a guarded database, is logged once a minute. */
+/**
+ * True if this `STORE_UNAVAILABLE` needs no log line: the outage of its store has been logged, or the same message was
+ * logged within the last minute.
+ */
 function isOutageLogged(error: LockError): boolean {
   return explainByOutage(error) || !unavailable.isNew(error.message.replace(/"[^"]*"|\d+/g, ''));
 }

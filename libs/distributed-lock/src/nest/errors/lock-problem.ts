@@ -59,7 +59,8 @@ export class LockHttpException extends HttpException {
  *
  * - 423: the lock is busy. With `Retry-After`.
  * - 503: a store is unavailable. With `Retry-After` if nothing was done. It is also 503 if the outcome is
- *   unknown, because payment clients read 4xx as "nothing was done".
+ *   unknown, because payment clients read 4xx as "nothing was done". Then it has `Retry-After` only for a busy
+ *   lock inside an idempotent route that a retry runs again.
  * - 500: a mistake in the code, such as a forgotten `@Locked`.
  *
  * @example
@@ -87,6 +88,23 @@ export function toMessageProblem(error: LockError): LockMessageProblem {
 
 export function statusOf({ code, outcome, statusCode }: LockError): number {
   return outcome === 'unknown' && !MISTAKES.has(code) ? 503 : statusCode;
+}
+
+/** A property, so that redacted copies of the error inherit it, and another copy of this package can read it. */
+const RETRY_WITH_SAME_KEY = Symbol.for('nestjs-distributed-lock/retry-with-same-key');
+
+/** Marks a busy lock that has failed an idempotent route, if a retry with the same key runs that route again. */
+export function markRetryWithSameKey(error: object): void {
+  Reflect.defineProperty(error, RETRY_WITH_SAME_KEY, { value: true });
+}
+
+function asksForSameKey(error: LockError): boolean {
+  return error.outcome === 'unknown' && RETRY_WITH_SAME_KEY in error;
+}
+
+/** Whether the error is logged as an error, and shown to error trackers. A busy lock that a retry resolves is not. */
+export function isServerFault(error: LockError): boolean {
+  return statusOf(error) >= 500 && !asksForSameKey(error);
 }
 
 /** Mistakes in the code. The same request would fail again. */
@@ -124,10 +142,12 @@ const DETAILS: { readonly [C in LockErrorCode]?: { readonly [O in Outcome]?: str
   },
 };
 
-/** The message of the error names keys and methods, so it is for the log only. */
+/** The description for the client. The error's own message names keys and methods, so it is only logged. */
 function detailOf(error: LockError): string {
   const { code, outcome } = error;
   const status = statusOf(error);
+  if (asksForSameKey(error))
+    return 'A lock was busy, so this request did not finish. Retry it later, with the same idempotency key.';
   if (status === 500 && outcome === 'not-started') return 'This request was not carried out.';
   if (code === 'IDEMPOTENCY_KEY_INVALID' && outcome === 'not-started') {
     const { keyPlace = 'Idempotency-Key header' } = error as { readonly keyPlace?: string };
@@ -150,7 +170,9 @@ function detailOfStatus(status: number, outcome: Outcome): string {
 
 /** The `Retry-After` header, in whole seconds and at least 1. Empty if a retry is not safe. */
 function retryAfter(error: LockError): Record<string, string> {
-  const inMs = retryDelayMs(error);
+  const inMs = asksForSameKey(error)
+    ? (errorFieldsOf(error).retryAfterMs ?? DEFAULT_RETRY_DELAY_MS)
+    : retryDelayMs(error);
   if (inMs === null) return {};
   return { 'Retry-After': String(Math.max(1, Math.ceil(inMs / 1_000))) };
 }

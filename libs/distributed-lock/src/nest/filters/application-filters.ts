@@ -11,7 +11,7 @@ import type { Observable } from 'rxjs';
 
 import { isLockError, type LockError } from '../../core/index.js';
 import { logFault } from '../errors/error-log.js';
-import { statusOf } from '../errors/lock-problem.js';
+import { isServerFault } from '../errors/lock-problem.js';
 import { redacted, unredacted } from '../errors/redacted-error.js';
 import {
   catches,
@@ -27,11 +27,11 @@ import { errorForFilter } from './catch-all-filters.js';
 import { LockExceptionFilter } from './lock-exception.filter.js';
 
 /**
- * The module's global filter. It sends the response, and also reports 5xx errors to the application's filter that would
+ * The module's global filter. It sends the response, and also reports server faults to the application's filter that would
  * have caught them.
  */
 class ReportingFilter extends LockExceptionFilter {
-  /** Not enumerable: it refers back to this filter, and tools serialize the metadata of handlers. */
+  /** A private field, because it refers back to this filter. A tool that serializes handler metadata would meet that cycle. */
   readonly #config: ApplicationConfig;
 
   constructor(adapterHost: HttpAdapterHost, config: ApplicationConfig) {
@@ -40,7 +40,7 @@ class ReportingFilter extends LockExceptionFilter {
   }
 
   override catch(error: LockError, host: ArgumentsHost): Observable<never> | void {
-    if (statusOf(error) >= 500) void this.#report(unredacted(error), host);
+    if (isServerFault(error)) void this.#report(unredacted(error), host);
     return super.catch(error, host);
   }
 

@@ -1,5 +1,5 @@
-// Passes 4xx errors to the application's catch-all filters as an `HttpException`, because such a filter usually
-// responds with 500 to anything else. The module installs this at boot.
+// Passes our errors, except server faults, to the application's catch-all filters as an `HttpException`, because such a
+// filter usually responds with 500 to anything else. The module installs this at boot.
 //
 // The error is converted after Nest has chosen the filter. So the choice, the interceptors and the idempotency record
 // see the original.
@@ -15,7 +15,7 @@ import { BaseExceptionFilter, HttpAdapterHost } from '@nestjs/core';
 
 import { isLockError, type LockError } from '../../core/index.js';
 import { logFault } from '../errors/error-log.js';
-import { LockHttpException, statusOf, toHttpException } from '../errors/lock-problem.js';
+import { isServerFault, LockHttpException, toHttpException } from '../errors/lock-problem.js';
 import { redacted, unredacted } from '../errors/redacted-error.js';
 import { wrapBaseFilter, wrapHttpFilters } from '../framework/nest-patches.js';
 import { transportOf } from '../transports/select-transport.js';
@@ -23,11 +23,11 @@ import { transportOf } from '../transports/select-transport.js';
 /** Marks the HTTP adapter of an application that has turned the conversion off. Two copies of this package share it. */
 const KEEPS_ERRORS = Symbol.for('nestjs-distributed-lock/keeps-errors');
 
-/** The provider for `convertErrors: false`. The patches are shared by all applications of the process. */
+/** Implements `convertErrors: false`. All applications of the process share the patches, so it marks this application's adapter. */
 export class UnconvertedErrors implements OnModuleInit {
   constructor(@Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost) {}
 
-  /** A testing module gets its adapter after its providers were created. An application without HTTP has none. */
+  /** Not in the constructor, because a testing module gets its adapter later. An application without HTTP has no adapter. */
   onModuleInit(): void {
     Reflect.defineProperty(Object(this.adapterHost.httpAdapter) as object, KEEPS_ERRORS, { value: true });
   }
@@ -67,7 +67,7 @@ export function errorForFilter(
 ): unknown {
   if (adapter && KEEPS_ERRORS in adapter) return error;
   const catchesAll = caughtTypes.length === 0 || caughtTypes.includes(Error);
-  if (!catchesAll || !isLockError(error) || statusOf(error) >= 500 || host.getType() !== 'http') return error;
+  if (!catchesAll || !isLockError(error) || isServerFault(error) || host.getType() !== 'http') return error;
   const { problem, headers } = toHttpException(error) as LockHttpException;
   const response = host.switchToHttp().getResponse<HttpResponse | undefined>();
   const retryAfter = headers['Retry-After'];

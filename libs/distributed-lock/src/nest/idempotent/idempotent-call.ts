@@ -12,8 +12,10 @@ import {
   LockConfigInvalidError,
   WarnOnce,
   warn,
+  type LockError,
 } from '../../core/index.js';
 import {
+  isRetryableBusyLock,
   knownClassesOf,
   ON_CRASH_RULE,
   type Attempt,
@@ -21,6 +23,7 @@ import {
   type PairedLock,
   type RunOnceOptions,
 } from '../../idempotency/index.js';
+import { markRetryWithSameKey } from '../errors/lock-problem.js';
 import { isGraphQlMethod } from '../framework/nest-internals.js';
 import { idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
 import type { BodyRunner, MethodCall } from '../methods/method-plan.js';
@@ -68,7 +71,8 @@ export class IdempotentMethodCall {
     const identity = new CallIdentity(method, app, self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
     if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
-    // Before the fingerprint, which reads all of the arguments however large they are.
+    // With `recover`, this rejects arguments that cannot be stored. It comes before the fingerprint, which would read all
+    // of them, however large they are.
     const steps =
       this.call.plan.attemptParameters.length > 0 ? stepsOf(method, self, this.#args, app) : undefined;
     const compared =
@@ -118,7 +122,14 @@ export class IdempotentMethodCall {
         const handle = (): Promise<unknown> => recorder.record(attempt, this.#work(attempt));
         return this.#unparsedBody ? this.#unparsedBody.withheldFrom(handle) : handle();
       });
-    const result = await pollWhilePending(runOnce, recorder);
+    let result: unknown;
+    try {
+      result = await pollWhilePending(runOnce, recorder);
+    } catch (error) {
+      if (!isUnkeyed && rerunsAfterCrash(method) && isRetryableBusyLock(error))
+        inviteRetry(method, error as LockError);
+      throw error;
+    }
     return this.#wasSkipped ? result : recorder.respond(result);
   }
 
@@ -147,7 +158,11 @@ export class IdempotentMethodCall {
  * method under that claim, where the store cannot apply `onCrash`.
  */
 function guardsRetries({ plan, method }: MethodCall<IdempotentMethod>): boolean {
-  return plan.hasForeignAboveIdempotent && (method.options.onCrash ?? ON_CRASH_RULE.default) !== 'rerun';
+  return plan.hasForeignAboveIdempotent && !rerunsAfterCrash(method);
+}
+
+function rerunsAfterCrash({ options }: IdempotentMethod): boolean {
+  return (options.onCrash ?? ON_CRASH_RULE.default) === 'rerun';
 }
 
 /** Once `work` has failed with an unknown outcome, further calls get that error instead of running it. */
@@ -164,7 +179,10 @@ function untilOutcomeIsUnknown(work: () => Promise<unknown>): () => Promise<unkn
   };
 }
 
-/** A call without its optional key still needs a record for these parameters. It gets a random key. */
+/**
+ * Whether the method needs a record even if the client omits its optional key: it is transactional, or has
+ * `@IdempotencyKey()` or `@CurrentAttempt()`. Such a call gets a random key.
+ */
 function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
   return (
     Boolean(method.options.transactional) || plan.keyParameters.length + plan.attemptParameters.length > 0
@@ -173,10 +191,23 @@ function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
 
 const WITHOUT_RECORD: BodyRunner = { runBody: (body) => body() };
 
-const warned = new WarnOnce();
+const warnedOfBusyLock = new WarnOnce();
+
+/** Makes the response to a busy lock ask for a retry. A route that has not set `onlyDelegates` is told of it once. */
+function inviteRetry(method: IdempotentMethod, error: LockError): void {
+  markRetryWithSameKey(error);
+  if (
+    error.outcome === 'unknown' &&
+    method.options.onlyDelegates === undefined &&
+    warnedOfBusyLock.isFirst(method)
+  )
+    warn('BUSY_LOCK_IN_ROUTE', { method: method.label });
+}
+
+const warnedOfCaller = new WarnOnce();
 
 function warnOfUnnamedCaller(method: IdempotentMethod): void {
-  if (!warned.isFirst(method)) return;
+  if (!warnedOfCaller.isFirst(method)) return;
   warn('CALLER_UNIDENTIFIED', { method: method.label });
 }
 
