@@ -14,6 +14,7 @@ import {
 } from '../requests/idempotent-method.js';
 import { IdempotentMethodCall } from './idempotent-call.js';
 import { decorateUnsafeMethods } from './idempotent-class.js';
+import { checkReplayHeaders, isHeaderName } from './replay-headers.js';
 
 /** What `@Idempotent(…)` returns. It checks the method against the key. */
 export type IdempotentDecorator<K> = <M extends Method>(
@@ -82,6 +83,7 @@ export function Idempotent(
   const hasKey = typeof keyOrOptions === 'string' || typeof keyOrOptions === 'function';
   const [key, options] = hasKey ? [keyOrOptions, more] : [undefined, keyOrOptions as IdempotentOptions];
   checkKeyOptions(hasKey, options);
+  checkReplayHeaders(options.replayHeaders);
   const decorate = (
     target: readonly [object, string | symbol, PropertyDescriptor?],
     declaredIn?: object,
@@ -107,14 +109,12 @@ export function Idempotent(
   };
 }
 
-const HEADER_NAME = /^[\w!#$%&'*+.^`|~-]+$/;
-
 function checkKeyOptions(hasKey: boolean, { required, header }: IdempotentOptions): void {
   if (hasKey && (required ?? header) !== undefined)
     throw new LockConfigInvalidError(
       '@Idempotent: required and header apply only to a key that the client sends. Remove them, or the business key.',
     );
-  if (header !== undefined && (typeof header !== 'string' || !HEADER_NAME.test(header)))
+  if (header !== undefined && !isHeaderName(header))
     throw new LockConfigInvalidError(
       `@Idempotent: header is ${JSON.stringify(header)}. Write a header name, such as 'X-Request-Key'.`,
     );
@@ -129,6 +129,7 @@ const RULES: OptionRules<IdempotentOptions> = {
   recover: 'flag',
   required: 'flag',
   header: 'any',
+  replayHeaders: 'any',
   name: 'any',
   tenant: 'any',
   scope: 'any',

@@ -5,6 +5,7 @@
 
 import { brotliDecompressSync, gunzipSync, inflateSync } from 'node:zlib';
 import type { HttpResponse } from '../requests/http-request.js';
+import { DEFAULT_REPLAY_HEADERS } from './replay-headers.js';
 
 /** Whether sending the response has begun. */
 export function isSent({ headersSent, sent, raw }: HttpResponse): boolean {
@@ -25,7 +26,7 @@ export function onSend(response: HttpResponse, listener: () => void): void {
 
 export type Headers = Readonly<Record<string, unknown>>;
 
-/** The response that a client received. It has only the {@link STORED_HEADERS}. */
+/** The response that a client received. It has only the headers that the route replays. */
 export interface CapturedResponse {
   readonly status: number;
   readonly headers: Headers;
@@ -36,22 +37,9 @@ export interface CapturedResponse {
 /** Status and headers. */
 type Head = Omit<CapturedResponse, 'body'>;
 
-/** All other headers are specific to one request or one user: cookies, dates, lengths, rate limits, CORS. */
-const STORED_HEADERS = [
-  'Content-Type',
-  'Content-Encoding',
-  'Content-Disposition',
-  'Content-Language',
-  'Content-Location',
-  'Location',
-  'ETag',
-  'Last-Modified',
-  'Link',
-  'Cache-Control',
-];
-
-export function storedHeadersOf(response: HttpResponse): Headers {
-  const set = STORED_HEADERS.map((name) => [name, response.getHeader(name)] as const);
+/** The current values of the headers in `names`, without those that are not set. */
+export function storedHeadersOf(response: HttpResponse, names: readonly string[]): Headers {
+  const set = names.map((name) => [name, response.getHeader(name)] as const);
   return Object.fromEntries(set.filter(([, value]) => value !== undefined));
 }
 
@@ -63,6 +51,7 @@ export function storedHeadersOf(response: HttpResponse): Headers {
  */
 export function holdUntilStored(
   response: HttpResponse,
+  headerNames: readonly string[],
   maxBytes: number,
   store: (sent: CapturedResponse | undefined) => Promise<void>,
 ): void {
@@ -73,7 +62,7 @@ export function holdUntilStored(
   /** The latest chunk. It is sent when the next one arrives. */
   let held: WriteArgs | undefined;
   node.write = (...piece) => {
-    head ??= headOf(response);
+    head ??= headOf(response, headerNames);
     // Sends the head although the first chunk is held back. If the source fails from now on, no other response may
     // follow.
     if (!node.headersSent) node.writeHead(node.statusCode);
@@ -93,21 +82,22 @@ export function holdUntilStored(
       if (held) write(...held);
       end(...last);
     };
-    const sent = body.whole && capturedResponse(response, head ?? headOf(response), body.whole, maxBytes);
+    const sent =
+      body.whole && capturedResponse(response, head ?? headOf(response, headerNames), body.whole, maxBytes);
     void store(sent).then(flush, flush);
     return node;
   };
 }
 
-function headOf(response: HttpResponse): Head {
-  return { status: response.statusCode, headers: storedHeadersOf(response) };
+function headOf(response: HttpResponse, headerNames: readonly string[]): Head {
+  return { status: response.statusCode, headers: storedHeadersOf(response, headerNames) };
 }
 
 /**
  * Returns a function that restores status and headers.
  *
- * While the end is held back, a timer may see that nothing was sent, and respond with 504. That must not become the
- * head of our body.
+ * While the last chunk is held back, a timeout middleware may see that nothing was sent, and set the status 504. The
+ * handler's body must still go out with the handler's status and headers.
  */
 function rememberHead(node: NodeResponse): () => void {
   const [status, headers] = [node.statusCode, node.getHeaders()];
@@ -158,7 +148,7 @@ export function sendInstead(response: HttpResponse, replacement: CapturedRespons
   const node = nodeResponseOf(response);
   const prepare = (): void => {
     response.status(status);
-    for (const name of STORED_HEADERS) if (!(name in headers)) response.removeHeader(name);
+    for (const name of DEFAULT_REPLAY_HEADERS) if (!(name in headers)) response.removeHeader(name);
     for (const [name, value] of Object.entries(headers)) {
       if (response.raw) response.header(name, value);
       else node.setHeader(name, value); // Express would add a charset.

@@ -21,6 +21,7 @@ import type { HttpResponse } from '../requests/http-request.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 import { exceptionFrom, failureOf, type HttpFailure } from './http-failure.js';
 import { LateResult, type LateResultCodec } from './late-result.js';
+import { headersToReplay } from './replay-headers.js';
 import {
   holdUntilStored,
   isSent,
@@ -110,6 +111,7 @@ export class ResponseRecorder {
   #own: { readonly returned: unknown; readonly stored: unknown } | undefined;
   /** The status before the handler ran. */
   readonly #status: number;
+  readonly #headerNames: readonly string[];
   private readonly reader: string | undefined;
   /** Code outside the handler has sent an error response, as a timeout interceptor does. */
   #hasFailedOutside = false;
@@ -121,6 +123,7 @@ export class ResponseRecorder {
     private readonly traits: RequestTraits,
   ) {
     this.#status = response.statusCode;
+    this.#headerNames = headersToReplay(method.options.replayHeaders);
     this.reader = traits.reader;
     const outside = currentExecution();
     onSend(response, () => {
@@ -167,7 +170,10 @@ export class ResponseRecorder {
     return this.#replay(headers, value instanceof FileContent ? value.toSend() : value);
   }
 
-  /** Step 2. A timeout may also come after the handler has returned: while the record is completed, or in an interceptor. */
+  /**
+   * Step 2: stores the response as it is sent. If an error response such as a timeout is sent in its place, this stores
+   * the handler's result instead, so that a retry still gets it.
+   */
   #storeResponse(result: StoredResponse): void {
     const putLate = async (): Promise<void> => {
       if (!this.#attempt || !(result.value instanceof PendingBody)) return;
@@ -221,7 +227,7 @@ export class ResponseRecorder {
   /** Stores and replays the handler's exceptions that are final responses, such as 404. */
   readonly finalErrors: FinalErrors = {
     describe: (error) => {
-      const failure = failureOf(error, storedHeadersOf(this.response));
+      const failure = failureOf(error, storedHeadersOf(this.response, this.#headerNames));
       if (!failure) return undefined;
       this.#mark('created');
       this.#holdUntilStored(failure, (sent) => this.#putFailure(failure, sent));
@@ -249,9 +255,13 @@ export class ResponseRecorder {
     // An instance is not stored: only its serializer knows what to hide.
     const value = content ?? (isReturnable(returned, this.classes) ? returned : new PendingBody());
     if (!isSent(this.response))
-      return { status: this.response.statusCode, headers: storedHeadersOf(this.response), value };
-    // If the handler takes no response object, it cannot have sent the response. So an interceptor has timed out, and
-    // the client will retry.
+      return {
+        status: this.response.statusCode,
+        headers: storedHeadersOf(this.response, this.#headerNames),
+        value,
+      };
+    // A response has already been sent. If the handler has no response object, an interceptor sent it, as after a timeout.
+    // The result is then stored for the client's retry.
     const cannotSend = returned !== undefined && this.method.nestParameters.besideData.length === 0;
     if (!cannotSend && !this.#hasFailedOutside) return SENT_BY_HANDLER;
     if (this.traits.takesResponse) return HEAD_UNKNOWN;
@@ -266,7 +276,7 @@ export class ResponseRecorder {
     onLaterFailure: () => Promise<void> = put,
   ): void {
     if (isSent(this.response)) return;
-    holdUntilStored(this.response, this.#maxBytes, async (sent) => {
+    holdUntilStored(this.response, this.#headerNames, this.#maxBytes, async (sent) => {
       // An interceptor or a serializer has failed after the handler. That error is not stored, because a retry may
       // succeed.
       const failedLater = sent && sent.status >= 400 && sent.status !== own.status;
@@ -286,7 +296,8 @@ export class ResponseRecorder {
 
   async #putResponse(result: StoredResponse, sent?: CapturedResponse): Promise<void> {
     if (!this.#attempt || (sent && addsNothing(sent, result))) return;
-    // Interceptors may show each reader something else, so a retry passes them again.
+    // Under a shared business key, interceptors may change the response for each user. So the handler's result stays in
+    // the record, and a replay runs through the interceptors again.
     if (isSharedByAllCallers(this.method) && !(result.value instanceof PendingBody)) return;
     if (sent && this.reader !== undefined)
       return this.results.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);

@@ -199,8 +199,25 @@ export interface IdempotencyModuleOptions {
   readonly purgeEveryMs?: number;
 }
 
-/** Identifies the sender of a request. */
-export type CallerOfRequest = (request: never) => string | undefined;
+/** What a `caller` function returns. The number 7 and the string `'7'` are the same caller. */
+export type CallerId = string | number | undefined;
+
+/* eslint-disable @typescript-eslint/no-explicit-any -- only the application knows these types, and `unknown` would force a cast */
+/**
+ * Signatures of the functions in options. Their parameters may be left untyped, or have any type. They are methods,
+ * because TypeScript compares the parameters of methods bivariantly, and so also accepts a parameter of type `never`.
+ */
+interface UserSignatures<Result> {
+  ofRequest(request: any): Result;
+  ofArguments(...args: any[]): Result;
+}
+/* eslint-enable @typescript-eslint/no-explicit-any */
+
+/** A function in an option of a method. It gets the method's arguments, or the request. */
+export type UserFunction<Result> = UserSignatures<Result>['ofArguments'];
+
+/** Identifies the sender of a request, by a string or a number. */
+export type CallerOfRequest = UserSignatures<CallerId>['ofRequest'];
 
 /** The part of the module's options that matters for `@Idempotent`. */
 interface IdempotencySetting {

@@ -13,8 +13,8 @@ export function senderOf({ caller }: AppIdempotency, request: CallerRequest): st
   if (!caller) return userIdOf(request);
   const name = tryCaller(caller, request);
   if (name === undefined || request.user) return name;
-  // A fallback, as in `user?.id ?? 'guest'`, identifies no sender. To detect one, the function is called with an empty
-  // request, outside any async context that it might read.
+  // A fallback value, as in `user?.id ?? 'guest'`, does not identify a sender. It is detected by calling the function
+  // again with an empty request and no async context: a fallback comes back unchanged.
   return name === outsideRequests.runInAsyncScope(() => tryCaller(caller, { headers: {} }))
     ? undefined
     : name;
@@ -27,7 +27,7 @@ const outsideRequests = new AsyncResource('anonymous-caller').emitDestroy();
 
 function tryCaller(caller: CallerOfRequest, request: CallerRequest): string | undefined {
   try {
-    return nameFrom(caller(request as never));
+    return nameFrom(caller(request));
   } catch {
     return undefined; // The function expects a user, and this request has none.
   }
@@ -48,8 +48,8 @@ export function requireSender(
 }
 
 /**
- * Who reads this HTTP response. A business key shares the result, but interceptors and filters may show one user more than another. So the
- * bytes that were sent to one reader are not sent to another.
+ * The user who receives this HTTP response. Users share the record of a business key, but interceptors and filters may
+ * show one user more than another. So a stored response body is replayed only to the user who first received it.
  *
  * `''` for anonymous requests, and where the record has one caller anyway. Undefined for credentials that identify no
  * user.
@@ -133,5 +133,5 @@ function nameFrom(value: unknown): string | undefined {
 }
 
 export const CALLER_ADVICE =
-  '@Idempotent({ caller: (request: { user: { id: string } }) => request.user.id }), or the same in ' +
+  '@Idempotent({ caller: (request) => request.user.id }), or the same in ' +
   "forRoot({ idempotency: { caller } }). If all callers may see every response, write caller: 'anybody'.";

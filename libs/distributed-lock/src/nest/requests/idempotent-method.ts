@@ -4,6 +4,7 @@
 import { LockConfigInvalidError, startsWithOneCall, warnDeprecated } from '../../core/index.js';
 import type { RunOnceOptions } from '../../idempotency/index.js';
 import { isHttpHandler, nestParametersOf, type NestParameters } from '../framework/nest-internals.js';
+import type { CallerId, UserFunction } from '../methods/app-services.js';
 import { filledParametersOf } from '../methods/filled-parameters.js';
 import { keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
 import {
@@ -42,13 +43,13 @@ export interface IdempotentOptions extends Omit<
   readonly name?: string;
   /**
    * Identifies the caller, so that each has a separate record. On a route or resolver with a client key it
-   * gets the request: `(request) => request.user.id`. Otherwise it gets the method's arguments. `'anybody'`:
-   * all callers share one record.
+   * gets the request: `(request) => request.user.id`. Otherwise it gets the method's arguments. It returns a
+   * string or a number. `'anybody'`: all callers share one record.
    *
    * Default: none for an explicit key. Otherwise the module's `caller`, or the id of the current request's
    * user.
    */
-  readonly caller?: 'anybody' | ((...args: never[]) => string | undefined);
+  readonly caller?: 'anybody' | UserFunction<CallerId>;
   /** Declares that another method has the same business key on purpose, so that only one of them runs. Set it on each. Default false. */
   readonly sharedKey?: boolean;
   /**
@@ -59,6 +60,8 @@ export interface IdempotentOptions extends Omit<
   readonly required?: boolean;
   /** The header or gRPC metadata with the key. Default: `Idempotency-Key`. In a gateway it is a field of the message, `idempotencyKey`. */
   readonly header?: string;
+  /** Further response headers that a route stores and replays, such as `['X-Job-Id']`. Cookies are rejected. Default: none. */
+  readonly replayHeaders?: readonly string[];
   /** The tenant of the record, or null for none. Default: the result of `forRoot({ tenant })`. */
   readonly tenant?: string | null;
   /** @deprecated Use `caller`. For `'global'`, use `caller: 'anybody', tenant: null`. */
@@ -67,7 +70,7 @@ export interface IdempotentOptions extends Omit<
    * Selects the arguments that a retry must match: `(job) => job.data`. `false` compares nothing. Default:
    * route parameters, query, body and files over HTTP, otherwise all arguments except Nest contexts.
    */
-  readonly fingerprint?: false | ((...args: never[]) => unknown);
+  readonly fingerprint?: false | UserFunction<unknown>;
 }
 
 /** A method with `@Idempotent`. */
@@ -77,7 +80,7 @@ export interface IdempotentMethod extends DecoratedMethod {
   readonly options: IdempotentOptions;
   /** Positions of the parameters that this library fills. They do not count when calls are compared. */
   readonly filledParameters: readonly number[];
-  /** What identifies each parameter in another build, or an empty text. The list is empty if the source cannot be read. */
+  /** The parameter names, by which a recovery detects moved parameters. `''` for one without a stable name. Empty if the source cannot be read. */
   readonly parameterNames: readonly string[];
   readonly nestParameters: NestParameters;
   /**
