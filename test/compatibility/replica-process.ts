@@ -11,6 +11,7 @@ import {
   NotFoundException,
   Param,
   Post,
+  Res,
   RequestTimeoutException,
   UseInterceptors,
   type INestApplication,
@@ -134,6 +135,17 @@ class Routes {
     return INSTANCES.entity();
   }
 
+  /** An entity is stored as the bytes that were sent, and plain data as the handler's result. */
+  @Post('job/:id')
+  @Idempotent(process.argv[2] === 'present' ? { replayHeaders: ['X-Job-Id'] } : {})
+  async job(
+    @Param('id') id: string,
+    @Res({ passthrough: true }) response: { header(name: string, value: string): void },
+  ) {
+    response.header('X-Job-Id', randomUUID());
+    return id.startsWith('entity') ? INSTANCES.entity() : receipt();
+  }
+
   @Post('missing/:id')
   @Idempotent()
   async missing(@Param('id') _id: string, @Body() _body: unknown) {
@@ -219,6 +231,14 @@ const commands = {
     const body = (await response.json()) as { code?: string };
     if (body.code) throw new Error(body.code);
     return { status: response.status, body };
+  },
+
+  async postJob(id: string) {
+    const response = await fetch(`${await app.getUrl()}/job/${id}`, {
+      method: 'POST',
+      headers: { 'Idempotency-Key': id },
+    });
+    return { status: response.status, body: await response.text(), jobId: response.headers.get('X-Job-Id') };
   },
 
   runOnce: (key: string, options: object = {}) =>

@@ -115,6 +115,17 @@ describeOnEachStore('a rolling deploy', (store) => {
           );
         });
 
+      if (storesInstances)
+        it.each(['plain', 'entity'])(
+          'replays the further headers that a record has, for %s data',
+          async (kind) => {
+            const response = await first.do('postJob', `${kind}-${id}`);
+            expect(response).toMatchObject({ status: 201, jobId: expect.any(String) });
+            const jobId = from === 'present' ? response.jobId : null;
+            expect(await second.do('postJob', `${kind}-${id}`)).toEqual({ ...response, jobId });
+          },
+        );
+
       it('gives the provider the same key', async () => {
         const idempotencyKey = await first.do('fail', `failed-${id}`);
         expect(await second.do('runOnce', `failed-${id}`)).toMatchObject({ idempotencyKey, attempt: 2 });

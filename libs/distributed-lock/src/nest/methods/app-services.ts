@@ -199,9 +199,6 @@ export interface IdempotencyModuleOptions {
   readonly purgeEveryMs?: number;
 }
 
-/** What a `caller` function returns. The number 7 and the string `'7'` are the same caller. */
-export type CallerId = string | number | undefined;
-
 /* eslint-disable @typescript-eslint/no-explicit-any -- only the application knows these types, and `unknown` would force a cast */
 /**
  * Signatures of the functions in options. Their parameters may be left untyped, or have any type. They are methods,
@@ -216,8 +213,8 @@ interface UserSignatures<Result> {
 /** A function in an option of a method. It gets the method's arguments, or the request. */
 export type UserFunction<Result> = UserSignatures<Result>['ofArguments'];
 
-/** Identifies the sender of a request, by a string or a number. */
-export type CallerOfRequest = UserSignatures<CallerId>['ofRequest'];
+/** Identifies the sender of a request, by a string or a number. `7` and `'7'` are the same caller. */
+export type CallerOfRequest = UserSignatures<string | number | undefined>['ofRequest'];
 
 /** The part of the module's options that matters for `@Idempotent`. */
 interface IdempotencySetting {

@@ -4,7 +4,7 @@
 import { LockConfigInvalidError, startsWithOneCall, warnDeprecated } from '../../core/index.js';
 import type { RunOnceOptions } from '../../idempotency/index.js';
 import { isHttpHandler, nestParametersOf, type NestParameters } from '../framework/nest-internals.js';
-import type { CallerId, UserFunction } from '../methods/app-services.js';
+import type { UserFunction } from '../methods/app-services.js';
 import { filledParametersOf } from '../methods/filled-parameters.js';
 import { keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
 import {
@@ -49,7 +49,7 @@ export interface IdempotentOptions extends Omit<
    * Default: none for an explicit key. Otherwise the module's `caller`, or the id of the current request's
    * user.
    */
-  readonly caller?: 'anybody' | UserFunction<CallerId>;
+  readonly caller?: 'anybody' | UserFunction<string | number | undefined>;
   /** Declares that another method has the same business key on purpose, so that only one of them runs. Set it on each. Default false. */
   readonly sharedKey?: boolean;
   /**
