@@ -66,7 +66,7 @@ describe('at boot', () => {
     expect(warned.mock.calls).toEqual([
       [
         expect.stringMatching(
-          /^\[METHOD_REPLACED\] Wrapped\.run has @Locked, and another decorator has replaced the method/,
+          /^\[METHOD_REPLACED\] Wrapped\.run has @Locked, and another decorator has replaced the method.*keep the order/,
         ),
       ],
     ]);

@@ -26,8 +26,9 @@ import {
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import { defer, lastValueFrom, Observable, of } from 'rxjs';
 
+import { deferred } from '../support/deferred.js';
 import { eventually } from '../support/eventually.js';
-import { instanceDecorator, PassThrough } from '../support/wrappers.js';
+import { instanceDecorator, PassThrough, TimeLimit } from '../support/wrappers.js';
 
 const Nothing: MethodDecorator = () => undefined;
 /** Copies neither the name nor the metadata. Nest's own decorators must be above it. */
@@ -315,4 +316,33 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
     const warnings = log.filter((line) => line.includes('NESTED_CALL_BLOCKED'));
     expect([rejections, warnings]).toEqual(placement.above ? [[], report] : [report, []]);
   });
+});
+
+it('a timeout above ours keeps the lock and the key until the method has ended', async () => {
+  const started: string[] = [];
+  const slowCall = deferred();
+  class Shop {
+    @TimeLimit(50)
+    @Idempotent('order:<id>')
+    async order(id: string) {
+      started.push('order');
+      await slowCall.promise;
+    }
+
+    @TimeLimit(50)
+    @Locked('invoice:<id>')
+    async settle(id: string) {
+      started.push('settle');
+      await slowCall.promise;
+    }
+  }
+  @Module({ imports: [DistributedLockModule.forRoot({ store: 'memory:' })], providers: [Shop] })
+  class App {}
+  const app = await NestFactory.createApplicationContext(App, { logger: false });
+  apps.push(app);
+  const shop = app.get(Shop);
+  for (let call = 0; call < 2; call += 1) await Promise.allSettled([shop.order('1'), shop.settle('1')]);
+  const whileRunning = started.toSorted();
+  slowCall.resolve();
+  expect(whileRunning).toEqual(['order', 'settle']);
 });

@@ -45,7 +45,7 @@ export const SETUP_WARNINGS = {
       `${method} has ${decorator}, and another decorator has replaced the method. If that one does not call the method it ` +
       `found, ${decorator} does nothing.`,
     fix: ({ decorator }: Values<'decorator'>) =>
-      `Put ${decorator} above it. A decorator of the whole class always comes last, so check what it does.`,
+      `Check that it calls the original method with all arguments. If so, keep the order: a retry or a timeout is safe only above ${decorator}.`,
   },
   METRICS_INCOMPLETE: {
     title: 'A metric could not be recorded',
