@@ -129,8 +129,8 @@ export default defineConfig({
         items: [
           page('Locking', '/locking'),
           page('Schedules and leaders', '/scheduled-jobs'),
+          page('Idempotent routes', '/http'),
           page('Idempotency', '/idempotency'),
-          page('HTTP', '/http'),
           page('Fencing with TypeORM', '/fencing-tokens'),
           page('Fencing with other ORMs', '/fenced-transactions'),
           page('Transactions', '/transactions'),

@@ -27,3 +27,13 @@ describe('the background task of docs/locking.md', () => {
     },
   );
 });
+
+describe('the route of docs/http.md', () => {
+  it('gives a retry the first response, without any module option', async () => {
+    const { OrdersController } = await exportsOf('docs/http.md');
+    app = await HttpApp.start('Express', { controllers: [OrdersController] });
+    const [first, retry] = await app.twice('/orders', { key: '8e03978e', body: { item: 'lamp' } });
+    expect(JSON.parse(first.text)).toEqual({ id: expect.any(String), item: 'lamp' });
+    expect(retry).toMatchObject({ status: 201, text: first.text });
+  });
+});
