@@ -68,23 +68,21 @@ export class EntityManagers {
 
   /**
    * Marks the code that runs in a transaction, so that a write that bypasses the transaction by mistake can be
-   * rejected.
+   * rejected. The caller stops waiting for that code if the session ends.
    */
   #transaction(original: AnyMethod, args: unknown[]): Promise<unknown> {
     const { transactions } = this.shared;
-    const marked =
+    const wrap =
       (work: Work): Work =>
-      (inner) =>
-        inner.queryRunner ? transactions.runInside(inner.queryRunner, () => work(inner)) : work(inner);
-    const work = args.pop();
-    args.push(typeof work === 'function' ? marked(work as Work) : work);
-    // `DataSource.transaction(work)` passes `undefined` after the work.
-    const watched = args.map((arg) =>
-      typeof arg === 'function'
-        ? (inner: EntityManager) => transactions.unlessSessionEnds(inner.queryRunner, (arg as Work)(inner))
-        : arg,
-    );
-    return this.turns.take(() => transactions.runApart(() => original(...watched)));
+      (inner) => {
+        const runner = inner.queryRunner;
+        if (!runner) return work(inner);
+        const result = transactions.runInside(runner, () => work(inner));
+        return transactions.unlessSessionEnds(runner, result);
+      };
+    // The work is not always the last argument: `DataSource.transaction(work)` passes `undefined` after it.
+    const wrapped = args.map((arg) => (typeof arg === 'function' ? wrap(arg as Work) : arg));
+    return this.turns.take(() => transactions.runApart(() => original(...wrapped)));
   }
 }
 
