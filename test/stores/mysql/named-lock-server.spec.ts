@@ -8,6 +8,7 @@ import { namedLock } from '../../support/stores.js';
 import { until } from '../../support/eventually.js';
 import { freePort } from '../../support/servers/free-port.js';
 import { describeOnMySqlKin, type TestServer } from '../../support/servers/index.js';
+import { startProxy } from '../../support/servers/tcp-proxy.js';
 import { startPooler, threadNumberOfMysql } from '../../support/pooler.js';
 import { clockWithoutPolling } from '../../support/clocks.js';
 
@@ -71,6 +72,36 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
     );
     expect(released.filter((response) => response === 'released')).toHaveLength(1);
     expect(await holder()).toBeNull();
+  });
+
+  it('are granted within the timeout of the call, although the setup of the connection is slow', async () => {
+    let hasStalled = false;
+    const proxy = await startProxy(server.port, (request) => {
+      if (hasStalled || !request.includes('SHOW VARIABLES')) return;
+      hasStalled = true;
+      proxy.freeze();
+      setTimeout(() => proxy.thaw(), 3_500);
+    });
+    const store = storeOn(new DataSource({ type: kind, url: `mysql://root@127.0.0.1:${proxy.port}/app` }));
+    try {
+      expect(await store.tryAcquire(claim, TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
+    } finally {
+      await store.close();
+      await proxy.stop();
+    }
+  });
+
+  it('share one new connection among concurrent calls after the old one has ended', async () => {
+    const store = storeOn();
+    await store.tryAcquire(claim, TIMEOUT_MS);
+    await raw.query(`KILL ${await holder()}`);
+    await until('the lock ends with its connection', async () => (await holder()) === null);
+    const keys = Array.from({ length: 10 }, (_, i) => `order:${i}`);
+    await Promise.all(keys.map((key) => store.tryAcquire({ ...claim, key }, TIMEOUT_MS)));
+    const holders = await Promise.all(keys.map(holder));
+    expect([...new Set(holders)]).toEqual([expect.any(Number)]);
+    await store.close();
+    await until('closing ends that connection', async () => (await holder(keys[0])) === null);
   });
 
   it('are waited for by the server, which wakes waiters in other processes, and leave no connection behind', async () => {
@@ -145,8 +176,8 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
     return store;
   }
 
-  async function holder(): Promise<number | null> {
-    const [row] = await raw.query<{ id: unknown }[]>('SELECT IS_USED_LOCK(?) AS id', [namedLock(claim.key)]);
+  async function holder(key = claim.key): Promise<number | null> {
+    const [row] = await raw.query<{ id: unknown }[]>('SELECT IS_USED_LOCK(?) AS id', [namedLock(key)]);
     return row?.id == null ? null : Number(row.id);
   }
 

@@ -65,8 +65,8 @@ export interface SessionLocks {
 }
 
 const OPEN_TIMEOUT_MS = 3_000;
-/** An administrator or a successor has terminated the connection before it ran the statement. */
-const UNDONE = /^(?:57P01|ER_CONNECTION_KILLED)$/;
+/** Error codes of a connection that an administrator or the next owner has terminated. The step is sent again. */
+const CONNECTION_TERMINATED = /^(?:57P01|ER_CONNECTION_KILLED)$/;
 
 /**
  * Keeps the connection in a pool of its own, so that no other code can borrow it.
@@ -91,11 +91,11 @@ export class SessionPin {
   ): Promise<T> {
     const remainingMs = countdown(timeoutMs);
     const attempt = async (): Promise<T> => {
-      const session = await this.#session();
+      const session = await this.#session(remainingMs);
       return session.inTurn(remainingMs, () => work(session, remainingMs));
     };
     return attempt().catch((error: unknown) => {
-      if (UNDONE.test(driverCode(error)) || isReadOnly(error)) return attempt();
+      if (CONNECTION_TERMINATED.test(driverCode(error)) || isReadOnly(error)) return attempt();
       throw error;
     });
   }
@@ -106,23 +106,25 @@ export class SessionPin {
     await live?.end();
   }
 
-  async #session(): Promise<PinnedSession> {
+  async #session(remainingMs: () => number): Promise<PinnedSession> {
     if (this.#closed) throw new Error('this lock store has been closed');
-    this.#live ??= this.#open().catch((error: unknown) => {
+    const live = (this.#live ??= this.#open(remainingMs).catch((error: unknown) => {
       this.#live = undefined;
       throw error;
-    });
-    const session = await this.#live;
+    }));
+    const session = await live;
     if (!session.ended) return session;
-    this.#live = undefined;
-    return this.#session();
+    // Concurrent calls find the same ended session. Only the first replaces it, or each would open and leak a connection.
+    if (this.#live === live) this.#live = undefined;
+    return this.#session(remainingMs);
   }
 
-  async #open(): Promise<PinnedSession> {
+  async #open(remainingMs: () => number): Promise<PinnedSession> {
     const session = await this.#pinned(await this.#connect());
     try {
+      // The server has completed the handshake, so it is alive. It gets as long for the setup as the caller will wait.
       await session.inTurn(
-        () => OPEN_TIMEOUT_MS,
+        () => Math.max(remainingMs(), OPEN_TIMEOUT_MS),
         () => this.locks.prepare(session),
       );
       return session;
@@ -133,7 +135,7 @@ export class SessionPin {
   }
 
   /**
-   * If the server is unresponsive during the handshake, a new attempt is worthwhile long before the driver times out.
+   * Gives up on an unresponsive handshake long before the driver would, so that the next call can try again.
    */
   #connect(): Promise<SqlPool> {
     return openOwnConnection(this.database, { poolSize: 1, timeoutMs: OPEN_TIMEOUT_MS });
@@ -149,7 +151,7 @@ export class SessionPin {
   }
 }
 
-/** Dropping the connection costs more than waiting for a server that is only slow. */
+/** A step gets at least this long, because its timeout destroys the connection and releases all its session locks. */
 const MIN_TIMEOUT_MS = 1_000;
 
 /** A connection and the locks that it holds. Both end together. */
