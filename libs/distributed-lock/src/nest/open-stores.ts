@@ -26,12 +26,12 @@ import {
 /** Creates the `LockService`, and opens its stores. */
 export async function openLocks(options: DistributedLockOptions): Promise<LockService> {
   const { idempotency } = options;
-  const source = unlessUnset(options.store);
+  const source = configuredSource(options.store);
   const main = await storesFrom('default', source ?? 'memory:');
   const stores = { default: main.locks };
   for (const [name, other] of Object.entries(options.stores ?? {}))
     Object.assign(stores, { [name]: (await storesFrom(name, other)).locks });
-  const recordSource = unlessUnset(idempotency?.store);
+  const recordSource = configuredSource(idempotency?.store);
   const ownRecords = typeof recordSource === 'function' ? recordSource() : recordSource;
   const sources = { ...options.stores, default: source ?? 'memory:' };
   const locks = new LockService({ ...options, stores, flags: flagsOf(sources, stores, ownRecords) });
@@ -74,7 +74,7 @@ function flagsOf(
     };
     const isSamePlace = url !== undefined && url === ofRecords.url && keyPrefix === ofRecords.keyPrefix;
     if (isSamePlace || !records) return [name, ofLocks];
-    // Without the flag, the command would look beside the locks, and report that no call is unfinished.
+    // Without this flag, the command would look for records in the lock store, and wrongly report no unfinished call.
     const store = ofRecords.url ? urlFlag(ofRecords.url) : { variable: 'IDEMPOTENCY_STORE' };
     return [name, { ...ofLocks, 'idempotency-store': store, 'idempotency-key-prefix': ofRecords.keyPrefix }];
   });
@@ -96,7 +96,7 @@ function checkMissingStore(strict: Strictness): void {
   if (process.env['NODE_ENV'] !== 'test') raise(mistake);
 }
 
-/** In production, migrations create the tables. */
+/** Creates missing tables only outside production, where migrations do that. */
 const inProduction = (): boolean => process.env['NODE_ENV'] === 'production';
 
 async function storesFrom(name: string, source: StoreSource): Promise<StoresAt> {
@@ -121,7 +121,7 @@ async function recordsFrom(source: RecordSource): Promise<RecordSource> {
   );
 }
 
-/** Only the types. The store of the URL applies its own defaults and ranges. */
+/** Checks only the types of the options beside a URL. The store that the URL selects applies defaults and ranges. */
 const URL_RULES: OptionRules<StoreUrl> = {
   url: 'url',
   tls: 'any',
@@ -142,7 +142,8 @@ function storesAtUrl(source: string | StoreUrl): Promise<StoresAt> {
   return storesAt(url, { ...options, createTables: !inProduction() });
 }
 
-function unlessUnset<Source>(source: Source): Source | undefined {
+/** Undefined also for `{ url: undefined }`, which an unset environment variable produces. */
+function configuredSource<Source>(source: Source): Source | undefined {
   return isUrl(source) && readUrl(source).url === undefined ? undefined : source;
 }
 

@@ -42,7 +42,12 @@ export interface HoldLease {
 /** The event `held-long` is emitted once, when a lock has been held for this many TTLs. */
 const LONG_HOLD_TTLS = 10;
 
-/** One grant of the store, with all the work that runs under it in this process. */
+/**
+ * One grant of the store, with all the work that runs under it in this process.
+ *
+ * A hold creates its `Lease`, and a lease calls its hold. This class is generic in the lease to avoid that import cycle.
+ * Its only subclass, `Hold` in lease.ts, supplies the lease.
+ */
 export abstract class BaseHold<L extends HoldLease> implements LockSubject, LeaseOwner {
   readonly key: string;
   readonly template: string;
@@ -67,7 +72,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   takenBy: object | undefined = undefined;
   /** Replaces the store's release while the lease is certainly held. See `PairedLock`. */
   releaseCommand: LockStore['release'] | undefined = undefined;
-  /** An outermost lock creates it on first use, to save memory while it is held. */
+  /** Backs {@link execution}. An outermost lock creates it on first use, to save memory while it is held. */
   #execution: Execution | undefined;
   readonly #graceOver: AbortSignal;
   readonly #releasedBy: HoldOptions['releasedBy'];
@@ -78,7 +83,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   #releasing: Promise<ReleaseResult | Error> | undefined;
   #releaseSettled = false;
   #isUncertain = false;
-  /** Set when only the release has shown that the lease may have ended before the work. */
+  /** Set if the lease may have expired during the work, and this was noticed only at the release. */
   #lostAtRelease: LossReason | undefined;
   /** This hold's turn in the local queue of its key. Undefined once it has passed to the next caller. */
   #turn: LocalTurn | undefined;
@@ -141,7 +146,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     return this.#monitor.claim;
   }
 
-  /** After this time the lease is lost in any case. */
+  /** How long the lock may be held. After that the lease is lost, even if renewals succeed. */
   get maxHoldMs(): number {
     return this.#monitor.maxHoldMs;
   }

@@ -1,11 +1,11 @@
 // Copies the data of a value that typed JSON cannot restore, such as the response of an SDK. `SavedValues` uses it for
-// the results of steps. A revived copy gives no wrong answer: it throws where it would differ from the original.
+// the results of steps. Reading a member that was not copied throws, instead of returning undefined.
 
 import { types } from '../../core/index.js';
 import { withFallback, type ClassFinder, type KnownClass } from '../result-classes/known-class.js';
 import {
   fromTypedJson,
-  isPlain,
+  isPlainObject,
   toTypedJson,
   type MarkingOptions,
   type ResultClasses,
@@ -15,7 +15,7 @@ import {
 const INTERNAL = /^[_$]|^(?:client|config|options|req|request)$/;
 const CLASS_NAME = 'partial-copy';
 
-/** Gets what the reader has asked for, such as `"status"`, and returns the error to throw. */
+/** Builds the error for reading a member that was not copied. It gets the member's name, such as `"status"`. */
 type OnMissing = (what: string) => Error;
 
 class Parts {
@@ -29,7 +29,7 @@ class Parts {
     const isKept = ([key, part]: [string, unknown]): boolean => !INTERNAL.test(key) && isData(part);
     this.data = Object.fromEntries(Object.entries(value).filter(isKept));
     this.omitted = Object.keys(value).filter((key) => !Object.hasOwn(this.data, key));
-    this.members = isPlain(value) ? undefined : membersOf(value);
+    this.members = isPlainObject(value) ? undefined : membersOf(value);
   }
 }
 
@@ -65,7 +65,7 @@ export function fromPartialCopy(
 ): unknown {
   const revived: Parts[] = [];
   const value = fromTypedJson(text, classes, withFallback(known, copies(revived)));
-  // Only now, because the deserializer itself uses `instanceof`.
+  // The traps are installed after deserializing, because the deserializer's `instanceof` would trigger them.
   for (const parts of revived) guard(parts, onMissing);
   return value;
 }

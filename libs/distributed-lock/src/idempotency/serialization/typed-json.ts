@@ -43,7 +43,7 @@ export type Json = null | boolean | number | string | readonly Json[] | { readon
  * below calls such a value "marked". A plain object that has the key `$` itself is marked, too.
  */
 const MARK = '$';
-/** A text without it contains nothing that is marked. */
+/** JSON text without this substring contains no marked value. */
 const MARKED = JSON.stringify(MARK);
 
 export interface MarkingOptions {
@@ -105,7 +105,7 @@ export function markedJson(value: unknown, options: MarkingOptions = {}): Json {
   return new Marking(options).mark(value);
 }
 
-/** Whether this is a marked undefined. */
+/** True if this is the typed JSON of `undefined`. */
 export function isUndefined(json: unknown): boolean {
   return typeof json === 'object' && json !== null && (json as Record<string, unknown>)[MARK] === 'undefined';
 }
@@ -120,9 +120,12 @@ const NATIVE_DEPTH = 100;
 const WARNING_DEPTH = 1_000;
 /** Stops an infinite value, such as a `toJSON()` that returns a new instance of its own class. */
 const MAX_DEPTH = 50_000;
-/** No string of V8 is longer. */
+/** The maximum length of a string in V8. */
 const MAX_LENGTH = 2 ** 29;
-/** From this length on, an object that occurs again is not read again. Each level of shared parts would double the work. */
+/**
+ * Once the text is this long, the result for a repeated object is reused. Serializing it again would double the work with
+ * each level of shared objects.
+ */
 const LENGTH_TO_REUSE = 100_000;
 
 function requireLength(length: number, { maxLength = MAX_LENGTH, limitedBy }: MarkingOptions): void {
@@ -143,7 +146,7 @@ interface Enclosing {
 }
 
 class Marking {
-  /** No nesting so far is deeper. */
+  /** The deepest nesting seen so far. */
   depth = 0;
   /** The objects that occur more than once. If there are any, the result is incomplete, and a second pass is needed. */
   readonly repeated = new Set<object>();
@@ -230,10 +233,10 @@ class Marking {
     if (types.isMap(value)) return this.#branch(value, [...value], (entries) => marked('map', entries));
     if (types.isSet(value)) return this.#branch(value, [...value], (items) => marked('set', items));
     if (ArrayBuffer.isView(value) || types.isAnyArrayBuffer(value)) this.#count(value.byteLength);
-    return bytesOf(value) ?? (isPlain(value) ? this.#plain(value) : this.#unregistered(value));
+    return bytesOf(value) ?? (isPlainObject(value) ? this.#plain(value) : this.#unregistered(value));
   }
 
-  /** `revive` needs the finished parts, so none of them can refer to the instance. */
+  /** `revive` creates the instance from its finished parts, so a part must not refer back to the instance. */
   #isMadeFromItsParts(value: object): boolean {
     return this.#stored?.has(value) === true || this.#classOf(value)?.[1].revive !== undefined;
   }
@@ -373,8 +376,8 @@ function specialNumber(value: number): string {
   return Object.is(value, -0) ? '-0' : String(value);
 }
 
-/** Whether it is an instance of no class. */
-export function isPlain(value: object): boolean {
+/** True for an object literal or an object without a prototype, also from another realm. False for a class instance. */
+export function isPlainObject(value: object): boolean {
   const prototype: unknown = Object.getPrototypeOf(value);
   return prototype === null || prototype === Object.prototype || Object.getPrototypeOf(prototype) === null;
 }
@@ -397,7 +400,7 @@ function objectOf<Value>(keys: readonly string[], values: readonly Value[]): Rec
 
 type JsonObject = { readonly [key: string]: Json };
 
-/** Gets a shared object as soon as it exists, so that its own parts can refer to it. */
+/** Called with a shared object before its properties are revived, so that they can refer back to it. */
 type OnCreate = ((created: unknown) => void) | undefined;
 
 class Unmarking {

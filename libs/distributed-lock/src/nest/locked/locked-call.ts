@@ -136,10 +136,12 @@ export async function underLock<T>(
   const locks = locksFor(method, self);
   const keys = pairedLock?.key ?? method.keysOf(args);
   const passed = pairedLock ? undefined : passedLease(method, args);
-  const isPlain = passed === undefined && signal === undefined && !isTick && !locks.fences.any;
+  const hasNoCallOptions = passed === undefined && signal === undefined && !isTick && !locks.fences.any;
   // A scheduled run waits without limit. At shutdown it stops waiting, and is left to another replica.
   const wait = isTick ? { waitMs: Infinity, signal: signal ?? locks.lifecycle.closing } : { signal };
-  const options = isPlain ? method.options : { lease: passed, ...wait, transaction: args, ...method.options };
+  const options = hasNoCallOptions
+    ? method.options
+    : { lease: passed, ...wait, transaction: args, ...method.options };
   let hasLock = false;
   try {
     return await locks.withLock(keys, options, (lease) => {

@@ -44,7 +44,8 @@ export function queryOn(connection: DriverConnection): AdapterQuery {
 
 function pgQueryOn(client: DriverConnection & { binary?: boolean | undefined }): AdapterQuery {
   return async (sql, parameters) => {
-    // pg corrupts binary values that are not UTF-8, such as most tokens. A statement cannot opt out, but query() reads this at once.
+    // In binary mode, pg corrupts values that are not valid UTF-8, such as most tokens. It has no per-query switch for that
+    // mode. query() reads the flag synchronously, so turn it off around the call.
     const { binary } = client;
     let result: Promise<unknown>;
     try {
@@ -61,7 +62,7 @@ interface MysqlConnection extends DriverConnection {
   query(sql: string | object, parameters?: unknown[]): Promise<unknown>;
 }
 
-/** Only a function overrides the pool's own `typeCast` function. */
+/** Query options that undo the pool's row format. mysql2 ignores `typeCast: true` if the pool has a `typeCast` function. */
 const PLAIN_ROWS = {
   rowsAsArray: false,
   nestTables: false,
@@ -90,7 +91,8 @@ const SENDS: ReadonlyMap<PropertyKey, string | undefined> = new Map([
  * A view of `connection` whose statements go through `guardSql`. Its `release()` does nothing, because the next user of the connection
  * would commit this transaction.
  *
- * @param isExempt for a library that ends the transaction and releases the connection through this view
+ * @param isExempt selects statements that bypass the guard. Pass it for an ORM that sends COMMIT through this view; its
+ * `release()` then works as usual
  */
 export function guarded<Connection extends object>(
   connection: Connection,

@@ -287,7 +287,7 @@ class ConsulStore implements LockStore {
   }
 
   /**
-   * Reads the key again. If the response to a move was lost, a session that this process does not know holds the lock.
+   * Reads the key again. If it was moved to a new session and that response was lost, the cached session id is outdated.
    */
   async #recheck(claim: LockClaim, { sessionId }: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
     const key = await this.#readKeyOf(claim, signal);
@@ -352,17 +352,17 @@ const ttlOf = ({ ttlMs }: LockClaim): number => Math.ceil(ttlMs);
  */
 export function nameOf(keyPrefix: string, key: string): string {
   const escaped = Array.from(Buffer.from(key), (byte) =>
-    isPlain(byte) ? String.fromCharCode(byte) : hexOf(byte),
+    needsNoEscape(byte) ? String.fromCharCode(byte) : hexOf(byte),
   );
   return keyPrefix + escaped.join('');
 }
 
-const isPlain = (byte: number): boolean => /[\w-]/.test(String.fromCharCode(byte));
+const needsNoEscape = (byte: number): boolean => /[\w-]/.test(String.fromCharCode(byte));
 
 const hexOf = (byte: number): string => `.${byte.toString(16).toUpperCase().padStart(2, '0')}`;
 
 const BOOT_TIMEOUT_MS = 5_000;
-/** Servers may allow much shorter sessions. On a slow server, those could expire during the probe. */
+/** The minimum TTL of the probe's session. A shorter one, which servers may allow, could expire during a slow probe. */
 const MIN_PROBE_SESSION_MS = 2 * BOOT_TIMEOUT_MS;
 
 /**

@@ -6,7 +6,7 @@ import { ConnectionLost, type ZkConnection } from './zk-connection.js';
 import { hasZkCode, NO_TICKET, ZkCode, type SessionTicket } from './zk-protocol.js';
 
 /** The timeout for another process's session, which we resume only in order to close it. */
-const SHORT_MS = 1_000;
+const FOREIGN_SESSION_TIMEOUT_MS = 1_000;
 
 export type OpenConnection = (
   ticket: SessionTicket,
@@ -24,7 +24,7 @@ export class HoldSession implements Slotted {
   #pendingUses = 0;
   #usedAtMs = performance.now();
   /** The session timeout that was last requested. */
-  #timeoutMs = SHORT_MS;
+  #timeoutMs = FOREIGN_SESSION_TIMEOUT_MS;
   /** Commands run one at a time, because a second connection to the session would close the first. */
   #turn: Promise<unknown> = Promise.resolve();
 
@@ -109,7 +109,7 @@ export class HoldSession implements Slotted {
   }
 }
 
-/** Two clients of one session close each other's connection with each reconnect, until one of them is done. */
+/** A step may need several tries: two clients of one session close each other's connection whenever they reconnect. */
 const TRIES = 6;
 const LONGEST_PAUSE_MS = 30;
 /** The timeout of the first attempt. It doubles with each retry, because the server may only be slow. */

@@ -20,7 +20,7 @@ import type { IdempotencyStoreHarness } from './conformance-case.js';
 /** A duration that outlasts every case: it exceeds the timeout of test runners, even on a slow machine. */
 export const LONG_MS = 600_000;
 /** A lease that is short enough for a case to wait until it expires. */
-export const SHORT_MS = 400;
+export const SHORT_LEASE_MS = 400;
 /** The timeout of one store command. */
 export const TIMEOUT_MS = 30_000;
 /** How late a store may notice an expiry. */

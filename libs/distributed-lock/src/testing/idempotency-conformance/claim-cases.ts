@@ -17,7 +17,7 @@ import {
   pause,
   read,
   settle,
-  SHORT_MS,
+  SHORT_LEASE_MS,
   SLACK_MS,
   stateOf,
   take,
@@ -82,11 +82,11 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
     name: 'admits no owner before the lease has expired, and one soon after',
     run: (harness) =>
       withStores(harness, async (one, other) => {
-        const claim = claimOn(newId(), { leaseMs: SHORT_MS });
+        const claim = claimOn(newId(), { leaseMs: SHORT_LEASE_MS });
         const sentAtMs = performance.now();
         const { fence } = await take(one, claim);
-        const next = await takeWithin(other, claimOn(claim.id), SHORT_MS + SLACK_MS);
-        assert.ok(performance.now() - sentAtMs >= SHORT_MS, 'it came too early');
+        const next = await takeWithin(other, claimOn(claim.id), SHORT_LEASE_MS + SLACK_MS);
+        assert.ok(performance.now() - sentAtMs >= SHORT_LEASE_MS, 'it came too early');
         assert.ok(next.fence > fence && next.takenOver && next.attempt === 2);
       }),
   },

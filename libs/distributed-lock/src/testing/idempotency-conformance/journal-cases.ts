@@ -15,7 +15,16 @@ import {
 
 import { pollUntilDue } from '../poll.js';
 import type { IdempotencyConformanceCase } from './conformance-case.js';
-import { LONG_MS, newId, pause, seeded, SHORT_MS, SLACK_MS, TIMEOUT_MS, withStores } from './actions.js';
+import {
+  LONG_MS,
+  newId,
+  pause,
+  seeded,
+  SHORT_LEASE_MS,
+  SLACK_MS,
+  TIMEOUT_MS,
+  withStores,
+} from './actions.js';
 
 /** As large as real fences, which are times in microseconds. */
 const FENCE = 1_800_000_000_000_001;
@@ -188,9 +197,9 @@ export const journalCases: readonly IdempotencyConformanceCase[] = [
     const [atOnce, later] = [await one.put(newEntry()), await one.put(newEntry())];
     assert.deepEqual(await one.put(closed(atOnce), 0), closed(atOnce));
     assert.equal(await other.get(atOnce.id), null);
-    await one.put(closed(later), SHORT_MS);
-    await other.put({ ...closed(later), fence: FENCE + 1 }, SHORT_MS);
-    await pollUntilDue(SHORT_MS + SLACK_MS, 'the closed entry should have expired by now', async () =>
+    await one.put(closed(later), SHORT_LEASE_MS);
+    await other.put({ ...closed(later), fence: FENCE + 1 }, SHORT_LEASE_MS);
+    await pollUntilDue(SHORT_LEASE_MS + SLACK_MS, 'the closed entry should have expired by now', async () =>
       (await other.get(later.id)) ? undefined : true,
     );
     assert.deepEqual([await other.get(open.id), await other.listed()], [open, [open]]);
@@ -211,9 +220,11 @@ export const journalCases: readonly IdempotencyConformanceCase[] = [
       await pause(TICK_MS);
     }
     assert.deepEqual(await other.takeDue(2), [third, first]);
-    assert.deepEqual(await one.takeDue(2, SHORT_MS), [second]);
-    const again = await pollUntilDue(SHORT_MS + SLACK_MS, 'the entry should have been due again', async () =>
-      (await other.takeDue()).at(0),
+    assert.deepEqual(await one.takeDue(2, SHORT_LEASE_MS), [second]);
+    const again = await pollUntilDue(
+      SHORT_LEASE_MS + SLACK_MS,
+      'the entry should have been due again',
+      async () => (await other.takeDue()).at(0),
     );
     assert.deepEqual([again, await one.takeDue()], [second, []]);
   }),
@@ -240,7 +251,7 @@ export const journalCases: readonly IdempotencyConformanceCase[] = [
   journalCase('lists and counts by the time at which an entry was opened', async (one, other) => {
     const [reopened, oldest] = [await one.put(newEntry()), await one.put(newEntry())];
     const startedAtMs = performance.now();
-    await pause(SHORT_MS);
+    await pause(SHORT_LEASE_MS);
     const middle = await one.put(newEntry());
     await pause(TICK_MS);
     await one.put(closed(reopened));

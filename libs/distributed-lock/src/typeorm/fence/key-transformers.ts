@@ -13,7 +13,10 @@ export function keepsText({ transformer }: TransformedColumn, value: unknown): b
   return hasSameText(value, stored);
 }
 
-/** Tries one value at boot. That finds value objects, prefixes and encryption; {@link keepsText} checks each written key. */
+/**
+ * True if the transformer changes the text of a sample value. This boot check finds value objects, prefixes and encryption.
+ * {@link keepsText} checks the real keys at each write.
+ */
 export function changesSample(column: TransformedColumn, type: string): boolean {
   const sample = type.startsWith('bool') ? true : type === 'uuid' ? SAMPLE_UUID : '42';
   try {
@@ -31,9 +34,9 @@ export function changesSample(column: TransformedColumn, type: string): boolean 
 const SAMPLE_UUID = '5c3dfac6-0b1e-4a7d-9f42-8d6e2b7a1c90';
 
 function hasSameText(one: unknown, other: unknown): boolean {
-  return isPlain(one) && isPlain(other) && canonicalText(String(one)) === canonicalText(String(other));
+  return isScalar(one) && isScalar(other) && canonicalText(String(one)) === canonicalText(String(other));
 }
 
-function isPlain(value: unknown): value is string | number | bigint | boolean {
+function isScalar(value: unknown): value is string | number | bigint | boolean {
   return ['string', 'number', 'bigint', 'boolean'].includes(typeof value);
 }
