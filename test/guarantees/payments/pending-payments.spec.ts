@@ -3,54 +3,13 @@ import { AsyncResource } from 'node:async_hooks';
 
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { describeOnEachDialect, type DatabaseKind } from '../../support/databases.js';
-import { deferred } from '../../support/deferred.js';
+import { describeOnEachDialect } from '../../support/databases.js';
 import { eventually } from '../../support/eventually.js';
-import { exportsOf, poll, wallClock } from './recipe-files.js';
-import { afterTest, boot, QUIET, told } from './shop.js';
+import { seededRandom } from '../../support/seed.js';
+import { QUIET, told } from './shop.js';
+import { DAY, MINUTE, page, start } from './withdrawals.js';
 
-const MINUTE = 60_000;
-const DAY = 24 * 60 * MINUTE;
 const fromOutside = AsyncResource.bind(<T>(work: () => T) => work());
-
-let page: Awaited<ReturnType<typeof exportsOf>>;
-beforeAll(async () => void (page = await exportsOf('docs/pending-payments.md')));
-
-async function start(kind: DatabaseKind = 'sqlite') {
-  const { Bank, PendingPayments, PendingPaymentsModule, Wallet, Withdrawal, Withdrawals } = page;
-  const { skip, restore } = wallClock();
-  afterTest(restore);
-  const transfers = new Map<string, string>();
-  const bank = {
-    send: jest.fn(async (id: string) => (transfers.set(id, 'PENDING'), { status: 'PENDING' })),
-    find: jest.fn(async (id: string) => (transfers.has(id) ? { status: transfers.get(id) } : null)),
-  };
-  const { app, db, ...booted } = await boot({
-    kind,
-    entities: [Wallet, Withdrawal],
-    seed: ({ manager }) => manager.insert(Wallet, { id: 'w', cents: 1_000 }),
-    lockOptions: { strict: '0.7', defaults: { waitMs: 60_000 } },
-    imports: [PendingPaymentsModule],
-    providers: [Withdrawals, { provide: Bank, useValue: bank }],
-  });
-  const flow = app.get(Withdrawals);
-  return {
-    ...booted,
-    bank,
-    transfers,
-    flow,
-    db,
-    tick: () => app.get(PendingPayments).poll(),
-    /** Lets time pass, and settles the rows that are due. */
-    after: (ms: number) => (skip(ms), poll(flow)),
-    skip,
-    withdraw: (requestId = 'a', cents = 300) => flow.start({ subjectId: 'w', requestId, cents }),
-    cents: async () =>
-      (await db.manager.findOneByOrFail<{ id: string; cents: number }>(Wallet, { id: 'w' })).cents,
-    problems: async () =>
-      (await flow.problems()).map(({ problem }: { problem: string }) => problem ?? 'overdue'),
-  };
-}
 
 describeOnEachDialect('a pending payment', (_, kind) => {
   it('is sent once for a double click, released once, and logs nothing', async () => {
@@ -189,21 +148,220 @@ it('does not let a slow look-up hide a newer report', async () => {
   expect([await cents(), await problems()]).toEqual([1_000, []]);
 });
 
-it('settles another row of the same wallet within two ticks while 300 look-ups hang', async () => {
-  const { withdraw, bank, flow, tick, skip } = await start();
-  for (let i = 0; i < 300; i++) await withdraw(`hanging-${i}`, 1);
-  skip(1);
-  const { id } = await withdraw('last');
-  const outage = deferred();
-  bank.find.mockImplementation(async (asked) => {
-    if (asked === id) return { status: 'SUCCEEDED' };
-    await outage.promise;
-    throw new Error('timeout');
+describe('an unknown status', () => {
+  const reports = [{ status: 'UNKNOWN' }, { status: 'succeeded' }, { state: 'paid' }, undefined];
+
+  it.each(reports)(
+    'such as %j from find() releases nothing, is logged once, and is listed until the result',
+    async (report) => {
+      const { withdraw, bank, after, cents, problems, lines, flow } = await start();
+      bank.send.mockRejectedValueOnce(new Error('timeout'));
+      const { id } = await withdraw();
+      lines.length = 0;
+      for (const found of [report, null, report]) {
+        bank.find.mockResolvedValue(found as never);
+        await after(DAY / 100);
+        expect([await cents(), await problems()]).toEqual([700, ['unknown-status']]);
+      }
+      bank.find.mockResolvedValue({ status: 'SUCCEEDED' });
+      expect((await flow.settle(id)).status).toBe('SUCCEEDED');
+      expect([await problems(), lines]).toEqual([[], [expect.stringContaining('unknown-status')]]);
+    },
+  );
+
+  it.each([...reports, null])('such as %j from send() releases nothing', async (report) => {
+    const { withdraw, bank, after, cents, problems } = await start();
+    bank.send.mockResolvedValueOnce(report as never);
+    // A replica of 0.6 would book any other stored status as a failure.
+    expect(await withdraw()).toMatchObject({ status: 'PENDING', providerStatus: 'PENDING' });
+    await after(20 * MINUTE);
+    expect([await cents(), await problems()]).toEqual([700, ['unknown-status']]);
   });
-  afterTest(() => outage.resolve());
-  skip(MINUTE);
-  await tick();
-  await tick();
-  await eventually(async () => expect((await flow.read(id)).status).toBe('SUCCEEDED'));
-  expect(bank.find).toHaveBeenCalledTimes(301);
+
+  it.each([
+    ['DISMISSED', 700],
+    ['FAILED', 1_000],
+  ])('after a confirmation is listed until an operator decides %s', async (decision, left) => {
+    const { withdraw, transfers, after, cents, problems, flow, lines } = await start();
+    const { id } = await withdraw();
+    for (const status of ['SUCCEEDED', 'charged_back']) {
+      transfers.set(id, status);
+      await after(5 * MINUTE);
+    }
+    expect([await cents(), await problems()]).toEqual([700, ['unknown-status']]);
+    await flow.resolve(id, decision);
+    await after(DAY);
+    expect([await cents(), await problems(), lines]).toEqual([
+      left,
+      [],
+      [expect.stringContaining('charged_back')],
+    ]);
+  });
+
+  it('from an operator is rejected', async () => {
+    const { withdraw, flow, cents } = await start();
+    await expect(flow.resolve((await withdraw()).id, 'PAID')).rejects.toThrow('A decision must be');
+    expect(await cents()).toBe(700);
+  });
+});
+
+describe('a problem', () => {
+  it('of an overdue row is logged once, although its look-ups fail', async () => {
+    const { withdraw, bank, after, lines, problems } = await start();
+    await withdraw();
+    bank.find.mockRejectedValue(new Error('unavailable'));
+    for (let i = 0; i < 3; i++) await after(DAY);
+    bank.find.mockResolvedValue({ status: 'PENDING' });
+    for (let i = 0; i < 2; i++) await after(DAY);
+    expect(await problems()).toEqual(['overdue']);
+    bank.find.mockResolvedValue({ status: 'SUCCEEDED' });
+    await after(DAY);
+    expect([await problems(), lines]).toEqual([[], [expect.stringContaining('overdue')]]);
+  });
+
+  it('of a conflict is logged once, and ends when the provider agrees', async () => {
+    const { withdraw, transfers, after, lines, problems } = await start();
+    const { id } = await withdraw();
+    for (const status of ['SUCCEEDED', 'FAILED', 'FAILED']) {
+      transfers.set(id, status);
+      await after(30 * MINUTE);
+    }
+    expect(await problems()).toEqual(['conflict']);
+    transfers.set(id, 'SUCCEEDED');
+    await after(DAY);
+    expect([await problems(), lines]).toEqual([[], [expect.stringContaining('conflict')]]);
+  });
+
+  it('of a request that was not received ends with one retry, but not with another withdrawal', async () => {
+    const { withdraw, bank, flow, lines } = await start();
+    const listed = async () =>
+      (await flow.problems()).map(({ requestId }: { requestId: string }) => requestId);
+    for (const requestId of ['first', 'second']) {
+      bank.send.mockResolvedValueOnce({ status: 'NOT_RECEIVED' });
+      await withdraw(requestId);
+    }
+    await withdraw('other-amount', 100);
+    await withdraw('other-wallet', 300, 'x');
+    expect(await listed()).toEqual(['second']);
+    await withdraw('third');
+    expect([await listed(), lines.length]).toEqual([[], 2]);
+  });
+});
+
+it('keeps the reason of a failure if a look-up omits it', async () => {
+  const { withdraw, bank, flow } = await start();
+  bank.send.mockResolvedValueOnce({ status: 'FAILED', detail: 'declined' } as never);
+  bank.find.mockResolvedValue({ status: 'FAILED' });
+  expect((await flow.settle((await withdraw()).id)).detail).toBe('declined');
+});
+
+describe('a hosted checkout whose response was lost', () => {
+  const PAGE = { status: 'PENDING', detail: 'https://pay.example' };
+  async function lose() {
+    const shop = await start();
+    Object.assign(shop.flow, { isHosted: () => true, callerRetries: true });
+    shop.bank.send.mockRejectedValueOnce(new Error('timeout'));
+    return { ...shop, id: (await shop.withdraw()).id };
+  }
+
+  it('gives its URL to a retry, and is then never given up', async () => {
+    const { withdraw, bank, after, cents } = await lose();
+    bank.find.mockResolvedValueOnce(PAGE);
+    expect(await withdraw()).toMatchObject(PAGE);
+    await after(20 * MINUTE);
+    expect(await cents()).toBe(700);
+  });
+
+  it('is given up after five seconds, and shows no URL if its page appears later', async () => {
+    const { withdraw, bank, skip, flow, id, problems, cents } = await lose();
+    skip(4_999);
+    expect((await withdraw()).status).toBe('PENDING');
+    skip(1);
+    expect([(await withdraw()).status, await cents()]).toEqual(['NOT_RECEIVED', 1_000]);
+    bank.find.mockResolvedValue(PAGE);
+    expect([(await flow.settle(id)).detail, await problems()]).toEqual([null, []]);
+    bank.find.mockResolvedValue({ status: 'SUCCEEDED' });
+    await flow.settle(id);
+    expect(await problems()).toEqual(['conflict']);
+  });
+});
+
+describe('a reused request id', () => {
+  it.each(['PENDING', 'SUCCEEDED', 'FAILED'])(
+    'gets 422 with the current status %s of the earlier try',
+    async (status) => {
+      const { withdraw, transfers } = await start();
+      const { id } = await withdraw('form', 300);
+      transfers.set(id, status);
+      await expect(withdraw('form', 301)).rejects.toMatchObject({ status: 422, response: { id, status } });
+    },
+  );
+
+  // Each form meets random changes of its cart, deploys that add an input field, lost requests and lost responses.
+  it('lets a client that follows the manual pay each form exactly once', async () => {
+    const { bank, transfers, flow, skip } = await start();
+    const random = seededRandom('forms');
+    const chance = (share: number) => random() < share;
+    const pick = (...statuses: string[]) => statuses[Math.floor(random() * statuses.length)]!;
+    bank.send.mockImplementation(async (id) => {
+      if (chance(0.15)) return { status: 'NOT_RECEIVED' };
+      if (chance(0.15)) throw new Error('the request is lost');
+      transfers.set(id, pick('PENDING', 'PENDING', 'SUCCEEDED', 'FAILED', 'in_review'));
+      if (chance(0.3)) throw new Error('the response is lost');
+      return { status: transfers.get(id)! };
+    });
+    flow.abort = async ({ id }: { id: string }) =>
+      transfers.get(id) === 'PENDING' && transfers.set(id, 'FAILED');
+    const payments: number[] = [];
+    for (let form = 0; form < 40; form++) {
+      transfers.clear();
+      const request = { subjectId: 'w', requestId: `${form}-0`, cents: 1 };
+      let status: string | undefined;
+      for (let click = 1; status !== 'SUCCEEDED' && click < 200; click++) {
+        if (chance(0.3)) request.cents = 1 + (request.cents % 20);
+        if (chance(0.2)) Object.assign(request, { [`field${click}`]: 'new' });
+        let told = await flow.start({ ...request }).catch((error: { response: object }) => error.response);
+        if (told.statusCode === 422 && told.status === 'PENDING') told = await flow.cancel(told.id);
+        status = chance(0.3) ? undefined : told.status; // the client's response is lost
+        if (status === 'FAILED' || status === 'NOT_RECEIVED') request.requestId = `${form}-${click}`;
+        skip(random() * 8 * MINUTE);
+        for (const [id, each] of transfers)
+          if (!/SUCCEEDED|FAILED/.test(each) && chance(0.4)) transfers.set(id, pick('SUCCEEDED', 'FAILED'));
+        if (chance(0.5)) await flow.settle(told.id);
+      }
+      payments.push([...transfers.values()].filter((each) => each !== 'FAILED').length);
+    }
+    expect(payments).toEqual(Array(40).fill(1));
+  }, 120_000);
+});
+
+describeOnEachDialect('the outbox', (_, kind) => {
+  it('mails the receipt and pays the seller once, after a crash at COMMIT and one after the payout', async () => {
+    const { withdraw, transfers, flow, db, report, bank } = await start(kind);
+    const { afterSale, runTasks, Task } = page;
+    const sale = await withdraw();
+    transfers.set(sale.id, 'SUCCEEDED');
+    flow.confirm = async (manager: unknown, { id }: { id: string }) => {
+      await afterSale(manager, id);
+      throw new Error('crash before COMMIT');
+    };
+    await expect(flow.settle(sale.id)).rejects.toThrow('before COMMIT');
+    expect(await db.manager.count(Task)).toBe(0);
+    flow.confirm = (manager: unknown, { id }: { id: string }) => afterSale(manager, id);
+    await flow.settle(sale.id); // nothing runs after this commit, as in a crash
+
+    const receipt = jest.fn(async () => undefined);
+    const payout = (id: string) => withdraw(id, 250, 'x');
+    const logged = jest.spyOn(console, 'error').mockImplementation(() => undefined);
+    await runTasks(db.manager, {
+      receipt,
+      payout: (id: string) => payout(id).then(() => Promise.reject(new Error('crash'))),
+    });
+    logged.mockRestore();
+    await db.manager.update(Task, { done: false }, { claim: { untilMs: 0 } }); // the claim expires
+    for (let i = 0; i < 2; i++) await runTasks(db.manager, { receipt, payout });
+    expect(receipt.mock.calls).toEqual([[sale.id]]);
+    expect(bank.send.mock.calls.map((call: unknown[]) => call[1])).toEqual([300, 250]);
+    expect([await db.manager.countBy(Task, { done: false }), await report()]).toEqual([0, QUIET]);
+  });
 });

@@ -28,6 +28,8 @@ export class StripeMock {
   /** One for each of the next requests. */
   readonly faults: Fault[] = [];
   readonly keys: unknown[] = [];
+  /** The paths of the GET requests. */
+  readonly reads: string[] = [];
   readonly objects: StripeObject[] = [];
   refundStatus = 'succeeded';
   readonly #server = createServer((request, response) => void this.#serve(request, response));
@@ -75,6 +77,7 @@ export class StripeMock {
     const parameters = new URLSearchParams((await text(request)) || url.search);
     const fault = this.faults.shift();
     if (request.method === 'POST') this.keys.push(request.headers['idempotency-key']);
+    else this.reads.push(url.pathname);
     if (fault === 'lost') return void request.socket.resetAndDestroy();
     const executed =
       typeof fault === 'number'
@@ -86,13 +89,22 @@ export class StripeMock {
   }
 
   #execute(method: string, path: string, parameters: URLSearchParams): Response {
-    const [, resource, id] = /^\/v1\/(.+?)(?:\/(\w\w_\d+)\/(?:expire|cancel))?$/.exec(path)!;
+    const [, resource, id, action] = /^\/v1\/(.+?)(?:\/(\w\w_\d+)(?:\/(expire|cancel|capture))?)?$/.exec(
+      path,
+    )!;
     const prefix = PREFIXES[resource!]!;
-    if (method === 'GET') return [200, this.#list(prefix, parameters)];
-    if (!id) return this.#create(prefix, parameters);
+    if (!id)
+      return method === 'GET' ? [200, this.#list(prefix, parameters)] : this.#create(prefix, parameters);
     const found = this.get(id);
-    if (!['open', 'requires_action'].includes(found.status)) return error(400, 'invalid_request_error');
-    return [200, Object.assign(found, { status: prefix === 'cs' ? 'expired' : 'canceled', url: null })];
+    if (!found?.id.startsWith(prefix)) return error(404, 'invalid_request_error', 'resource_missing');
+    if (!action) {
+      const expands = parameters.get('expand[0]') === 'payment_intent' && found.payment_intent;
+      return [200, expands ? { ...found, payment_intent: this.get(found.payment_intent) } : found];
+    }
+    if (!['open', 'requires_action', 'requires_capture'].includes(found.status))
+      return error(400, 'invalid_request_error');
+    const status = { expire: 'expired', cancel: 'canceled', capture: 'succeeded' }[action];
+    return [200, Object.assign(found, { status, url: null })];
   }
 
   /** Newest first, and one per page, so that the SDK has to follow the pages. */
@@ -134,11 +146,13 @@ export class StripeMock {
       ];
     }
     if (!return_url) return error(400, 'invalid_request_error');
-    const status = STATUS_OF_METHOD[payment_method!]!;
+    const status =
+      rest['capture_method'] === 'manual' ? 'requires_capture' : STATUS_OF_METHOD[payment_method!]!;
     const next_action =
       status === 'requires_action' ? { redirect_to_url: { url: 'https://challenge.example' } } : null;
     const intent = this.#add(prefix, { ...shared, status, next_action });
-    return status === 'requires_payment_method' ? error(402, 'card_error', 'card_declined') : [200, intent];
+    if (status !== 'requires_payment_method') return [200, intent];
+    return [402, { error: { type: 'card_error', code: 'card_declined', payment_intent: intent } }];
   }
 
   #add(prefix: string, fields: { status: string } & Record<string, unknown>): StripeObject {

@@ -1,4 +1,5 @@
 /* Runs the code of docs/recipes/stripe.md and the official SDK against a local mock. */
+import { unfenced } from 'nestjs-distributed-lock/typeorm';
 import Stripe from 'stripe';
 import request from 'supertest';
 
@@ -18,8 +19,8 @@ beforeAll(async () => {
 });
 afterAll(() => void (process.env = environment));
 
-async function start(sdk: object = {}) {
-  const { Invoice, Payment, Refund, Payments, Refunds, StripeWebhook, stripeOptions } = recipe;
+async function start(sdk: object = {}, code = recipe) {
+  const { Invoice, Payment, Refund, Payments, Refunds, StripeWebhook, stripeOptions } = code;
   const [mock, clock] = [new StripeMock(), wallClock()];
   const stripe = new Stripe('sk_test_mock', { ...stripeOptions, ...sdk, ...(await mock.start()) });
   afterTest(() => mock.stop());
@@ -37,7 +38,7 @@ async function start(sdk: object = {}) {
     db.manager.findOneByOrFail<{ id: string; status: string; intent: string }>(Invoice, { id: '1' });
   let requests = 0;
   return {
-    ...{ mock, payments, refunds, report, invoice },
+    ...{ mock, stripe, db, payments, refunds, report, invoice },
     status: async () => (await invoice()).status,
     pay: (method: string, amount = 500) =>
       payments.start({ subjectId: '1', requestId: `r${++requests}`, amount, customer: 'cus_1', method }),
@@ -165,26 +166,48 @@ it.each([
 
 describe('a refund', () => {
   it('is reserved while it is pending, and released if it fails', async () => {
-    const { mock, pay, refund, deliver, invoice } = await start();
-    await pay('pm_visa');
+    const { mock, pay, payments, refund, deliver } = await start();
+    const paid = await pay('pm_visa');
     mock.refundStatus = 'pending';
     const { providerId } = await refund(300);
     await expect(refund(201)).rejects.toThrow('Conflict');
-    expect(await invoice()).toMatchObject({ refundPending: 300, refunded: 0 });
+    expect(await payments.read(paid.id)).toMatchObject({ refundPending: 300, refunded: 0 });
     await deliver(Object.assign(mock.get(providerId), { status: 'failed' }));
-    expect(await invoice()).toMatchObject({ refundPending: 0, refunded: 0 });
+    expect(await payments.read(paid.id)).toMatchObject({ refundPending: 0, refunded: 0 });
   });
 
   it('is listed if it fails after its success, and an operator takes it back', async () => {
-    const { mock, pay, refund, refunds, after, invoice } = await start();
-    await pay('pm_visa');
+    const { mock, pay, payments, refund, refunds, after } = await start();
+    const paid = await pay('pm_visa');
     const [{ id, providerId }] = [await refund(300), await refund(100)];
-    expect(await invoice()).toMatchObject({ refundPending: 0, refunded: 400 });
+    expect(await payments.read(paid.id)).toMatchObject({ refundPending: 0, refunded: 400 });
     mock.get(providerId).status = 'failed';
     await after(20 * DAY);
     expect(await refunds.problems()).toMatchObject([{ id, problem: 'conflict' }]);
     await refunds.resolve(id, 'FAILED');
-    expect(await invoice()).toMatchObject({ refundPending: 0, refunded: 100 });
+    expect(await payments.read(paid.id)).toMatchObject({ refundPending: 0, refunded: 100 });
+  });
+
+  it('that fails after the invoice was paid again changes only the sums of its own payment', async () => {
+    const { mock, pay, payments, refund, refunds, db } = await start();
+    const first = await pay('pm_visa');
+    const { id, providerId } = await refund(100);
+    await unfenced('reopens it', () => db.manager.update(recipe.Invoice, { id: '1' }, { status: 'OPEN' }));
+    const second = await pay('pm_visa');
+    await refund(500);
+    mock.get(providerId).status = 'failed';
+    await refunds.resolve(id, 'FAILED');
+    expect([await payments.read(first.id), await payments.read(second.id)]).toMatchObject([
+      { refunded: 0 },
+      { refunded: 500 },
+    ]);
+  });
+
+  it("from Stripe's dashboard is neither booked nor listed", async () => {
+    const { stripe, pay, payments, refunds, deliver } = await start();
+    const { id, providerId } = await pay('pm_visa');
+    expect(await deliver(await stripe.refunds.create({ payment_intent: providerId, amount: 100 }))).toBe(201);
+    expect([(await payments.read(id)).refunded, await refunds.problems()]).toEqual([0, []]);
   });
 
   it('is listed if it never arrived', async () => {
@@ -205,4 +228,70 @@ it('books nothing for the event of another application, or for a wrong signature
     expect(await deliver({ ...foreign, metadata })).toBe(201);
   mock.submit(providerId, 'pm_visa');
   expect([await deliver(mock.get(providerId), 'whsec_other'), await status()]).toEqual([400, 'PAYING']);
+});
+
+it('retrieves by id whatever has one', async () => {
+  const { mock, pay, payments, refund, after } = await start();
+  await pay('pm_declined');
+  const session = await pay('checkout');
+  mock.submit(session.providerId, 'pm_visa');
+  await payments.settle(session.id);
+  await refund(100);
+  await after(DAY);
+  expect(mock.reads.sort()).toEqual(
+    ['checkout/sessions/cs_2', 'payment_intents/pi_1', 'payment_intents/pi_3', 'refunds/re_4'].map(
+      (path) => `/v1/${path}`,
+    ),
+  );
+});
+
+it('gives up a lost Checkout request after seconds, and a lost charge only after ten minutes', async () => {
+  const { mock, pay, after, status } = await start();
+  const statuses = [];
+  for (const method of ['checkout', 'pm_visa']) {
+    mock.faults.push('lost');
+    await pay(method);
+    await after(6_000);
+    statuses.push(await status());
+  }
+  expect(statuses).toEqual(['OPEN', 'PAYING']);
+});
+
+it('takes another card in the same form after a failed challenge, without a webhook', async () => {
+  const { mock, payments } = await start();
+  const form = { subjectId: '1', requestId: 'form', amount: 500, customer: 'cus_1' };
+  mock.get((await payments.start({ ...form, method: 'pm_3ds' })).providerId).status =
+    'requires_payment_method';
+  await expect(payments.start({ ...form, method: 'pm_visa' })).rejects.toMatchObject({
+    status: 422,
+    response: { status: 'FAILED' },
+  });
+  await payments.start({ ...form, requestId: 'renewed', method: 'pm_visa' });
+  expect(mock.charges).toEqual([500]);
+});
+
+it('lists a status that Stripe has added', async () => {
+  const { mock, pay, payments, after, status } = await start();
+  mock.get((await pay('pm_sepa')).providerId).status = 'in_review';
+  await after(MINUTE);
+  expect([await status(), await payments.problems()]).toMatchObject([
+    'PAYING',
+    [{ problem: 'unknown-status' }],
+  ]);
+});
+
+it('keeps an authorization pending until it is cancelled, expires or is captured', async () => {
+  const manual = await exportsOf('docs/recipes/stripe.md', (code) =>
+    code.replace('confirm: true,', "$& capture_method: 'manual',"),
+  );
+  const { mock, stripe, pay, payments, after, status } = await start({}, manual);
+  expect((await payments.cancel((await pay('pm_visa')).id)).status).toBe('FAILED');
+  mock.get((await pay('pm_visa')).providerId).status = 'canceled';
+  await after(MINUTE);
+  const { id, providerId } = await pay('pm_visa');
+  await after(MINUTE);
+  expect([await status(), mock.charges]).toEqual(['PAYING', []]);
+  await stripe.paymentIntents.capture(providerId);
+  await payments.settle(id);
+  expect([await status(), mock.charges]).toEqual(['PAID', [500]]);
 });

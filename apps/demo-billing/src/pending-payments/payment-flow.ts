@@ -1,16 +1,17 @@
 // A payment whose result comes later. Its request is sent once. From then on, the provider is only asked for the result.
 import { randomUUID } from 'node:crypto';
 
-import { BadRequestException, ConflictException, Inject, Logger } from '@nestjs/common';
+import { BadRequestException, ConflictException, HttpException, Inject, Logger } from '@nestjs/common';
 import { fingerprintOf, LockService, type KeyInput, type Lease } from 'nestjs-distributed-lock';
-import { unfenced } from 'nestjs-distributed-lock/typeorm';
-import { DataSource, In, IsNull, LessThanOrEqual, Not, type EntityManager } from 'typeorm';
+import { claimBatch, unfenced } from 'nestjs-distributed-lock/typeorm';
+import { DataSource, IsNull, LessThanOrEqual, Not, type EntityManager, type EntityMetadata } from 'typeorm';
 
-import type { PaymentStatus, PendingPayment } from './pending-payment.js';
+import type { PaymentProblem, PaymentStatus, PendingPayment } from './pending-payment.js';
 
 /** What the provider says about one try. */
 export interface ProviderReport {
-  readonly status: PaymentStatus;
+  /** `UNKNOWN`, like any other unexpected value, books nothing and lists the row. */
+  readonly status: PaymentStatus | 'UNKNOWN';
   readonly providerId?: string | undefined;
   readonly detail?: string | undefined;
   /** Replaces the flow's value for this try, as for a direct debit. */
@@ -24,22 +25,28 @@ export type PaymentRequest<Row> = Pick<PendingPayment, 'subjectId' | 'requestId'
 export type Decision = 'SUCCEEDED' | 'FAILED' | 'DISMISSED';
 
 const HOUR = 3_600_000;
+const HOSTED_VISIBLE_AFTER_MS = 5_000;
+const STATUSES: unknown[] = ['PENDING', 'SUCCEEDED', 'FAILED', 'NOT_RECEIVED'];
 
-/** Extend it once per kind of payment. Call its methods outside the subject's lock, and outside transactions. */
+/** Extend it once per entity. Call its methods outside the subject's lock, and outside transactions. */
 export abstract class PaymentFlow<Row extends PendingPayment> {
   @Inject(DataSource) protected readonly db!: DataSource;
   @Inject(LockService) private readonly locks!: LockService;
 
   protected abstract readonly entity: new () => Row;
+  /** The poller's rate for this flow, over all replicas. Stripe allows 25 requests per second and endpoint. */
+  readonly lookUpsPerSecond: number = 5;
   /** The wait before the first look-up. Later waits grow with the row's age. */
   protected readonly pollMs: number = 5_000;
-  /** By then, `find()` shows each request that has arrived. A lost request keeps its reservation for so long. */
+  /** The longest delay until `find()` shows a request. A lost request keeps its reservation for this long. */
   protected readonly visibleAfterMs: number = HOUR / 6;
   protected readonly overdueAfterMs: number = HOUR;
   /** How long a finished row is still looked up, to notice money that comes back or moves late. */
   protected readonly watchMs: number = 30 * 24 * HOUR;
-  /** Set it if a customer or a job starts another try after `NOT_RECEIVED`. Otherwise such a row is a problem. */
+  /** Set it if a customer sees `NOT_RECEIVED` and tries again. Such rows are then only logged. Never for jobs. */
   protected readonly callerRetries: boolean = false;
+
+  #recentRequests = 0;
 
   /** The key in the entity's `@FencedBy`. */
   protected abstract lockOf(subjectId: string): KeyInput;
@@ -56,37 +63,34 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   protected abstract find(row: Row): Promise<ProviderReport | null>;
   /** Asks the provider to stop a pending payment. */
   protected abort?(row: Row): Promise<unknown>;
+  /** True if `send()` only creates a page, so that no money can move until the row has given out its URL. */
+  protected isHosted?(row: Row): boolean;
 
-  /** Reserves, sends the request, and returns the row. A repeated `requestId` only returns its row. */
+  /**
+   * Reserves, sends the request, and returns the row. A repeated `requestId` only returns its row.
+   *
+   * @throws {HttpException} 422 if the `requestId` was used with other data, with that try's `id` and `status`
+   */
   async start(request: PaymentRequest<Row>): Promise<Row> {
     const { subjectId, requestId } = request;
     if (typeof requestId !== 'string' || !/^[!-~]{1,255}$/.test(requestId)) {
       throw new BadRequestException('A request id must have 1 to 255 visible ASCII characters.');
     }
     const fingerprint = fingerprintOf({ ...request });
-    return this.#locked(subjectId, async (lease) => {
-      const repeated = (await this.#rows().findOneBy({ subjectId, requestId })) as Row | null;
-      if (repeated?.fingerprint === fingerprint) return repeated;
-      if (repeated) throw new ConflictException(`The request ${requestId} was made with other data.`);
-
-      const now = this.#now();
-      const row: Row = Object.assign(new this.entity(), request, { id: randomUUID(), fingerprint });
-      row.status = 'PENDING';
-      row.createdAtMs = now;
-      row.checkAtMs = now + this.pollMs;
-      row.overdueAtMs = now + this.overdueAfterMs;
-      row.providerStatus = row.providerId = row.detail = row.problem = row.finishedAtMs = null;
-      await this.db.transaction(async (manager) => {
-        await this.reserve(manager, row);
-        await this.#rows(manager).insert(row);
-      });
-      lease.assertHeld(); // after a pause, a successor may have released the reservation
-      const report = await this.send(row).catch((error: unknown) => this.#warn(row, error));
-      if (report?.status === 'NOT_RECEIVED') this.#warn(row, `not received: ${report.detail ?? ''}`);
-      return report
-        ? this.#change(row, (manager, current) => this.#record(manager, current, report, now))
-        : row;
+    const { row, isNew } = await this.#locked(subjectId, async (lease) => {
+      const earlier = (await this.#rows().findOneBy({ subjectId, requestId })) as Row | null;
+      return { row: earlier ?? (await this.#reserveAndSend(request, fingerprint, lease)), isNew: !earlier };
     });
+    if (isNew) return row;
+
+    const isReused = row.fingerprint !== fingerprint;
+    const needsLookUp = row.status === 'PENDING' && (isReused || row.providerStatus === null);
+    // After a failed look-up, the stored row is the best response. The poller tries again, and logs the error.
+    const current = (needsLookUp ? await this.settle(row.id).catch(() => null) : null) ?? row;
+    if (!isReused) return current;
+    const { id, status } = current;
+    const message = `The request id ${requestId} was used with other data. That try is ${status}.`;
+    throw new HttpException({ statusCode: 422, message, id, status }, 422);
   }
 
   /**
@@ -98,10 +102,10 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     const asked = await this.read(id);
     if (!asked) return null;
     const report = await this.find(asked); // without the lock, so that a slow look-up blocks nobody
-    if (report?.status === 'NOT_RECEIVED') throw new Error('The provider did not take the look-up.');
+    if (report?.status === 'NOT_RECEIVED') throw new Error('The provider did not accept the look-up.');
     const settled = await this.#locked(asked.subjectId, async () => {
       if ((await this.read(id))?.providerStatus !== asked.providerStatus) return null;
-      return this.#change(asked, (manager, row) => this.#record(manager, row, report, askedAtMs));
+      return this.#record(asked, report, askedAtMs);
     });
     return settled ?? this.settle(id); // another report was stored meanwhile, and this one may be older
   }
@@ -109,7 +113,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   /** Asks the provider to stop a try. Check the returned status: it may have succeeded, or still be pending. */
   async cancel(id: string): Promise<Row | null> {
     const row = await this.read(id);
-    if (row?.status === 'PENDING') await this.abort?.(row).catch((error: unknown) => this.#warn(row, error));
+    if (row?.status === 'PENDING') await this.abort?.(row).catch((error) => this.#log('warn', row, error));
     return this.settle(id);
   }
 
@@ -119,9 +123,12 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
    * @throws {ConflictException} the provider has reported another result, or the subject does not allow the booking
    */
   async resolve(id: string, decision: Decision): Promise<Row | null> {
+    if (decision !== 'DISMISSED' && !isFinal(decision)) {
+      throw new BadRequestException('A decision must be SUCCEEDED, FAILED or DISMISSED.');
+    }
     const found = await this.read(id);
     if (!found) return null;
-    await this.settle(id).catch((error: unknown) => this.#warn(found, error));
+    await this.settle(id).catch((error: unknown) => this.#log('warn', found, error));
     const decide = async (manager: EntityManager, row: Row): Promise<void> => {
       const { status, providerStatus } = row;
       if (decision === 'DISMISSED') {
@@ -145,48 +152,114 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return (await this.#rows().find({ where, order: { createdAtMs: 'ASC' } })) as Row[];
   }
 
-  /** Returns the ids of due rows, and postpones them, so that those whose look-up fails go to the back. */
-  async takeDue(take: number): Promise<string[]> {
-    const due = { checkAtMs: LessThanOrEqual(this.#now()) };
-    const rows = await this.#rows().find({
-      select: { id: true },
-      where: due,
-      order: { checkAtMs: 'ASC' },
-      take,
-    });
-    const ids = rows.map(({ id }) => id);
-    if (ids.length === 0) return ids;
-    await unfenced('only postpones look-ups', () =>
-      this.#rows().update({ id: In(ids), ...due }, { checkAtMs: this.#now() + 6 * this.pollMs }),
-    );
-    return ids;
+  /** For the poller: the table that holds this flow's rows. */
+  get entityMetadata(): EntityMetadata {
+    return this.db.getMetadata(this.entity);
   }
 
-  async #record(manager: EntityManager, row: Row, report: ProviderReport | null, askedAtMs: number) {
-    const before = `${row.status} ${row.providerStatus}`;
-    if (report && (isFinal(report.status) || !isFinal(row.providerStatus))) {
-      row.providerStatus = report.status;
-      row.providerId = report.providerId ?? row.providerId;
-      row.detail = report.detail ?? (report.status === 'PENDING' ? row.detail : null);
-    }
-    if (row.status === 'PENDING') {
-      if (report?.overdueAfterMs) row.overdueAtMs = row.createdAtMs + report.overdueAfterMs;
-      // A request that the provider has acknowledged is never released, however long its look-up lags.
-      const isMissing = askedAtMs - row.createdAtMs >= this.visibleAfterMs;
-      const status = row.providerStatus ?? (isMissing ? 'NOT_RECEIVED' : 'PENDING');
-      if (status !== 'PENDING') await this.#book(manager, row, status);
-    }
-    // Only news sets it, so a problem that an operator has dismissed does not return.
-    if (before !== `${row.status} ${row.providerStatus}`) row.problem = this.#problemOf(row);
+  /**
+   * For the poller: returns the ids of up to `limit` due rows, pending ones first. Requests that `start()` has
+   * sent since the last call count against the limit, but leave a fifth of it.
+   */
+  async takeDue(limit: number): Promise<string[]> {
+    const free = Math.max(Math.ceil(limit / 5), limit - this.#recentRequests);
+    this.#recentRequests = 0;
+    // One look-up is left for finished rows, so that a backlog of pending ones hides no returned money.
+    const ids = await this.#claimDue(true, Math.max(1, free - 1));
+    return ids.length < free ? [...ids, ...(await this.#claimDue(false, free - ids.length))] : ids;
+  }
 
+  /** Postpones due rows, so that those whose look-up fails go to the back, and marks the overdue ones. */
+  async #claimDue(isPending: boolean, limit: number): Promise<string[]> {
     const now = this.#now();
-    if (row.finishedAtMs === null) {
-      row.checkAtMs = now + Math.min(this.pollMs + (now - row.createdAtMs) / 4, HOUR);
-    } else {
-      const [waitMs, endMs] = [12 * this.pollMs + now - row.finishedAtMs, row.finishedAtMs + this.watchMs];
-      const isWatched = askedAtMs < endMs && row.providerStatus !== 'NOT_RECEIVED';
-      row.checkAtMs = isWatched ? Math.min(now + waitMs, endMs) : null;
-    }
+    const where = { finishedAtMs: isPending ? IsNull() : Not(IsNull()), checkAtMs: LessThanOrEqual(now) };
+    const order = { checkAtMs: 'ASC' } as const;
+    const postpone = async (rows: PendingPayment[], manager: EntityManager): Promise<string[]> => {
+      for (const row of rows) {
+        const isNewlyOverdue = !row.problem && row.overdueAtMs !== null && row.overdueAtMs <= now;
+        const changes: Partial<PendingPayment> = { checkAtMs: now + 6 * this.pollMs };
+        if (isNewlyOverdue) changes.problem = 'overdue';
+        await unfenced('books nothing', () => this.#rows(manager).update({ ...where, id: row.id }, changes));
+        if (isNewlyOverdue) this.#log('warn', row, 'overdue');
+      }
+      return rows.map(({ id }) => id);
+    };
+    // claimBatch() skips the rows that a frozen replica has locked. SQLite has no row locks.
+    return this.db.options.type.includes('sqlite')
+      ? postpone(await this.#rows().find({ where, order, take: limit }), this.db.manager)
+      : ((await claimBatch(this.#rows(), { where, order, limit }, postpone)) ?? []);
+  }
+
+  async #reserveAndSend(request: PaymentRequest<Row>, fingerprint: string, lease: Lease): Promise<Row> {
+    const now = this.#now();
+    const row: Row = Object.assign(new this.entity(), request, { id: randomUUID(), fingerprint });
+    row.status = 'PENDING';
+    row.createdAtMs = now;
+    row.checkAtMs = now + this.pollMs;
+    row.overdueAtMs = now + this.overdueAfterMs;
+    row.providerStatus = row.providerId = row.detail = row.problem = row.finishedAtMs = null;
+    await this.db.transaction(async (manager) => {
+      await this.reserve(manager, row);
+      await this.#rows(manager).insert(row);
+      await this.#unlistRetried(manager, request);
+    });
+    this.#log('log', row, 'PENDING');
+    lease.assertHeld(); // after a pause, the lock's next owner may have released the reservation
+    this.#recentRequests++;
+    return this.send(row).then(
+      (report) => this.#record(row, report ?? { status: 'UNKNOWN' }, now),
+      (error: unknown) => {
+        this.#log('warn', row, error);
+        return row;
+      },
+    );
+  }
+
+  /** A new try takes one `not-received` try with the same data off the list. If it is lost too, it is listed itself. */
+  async #unlistRetried(manager: EntityManager, request: PaymentRequest<Row>): Promise<void> {
+    const { subjectId } = request;
+    const listed = await this.#rows(manager).findBy({ subjectId, problem: 'not-received' });
+    const retried = listed.find(
+      ({ requestId, fingerprint }) => fingerprint === fingerprintOf({ ...request, requestId }),
+    );
+    if (retried) await this.#rows(manager).update({ id: retried.id, subjectId }, { problem: null });
+  }
+
+  /** Stores a report, and books its result. A null report means that the provider has no such payment. */
+  #record(asked: Row, report: ProviderReport | null, askedAtMs: number): Promise<Row> {
+    const isUnknown = report !== null && !STATUSES.includes(report?.status);
+    const apply = async (manager: EntityManager, row: Row): Promise<void> => {
+      const before = `${row.status} ${row.providerStatus}`;
+      if (isUnknown) {
+        row.providerStatus = 'PENDING'; // the provider knows the request, so it must not count as lost
+        row.providerId = report?.providerId ?? row.providerId;
+      } else if (report) storeReport(row, report);
+
+      if (row.status === 'PENDING') {
+        if (report?.overdueAfterMs) row.overdueAtMs = row.createdAtMs + report.overdueAfterMs;
+        // A request that the provider has acknowledged is never released, however long its look-up lags.
+        const visibleAfterMs = this.isHosted?.(row) ? HOSTED_VISIBLE_AFTER_MS : this.visibleAfterMs;
+        const isLost = askedAtMs - row.createdAtMs >= visibleAfterMs;
+        const status = row.providerStatus ?? (isLost ? 'NOT_RECEIVED' : 'PENDING');
+        if (status !== 'PENDING') await this.#book(manager, row, status);
+      }
+      // A finished row is listed only when a status changes, so a dismissed problem does not return.
+      const hasChanged = before !== `${row.status} ${row.providerStatus}`;
+      if (hasChanged || (row.status === 'PENDING' && report !== null)) {
+        row.problem = isUnknown ? 'unknown-status' : this.#problemOf(row);
+      }
+      row.checkAtMs = this.#nextCheckAtMs(row, askedAtMs);
+    };
+    return this.#change(asked, apply, isUnknown ? JSON.stringify(report) : undefined);
+  }
+
+  /** The waits grow with the row's age. Null ends the look-ups. */
+  #nextCheckAtMs({ createdAtMs, finishedAtMs, providerStatus }: Row, askedAtMs: number) {
+    const now = this.#now();
+    if (finishedAtMs === null) return now + Math.min(this.pollMs + (now - createdAtMs) / 4, HOUR);
+    const endMs = finishedAtMs + this.watchMs;
+    if (askedAtMs >= endMs || providerStatus === 'NOT_RECEIVED') return null;
+    return Math.min(now + 12 * this.pollMs + (now - finishedAtMs), endMs);
   }
 
   async #book(manager: EntityManager, row: Row, status: Exclude<PaymentStatus, 'PENDING'>) {
@@ -198,28 +271,45 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
       await this.confirm(manager, row);
     } else if (previous === 'PENDING') await this.release(manager, row);
     else if (previous === 'SUCCEEDED') {
-      if (!this.reverse)
-        throw new ConflictException(
-          'This flow has no reverse(). Correct the booking, and dismiss the problem.',
-        );
+      if (!this.reverse) throw new ConflictException('There is no reverse(). Book by hand, and dismiss.');
       await this.reverse(manager, row);
     }
   }
 
-  #problemOf({ status, providerStatus }: Row): PendingPayment['problem'] {
-    if (status === 'PENDING') return null;
+  #problemOf(row: Row): PaymentProblem | null {
+    const { status, providerStatus } = row;
+    const isStillOverdue = row.problem === 'overdue' && row.overdueAtMs! <= this.#now();
+    if (status === 'PENDING') return isStillOverdue ? 'overdue' : null;
     if (status === 'SUCCEEDED') return providerStatus === 'FAILED' ? 'conflict' : null;
-    if (providerStatus === 'SUCCEEDED' || providerStatus === 'PENDING') return 'conflict';
+    const isUnusedPage = status === 'NOT_RECEIVED' && this.isHosted?.(row);
+    if (providerStatus === 'SUCCEEDED' || (providerStatus === 'PENDING' && !isUnusedPage)) return 'conflict';
     return status === 'NOT_RECEIVED' && !this.callerRetries ? 'not-received' : null;
   }
 
-  /** Loads, changes and saves a row in one transaction. The database rejects it if the lock has a newer owner. */
-  #change({ id }: Row, apply: (manager: EntityManager, row: Row) => Promise<void>): Promise<Row> {
-    return this.db.transaction(async (manager) => {
+  /** Changes a row in a transaction, and logs the change. The database rejects it if the lock has a newer owner. */
+  async #change(
+    { id, subjectId, fingerprint }: Row,
+    apply: (manager: EntityManager, row: Row) => Promise<void>,
+    unknownReport?: string,
+  ): Promise<Row> {
+    const { before, row } = await this.db.transaction(async (manager) => {
+      // PostgreSQL would wait forever for a subject that a frozen replica has locked, and keep the connection.
+      if (this.db.options.type === 'postgres') await manager.query(`SET LOCAL lock_timeout = '2s'`);
+      // This write locks the row before its subject, so that other pollers skip it if this replica freezes.
+      await this.#rows(manager).update({ id, subjectId }, { fingerprint });
       const row = (await this.#rows(manager).findOneByOrFail({ id })) as Row;
+      const before = { status: row.status, problem: row.problem };
       await apply(manager, row);
-      return this.#rows(manager).save(row);
+      return { before, row: await this.#rows(manager).save(row) };
     });
+    const reason = row.detail && row.providerStatus !== 'PENDING' ? ` (${row.detail})` : ''; // never the URL
+    if (row.problem && row.problem !== before.problem) {
+      const reported = unknownReport ?? `${row.providerStatus ?? 'nothing'}${reason}`;
+      this.#log('warn', row, `${row.problem}: it is ${row.status}, and the provider reports ${reported}`);
+    } else if (row.status !== before.status) {
+      this.#log(row.status === 'NOT_RECEIVED' ? 'warn' : 'log', row, row.status + reason);
+    }
+    return row;
   }
 
   #locked<T>(subjectId: string, work: (lease: Lease) => Promise<T>): Promise<T> {
@@ -234,11 +324,21 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return manager.getRepository<PendingPayment>(this.entity);
   }
 
-  #warn({ id }: Row, error: unknown): void {
-    Logger.warn(`Payment ${id}: ${String(error)}`, this.constructor.name);
+  #log(level: 'log' | 'warn', { id, subjectId }: PendingPayment, message: unknown): void {
+    Logger[level](`Payment ${id} for ${subjectId}: ${String(message)}`, this.constructor.name);
   }
 }
 
-function isFinal(status: PaymentStatus | null): boolean {
+function storeReport(row: PendingPayment, { status, providerId, detail }: ProviderReport): void {
+  if (isFinal(row.providerStatus) && !isFinal(status)) return; // it is older than the stored report
+  row.providerId = providerId ?? row.providerId;
+  // A finished row takes no URL, because the customer could pay there without a reservation.
+  if (status !== 'PENDING' || row.status === 'PENDING') {
+    row.detail = detail ?? (status === row.providerStatus ? row.detail : null);
+  }
+  row.providerStatus = status as PaymentStatus;
+}
+
+function isFinal(status: string | null): boolean {
   return status === 'SUCCEEDED' || status === 'FAILED';
 }

@@ -3,10 +3,13 @@ import { LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, Index, PrimaryColumn } from 'typeorm';
 
 /**
- * `FAILED`: the provider has decided against it, as with a decline or an expired session.
- * `NOT_RECEIVED`: the provider has not taken the request, so it says nothing about the customer.
+ * `FAILED`: the provider has declined it, or it has expired or was cancelled.
+ * `NOT_RECEIVED`: the provider has not accepted the request, as after a 429. It is not the customer's fault.
  */
 export type PaymentStatus = 'PENDING' | 'SUCCEEDED' | 'FAILED' | 'NOT_RECEIVED';
+
+/** Why a row needs an operator. `conflict`: the provider contradicts what is booked. */
+export type PaymentProblem = 'conflict' | 'not-received' | 'overdue' | 'unknown-status';
 
 /** Times are milliseconds since 1970, because date columns differ between databases. */
 @Index(['subjectId', 'requestId'], { unique: true })
@@ -17,17 +20,16 @@ export abstract class PendingPayment {
   @Column('varchar') subjectId!: string;
   @Column('varchar') requestId!: string;
   @Column('varchar') fingerprint!: string;
-  /** What is booked. */
+  /** The status that the application has booked. */
   @Column('varchar') status!: PaymentStatus;
   /** What the provider has reported last. Null until it acknowledges the request. */
   @Column('varchar', { nullable: true }) providerStatus!: PaymentStatus | null;
   @Column('varchar', { nullable: true }) providerId!: string | null;
   /** The URL that the customer must visit, or the reason of a failure. */
   @Column('text', { nullable: true }) detail!: string | null;
-  /** `conflict`: the provider contradicts what is booked. */
-  @Column('varchar', { nullable: true }) @Index() problem!: 'conflict' | 'not-received' | null;
+  @Column('varchar', { nullable: true }) @Index() problem!: PaymentProblem | null;
   @Column('double precision') createdAtMs!: number;
-  /** Null once it is not pending. */
+  /** When a pending row is listed as overdue. Null for a finished row. */
   @Column('double precision', { nullable: true }) @Index() overdueAtMs!: number | null;
   @Column('double precision', { nullable: true }) finishedAtMs!: number | null;
   /** When the poller asks the provider next. */

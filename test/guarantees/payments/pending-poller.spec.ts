@@ -1,0 +1,200 @@
+/* The poller of the pending-payments module: its check at boot, its rate, and rows that must not stop it. */
+import { Injectable } from '@nestjs/common';
+import { lockKey } from 'nestjs-distributed-lock';
+import { FencedBy } from 'nestjs-distributed-lock/typeorm';
+import { ChildEntity, Column, Entity, TableInheritance } from 'typeorm';
+
+import { PaymentFlow } from '../../../apps/demo-billing/src/pending-payments/payment-flow.js';
+import { PendingPayment } from '../../../apps/demo-billing/src/pending-payments/pending-payment.js';
+import { PendingPaymentsModule } from '../../../apps/demo-billing/src/pending-payments/pending-payments.module.js';
+import { describeOnEachDialect } from '../../support/databases.js';
+import { deferred } from '../../support/deferred.js';
+import { eventually } from '../../support/eventually.js';
+import { poll, wallClock } from './recipe-files.js';
+import { afterTest, boot } from './shop.js';
+import { MINUTE, page, start } from './withdrawals.js';
+
+describe('two providers', () => {
+  @Entity()
+  @TableInheritance({ column: { type: 'varchar', name: 'type' } })
+  @FencedBy('invoice:<subjectId>')
+  class Payment extends PendingPayment {
+    @Column('varchar', { nullable: true }) provider?: string;
+  }
+  @ChildEntity()
+  class Card extends Payment {}
+  @ChildEntity()
+  class Debit extends Payment {}
+  @Entity()
+  @FencedBy('invoice:<subjectId>')
+  class Transfer extends PendingPayment {}
+
+  /** Each provider charges, times out, and knows only its own payments. */
+  function flowOn(entity: new () => Payment, name: string, fields = {}) {
+    const charged = new Set<string>();
+    @Injectable()
+    class Flow extends PaymentFlow<Payment> {
+      entity = entity;
+      constructor() {
+        super();
+        Object.assign(this, fields);
+      }
+      lockOf = (id: string) => lockKey('invoice:<id>')({ id });
+      async reserve() {}
+      async confirm() {}
+      async release() {}
+      async send({ id, provider }: Payment): Promise<never> {
+        charged.add(`${provider} ${id}`);
+        throw new Error('timeout');
+      }
+      async find({ id, provider }: Payment) {
+        return charged.has(`${provider} ${id}`) ? ({ status: 'SUCCEEDED' } as const) : null;
+      }
+    }
+    return Object.defineProperty(Flow, 'name', { value: name });
+  }
+  const bootWith = (providers: ReturnType<typeof flowOn>[]) =>
+    boot({
+      entities: [Payment, Card, Debit, Transfer],
+      seed: async () => undefined,
+      imports: [PendingPaymentsModule],
+      providers,
+    });
+
+  it.each([
+    ['one entity', Transfer, Transfer],
+    ['an entity and its subtype', Payment, Card],
+  ])('with a flow each on %s fail the boot', async (_, first, second) => {
+    await expect(bootWith([flowOn(first, 'Cards'), flowOn(second, 'Debits')])).rejects.toThrow(
+      /Cards and Debits share the table.*by a column.*its own entity/,
+    );
+  });
+
+  it.each([
+    ['one flow and a column', [Payment]],
+    ['a table each', [Payment, Transfer]],
+    ['a subtype each', [Card, Debit]],
+  ])('with %s have all payments confirmed', async (_, entities) => {
+    const { skip, restore } = wallClock();
+    afterTest(restore);
+    const classes = entities.map((entity) => flowOn(entity, entity.name));
+    const { app } = await bootWith(classes);
+    const flows = classes.map((each) => app.get(each));
+    const started = [];
+    for (const [index, provider] of ['cards', 'debits'].entries()) {
+      const flow = flows[index % flows.length]!;
+      const data = flow.entity === Transfer ? {} : { provider };
+      started.push({ flow, row: await flow.start({ subjectId: provider, requestId: 'form', ...data }) });
+    }
+    skip(20 * MINUTE);
+    await poll(...flows);
+    const rows = await Promise.all(started.map(({ flow, row }) => flow.read(row.id)));
+    expect(rows).toMatchObject([{ status: 'SUCCEEDED' }, { status: 'SUCCEEDED' }]);
+  });
+
+  it.each([0, -1, NaN, Infinity])('fail the boot with %d look-ups per second', async (lookUpsPerSecond) => {
+    await expect(bootWith([flowOn(Transfer, 'Cards', { lookUpsPerSecond })])).rejects.toThrow(
+      'Set Cards.lookUpsPerSecond to 0.5 or more',
+    );
+  });
+});
+
+describe('a tick', () => {
+  async function withDueRows(count: number) {
+    const shop = await start();
+    const ids: string[] = [];
+    for (let i = 0; i < count; i++) {
+      ids.push((await shop.withdraw(`r${i}`, 1)).id);
+      shop.skip(1);
+    }
+    await shop.flow.takeDue(10); // nothing is due yet, and it counts the requests above
+    shop.skip(MINUTE);
+    return { ...shop, ids };
+  }
+
+  it('has ten look-ups, nine for pending rows, and the next tick goes on while those hang', async () => {
+    const { bank, flow, tick, ids } = await withDueRows(15);
+    const outage = deferred();
+    afterTest(() => outage.resolve());
+    bank.find.mockImplementation(async (id) => {
+      if (id === ids.at(-1)) return { status: 'SUCCEEDED' };
+      await outage.promise;
+      throw new Error('timeout');
+    });
+    const takeDue = jest.spyOn(flow, 'takeDue');
+    await tick();
+    await eventually(() => expect(bank.find.mock.calls.flat()).toEqual(ids.slice(0, 9)));
+    await tick();
+    await eventually(async () => expect((await flow.read(ids.at(-1))).status).toBe('SUCCEEDED'));
+    expect([takeDue.mock.calls, bank.find.mock.calls.length]).toEqual([[[10], [10]], 15]);
+  });
+
+  it('yields to the requests of customers, but never stops', async () => {
+    const { flow, withdraw } = await withDueRows(25);
+    const taken = [];
+    for (const requests of [4, 12, 0]) {
+      for (let i = 0; i < requests; i++) await withdraw(`${requests}-${i}`, 1);
+      taken.push((await flow.takeDue(10)).length);
+    }
+    expect(taken).toEqual([5, 1, 9]);
+  });
+
+  it('takes pending rows before finished ones that have waited longer, but one of those too', async () => {
+    const { flow, transfers, ids, skip, withdraw } = await withDueRows(10);
+    for (const id of ids) await flow.settle((transfers.set(id, 'SUCCEEDED'), id));
+    skip(5 * MINUTE);
+    const pending = [];
+    for (let i = 0; i < 10; i++) pending.push((await withdraw(`new-${i}`, 1)).id);
+    await flow.takeDue(0);
+    skip(MINUTE);
+    const taken: string[] = await flow.takeDue(10);
+    expect(taken.map((id) => ids.includes(id))).toEqual([...Array(9).fill(false), true]);
+  });
+
+  it('logs a row that keeps failing once', async () => {
+    const { bank, tick, skip, lines } = await withDueRows(1);
+    bank.find.mockRejectedValue(new Error('unavailable'));
+    for (let calls = 1; calls <= 3; calls++) {
+      await tick();
+      await eventually(() => expect(bank.find).toHaveBeenCalledTimes(calls));
+      skip(MINUTE);
+    }
+    expect(lines).toEqual([expect.stringContaining('unavailable')]);
+  });
+});
+
+describeOnEachDialect('a replica that freezes in its booking', (_, kind) => {
+  (kind === 'sqlite' ? it.skip : it)('delays only its own row', async () => {
+    const { flow, withdraw, transfers, skip, db } = await start(kind);
+    const [frozen, other] = [await withdraw('a', 1, 'w'), await withdraw('a', 1, 'x')];
+    for (const { id } of [frozen, other]) transfers.set(id, 'SUCCEEDED');
+    skip(MINUTE);
+    const [reached, thaw] = [deferred(), deferred()];
+    flow.confirm = async (_: unknown, { id }: { id: string }) =>
+      id === frozen.id && (reached.resolve(), thaw.promise);
+    const booking = flow.settle(frozen.id);
+    await reached.promise;
+    const taken = await flow.takeDue(10);
+    thaw.resolve();
+    await booking;
+    expect(taken).toEqual([other.id]);
+    expect(await db.manager.countBy(page.Withdrawal, { status: 'SUCCEEDED' })).toBe(1);
+  });
+
+  (kind === 'postgres' ? it : it.skip)(
+    'does not keep the connection of a booking that waits for its wallet',
+    async () => {
+      const { flow, withdraw, transfers, db, cents } = await start(kind);
+      const { id } = await withdraw();
+      transfers.set(id, 'FAILED');
+      const frozen = db.createQueryRunner();
+      await frozen.startTransaction();
+      await frozen.query(`SELECT 1 FROM wallet WHERE id = 'w' FOR UPDATE`);
+      const error = await flow.settle(id).catch(String);
+      await frozen.rollbackTransaction();
+      await frozen.release();
+      await flow.settle(id);
+      expect([error, await cents()]).toEqual([expect.stringContaining('lock timeout'), 1_000]);
+    },
+  );
+});
