@@ -8,6 +8,7 @@ import {
   Module,
   Scope,
   type INestApplicationContext,
+  type DynamicModule,
   type Provider,
 } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -19,6 +20,7 @@ import {
   LockService,
   memoryStore,
   ScheduledJobs,
+  type DistributedLockModuleOptions,
   type LockStore,
 } from 'nestjs-distributed-lock';
 
@@ -35,9 +37,14 @@ let runs: unknown[];
 let log: string[];
 const apps = new Set<INestApplicationContext>();
 
+type ReplicaOptions = Partial<DistributedLockModuleOptions> & {
+  scheduler?: readonly DynamicModule[];
+  instrument?: { instanceDecorator: typeof instanceDecorator };
+};
+
 async function replica(
   providers: Provider[],
-  { scheduler = [ScheduleModule.forRoot()], instrument = undefined as unknown, ...options } = {} as any,
+  { scheduler = [ScheduleModule.forRoot()], instrument, ...options }: ReplicaOptions = {},
 ) {
   @Module({ imports: [...scheduler, DistributedLockModule.forRoot({ store, ...options })], providers })
   class App {}
@@ -74,7 +81,10 @@ const fail = () => Promise.reject(new Error('supplier unavailable'));
 const isDone = async () => (await outsider.show(`${TICK} done`)).holder !== null;
 
 beforeEach(() => {
-  jest.useFakeTimers({ now: new Date('2026-03-02T09:59:58.900Z'), doNotFake: ['nextTick', 'queueMicrotask'] });
+  jest.useFakeTimers({
+    now: new Date('2026-03-02T09:59:58.900Z'),
+    doNotFake: ['nextTick', 'queueMicrotask'],
+  });
   [store, runs, log] = [memoryStore(), [], []];
   store.close = () => Promise.resolve();
   outsider = new LockService({ stores: { default: store } });

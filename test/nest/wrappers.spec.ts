@@ -2,7 +2,16 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Controller, Logger, Module, Param, Post, type INestApplication } from '@nestjs/common';
+import {
+  Controller,
+  Logger,
+  Module,
+  Param,
+  Post,
+  type DynamicModule,
+  type INestApplication,
+  type Type,
+} from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { Cron, Interval, ScheduleModule } from '@nestjs/schedule';
 import { WebSocketGateway } from '@nestjs/websockets';
@@ -90,7 +99,7 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
       });
   }
 
-  function moduleOf(type: any, imports: any[], controllers: any[] = []) {
+  function moduleOf(type: Type | null, imports: DynamicModule[], controllers: Type[] = []) {
     // Under instrumentation, an alias has its own proxy of the same instance.
     const providers = type ? [type, { provide: 'alias', useExisting: type }] : [];
     @Module({ imports, providers, controllers })
@@ -98,7 +107,7 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
     return App;
   }
 
-  async function boot(type: any, ...imports: any[]) {
+  async function boot(type: Type, ...imports: DynamicModule[]) {
     const all = imports.length > 0 ? imports : [locksModule()()];
     const app = await NestFactory.createApplicationContext(moduleOf(type, all), options);
     apps.push(app);
@@ -288,7 +297,9 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
       @Above
       @Locked('invoice:<id>')
       @Below
-      async settle(id: string, @IdempotencyKey() _key?: string) {}
+      async settle(id: string, @IdempotencyKey() _key?: string) {
+        return id;
+      }
     }
     await expect(boot(Unfilled)).rejects.toThrow('nothing would fill it');
   });
@@ -306,7 +317,9 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
       @Above
       @Locked('invoice:<id>')
       @Below
-      async book(id: string) {}
+      async book(id: string) {
+        return id;
+      }
     }
     const rejections = await boot(Deadlock).then(
       () => [],
@@ -325,14 +338,14 @@ it('a timeout above ours keeps the lock and the key until the method has ended',
     @TimeLimit(50)
     @Idempotent('order:<id>')
     async order(id: string) {
-      started.push('order');
+      started.push(`order ${id}`);
       await slowCall.promise;
     }
 
     @TimeLimit(50)
     @Locked('invoice:<id>')
     async settle(id: string) {
-      started.push('settle');
+      started.push(`settle ${id}`);
       await slowCall.promise;
     }
   }
@@ -344,5 +357,5 @@ it('a timeout above ours keeps the lock and the key until the method has ended',
   for (let call = 0; call < 2; call += 1) await Promise.allSettled([shop.order('1'), shop.settle('1')]);
   const whileRunning = started.toSorted();
   slowCall.resolve();
-  expect(whileRunning).toEqual(['order', 'settle']);
+  expect(whileRunning).toEqual(['order 1', 'settle 1']);
 });

@@ -21,8 +21,7 @@ const LIFECYCLE = Symbol('lifecycle');
 export function admitDisconnects(modules: ModulesContainer, lifecycle: Lifecycle): void {
   for (const { metatype, instance } of providersOf(modules)) {
     if (typeof metatype !== 'function' || !isGateway(metatype)) continue;
-    if (instance)
-      Reflect.defineProperty(instance as object, LIFECYCLE, { value: lifecycle, configurable: true });
+    if (instance) Reflect.defineProperty(instance, LIFECYCLE, { value: lifecycle, configurable: true });
     const prototype = metatype.prototype as { handleDisconnect?: Handler };
     const handler = prototype.handleDisconnect;
     if (handler && !wrappers.has(handler)) prototype.handleDisconnect = admitted(handler);

@@ -119,11 +119,12 @@ class TickAttempts {
     return this.#interruptions.has(error);
   }
 
-  add(args: readonly unknown[], proceed: Proceed): Promise<unknown> {
-    // A late retry must not look like a success.
-    // eslint-disable-next-line @typescript-eslint/prefer-promise-reject-errors -- whatever the job has thrown
-    if (this.#state === 'ended')
-      return this.#failure ? Promise.reject(this.#failure.error) : Promise.resolve();
+  async add(args: readonly unknown[], proceed: Proceed): Promise<unknown> {
+    if (this.#state === 'ended') {
+      // A late retry must not look like a success.
+      if (this.#failure) throw this.#failure.error;
+      return undefined;
+    }
     // The attempt keeps the async context that its decorators have set, such as a transaction.
     const start = AsyncResource.bind<Start, undefined>((held, check) => held.enter(() => proceed(check)));
     // A timeout may expire several times while a standby waits. If that takes over, it runs only the newest attempt.
