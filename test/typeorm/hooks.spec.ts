@@ -1,6 +1,9 @@
 // What the guard does if TypeORM or the driver does not call one of its hooks.
 
-import { SelectQueryBuilder, UpdateQueryBuilder } from 'typeorm';
+import { Test } from '@nestjs/testing';
+import { DistributedLockModule } from 'nestjs-distributed-lock';
+import { DistributedLockTypeOrmModule, type GuardOptions } from 'nestjs-distributed-lock/typeorm';
+import { DataSource, RelationQueryBuilder, SelectQueryBuilder, UpdateQueryBuilder } from 'typeorm';
 import { Broadcaster } from 'typeorm/subscriber/Broadcaster.js';
 
 import { describeOnEachDatabase } from '../support/databases.js';
@@ -22,6 +25,9 @@ function rename(type: { prototype: object }, method: string, callers: readonly s
   }
 }
 
+/** Without `strict`, a missing hook only logs an error. */
+const LENIENT = { strict: false } as const;
+
 const silence = (method: string) =>
   jest.spyOn(Broadcaster.prototype as unknown as Methods, method).mockImplementation();
 
@@ -35,7 +41,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
   afterEach(() => jest.restoreAllMocks());
 
   async function warningsOfFirstLock(owner?: Owner) {
-    const { locks } = owner ?? (await owners.add());
+    const { locks } = owner ?? (await owners.add(LENIENT));
     await locks.withLock('invoice:1', () => undefined);
     return warnings.mock.calls.map(([text]) => String(text)).filter((text) => /Install .*TypeORM/.test(text));
   }
@@ -72,6 +78,11 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
       () => rename(SelectQueryBuilder, 'executeEntitiesAndRawResults', ['getRawAndEntities']),
       'updates may be lost',
     ],
+    [
+      'createEntityManager',
+      () => rename(DataSource, 'createEntityManager', ['createQueryRunner']),
+      'statements of one call',
+    ],
   ])('names the lost guarantee if TypeORM does not call %s', async (hook, remove, guarantee) => {
     remove();
     const logged = await warningsOfFirstLock();
@@ -79,8 +90,30 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     expect(logged[0]).toContain(guarantee);
   });
 
+  it('names the lost guarantee if it cannot recognise the builder of a relation', async () => {
+    const { prototype } = RelationQueryBuilder;
+    const member = Object.getOwnPropertyDescriptor(prototype, 'addAndRemove')!;
+    Reflect.deleteProperty(prototype, 'addAndRemove');
+    const logged = await warningsOfFirstLock().finally(() =>
+      Object.defineProperty(prototype, 'addAndRemove', member),
+    );
+    expect(logged).toEqual([expect.stringContaining('did not call relation().add, relation().remove. ')]);
+  });
+
+  it('names the lost guarantee if TypeORM reads its query cache in another way', async () => {
+    expect(await warningsOfFirstLock(await owners.add(LENIENT, { cache: true }))).toEqual([]);
+    const prototype = SelectQueryBuilder.prototype as unknown as Methods;
+    const load = prototype['loadRawResults']!;
+    jest.spyOn(prototype, 'loadRawResults').mockImplementation(function (this: Methods, ...args) {
+      return load.apply(this['cache']!(false), args);
+    });
+    expect(await warningsOfFirstLock(await owners.add(LENIENT, { cache: true }))).toEqual([
+      expect.stringContaining('did not call getFromCache, storeInCache. '),
+    ]);
+  });
+
   it('names the lost guarantee if statements go past the guard', async () => {
-    const owner = await owners.add();
+    const owner = await owners.add(LENIENT);
     const { driver } = owner.dataSource;
     owner.dataSource.createQueryRunner = jest.fn((mode = 'master') => {
       const runner = (Object.getPrototypeOf(driver) as typeof driver).createQueryRunner.call(driver, mode);
@@ -92,7 +125,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
   });
 
   it('names the lost guarantee if the driver hides the response to COMMIT', async () => {
-    const { dataSource, locks } = await owners.add();
+    const { dataSource, locks } = await owners.add(LENIENT);
     const pool = (dataSource.driver as unknown as { master: NodeJS.EventEmitter }).master;
     pool.on('acquire', (client: Methods) => {
       const query = (Object.getPrototypeOf(client) as Methods)['query']!.bind(client);
@@ -124,4 +157,29 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
       expect(await dataSource.manager.countBy(Label, { name: 'lost' })).toBe(0);
     },
   );
+
+  // These come last, because an application takes the warnings of the process for its logger.
+  it.each<['0.6' | '0.7', GuardOptions['mode'], RegExp]>([
+    ['0.7', 'enforce', /^strict: '0.7' rejects TYPEORM_HOOK_MISSING\. .* did not call afterInsert\. /],
+    ['0.7', 'observe', /^booted$/],
+    ['0.6', 'enforce', /^booted$/],
+  ])('decide the boot under strict: %j in mode %s, if one is missing', async (strict, mode, expected) => {
+    silence('broadcastAfterInsertEvent');
+    const { dataSource } = await owners.add({ plain: true });
+    const providers = [{ provide: DataSource, useValue: dataSource }];
+    const app = await Test.createTestingModule({
+      imports: [
+        { module: class Database {}, global: true, providers, exports: [DataSource] },
+        DistributedLockModule.forRoot({ store: 'memory:', strict }),
+        DistributedLockTypeOrmModule.forRoot({ mode }),
+      ],
+    }).compile();
+    app.useLogger(false);
+    const outcome = await app.init().then(
+      () => 'booted',
+      (error: Error) => error.message,
+    );
+    await app.close().catch(() => undefined); // after a failed boot, Nest throws its error again
+    expect(outcome).toMatch(expected);
+  });
 });

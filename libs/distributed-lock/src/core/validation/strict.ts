@@ -43,7 +43,14 @@ const RULES_OF_0_6: readonly WarningCode[] = [
 export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>> = {
   '0.5': RULES_OF_0_5,
   '0.6': RULES_OF_0_6,
-  '0.7': [...RULES_OF_0_6, 'JOB_NOT_ARMED', 'SCHEDULE_UNREADABLE'],
+  '0.7': [
+    ...RULES_OF_0_6,
+    'COMMIT_UNCHECKED',
+    'JOB_NOT_ARMED',
+    'QUEUE_HOOK_MISSING',
+    'SCHEDULE_UNREADABLE',
+    'TYPEORM_HOOK_MISSING',
+  ],
 };
 export const NEWEST_STRICT: StrictVersion = '0.7';
 
