@@ -193,7 +193,8 @@ function sentinelConnection(
   }
   const sharesLogin = sharesLoginWithSentinels(access);
   const client = new IoRedis({
-    // The sentinel that reveals the need for a login gets a second attempt in the same round.
+    // Each sentinel is listed twice. If one responds with NOAUTH, the handler below adds the login, and ioredis tries
+    // that sentinel again without a pause.
     sentinels: sharesLogin ? [...sentinels, ...sentinels] : sentinels,
     name,
     ...access,
@@ -203,7 +204,7 @@ function sentinelConnection(
     sentinelRetryStrategy: reconnectDelayMs,
     sentinelCommandTimeout: CONNECT_TIMEOUT_MS,
   });
-  // Only on demand: a sentinel without users rejects a login.
+  // The login is sent only after a sentinel has asked for one, because a sentinel without users rejects it.
   client.on('sentinelError', (error: Error) => {
     if (sharesLogin && error.message.includes('NOAUTH'))
       Object.assign(client.options, { sentinelUsername: access.username, sentinelPassword: access.password });
@@ -237,6 +238,11 @@ interface ClusterClient extends RedisClient {
 
 /** Wraps the application's client. The application's settings decide how it connects, queues and retries. */
 function borrowedConnection(client: RedisClient, tls: ConnectionOptions | undefined): RedisConnection {
+  if (isNodeRedis(client))
+    throw new LockConfigInvalidError(
+      'The given client is one of node-redis (the package "redis"), which is not supported. Pass an ioredis client, or ' +
+        'set the URL of the server instead: store: "redis://localhost:6379".',
+    );
   const { options } = client as {
     readonly options?: RedisOptions & { readonly redisOptions?: RedisOptions };
   };
@@ -260,6 +266,19 @@ function borrowedConnection(client: RedisClient, tls: ConnectionOptions | undefi
     };
   }
   return { ...own, openSubscriber: () => subscriberOf(client) };
+}
+
+/**
+ * node-redis has `EVALSHA` and `evalSha` but no `evalsha`, and its `eval` takes other arguments. The legacy mode of
+ * version 4 has `evalsha`, but returns no promise.
+ */
+function isNodeRedis(client: RedisClient): boolean {
+  const { EVALSHA, evalsha, options } = client as {
+    readonly EVALSHA?: unknown;
+    readonly evalsha?: unknown;
+    readonly options?: { readonly legacyMode?: boolean };
+  };
+  return typeof EVALSHA === 'function' && (typeof evalsha !== 'function' || options?.legacyMode === true);
 }
 
 /** When a login fails, ioredis rejects pending commands with an error that contains the password. */
@@ -301,9 +320,9 @@ function subscriberOfCluster(cluster: ClusterClient): RedisSubscriber | undefine
 
 const CONNECT_TIMEOUT_MS = 2_000;
 const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
-/** Reconnecting costs more than waiting for a slow server. */
+/** A connection is dropped only after this long without a reply, because reconnecting costs more than waiting. */
 const MIN_REPLY_TIMEOUT_MS = 1_000;
-/** A graceful close hangs on an unresponsive server. */
+/** The socket is destroyed this long after `disconnect()`, because an unresponsive server never closes its side. */
 const DISCONNECT_TIMEOUT_MS = 500;
 
 /**
@@ -356,7 +375,7 @@ class ManagedConnection implements RedisConnection {
 
   async send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
     if (this.client.status !== 'ready') await this.#connecting.ready(timeoutMs);
-    const reply = command(this.client); // sent before the timer is set, which takes time as well
+    const reply = command(this.client); // Sent first, so that creating the timer does not delay it.
     // Without a reply the connection may be half-open, which TCP detects only minutes later.
     const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_REPLY_TIMEOUT_MS), () => this.#drop());
     try {
