@@ -16,7 +16,6 @@ import {
   type LockDefaults,
   type LockStore,
   readStrict,
-  type StrictVersion,
 } from '../core/index.js';
 import { IDEMPOTENCY_DEFAULT_RULES, PURGE_PERIOD_RULE } from '../idempotency/index.js';
 import type { IdempotencyModuleOptions } from './methods/app-services.js';
@@ -33,7 +32,7 @@ export interface DistributedLockOptions {
    * Rejects the common mistakes that can lose data, instead of warning of them. The value names a set of rules that never
    * changes. An explicit option wins over a rule. Default: none, so that existing programs keep working.
    */
-  readonly strict?: StrictVersion | false | undefined;
+  readonly strict?: '0.5' | '0.6' | '0.7' | false | undefined; // not `StrictVersion`, so that a compiler error lists the sets
   /** More stores by name, for `@Locked(key, { store: 'name' })`. */
   readonly stores?: Readonly<Record<string, StoreSource>>;
   /**
@@ -81,7 +80,7 @@ export type StoreSource = string | StoreUrl | LockStore | (() => LockStore);
 export interface StaticLockOptions {
   /** `false` leaves this library's errors to your own exception filter. See `toHttpException()`. Default true. */
   readonly filter?: boolean;
-  /** `false` gives your catch-all filters this library's 4xx errors as they are, instead of as an `HttpException`. Default true. */
+  /** `false` gives your catch-all filters this library's 4xx errors and busy locks as they are, instead of as an `HttpException`. Default true. */
   readonly convertErrors?: boolean;
 }
 

@@ -153,12 +153,16 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
 }
 
 /**
- * These run step 1, and start steps 2 and 5. Nest orders hooks by the distance of their module, and its versions differ
- * in the direction, so one of the two is always first, and the other last.
+ * These run step 1, and start steps 2 and 5. Nest orders hooks by the distance of their module from the root, ascending
+ * or descending depending on its version. With one module at each extreme, one always runs first and the other last.
  */
-export const SHUTDOWN_MODULES: readonly Type[] = [shutdownModuleAt(-Infinity), shutdownModuleAt(Infinity)];
+export const SHUTDOWN_MODULES: readonly Type[] = [
+  shutdownModuleAt(-Infinity, 'LockShutdownOuterModule'),
+  shutdownModuleAt(Infinity, 'LockShutdownInnerModule'),
+];
 
-function shutdownModuleAt(distance: number): Type {
+/** @param name what Nest logs for the module at boot */
+function shutdownModuleAt(distance: number, name: string): Type {
   @Module({})
   class LockShutdownModule
     implements OnApplicationBootstrap, OnModuleDestroy, BeforeApplicationShutdown, OnApplicationShutdown
@@ -188,5 +192,5 @@ function shutdownModuleAt(distance: number): Type {
       return this.lifecycle.close();
     }
   }
-  return LockShutdownModule;
+  return Object.defineProperty(LockShutdownModule, 'name', { value: name });
 }

@@ -27,6 +27,7 @@ export function requireKey(key: unknown): string {
 export function describeValue(value: unknown): string {
   if (value === '') return 'an empty string';
   if (value === null || value === undefined || typeof value === 'number') return String(value);
+  if (Object.prototype.toString.call(value) === '[object Date]') return 'a Date';
   return `a value of type ${typeof value}`;
 }
 
@@ -77,7 +78,7 @@ export function canonicalText(text: string): string {
   return joined.length < UUID_LENGTH ? joined : joined.replace(UUID, (uuid) => uuid.toLowerCase());
 }
 
-/** NFC, except where NFC decomposes a character, as in Bengali: the row is stored with the composed character. */
+/** Normalizes to NFC, but keeps a character that NFC would split, as in Bengali, because the row has it unsplit. */
 function joinParts(parts: string): string {
   const joined = parts.normalize('NFC');
   return joined.length > parts.length ? parts : joined;

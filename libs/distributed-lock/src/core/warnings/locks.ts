@@ -39,6 +39,14 @@ export const LOCK_WARNINGS = {
       'share one key.',
     fix: ({ meant }: Values<'meant'>) => `Write '${meant}'.`,
   },
+  KEY_VALUE_IS_DATE: {
+    title: 'A key names a value that is declared as a Date',
+    message: ({ place, placeholder }: Values<'place' | 'placeholder'>) =>
+      `${place}: <${placeholder}> is declared as a Date. A key cannot contain one, so such a call fails with LOCK_KEY_INVALID.`,
+    fix:
+      'Use a key function that chooses the precision. For one key per UTC day: ' +
+      '(day: Date) => `report:${day.toISOString().slice(0, 10)}`.',
+  },
   KEY_WRITTEN_BY_HAND: {
     title: 'A hand-written key and a template give one resource two locks',
     message: ({ key, template, rendered }: Values<'key' | 'template' | 'rendered'>) =>

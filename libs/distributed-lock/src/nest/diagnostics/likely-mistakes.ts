@@ -2,10 +2,11 @@
 // production too.
 
 import { type KeyTemplate, raise, warn, type Warning, warningOf } from '../../core/index.js';
+import { parameterTypesOf } from '../idempotent/argument-classes.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';
 import { isLocked } from '../locked/locked-call.js';
-import { withComputedDefaults } from '../methods/method-key.js';
-import { readMethodSource, type DecoratedMethod } from '../methods/method-source.js';
+import { destructuredPlaceholder, placeholdersOf, withComputedDefaults } from '../methods/method-key.js';
+import { readMethodSource, type DecoratedMethod, type Parameter } from '../methods/method-source.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 
 /** Below this, a duration was probably meant as seconds. */
@@ -29,6 +30,9 @@ export function warnOfMethod(method: DecoratedMethod): void {
     const parameters = readMethodSource(method)?.parameters;
     for (const { source } of withComputedDefaults(template, { ...method, parameters }))
       warn('KEY_DEFAULT_UNKNOWN', { place, placeholder: source });
+    for (const { source, path } of template.placeholders)
+      if (declaredTypeOf(path, method, parameters) === Date)
+        warn('KEY_VALUE_IS_DATE', { place, placeholder: source });
   }
   if (isLocked(method)) warnOfSeconds(place, 'ttlMs', method.options.ttlMs);
   if (isIdempotent(method)) warnOfSeconds(place, 'leaseMs', method.options.leaseMs);
@@ -41,6 +45,21 @@ export function missedPlaceholdersOf(method: DecoratedMethod): readonly Warning[
       ? warningOf('KEY_PLACEHOLDER_MISSED', { place: placeOf(method), template: template.text, meant })
       : [];
   });
+}
+
+/** The type that the compiler has emitted for a placeholder's value. A property has one only if it is decorated. */
+function declaredTypeOf(
+  [head, ...properties]: readonly string[],
+  method: DecoratedMethod,
+  parameters: readonly Parameter[] = [],
+): unknown {
+  const types = parameterTypesOf(method);
+  let type = types.find((_, index) => head === String(index) || head === parameters[index]?.name);
+  for (const name of properties) {
+    const { prototype } = Object(type) as { readonly prototype?: object };
+    type = prototype && Reflect.getMetadata('design:type', prototype, name);
+  }
+  return type;
 }
 
 function placeOf({ decorator, label }: DecoratedMethod): string {
@@ -72,7 +91,8 @@ export function missedPlaceholder(
   { text, placeholders }: KeyTemplate,
   method: DecoratedMethod,
 ): string | undefined {
-  const names = readMethodSource(method)?.parameters.map(({ name }) => name) ?? [];
+  const parameters = readMethodSource(method)?.parameters ?? [];
+  const names = parameters.map(({ name }) => name);
   const isParameter = (path: string): boolean => names.includes(path.split('.')[0] ?? '');
   let position = 0;
   let meant = text.replace(FOREIGN_PLACEHOLDER, (found, prefixed?: string, enclosed?: string, at = 0) => {
@@ -80,7 +100,10 @@ export function missedPlaceholder(
     if (text[(at as number) - 1] === '<') return found;
     if (isParameter(path)) return `<${path}>`;
     const isRouteParameter = found.startsWith(':') && text[(at as number) - 1] === '/';
-    return isRouteParameter && position < names.length ? `<${names[position++] ?? position - 1}>` : found;
+    const parameter = parameters[position];
+    if (!isRouteParameter || !parameter) return found;
+    const [byPosition] = placeholdersOf(parameter, position++);
+    return `<${destructuredPlaceholder(path, parameters) ?? byPosition}>`;
   });
   if (meant === text && placeholders.length === 0)
     meant = text.replace(BARE_ID, (path) => (isParameter(path) ? `<${path}>` : path));

@@ -18,7 +18,7 @@ import {
   type Placeholder,
 } from '../../core/index.js';
 import type { DecoratedMethod, Parameter } from './method-source.js';
-import { hasComputedDefault, valueWithDefaults } from './parameter-defaults.js';
+import { destructuredProperties, hasComputedDefault, valueWithDefaults } from './parameter-defaults.js';
 
 /**
  * The key of a decorator: a template such as `'invoice:<id>'`, a `lockKey()`, or a function of the method's
@@ -130,7 +130,7 @@ export function keysOfMethod(source: KeysSource, method: KeyedMethod): KeyOf<Key
   return (args) => each.map((keyOf) => keyOf(args));
 }
 
-/** The likely fix for a function in the options of a decorator. */
+/** The advice for a function in a decorator's options that has thrown a TypeError. */
 export const GETS_ARGUMENTS =
   "It gets the method's arguments in their order, without their default values and without this. Check that it " +
   'declares the same parameters, and handles those that may be missing.';
@@ -179,7 +179,7 @@ function argumentIndex({ path, source }: Placeholder, template: KeyTemplate, met
     );
   };
   const index = /^\d+$/.test(head) ? Number(head) : (parameters ?? []).findIndex(({ name }) => name === head);
-  if (index < 0) return reject(unknownName(head, parameters));
+  if (index < 0) return reject(unknownName(source, parameters));
   if (!parameters) return index;
   const rest = parameters.at(-1)?.rest === true;
   if (parameters[index]?.rest && head === parameters[index].name)
@@ -189,11 +189,41 @@ function argumentIndex({ path, source }: Placeholder, template: KeyTemplate, met
   return index;
 }
 
-function unknownName(name: string, parameters: readonly Parameter[] | undefined): string {
+/**
+ * The placeholder for a value that a destructured parameter takes, such as `0.invoiceId` for `invoiceId`. `source` may begin
+ * with the variable or with the property. Undefined if no parameter has it.
+ */
+export function destructuredPlaceholder(
+  source: string,
+  parameters: readonly Parameter[],
+): string | undefined {
+  const [head, ...rest] = source.split('.');
+  const properties = parameters.flatMap(({ pattern }, index) =>
+    destructuredProperties(pattern).map((one) => ({ ...one, index })),
+  );
+  const byVariable = properties.find(({ variable }) => variable === head);
+  if (byVariable) return [byVariable.index, ...byVariable.path, ...rest].join('.');
+  const byProperty = properties.find(({ path }) => path[0] === head);
+  return byProperty && `${byProperty.index}.${source}`;
+}
+
+/** The placeholders that name a parameter: its name, each property that it destructures, or else its position. */
+export function placeholdersOf({ name, pattern }: Parameter, index: number): string[] {
+  const properties = destructuredProperties(pattern).map(({ path }) => [index, ...path].join('.'));
+  return properties.length > 0 ? properties : [name ?? String(index)];
+}
+
+function unknownName(source: string, parameters: readonly Parameter[] | undefined): string {
   if (!parameters) {
     return `but the source of the method cannot be read. Write its position, e.g. <0>, or a function.`;
   }
-  const known = parameters.map((parameter, i) => `<${parameter.name ?? i}>`).join(', ') || 'none';
+  const meant = destructuredPlaceholder(source, parameters);
+  if (meant) return `which is a property of a destructured parameter. Write <${meant}>.`;
+  const known =
+    parameters
+      .flatMap(placeholdersOf)
+      .map((one) => `<${one}>`)
+      .join(', ') || 'none';
   return (
     `which is no parameter of it. There are: ${known}. Write one of these, a position such as <0>, or a function. ` +
     'A minifier renames parameters: under one, only positions and functions work.'

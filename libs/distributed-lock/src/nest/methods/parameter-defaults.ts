@@ -1,5 +1,6 @@
-// Reads the default values of a method's parameters from its source. A key is computed before the method runs, so
-// JavaScript has not applied them yet. method-key.ts applies those that are literals, and the boot warns of the others.
+// Reads the default values and the destructuring of a method's parameters from its source. A key is computed before the
+// method runs, so JavaScript has not applied the defaults yet. method-key.ts applies those that are literals, and the boot
+// warns of the others.
 
 import type { AnyNode, AssignmentProperty, Pattern, Property } from 'acorn';
 
@@ -29,6 +30,24 @@ export function hasComputedDefault(pattern: Pattern | undefined, path: readonly 
     return literalOf(pattern.right) === COMPUTED || hasComputedDefault(pattern.left, path);
   const [name, ...rest] = path;
   return pattern !== undefined && name !== undefined && hasComputedDefault(partOf(pattern, name), rest);
+}
+
+/** A property that a destructured parameter takes: `{ shop: { id: shopId } }` has the path `shop.id` and the variable `shopId`. */
+export interface DestructuredProperty {
+  readonly path: readonly string[];
+  readonly variable: string;
+}
+
+export function destructuredProperties(pattern: Pattern | undefined): DestructuredProperty[] {
+  if (pattern?.type === 'AssignmentPattern') return destructuredProperties(pattern.left);
+  if (pattern?.type !== 'ObjectPattern') return [];
+  return pattern.properties.flatMap((one) => {
+    const name = one.type === 'Property' ? nameOf(one) : undefined;
+    if (one.type !== 'Property' || name === undefined) return [];
+    const target = one.value.type === 'AssignmentPattern' ? one.value.left : one.value;
+    if (target.type === 'Identifier') return { path: [name], variable: target.name };
+    return destructuredProperties(target).map(({ path, variable }) => ({ path: [name, ...path], variable }));
+  });
 }
 
 /** The pattern that a destructured parameter has for one property. */
