@@ -5,21 +5,23 @@ import type { WarningEntry } from '../../libs/distributed-lock/src/core/warnings
 
 const HEAD = `# Warnings
 
-Each warning has a code that never changes, and a message that names its fix. In Nest, it is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. Without Nest, it is a process warning. Some are also process warnings in Nest; \`node --disable-warning=TYPE\` keeps those off stderr.
+Each warning has a code that never changes, and a message that explains it and names its fix. In Nest, it is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. Without Nest, it is a process warning. Some are also process warnings in Nest; \`node --disable-warning=TYPE\` keeps those off stderr. \`CALL_PENDING\` and \`CALL_FINISHED\` are only logged.
 
-"Strict" marks a mistake that [strict mode](strict.md) rejects. "Error" is the log level.
+Those that [strict mode](strict.md) rejects, or that are logged as errors, have a summary here.
 `;
 
 export function warningsPage(): string {
   const chapters = Object.entries(WARNING_GROUPS).map(([heading, entries]) => {
     const sorted = Object.entries<WarningEntry>(entries).sort(([a], [b]) => (a < b ? -1 : 1));
-    return `\n## ${heading}\n\n${sorted.map(lineOf).join('')}`;
+    const serious = sorted.filter((entry) => notesOn(entry) !== '');
+    const lines = serious.map((entry) => `- \`${entry[0]}\` (${notesOn(entry)}): ${entry[1].title}.\n`);
+    const others = sorted.filter((entry) => !serious.includes(entry)).map(([code]) => `\`${code}\``);
+    return `\n## ${heading}\n\n${lines.join('')}\nOthers: ${others.join(', ')}.\n`;
   });
   return HEAD + chapters.join('');
 }
 
-function lineOf([code, { title, level }]: [string, WarningEntry]): string {
+function notesOn([code, { level }]: [string, WarningEntry]): string {
   const isStrict = STRICT_SETS[NEWEST_STRICT].some((rule) => rule === code);
-  const notes = [isStrict && 'strict', level === 'error' && 'error'].filter(Boolean).join(', ');
-  return `- \`${code}\`${notes && ` (${notes})`}: ${title}.\n`;
+  return [isStrict && 'strict', level === 'error' && 'error'].filter(Boolean).join(', ');
 }

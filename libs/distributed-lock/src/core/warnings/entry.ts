@@ -3,13 +3,11 @@
 /** The values that a call site passes for the text of its warning. */
 export type Values<Name extends string> = Readonly<Record<Name, string | number>>;
 
-/**
- * A fixed text, or a function that inserts values. It must not branch on them, because the reference page passes placeholders.
- */
+/** A fixed text, or a function that inserts the values of the call site. */
 export type WarningText = string | ((values: never) => string);
 
 export interface WarningEntry {
-  /** The hazard in one short sentence, for the reference page. */
+  /** The hazard in one short sentence. The reference page shows it for errors and for the rules of `strict`. */
   readonly title: string;
   readonly message: WarningText;
   readonly fix: WarningText;
