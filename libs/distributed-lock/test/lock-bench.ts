@@ -1,7 +1,7 @@
 // Fixtures for the unit tests of the core: a `LockService` on a scripted store and a manual clock, and helpers for
 // promises.
 
-import { LockService, type LockEvent, type LockServiceOptions } from '../src/core/index.js';
+import { LockService, NEWEST_STRICT, type LockEvent, type LockServiceOptions } from '../src/core/index.js';
 import { ManualClock } from '../src/testing/manual-clock.js';
 import { ScriptedStore } from './scripted-store.js';
 
@@ -18,7 +18,7 @@ export interface LockBench {
 export function lockBench(options: Partial<LockServiceOptions> = {}): LockBench {
   const clock = new ManualClock();
   const store = new ScriptedStore(clock);
-  const locks = new LockService({ stores: { default: store }, clock, ...options });
+  const locks = new LockService({ stores: { default: store }, clock, strict: NEWEST_STRICT, ...options });
   const events: LockEvent[] = [];
   locks.events.subscribe((event) => void events.push(event));
   return { clock, store, locks, events };
