@@ -1,5 +1,7 @@
 import { LockService, type Clock, type LockStore } from 'nestjs-distributed-lock';
 
+import { NEWEST_STRICT, type StrictOption } from './strict.js';
+
 /** What a test opens: closed after it, the last first, also when it failed. */
 export class Opened {
   readonly #ends: (() => Promise<unknown>)[] = [];
@@ -27,8 +29,8 @@ export class Opened {
   }
 
   /** Closes its store as well. */
-  service(store: LockStore, clock?: Clock): LockService {
-    const service = new LockService({ stores: { default: store }, clock });
+  service(store: LockStore, clock?: Clock, { strict = NEWEST_STRICT }: StrictOption = {}): LockService {
+    const service = new LockService({ stores: { default: store }, clock, strict });
     this.atEnd(() => service.close(0));
     return service;
   }

@@ -37,6 +37,7 @@ import {
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
 import type { TestDatabase } from '../../support/databases.js';
+import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
 export const InvoiceKey = lockKey('invoice:<id>');
 
@@ -193,8 +194,8 @@ export async function startService({
 }
 
 /** A stale owner in a test still believes that it holds its lock at the end, so closing does not wait for it. */
-export function locksOf(store: LockStore): DynamicModule {
-  return DistributedLockModule.forRoot({ store: () => store, shutdownGraceMs: 0 });
+export function locksOf(store: LockStore, { strict = NEWEST_STRICT }: StrictOption = {}): DynamicModule {
+  return DistributedLockModule.forRoot({ store: () => store, shutdownGraceMs: 0, strict });
 }
 
 /** A guarded DataSource, and one without guards that Nest does not see. */

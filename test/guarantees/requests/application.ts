@@ -12,8 +12,9 @@ import { DataSource } from 'typeorm';
 
 import { startPostgres, startRedis } from '../../support/servers/index.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
+import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
-export interface Parts {
+export interface Parts extends StrictOption {
   readonly providers: readonly Provider[];
   readonly imports?: readonly (DynamicModule | Type)[];
   /** What another library requires of the DataSource. */
@@ -63,7 +64,7 @@ export async function startApplication(parts: Parts): Promise<Application> {
 function startModule(
   redisUrl: string,
   dataSource: DataSource,
-  { providers, imports = [], prepare, records = 'redis' }: Parts,
+  { providers, imports = [], prepare, records = 'redis', strict = NEWEST_STRICT }: Parts,
 ): Promise<TestingModule> {
   const inRedis = records === 'redis';
   return Test.createTestingModule({
@@ -74,6 +75,7 @@ function startModule(
       }),
       TypeOrmModule.forFeature(ENTITIES),
       DistributedLockModule.forRoot({
+        strict,
         store: redisStore({ url: redisUrl }),
         idempotency: {
           store: inRedis ? redisIdempotencyStore({ url: redisUrl }) : typeormIdempotencyStore({ dataSource }),

@@ -37,14 +37,14 @@ class Payouts {
   constructor(@InjectRepository(Invoice) private readonly invoices: Repository<Invoice>) {}
 
   /** As the docs show it. */
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   @Locked('invoice:<id>')
   async pay(id: string, @IdempotencyKey() key?: string, @CurrentLease() lease?: Lease): Promise<string> {
     return this.limited(() => lease!.run(() => this.#chargeAndSave(id, key)));
   }
 
   /** Right only where the limiter keeps the context of its callers. */
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   @Locked('invoice:<id>')
   async payWithoutLease(id: string, @IdempotencyKey() key?: string): Promise<string> {
     return this.limited(() => this.#chargeAndSave(id, key));

@@ -14,6 +14,8 @@ import { Test } from '@nestjs/testing';
 import type { Clock, IdempotencyModuleOptions } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
+import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
+
 const ADAPTERS = ['Express', 'Fastify'] as const;
 export type Adapter = (typeof ADAPTERS)[number];
 
@@ -52,7 +54,7 @@ export class Calls {
   }
 }
 
-export interface AppParts {
+export interface AppParts extends StrictOption {
   readonly controllers: readonly Type[];
   readonly providers?: readonly Provider[];
   readonly idempotency?: IdempotencyModuleOptions;
@@ -76,14 +78,26 @@ export interface Sent {
   readonly signal?: AbortSignal;
 }
 
+/** The caller of a request without a user. It is a part of the record's identity. */
+export const GUEST = 'guest';
+
+/** `strict` requires a `caller`. This one serves the specs that are about something else. */
+const userOrGuest = ({ user }: { user?: { id: string } }): string => user?.id ?? GUEST;
+
 /** An application that listens on a port of its own. */
 export class HttpApp {
   private constructor(readonly nest: INestApplication) {}
 
   static async start(adapter: Adapter, parts: AppParts): Promise<HttpApp> {
-    const { controllers, providers = [], idempotency, clock, configure } = parts;
+    const { controllers, providers = [], idempotency, clock, configure, strict = NEWEST_STRICT } = parts;
     const metadata: ModuleMetadata = {
-      imports: [LockTesting.module({ clock, ...(idempotency && { idempotency }) })],
+      imports: [
+        LockTesting.module({
+          clock,
+          strict,
+          idempotency: { ...(strict && { caller: userOrGuest }), ...idempotency },
+        }),
+      ],
       controllers: [...controllers],
       providers: [Calls, ...providers],
     };

@@ -62,7 +62,7 @@ class Invoices {
 
   @Idempotent('steps:<id>')
   async afterStep(id: string, @CurrentAttempt() attempt?: Attempt) {
-    await attempt!.step('charge', {}, () => 'charged', { onUnknown: 'rerun' });
+    await attempt!.step('charge', {}, () => 'charged', { onUnknown: 'rerun', keyTtlMs: Infinity });
     return this.settle(id);
   }
 }
@@ -179,7 +179,7 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
 
   const storesAll = { describe: () => 'failed', revive: () => new Error('failed') };
   const afterStep: Work = async (invoices, id, attempt) => {
-    await attempt.step('charge', {}, () => 'charged', { onUnknown: 'rerun' });
+    await attempt.step('charge', {}, () => 'charged', { onUnknown: 'rerun', keyTtlMs: Infinity });
     return invoices.settle(id);
   };
   const afterUnknownCommit: Work = async (invoices, id) => {

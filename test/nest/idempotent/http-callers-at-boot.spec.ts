@@ -54,26 +54,29 @@ const knowsCallers = {
   caller: (request: { user: { id: string } }) => request.user.id,
 };
 
-describe.each(['Express', 'Fastify'] as const)('at boot on %s, a handler with @Idempotent()', (adapter) => {
-  it.each<[string, AppParts, RegExp]>([
-    ['a guard', { controllers: [Guarded] }, /Guarded\.run: it has guards.*caller: \(request/],
-    ['a guard of its controller', { controllers: [AllGuarded] }, /AllGuarded\.run: it has guards/],
-  ])('is rejected behind %s, unless something identifies the caller', async (_what, parts, why) => {
-    const rejection = { message: expect.stringMatching(why) };
-    expect(await bootErrorOf(adapter, parts)).toMatchObject(rejection);
-    expect(await bootErrorOf(adapter, { ...parts, idempotency: knowsCallers })).toBeUndefined();
-  });
+describe.each(['Express', 'Fastify'] as const)(
+  'at boot on %s and without strict, a handler with @Idempotent()',
+  (adapter) => {
+    it.each<[string, AppParts, RegExp]>([
+      ['a guard', { controllers: [Guarded] }, /Guarded\.run: it has guards.*caller: \(request/],
+      ['a guard of its controller', { controllers: [AllGuarded] }, /AllGuarded\.run: it has guards/],
+    ])('is rejected behind %s, unless something identifies the caller', async (_what, parts, why) => {
+      const rejection = { message: expect.stringMatching(why) };
+      expect(await bootErrorOf(adapter, { ...parts, strict: false })).toMatchObject(rejection);
+      expect(await bootErrorOf(adapter, { ...parts, idempotency: knowsCallers })).toBeUndefined();
+    });
 
-  it.each<[string, AppParts]>([
-    ['no guard', { controllers: [Open] }],
-    ['a guard and a scope, or a business key', { controllers: [Scoped] }],
-    // These may be a throttler's. A request from an unidentified user is rejected at run time.
-    ['a guard of the application', { controllers: [Open], providers: [guardOfAll] }],
-    [
-      'a guard that the application is given',
-      { controllers: [Open], configure: (app) => app.useGlobalGuards(new SignedIn()) },
-    ],
-  ])('is accepted with %s', async (_what, parts) => {
-    expect(await bootErrorOf(adapter, parts)).toBeUndefined();
-  });
-});
+    it.each<[string, AppParts]>([
+      ['no guard', { controllers: [Open] }],
+      ['a guard and a scope, or a business key', { controllers: [Scoped] }],
+      // These may be a throttler's. A request from an unidentified user is rejected at run time.
+      ['a guard of the application', { controllers: [Open], providers: [guardOfAll] }],
+      [
+        'a guard that the application is given',
+        { controllers: [Open], configure: (app) => app.useGlobalGuards(new SignedIn()) },
+      ],
+    ])('is accepted with %s', async (_what, parts) => {
+      expect(await bootErrorOf(adapter, { ...parts, strict: false })).toBeUndefined();
+    });
+  },
+);

@@ -176,11 +176,15 @@ describeOnEachAdapter(
   },
 );
 
-describeOnEachAdapter('an unidentified caller', { controllers: [Payments] }, (app) => {
-  it('may use a key in an application without authentication', async () => {
-    expectReplay((await app().twice('/payments', { key }))[1]);
-  });
-});
+describeOnEachAdapter(
+  'an unidentified caller, without strict',
+  { controllers: [Payments], strict: false },
+  (app) => {
+    it('may use a key in an application without authentication', async () => {
+      expectReplay((await app().twice('/payments', { key }))[1]);
+    });
+  },
+);
 
 /** As session middleware, or a hook of Fastify, does: before guards, which need not be there. */
 function signInBefore(app: INestApplication): void {
@@ -198,8 +202,8 @@ function signInBefore(app: INestApplication): void {
 }
 
 describeOnEachAdapter(
-  'a user whom no guard has let in',
-  { controllers: [Payments], configure: signInBefore },
+  'a user whom no guard has let in, without strict',
+  { controllers: [Payments], configure: signInBefore, strict: false },
   (app) => {
     it.each([
       ['id', { id: 'a' }, { id: 'b' }],

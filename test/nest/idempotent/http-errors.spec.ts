@@ -92,19 +92,22 @@ function webhooks() {
     constructor(private readonly calls: Calls) {}
 
     @Post('default')
-    @Idempotent('event')
+    @Idempotent('event', { sharedKey: true })
     async received(): Promise<object> {
       return this.calls.run((run) => ({ run }));
     }
 
     @Post('strict')
-    @Idempotent('event', { onCrash: 'reject' })
+    @Idempotent('event', { sharedKey: true, onCrash: 'reject' })
     async strict(): Promise<object> {
       return this.calls.run((run) => ({ run }));
     }
 
     @Post('chosen')
-    @Idempotent('event', { finalErrors: { describe: String, revive: () => new NotFoundException() } })
+    @Idempotent('event', {
+      sharedKey: true,
+      finalErrors: { describe: String, revive: () => new NotFoundException() },
+    })
     async chosen(): Promise<object> {
       return this.calls.run((run) => ({ run }));
     }

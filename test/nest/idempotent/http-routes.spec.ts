@@ -16,7 +16,7 @@ import {
 import { REQUEST } from '@nestjs/core';
 import { Idempotent, IdempotencyService, type RecordView } from 'nestjs-distributed-lock';
 
-import { Calls, describeOnEachAdapter, expectReplay, type TestResponse } from './http-adapters.js';
+import { Calls, describeOnEachAdapter, GUEST, expectReplay, type TestResponse } from './http-adapters.js';
 
 @Controller('invoices')
 class Invoices {
@@ -116,7 +116,7 @@ const key = 'k1';
 describeOnEachAdapter('one key on several routes', { controllers: [Invoices, ScopedInvoices] }, (app) => {
   const runOf = ({ text }: TestResponse): unknown => (JSON.parse(text) as { run: number }).run;
   const recordOf = (operation: string): Promise<RecordView | null> =>
-    app().nest.get(IdempotencyService).inspect({ key, operation });
+    app().nest.get(IdempotencyService).inspect({ key, operation, caller: GUEST });
 
   it('is one operation for each route: none gets the response of another', async () => {
     expect(runOf(await app().send('/invoices/1/pay', { key }))).toBe(1);
@@ -180,7 +180,7 @@ describeOnEachAdapter(
       await app().send('/api/v1/invoices/1/pay', { key });
       const records = app().nest.get(IdempotencyService);
       const operation = 'POST /api/v1/invoices/:id/pay';
-      await expect(records.inspect({ key, operation })).resolves.toMatchObject({ attempt: 1 });
+      await expect(records.inspect({ key, operation, caller: GUEST })).resolves.toMatchObject({ attempt: 1 });
     });
 
     it('are an operation for each version', async () => {

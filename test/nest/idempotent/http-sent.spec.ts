@@ -42,6 +42,7 @@ import {
   type TestResponse,
   type AnyResponse,
   type AppParts,
+  GUEST,
 } from './http-adapters.js';
 
 @Entity()
@@ -265,7 +266,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     gone.abort();
     await expect(first).rejects.toThrow();
     open();
-    const call = { key, operation: `POST /responses/${path}` };
+    const call = { key, caller: GUEST, operation: `POST /responses/${path}` };
     await eventually(async () =>
       expect(await app().nest.get(IdempotencyService).inspect(call)).toMatchObject({ state: 'done' }),
     );
@@ -282,7 +283,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
   ])('is the result that an operator has set for a lost call: %j', async (found, text) => {
     app().calls.failWith = new LeaseLostError('frozen', { key: 'invoice:1', reason: 'expired' });
     expect(await app().send('/responses/entity', { key })).toMatchObject({ status: 503 });
-    const call = { key, operation: 'POST /responses/entity' };
+    const call = { key, caller: GUEST, operation: 'POST /responses/entity' };
     const settled = app().nest.get(IdempotencyService).resolve(call, found);
     await expect(settled).resolves.toBe('resolved');
     const response = await app().send('/responses/entity', { key });
@@ -345,7 +346,7 @@ describeOnEachAdapter('a response that came after a timeout', withTimeouts, (app
     manualTimeout.giveUp();
     expect(await first).toMatchObject({ status: 408 });
     open();
-    const call = { key, operation: 'POST /responses/plain' };
+    const call = { key, caller: GUEST, operation: 'POST /responses/plain' };
     await eventually(async () =>
       expect(await app().nest.get(IdempotencyService).inspect(call)).toMatchObject({ state: 'done' }),
     );

@@ -11,7 +11,14 @@ import {
 } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { Calls, describeOnEachAdapter, expectReplay, problemOf, type HttpApp } from './http-adapters.js';
+import {
+  Calls,
+  describeOnEachAdapter,
+  expectReplay,
+  GUEST,
+  problemOf,
+  type HttpApp,
+} from './http-adapters.js';
 
 @Controller('invoices')
 class Invoices {
@@ -47,7 +54,7 @@ const key = 'k1';
 
 /** The record of the calls that a route got with {@link key}. */
 function recordOf(app: HttpApp, route: string): Promise<RecordView | null> {
-  return app.nest.get(IdempotencyService).inspect({ key, operation: `POST ${route}` });
+  return app.nest.get(IdempotencyService).inspect({ key, operation: `POST ${route}`, caller: GUEST });
 }
 
 const orders = ['idempotent-first', 'locked-first', 'route-between'];

@@ -109,7 +109,11 @@ describeOnEachAdapter(
 
 describe('a handler that takes a value of a decorator such as @CurrentUser()', () => {
   it('never confuses the orders of two users, and recognizes one user with a new token', async () => {
-    const app = await HttpApp.start('Express', { controllers: [Webhooks], configure: signIn });
+    const app = await HttpApp.start('Express', {
+      controllers: [Webhooks],
+      configure: signIn,
+      idempotency: { caller: (request: { user: { sub: string } }) => request.user.sub },
+    });
     const send = (user: object): ReturnType<HttpApp['send']> =>
       app.send('/webhooks/top-up/of-user', {
         headers: { 'X-User': JSON.stringify(user) },

@@ -7,6 +7,7 @@ import { Test } from '@nestjs/testing';
 import { retryDelayMs, didNotRun, DistributedLockModule, LockService } from 'nestjs-distributed-lock';
 
 import { Calls } from '../idempotent/http-adapters.js';
+import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 import { Billing, type Order } from './shop.js';
 
 export interface Envelope {
@@ -27,11 +28,15 @@ export function headersOf({ key, token }: Envelope): Record<string, string> {
   return { ...(key && { 'Idempotency-Key': key }), ...(token && { authorization: token }) };
 }
 
-export async function createApp(store: string, parts: ModuleMetadata, adapter?: AbstractHttpAdapter) {
+export async function createApp(
+  store: string,
+  { strict = NEWEST_STRICT, ...parts }: ModuleMetadata & StrictOption,
+  adapter?: AbstractHttpAdapter,
+) {
   const idempotency = { caller: (request: { user: { name: string } }) => request.user.name };
   const module = await Test.createTestingModule({
     imports: [
-      DistributedLockModule.forRoot({ store, name: 'replica-7', idempotency }),
+      DistributedLockModule.forRoot({ store, name: 'replica-7', idempotency, strict }),
       ...(parts.imports ?? []),
     ],
     controllers: parts.controllers ?? [],

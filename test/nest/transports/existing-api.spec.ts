@@ -295,7 +295,7 @@ describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
       ['Authorization', '/pay'],
       ['Cookie', '/uncompared'],
     ])('replays only to the same %s: %s', async (name, path) => {
-      await start();
+      await start({ strict: false });
       expectReplay((await app.twice(path, { key, headers: { [name]: 'a=1' } }))[1]);
       for (const headers of [{ [name]: 'a=2' }, {}])
         expect(await app.send(path, { key, headers })).toMatchObject({ status: 422 });
@@ -303,7 +303,7 @@ describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
     });
 
     it('replays an anonymous request after a load balancer has set a cookie', async () => {
-      await start();
+      await start({ strict: false });
       await app.send('/pay', { key });
       expectReplay(await app.send('/pay', { key, headers: { Cookie: 'lb=1' } }));
     });
@@ -315,7 +315,7 @@ describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
       ['/own', 'id', 422],
       ['/own', 'login', 422],
     ])('does not give the result of %s to a user with another %s', async (path, field, status) => {
-      await start({ controllers: [Subscriptions], providers: [Plans] });
+      await start({ controllers: [Subscriptions], providers: [Plans], strict: false });
       for (const own of await app.twice(path, as({ [field]: 'ann' }))) expect(own.text).toContain('"ann"');
       expect(await app.send(path, as({ [field]: 'bob' }))).toMatchObject({
         status,
@@ -464,7 +464,7 @@ describe('uploads', () => {
   ];
 
   it('compares a record of version 0.2 by file name and size, as that version did', async () => {
-    app = await HttpApp.start('Express', { controllers: [Imports] });
+    app = await HttpApp.start('Express', { controllers: [Imports], strict: false });
     const compared = [[{}, {}, { account: '7' }], [['file', 'payouts.csv', 7, undefined]]];
     const fingerprint = fingerprintOf(compared).replace('1:', '2:');
     await app.nest

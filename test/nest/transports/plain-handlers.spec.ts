@@ -164,6 +164,7 @@ beforeEach(async () => {
   log = [];
   broker = new Broker();
   app = await HttpApp.start('Express', {
+    strict: false, // it would require a caller function, and the tests of stored results are about having none
     controllers: [Handlers],
     providers: [Billing],
     configure: (nest) => void nest.connectMicroservice({ strategy: broker }),
