@@ -10,6 +10,7 @@ import { sqlDatabase, sqlIdempotencyStore } from 'nestjs-distributed-lock/sql';
 import type { DataSource } from 'typeorm';
 
 import { type DatabaseKind, databases, type TestDatabase } from '../support/databases.js';
+import { NEWEST_STRICT } from '../support/strict.js';
 import type { Client, Library } from './libraries.js';
 
 export interface Replica {
@@ -77,12 +78,13 @@ export class Bank {
     const locks = new LockService({
       stores: { default: this.#store },
       defaults: { ttlMs: 120_000 },
+      strict: NEWEST_STRICT,
       ...service,
     });
     const events: LockEvent[] = [];
     locks.events.subscribe((event) => events.push(event));
     const store = sqlIdempotencyStore({ database: sqlDatabase(recordsUrl, { createTables: true }) });
-    const idempotency = new IdempotencyService({ store, fences: locks.fences });
+    const idempotency = new IdempotencyService({ store, fences: locks.fences, strict: locks.strict.version });
     const client = await this.library(clientUrl, this.kind, poolSize);
     this.afterTest(() => Promise.all([locks.close(0), idempotency.close({ graceMs: 0 }), client.close()]));
     const database = sqlDatabase(this.url, { createTables: true });

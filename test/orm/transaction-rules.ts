@@ -8,13 +8,16 @@ const OUTER = { requireLock: false, isolation: 'READ COMMITTED' } as const;
 const PINS =
   "SELECT FROM pg_locks WHERE relation = 'lock_fence'::regclass AND mode = 'RowShareLock' AND " +
   'database = (SELECT oid FROM pg_database WHERE datname = current_database())';
+/** For tests of warnings, and of calls that resume a lock through their async context. */
+const WITHOUT_STRICT = { service: { strict: false } } as const;
 const DECLINED = new Error('declined');
 const fail = () => Promise.reject(DECLINED);
 
 async function setUp(bank: Bank, options?: Parameters<Bank['replica']>[0]) {
   const [replica, account] = [await bank.replica(options), await bank.account()];
   const { locks, client } = replica;
-  const pay = (tx: unknown) => locks.withLock(account.key, () => deposit(client, tx, account.id, 1));
+  const pay = (tx: unknown) =>
+    locks.withLock(account.key, { transaction: tx as object }, () => deposit(client, tx, account.id, 1));
   const held = () => locks.leases.map(({ key }) => key);
   return { ...replica, ...account, pay, held };
 }
@@ -44,7 +47,7 @@ export function innerCalls(bank: Bank): void {
   });
 
   it('lets a nested transaction() join under an inner lock, but not bypass the transaction that retains it', async () => {
-    const { db, locks, client, id, key, pay, balance } = await setUp(bank);
+    const { db, locks, client, id, key, pay, balance } = await setUp(bank, WITHOUT_STRICT);
     const nested = () => locks.withLock(key, () => db.transaction((tx) => deposit(client, tx, id, 1)));
     await db.transaction(() => nested().then(nested), OUTER);
     const bypass = () =>
@@ -86,7 +89,7 @@ export function innerCalls(bank: Bank): void {
     });
 
   it('rejects a fenced write under an older snapshot, and warns of another', async () => {
-    const { db, locks, client, id, key, pay, balance } = await setUp(bank);
+    const { db, locks, client, id, key, pay, balance } = await setUp(bank, WITHOUT_STRICT);
     const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     bank.afterTest(async () => warn.mockRestore());
     const options = { requireLock: false, isolation: 'REPEATABLE READ' } as const;

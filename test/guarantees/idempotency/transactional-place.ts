@@ -18,6 +18,7 @@ import type { DataSource, DataSourceOptions } from 'typeorm';
 
 import { eventually } from '../../support/eventually.js';
 import type { TestDatabase } from '../../support/databases.js';
+import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
 /** What one process has. */
 export interface Replica {
@@ -66,17 +67,17 @@ export class TransactionalPlace {
   }
 
   async replica(
-    source: Partial<DataSourceOptions> = {},
+    { strict = NEWEST_STRICT, ...source }: Partial<DataSourceOptions> & StrictOption = {},
     prepare: (dataSource: DataSource) => void = () => undefined,
   ): Promise<Replica> {
     const dataSource = await this.database.connect(source);
     prepare(dataSource);
-    const locks = new LockService({ stores: { default: this.#lockStore } });
+    const locks = new LockService({ stores: { default: this.#lockStore }, strict });
     guardDataSource(dataSource, locks);
     const store = typeormIdempotencyStore({ dataSource });
     const events: IdempotencyEvent[] = [];
     const onEvent = (event: IdempotencyEvent): void => void events.push(event);
-    const service = new IdempotencyService({ store, fences: locks.fences, onEvent });
+    const service = new IdempotencyService({ store, fences: locks.fences, onEvent, strict });
     const stop = async (): Promise<void> => {
       await service.close({ graceMs: 0 });
       await locks.close(0);

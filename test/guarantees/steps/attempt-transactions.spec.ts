@@ -16,6 +16,7 @@ import { driver } from '../../orm/libraries.js';
 import { describeOnEachDialect, type TestDatabase } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
+import { NEWEST_STRICT } from '../../support/strict.js';
 import { describeWithAdapter } from './adapter-books.js';
 import { attemptTransactionRules } from './attempt-transactions.js';
 
@@ -28,7 +29,7 @@ class Account {
 }
 
 describeOnEachDialect('attempt.transaction() with TypeORM', (start, dialect) => {
-  const locks = new LockService({ stores: { default: memoryStore() } });
+  const locks = new LockService({ stores: { default: memoryStore() }, strict: NEWEST_STRICT });
   let database: TestDatabase;
   let db: DataSource;
   let lastId = 0;
@@ -59,7 +60,7 @@ describeOnEachDialect('attempt.transaction() with TypeORM', (start, dialect) => 
   (dialect === 'sqlite' ? it.skip : it)(
     'purges markers without waiting for the open transaction of another call',
     async () => {
-      const calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks });
+      const calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks, namespace: 'shop' });
       const book = (name: string, work: () => unknown) =>
         calls.runOnce(`book:${name}`, { retentionMs: 1 }, ({ transaction }) =>
           locks.withLock(`account:${name}`, () => transaction('book', work)),

@@ -6,6 +6,7 @@ import {
 } from 'nestjs-distributed-lock';
 
 import { eventually } from '../../support/eventually.js';
+import { type StrictOption } from '../../support/strict.js';
 import { connectionTo, deliver, dropRequest } from './faulty-store.js';
 import { Declined, failing, Provider, RateLimited, told, WITH_KEYS } from './provider.js';
 import { collectWarnings } from './warnings.js';
@@ -29,11 +30,11 @@ const warnings = collectWarnings();
 
 /** The rules of `attempt.transaction()`, which every ORM must follow. The records are not in its database. */
 export function attemptTransactionRules(open: () => Promise<Books>): void {
-  async function setUp() {
+  async function setUp({ strict }: StrictOption = {}) {
     const books = await open();
     const { locks, key } = books;
     const connection = connectionTo(memoryIdempotencyStore());
-    const calls = new IdempotencyService({ store: connection.store, locks });
+    const calls = new IdempotencyService({ store: connection.store, locks, namespace: 'shop', strict });
     const provider = new Provider();
     const call = { key, operation: expect.getState().currentTestName };
     const classes = { Declined: { type: Declined }, RateLimited: { type: RateLimited } };
@@ -90,7 +91,7 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     const pay = async (attempt: Attempt) => {
       await charge(attempt);
       await Promise.all([book(attempt), book(attempt, 1, 'fee')]);
-      await attempt.step('mail', {}, hiccup, { onUnknown: 'rerun' });
+      await attempt.step('mail', {}, hiccup, WITH_KEYS);
     };
     expect([await told(run(pay)), await told(run(pay))]).toEqual([UNFINISHED, UNFINISHED]);
     expect([await expiringMarkers(), await markersAfterPurge()]).toEqual([0, 2]);
@@ -225,8 +226,8 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     },
   );
 
-  it('ends a declined call whose rerun skips the transaction before the charge', async () => {
-    const { run, charge, book, add, balance, calls } = await setUp();
+  it('ends a declined call whose rerun skips the transaction before the charge, without strict', async () => {
+    const { run, charge, book, add, balance, calls } = await setUp({ strict: false });
     const deadlock = failing();
     const pay = async (attempt: Attempt) => {
       if (!attempt.resumed) await book(attempt, 10, 'reserve');

@@ -17,6 +17,7 @@ import {
 } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
+import { NEWEST_STRICT } from '../../support/strict.js';
 import { connectionTo } from './faulty-store.js';
 import { Provider, told, WITH_KEYS } from './provider.js';
 
@@ -64,7 +65,8 @@ export function deployment(options: Partial<DistributedLockOptions> = {}) {
   async function start(providers: Type[], imports: Type[] = [], own: Partial<DistributedLockOptions> = {}) {
     const connection = connectionTo(records);
     const idempotency = { ...options.idempotency, store: connection.store };
-    const locks = DistributedLockModule.forRoot({ store, clock, ...options, ...own, idempotency });
+    const defaults = { store, clock, namespace: 'shop', strict: NEWEST_STRICT };
+    const locks = DistributedLockModule.forRoot({ ...defaults, ...options, ...own, idempotency });
     const app = await Test.createTestingModule({ imports: [locks, ...imports], providers }).compile();
     await app.init();
     return { ...connection, app, calls: app.get(IdempotencyService), locks: app.get(LockService) };

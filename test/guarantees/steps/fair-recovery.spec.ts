@@ -1,7 +1,7 @@
 import { Injectable, Module } from '@nestjs/common';
 import { type Attempt, CurrentAttempt, Idempotent, type IdempotentOptions } from 'nestjs-distributed-lock';
 
-import { billingWith, codes, deployment, LEASE_MS, logged, SWEEP_MS } from './deployment.js';
+import { billingWith, codes, deployment, LEASE_MS, logged, SWEEP_MS, unchanged } from './deployment.js';
 import { told, WITH_KEYS } from './provider.js';
 
 type Request = (id: string) => unknown;
@@ -16,12 +16,12 @@ function shopWith(options: IdempotentOptions = {}) {
   class Shop {
     @Idempotent('mail:<id>', { recover: true, ...options })
     async mail(id: string, @CurrentAttempt() attempt?: Attempt) {
-      await attempt!.step('mail', {}, () => requests.mail(id), { onUnknown: 'rerun' });
+      await attempt!.step('mail', {}, () => requests.mail(id), WITH_KEYS);
     }
 
     @Idempotent('payment:<id>', { recover: true, ...options })
     async pay(id: string, @CurrentAttempt() attempt?: Attempt) {
-      await attempt!.step('charge', {}, () => requests.pay(id), { onUnknown: 'rerun' });
+      await attempt!.step('charge', {}, () => requests.pay(id), WITH_KEYS);
     }
   }
   return { Shop, requests };
@@ -66,7 +66,12 @@ describe('a backlog of one method', () => {
   it('does not postpone a call that is taken with it, and that this replica cannot recover', async () => {
     const { start, clock } = deployment();
     const { Shop, requests } = shopWith();
-    const Billing = billingWith(({ step }) => step('charge', {}, () => requests.pay('1'), WITH_KEYS));
+    const Billing = billingWith(
+      ({ step }) => step('charge', {}, () => requests.pay('1'), WITH_KEYS),
+      {},
+      unchanged,
+      'billing:<id>',
+    );
     const first = await start([Shop, Billing], [], { campaign: false });
     for (const id of ids(1_100)) await told(first.app.get(Shop).mail(id));
     await told(first.app.get(Billing).pay('1'));

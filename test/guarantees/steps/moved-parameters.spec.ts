@@ -3,12 +3,13 @@ import { runInNewContext } from 'node:vm';
 import type { Type } from '@nestjs/common';
 import { type Attempt, CurrentAttempt, Idempotent } from 'nestjs-distributed-lock';
 
+import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 import { codes, deployment, SWEEP_MS } from './deployment.js';
 import { failing, told } from './provider.js';
 
 /** Begins a call under the parameter list `before`, and recovers it under `after`. The last parameter is the attempt. */
-async function recovered(before: string, after: string, strict?: '0.6') {
-  const { start, clock } = deployment({ strict, namespace: 'shop' });
+async function recovered(before: string, after: string, strict: StrictOption['strict'] = false) {
+  const { start, clock } = deployment({ strict });
   const [connect, runs] = [failing(), { count: 0 }];
   async function body(attempt: Attempt) {
     runs.count += 1;
@@ -45,7 +46,10 @@ describe.each([
     expect(await recovered(before, after)).toEqual({ reruns: 1, reasons: [], isWarned: true }));
 
   it('is left to an operator under strict, before anything runs', async () =>
-    expect(await recovered(before, after, '0.6')).toMatchObject({ reruns: 0, reasons: ['code-changed'] }));
+    expect(await recovered(before, after, NEWEST_STRICT)).toMatchObject({
+      reruns: 0,
+      reasons: ['code-changed'],
+    }));
 });
 
 it.each([
@@ -57,5 +61,5 @@ it.each([
   ['minified anew', 'e, t, n, r', 't, n, e, i'],
   ['destructured and minified anew', 'e, {card:t}, {user:n}, r', 'n, {card:e}, {user:r}, t'],
 ])('parameters that are %s have not moved', async (_, before, after) =>
-  expect(await recovered(before, after, '0.6')).toEqual({ reruns: 1, reasons: [], isWarned: false }),
+  expect(await recovered(before, after, NEWEST_STRICT)).toEqual({ reruns: 1, reasons: [], isWarned: false }),
 );

@@ -2,6 +2,7 @@ import { type Attempt, IdempotencyService, type IdempotencyServiceOptions } from
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { markerDatabasesOf, mockDatabase } from '../../../libs/distributed-lock/test/step-internals.js';
+import { NEWEST_STRICT } from '../../support/strict.js';
 import { connectionTo, sharedStore } from './faulty-store.js';
 import { Declined, Provider, RateLimited, told } from './provider.js';
 
@@ -19,7 +20,15 @@ export function oneCall(options: Partial<IdempotencyServiceOptions> = {}) {
   const database = mockDatabase(ledger);
   markerDatabasesOf(fences).add(database);
   const replica = (changes: Partial<IdempotencyServiceOptions> = {}) =>
-    new IdempotencyService({ store, clock, fences, namespace: 'shop', ...options, ...changes });
+    new IdempotencyService({
+      store,
+      clock,
+      fences,
+      namespace: 'shop',
+      strict: NEWEST_STRICT,
+      ...options,
+      ...changes,
+    });
   const service = replica();
   const key = `order-${(calls += 1)}`;
   return {

@@ -153,16 +153,15 @@ describe('a parameter whose type cannot be stored', () => {
     Reflect.defineMetadata('design:paramtypes', [String, type, Function], Refunds.prototype, 'refund');
     return Refunds;
   }
-  const STRICT = { strict: '0.6', namespace: 'shop' } as const;
 
   it.each([Function, Symbol, Promise, Observable, Money, URL])('fails the boot under 0.6: %p', (type) =>
-    expect(deployment(STRICT).start([serviceWith(type)])).rejects.toThrow(
+    expect(deployment().start([serviceWith(type)])).rejects.toThrow(
       new RegExp(`ARGUMENT_UNSTORABLE.*extra of Refunds.refund is a ${type.name}`),
     ),
   );
 
-  it('gets a warning otherwise, since it may be optional', async () => {
-    await deployment().start([serviceWith(Function)]);
+  it('gets a warning without strict, since it may be optional', async () => {
+    await deployment({ strict: false }).start([serviceWith(Function)]);
     expect(logged.filter((line) => line.includes('ARGUMENT_UNSTORABLE'))).toHaveLength(1);
   });
 
@@ -174,7 +173,7 @@ describe('a parameter whose type cannot be stored', () => {
     [Money, { classes: registered }],
     [Function, { recover: false }],
   ])('is not seen in %p with %j', async (type, options) => {
-    await deployment(STRICT).start([serviceWith(type, options)]);
+    await deployment().start([serviceWith(type, options)]);
     expect(logged.join()).not.toContain('ARGUMENT_UNSTORABLE');
   });
 });

@@ -203,7 +203,7 @@ describe('a recovery', () => {
     void onTick();
     await clock.advance(2 * SWEEP_MS);
     expect([booked, provider.charges.length, await calls.unfinished()]).toEqual([['1'], 1, []]);
-    expect(provider.keys).toEqual(Array(2).fill(expect.stringMatching(/^payment:1@.+Z:charge$/)));
+    expect(provider.keys).toEqual(Array(2).fill(expect.stringMatching(/^shop:payment:1@.+Z:charge$/)));
   });
 
   it('runs in the tenant of its call', async () => {
@@ -265,7 +265,7 @@ describe('a method that cannot be recovered', () => {
   @Controller()
   class Route {
     @Post()
-    @Idempotent({ recover: true })
+    @Idempotent({ recover: true, caller: 'anybody' })
     async pay(@CurrentAttempt() _attempt?: Attempt) {}
   }
 

@@ -1,6 +1,7 @@
 import { Injectable, type Type } from '@nestjs/common';
 import { type Attempt, CurrentAttempt, Idempotent, type IdempotentOptions } from 'nestjs-distributed-lock';
 
+import { type StrictOption } from '../../support/strict.js';
 import { codes, deployment, logged, SWEEP_MS } from './deployment.js';
 import { told, WITH_KEYS } from './provider.js';
 
@@ -10,8 +11,8 @@ interface Version extends IdempotentOptions {
 }
 
 /** Leaves the payment 1 of the version `old` unfinished, and stops that replica. */
-async function deployAfter(oldName: string, old: Version = {}) {
-  const { start, provider, clock } = deployment();
+async function deployAfter(oldName: string, old: Version = {}, settings: StrictOption = {}) {
+  const { start, provider, clock } = deployment(settings);
   const booked: string[] = [];
   function service(name: string, { key = 'payment:<0>', member = 'pay', ...options }: Version = {}): Type {
     class Service {
@@ -82,7 +83,8 @@ describe('a call of a class that has been renamed', () => {
       ],
     ],
   ])('is reported by its key, and not run by a method that %s', async (_, versions) => {
-    const { service, deploy } = await deployAfter('Billing');
+    // strict rejects two methods with one key at boot.
+    const { service, deploy } = await deployAfter('Billing', {}, { strict: false });
     const { booked } = await deploy(...versions.map((version) => service(...version)));
     expect(booked).toEqual([]);
     expect(logged.filter((line) => /^\[RECOVERY_FAILED].*"payment:1"/.test(line))).toHaveLength(1);
