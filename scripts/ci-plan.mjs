@@ -7,6 +7,7 @@ export const ALWAYS = [
   'test/compatibility',
   'test/orm',
   'test/packaging/nest-versions.full.spec.ts',
+  'test/packaging/tracing-agents.full.spec.ts',
   'test/typeorm/typeorm-0.3.full.spec.ts',
 ];
 
