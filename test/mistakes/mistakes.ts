@@ -50,7 +50,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'the row of an early read counts as unchanged',
-    file: 'typeorm/guard/reads/changed-columns.ts',
+    file: 'typeorm/guard/reads/value-comparison.ts',
     instead: 'if (!isDeepStrictEqual(read, current)) return false;',
     write: '',
     ...EARLY_READS,

@@ -1,4 +1,5 @@
-// Under `strict`, a program that loads a row before its lock runs, unless a second writer has come between. Then no update is lost.
+// Under `strict`, a program that loads a row before its lock loses no update. It is only rejected after a second writer,
+// and under '0.7' only if both set the same column.
 // `PROGRAMS`, `FIRST_PROGRAM` and `SEED` choose the programs.
 import { isDeepStrictEqual } from 'node:util';
 
@@ -17,6 +18,7 @@ import {
   ENTITIES,
   generateEarlyRead,
   OPENINGS,
+  overwritesChange,
   READERS,
   type RichWallet,
   type Scene,
@@ -76,7 +78,7 @@ describeOnDatabases(
       return { untouched, written: await stateOf(scene) };
     }
 
-    describe.each(['0.5', '0.6'] as const)('under strict %s', (strict) => {
+    describe.each(['0.5', '0.6', '0.7'] as const)('under strict %s', (strict) => {
       const apps = new Applications(strict);
       let run: (program: EarlyRead) => Promise<{ outcome: string; row: Awaited<ReturnType<typeof stateOf>> }>;
 
@@ -113,6 +115,7 @@ describeOnDatabases(
           'an ownership guard': () => post('/guarded'),
           'a webhook': () => post('/webhook'),
           'a job': () => apart(readAndWrite),
+          'a locked job': () => apart(() => locks.withLock('nightly', readAndWrite)),
           'a test': readAndWrite,
         };
 
@@ -150,7 +153,7 @@ describeOnDatabases(
             const actual = await run(program);
             const keepsVisit = program.opening === 'counts a visit' && !program.inTransaction;
             const allowed = [{ outcome: 'written', row: written }];
-            if (program.secondWriter)
+            if (strict === '0.7' ? overwritesChange(program) : program.secondWriter)
               allowed.push({ outcome: 'UNFENCED_WRITE', row: { ...untouched, visits: Number(keepsVisit) } });
             if (!allowed.some((one) => isDeepStrictEqual(one, actual)))
               differences.push(JSON.stringify({ index, program, actual, written }));
@@ -185,15 +188,18 @@ describeOnDatabases(
           ['updates to a constant', { status: 'CLOSED' }],
           ['updates from a DTO', { name: 'new' }],
         ] as const)(
-          'lets a locked method run that %s, unless a second writer came between',
+          'lets a locked method run that %s, unless its set forbids the change of a second writer',
           async (write, row) => {
+            const program = { ...simple, reader, write, secondWriter: 'withdraws and freezes' } as const;
+            const changed = { name: 'old name', status: 'FROZEN', balance: 70 };
+            const passes = strict === '0.7' && !overwritesChange(program);
+
             expect(await run({ ...simple, reader, write })).toMatchObject({ outcome: 'written', row });
-            expect(
-              await run({ ...simple, reader, write, secondWriter: 'withdraws and freezes' }),
-            ).toMatchObject({
-              outcome: 'UNFENCED_WRITE',
-              row: { name: 'old name', status: 'FROZEN', balance: 70 },
-            });
+            expect(await run(program)).toMatchObject(
+              passes
+                ? { outcome: 'written', row: { ...changed, ...row } }
+                : { outcome: 'UNFENCED_WRITE', row: changed },
+            );
           },
         );
       });

@@ -38,7 +38,7 @@ export interface Scene {
 }
 
 /** Who loads the row. */
-export const READERS = ['an ownership guard', 'a webhook', 'a job', 'a test'] as const;
+export const READERS = ['an ownership guard', 'a webhook', 'a job', 'a locked job', 'a test'] as const;
 
 export const SECOND_WRITERS = {
   withdraws: ({ manager, entity, id }) => manager.decrement(entity, { id }, 'balance', 30),
@@ -128,6 +128,15 @@ export interface EarlyRead {
   readonly inTransaction?: boolean;
 }
 
+/** A model of the rule: true if the write sets a column that the second writer has changed, and that it has not read again. */
+export function overwritesChange({ secondWriter, write, opening }: EarlyRead): boolean {
+  if (!secondWriter) return false;
+  if (/copy|object/.test(write)) return true;
+  if (opening === 'loads the row') return false;
+  if (write.includes('balance')) return secondWriter.includes('withdraws');
+  return /constant|status/.test(write) && secondWriter.includes('freezes');
+}
+
 /** Program number `index` of the current `SEED`. */
 export function generateEarlyRead(index: number): EarlyRead {
   const random = seededRandom(`early read ${index}`);
@@ -136,11 +145,15 @@ export function generateEarlyRead(index: number): EarlyRead {
   const write = keyOf(WRITES);
   const opening = keyOf(OPENINGS);
   // After a new read of the balance, the guard cannot tell which of the two reads a computed value comes from.
-  const hidesSource = write.includes('from the old balance') && opening === 'loads the row';
+  // Nor can it tell a copy without a `Date` or JSON value from a write that sets values back on purpose.
+  const entity = keyOf(ENTITIES);
+  const hidesSource =
+    opening === 'loads the row' &&
+    (write.includes('from the old balance') || (write.includes('copy') && entity === 'Wallet'));
   // A copy would undo the method's own visit, with or without the library.
   const undoesOwnWrite = opening === 'counts a visit' && /copy|object/.test(write);
   return {
-    entity: keyOf(ENTITIES),
+    entity,
     reader: pick(READERS),
     secondWriter: random() < 0.6 ? keyOf(SECOND_WRITERS) : undefined,
     isInSameContext: random() < 0.3,

@@ -1,5 +1,5 @@
 // Single cases of the rule for early reads. differential/early-reads.spec.ts generates the common ones.
-import { LockService } from 'nestjs-distributed-lock';
+import { LockService, type StrictVersion } from 'nestjs-distributed-lock';
 import {
   FencedBy,
   guardDataSource,
@@ -23,6 +23,7 @@ import {
 
 import { describeOnDatabases } from '../../support/databases.js';
 import { elsewhere, Owners } from '../../support/owners.js';
+import { inRequest, outcomeOf } from './contention.js';
 
 class Money {
   readonly #cents: number;
@@ -97,9 +98,9 @@ describeOnDatabases(
     });
     afterAll(() => owners.stop());
 
-    async function shop(guard: GuardOptions = {}) {
+    async function shop(guard: GuardOptions = {}, strict: StrictVersion = '0.7') {
       const { dataSource } = await owners.add({ plain: true }, { poolSize: 2 });
-      const locks = new LockService({ stores: { default: owners.store }, strict: '0.6' });
+      const locks = new LockService({ stores: { default: owners.store }, strict });
       guardDataSource(dataSource, locks, guard);
       const reports: string[] = [];
       locks.events.subscribe((event) => void (event.type === 'guard-violation' && reports.push(event.kind)));
@@ -176,8 +177,8 @@ describeOnDatabases(
       expect(await stored()).toMatchObject({ status: 'PAID' });
     });
 
-    it("is rejected after another owner's change, also if the row was loaded again before the lock", async () => {
-      const { id, purchases, locked, load, other } = await shop();
+    it("is rejected under '0.6' after another owner's change, also if the row was loaded again before the lock", async () => {
+      const { id, purchases, locked, load, other } = await shop({}, '0.6');
       const { note } = await load();
       await other(() => purchases.update(id, { note: 'a' }));
       await load();
@@ -187,19 +188,113 @@ describeOnDatabases(
       );
     });
 
-    it('finishes what its compare-and-set has begun, and overwrites no other change', async () => {
+    it('is judged by the latest read before the lock', async () => {
       const { id, purchases, locked, load, other, stored } = await shop();
+      await load();
+      await other(() => purchases.update(id, { note: 'a' }));
       const { note } = await load();
-      await other(() => purchases.update(id, { note: 'call first' }));
-      const payment = locked(async () => {
-        await purchases.update({ id, status: 'OPEN' }, { status: 'PAYING' });
-        await purchases.update(id, { status: 'PAID' });
-        await purchases.update(id, { note: `${note} paid` });
+      await locked(() => purchases.update(id, { note: `${note}b` }));
+
+      expect(await stored()).toMatchObject({ note: 'ab' });
+    });
+
+    describe.each<[StrictVersion, string, string, string]>([
+      ['0.5', 'UNFENCED_WRITE', 'written', 'written'],
+      ['0.6', 'UNFENCED_WRITE', 'UNFENCED_WRITE', 'written'],
+      ['0.7', 'written', 'written', 'UNFENCED_WRITE'],
+    ])('under %s', (strict, byId, bySqlText, inSecondStep) => {
+      it(`ends as ${byId} after the change of another column`, async () => {
+        const { id, purchases, locked, load, other } = await shop({}, strict);
+        await load();
+        await other(() => purchases.update(id, { status: 'PAID' }));
+
+        expect(await outcomeOf(locked(() => purchases.update(id, { note: 'new' })))).toBe(byId);
       });
 
-      await expect(payment).rejects.toMatchObject(changed('note'));
-      expect(await stored()).toMatchObject({ status: 'PAID', note: 'call first' });
+      it(`ends as ${bySqlText} if a query builder with two conditions makes that write`, async () => {
+        const { id, purchases, locked, load, other } = await shop({}, strict);
+        await load();
+        await other(() => purchases.update(id, { status: 'PAID' }));
+        const update = purchases.createQueryBuilder().update().set({ note: 'new' });
+        update.where('id = :id', { id }).andWhere('total = 100');
+
+        expect(await outcomeOf(locked(() => update.execute()))).toBe(bySqlText);
+      });
+
+      it(`ends as ${inSecondStep} if another owner has changed the column between two locked steps`, async () => {
+        const { id, purchases, locked, load, other } = await shop({}, strict);
+        const twoSteps = inRequest(async () => {
+          const { note } = await locked(async () => purchases.save({ ...(await load()), note: 'first' }));
+          await other(() => purchases.update(id, { note: 'other' }));
+          await locked(() => purchases.update(id, { note: `${note} second` }));
+        });
+
+        expect(await outcomeOf(twoSteps)).toBe(inSecondStep);
+      });
+
+      it('passes in a second locked step that overwrites only what the first has written', async () => {
+        const { id, purchases, locked, load, other, stored } = await shop({}, strict);
+        await inRequest(async () => {
+          await locked(async () => purchases.save(Object.assign(await load(), { total: new Money(90) })));
+          await other(() => purchases.update(id, { note: 'other' }));
+          await locked(() => purchases.update(id, { total: new Money(0) }));
+        });
+
+        expect((await stored())?.total.cents).toBe(0);
+      });
+
+      it('passes if SQL computes the changed column', async () => {
+        const { id, purchases, locked, load, other, stored } = await shop({}, strict);
+        await load();
+        await other(() => purchases.update(id, { total: new Money(70) }));
+        await locked(() => purchases.update(id, { total: () => 'total - 10', note: 'paid' }));
+
+        expect((await stored())?.total.cents).toBe(60);
+      });
+
+      it('passes if it is computed from a new read, and happens to restore the old value', async () => {
+        const { id, purchases, locked, load, other, stored } = await shop({}, strict);
+        await load();
+        await other(() => purchases.update(id, { status: 'HELD' }));
+        await locked(async () => purchases.save({ ...(await load()), status: 'OPEN', note: 'released' }));
+
+        expect(await stored()).toMatchObject({ status: 'OPEN', note: 'released' });
+      });
+
+      it('is rejected after a new read if it shares a date with the early object', async () => {
+        const { id, purchases, locked, load, other } = await shop({}, strict);
+        const old = await load();
+        await other(() => purchases.update(id, { status: 'HELD' }));
+        const save = locked(() => load().then(() => purchases.save({ ...old, note: 'new' })));
+
+        await expect(save).rejects.toMatchObject(changed('status'));
+      });
     });
+
+    it('passes with related rows that the early read has not loaded', async () => {
+      const { id, purchases, locked, load } = await shop();
+      await load();
+      await locked(() => purchases.save({ id, note: 'new', tags: [{ name: 'gift' }] }));
+
+      expect(await purchases.countBy({ id, tags: { name: 'gift' } })).toBe(1);
+    });
+
+    it.each(['0.6', '0.7'] as const)(
+      'finishes what its compare-and-set has begun under %s, and overwrites no other change',
+      async (strict) => {
+        const { id, purchases, locked, load, other, stored } = await shop({}, strict);
+        const { note } = await load();
+        await other(() => purchases.update(id, { note: 'call first' }));
+        const payment = locked(async () => {
+          await purchases.update({ id, status: 'OPEN' }, { status: 'PAYING' });
+          await purchases.update(id, { status: 'PAID' });
+          await purchases.update(id, { note: `${note} paid` });
+        });
+
+        await expect(payment).rejects.toMatchObject(changed('note'));
+        expect(await stored()).toMatchObject({ status: 'PAID', note: 'call first' });
+      },
+    );
 
     it('sees the change of a value that is kept in a private field', async () => {
       const { id, purchases, locked, load, other } = await shop();
@@ -227,7 +322,9 @@ describeOnDatabases(
       const { note } = await load();
       await other(() => purchases.delete(id));
 
-      await expect(locked(() => purchases.upsert({ id, note }, ['id']))).rejects.toMatchObject(changed('id'));
+      await expect(locked(() => purchases.upsert({ id, note }, ['id']))).rejects.toMatchObject(
+        changed('note'),
+      );
       expect(await locked(() => purchases.update(id, { note }))).toMatchObject({ affected: 0 });
       expect(await stored()).toBeNull();
     });

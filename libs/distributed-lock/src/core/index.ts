@@ -230,7 +230,7 @@ export type { ScheduledRun } from './context/execution.js';
 export { callUserFunction } from './errors/user-functions.js';
 export { currentRequest, runInRequest, type RequestScope } from './context/request-scope.js';
 export { currentExecution, Execution } from './context/execution.js';
-export { Lifecycle, shuttingDown } from './context/lifecycle.js';
+export { currentJob, Lifecycle, shuttingDown } from './context/lifecycle.js';
 export { startsWithOneCall } from './context/delegation.js';
 export { Body, errorOfStartedWork, isCoveredByRecord, markOutcomeUnknown } from './context/outcomes.js';
 export { namedTenant } from './keys/scope.js';

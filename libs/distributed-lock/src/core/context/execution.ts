@@ -6,6 +6,7 @@ import type { LeaseLostError } from '../errors/errors.js';
 import { nextTurn } from '../runtime/platform.js';
 import { promiseOf } from '../runtime/wait.js';
 import { contextChain } from './async-context.js';
+import { Job } from './job.js';
 
 type TerminationListener = (error: LeaseLostError) => void;
 
@@ -35,10 +36,13 @@ export class Execution {
   over = false;
   /** True if the call was made inside another execution. */
   readonly isNested: boolean;
+  /** Shared by the outermost execution and the calls in it. */
+  readonly job: Job;
   /** Set for a scheduled run and the calls in it. No client will retry them. */
   scheduledRun: ScheduledRun | undefined;
   /** The record of the innermost idempotent call that this work is part of. */
   recordId: string | undefined;
+  readonly #ownsJob: boolean;
   #running = 0;
   #wasCutShort = false;
   #termination: LeaseLostError | undefined;
@@ -57,6 +61,8 @@ export class Execution {
   ) {
     const parent = currentExecution();
     this.isNested = parent !== undefined;
+    this.job = parent && !parent.job.over ? parent.job : new Job();
+    this.#ownsJob = this.job !== parent?.job;
     this.recordId = parent?.recordId;
     this.scheduledRun = parent?.scheduledRun;
     this.#detach = parent?.onTerminate(lease ? this.#afterFirstTtl(lease) : (error) => this.terminate(error));
@@ -145,7 +151,13 @@ export class Execution {
     return undefined;
   }
 
+  /** For work that runs many unrelated jobs, as a leader does. Each call in it is then a job of its own. */
+  separateJobs(): void {
+    this.job.end();
+  }
+
   end(): void {
+    if (this.#ownsJob) this.job.end();
     this.#wasCutShort = this.isCutShort;
     this.over = true;
     this.#detach?.();

@@ -6,13 +6,29 @@ import { ShuttingDownError } from '../errors/errors.js';
 import { pause, Wait } from '../runtime/wait.js';
 import { AsyncContext } from './async-context.js';
 import { currentExecution, Execution } from './execution.js';
+import { Job } from './job.js';
 import { callingRequest, currentRequest, type RequestScope } from './request-scope.js';
 
 /** How long a rejection is delayed after a drain, so that a consumer is closed before it has failed its next job. */
 const REJECTION_DELAY_MS = 1_000;
 /** Limits the delay of a rejected call. Running work may be waiting for that call, and would hold up the drain. */
 const MAX_WAIT_FOR_DRAIN_MS = 4_000;
-const FETCHED = { over: false };
+
+/** A job that a queue's worker has fetched. */
+interface FetchedJob {
+  /** Never true: a shutdown also admits the calls that the job has not awaited. */
+  readonly over: false;
+  readonly job: Job;
+  readonly lifecycle: Lifecycle;
+}
+
+const fetchedJobs = new AsyncContext<FetchedJob>();
+
+/** The running job of a queue, or else the outermost locked, idempotent or scheduled call. */
+export function currentJob(): Job | undefined {
+  const fetched = fetchedJobs.current?.part.job;
+  return fetched?.over === false ? fetched : currentExecution()?.job;
+}
 
 /** The work that one drain waits for. */
 class Period {
@@ -37,7 +53,6 @@ class Period {
 export class Lifecycle {
   /** Set if consumers may go on fetching during a shutdown, as in a Nest application. See {@link delay}. */
   delaysRejections = false;
-  readonly #fetched = new AsyncContext<typeof FETCHED>();
   #period = new Period();
   #isClosed = false;
   readonly #cleanUps: (() => Promise<unknown> | void)[] = [];
@@ -80,13 +95,17 @@ export class Lifecycle {
     if (!this.closing.aborted || !this.delaysRejections) return undefined;
     if (currentExecution() || !this.admission().aborted) return undefined;
     const request = liveRequest();
-    const isOwed = this.#hasArrivedInTime() || request?.isEvent === true;
-    return request && !isOwed ? undefined : this.#delay(signal ? [signal] : [], mayWait, isOwed);
+    const hasNoRetry = this.#hasArrivedInTime() || request?.isEvent === true;
+    return request && !hasNoRetry ? undefined : this.#delay(signal ? [signal] : [], mayWait, hasNoRetry);
   }
 
   /** Runs a job that a worker has fetched. The shutdown stops that worker, and admits the calls of its jobs. */
   runFetched<T>(work: () => T): T {
-    return this.#fetched.runFrom(undefined, FETCHED, work);
+    const job = new Job(true);
+    const result = fetchedJobs.runFrom(undefined, { over: false, job, lifecycle: this }, work);
+    if (result instanceof Promise) return result.finally(() => job.end()) as T;
+    job.end();
+    return result;
   }
 
   /** From its first effect on, the current request is admitted work, even if its handler has no decorator. */
@@ -158,17 +177,17 @@ export class Lifecycle {
 
   #hasArrivedInTime(): boolean {
     const request = liveRequest();
-    if (!request) return this.#fetched.current !== undefined;
+    if (!request) return fetchedJobs.current?.part.lifecycle === this;
     return request.isFetched === true || (request.arrivedAtMs ?? Infinity) < this.#period.closingAtMs;
   }
 
-  /** It uses the system's clock: nobody advances a manual one after the application has closed. */
-  async #delay(signals: readonly AbortSignal[], mayWait: boolean, isOwed: boolean): Promise<void> {
+  /** Waits on the system's clock, because no test advances a manual clock after its application has closed. */
+  async #delay(signals: readonly AbortSignal[], mayWait: boolean, hasNoRetry: boolean): Promise<void> {
     const { ended, drained } = this.#period;
-    const timeoutMs = isOwed ? Infinity : MAX_WAIT_FOR_DRAIN_MS;
-    if (mayWait || isOwed) await pause(systemClock, { timeoutMs, signals: [...signals, ended.signal] });
-    if (ended.signal.aborted) await drained; // Its first caller resumes.
-    if (!isOwed || this.#isClosed) await pause(systemClock, { timeoutMs: REJECTION_DELAY_MS, signals });
+    const timeoutMs = hasNoRetry ? Infinity : MAX_WAIT_FOR_DRAIN_MS;
+    if (mayWait || hasNoRetry) await pause(systemClock, { timeoutMs, signals: [...signals, ended.signal] });
+    if (ended.signal.aborted) await drained; // Lets the caller of drain() call resume() first.
+    if (!hasNoRetry || this.#isClosed) await pause(systemClock, { timeoutMs: REJECTION_DELAY_MS, signals });
   }
 
   async #drain(period: Period, graceMs: number): Promise<void> {

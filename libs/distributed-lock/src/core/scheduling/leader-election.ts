@@ -198,6 +198,7 @@ class Candidate {
     try {
       await this.locks.withLock(this.role, terms, (lease) => {
         began = { token: lease.token, atMs: clock.monotonicMs() };
+        lease.hold.execution.separateJobs();
         return this.#lead(lease);
       });
     } catch (cause) {

@@ -60,7 +60,7 @@ import {
 import { markGuardedWrites } from '../migrations/index.js';
 import { currentPersistCall, isUnfenced } from './calls/call-context.js';
 import { bypassQueryCacheUnderLocks } from './calls/query-cache.js';
-import { trackHttpRequests, trackQuery } from './calls/request-reads.js';
+import { trackHttpRequests } from './calls/request-reads.js';
 import { DataSourceFence } from './fence/data-source-fence.js';
 import { markersOf } from './guarded-transactions.js';
 import type { TransactionGuard } from './pinned-transaction.js';
@@ -117,8 +117,8 @@ export interface GuardOptions {
   readonly replicaReads?: 'refuse' | 'allow';
   /**
    * Handles the write of a row, or a copy, that was read before its lock was acquired. `warn` (default) logs
-   * once per call site. `refuse` rejects it. Under `strict` the default is to reject it if the row has changed since,
-   * and otherwise to warn. An object loaded under an earlier lock is always rejected.
+   * once per call site. `refuse` rejects it. Under `strict` the default is to reject it if it sets a column that has
+   * changed since, and otherwise to warn. An object loaded under an earlier lock is always rejected.
    */
   readonly readBeforeLock?: ReadBeforeLock;
   /**
@@ -246,7 +246,7 @@ function settingsOf(options: GuardOptions, strict: Strictness): GuardSettings {
     ...settings,
     resume: given.resume === undefined && strict.has('RESUME_GUESSED') ? 'explicit' : settings.resume,
     readBeforeLock: rejectsOldReads ? 'refuse' : settings.readBeforeLock,
-    earlyReads: rejectsOldReads ? 'if-changed' : settings.readBeforeLock,
+    earlyReads: (rejectsOldReads && strict.version) || settings.readBeforeLock,
     protectsAllTables: settings.unfencedWrites === 'refuse' && strict.has('WRITE_IN_WRONG_TRANSACTION'),
   };
 }
@@ -369,7 +369,14 @@ function install(
     expressions: new GuardExpressions(dialect, table, prepared),
     tenantKeys,
     transactions,
-    readings: new ReadTracker(fence, violations, transactions, policy.observing ? 'warn' : earlyReads),
+    readings: new ReadTracker(
+      dataSource,
+      entities,
+      fence,
+      violations,
+      transactions,
+      policy.observing ? 'warn' : earlyReads,
+    ),
     fence,
     policy,
     violations,
@@ -438,7 +445,9 @@ function putGuardsIntoWrites(
       if (!fenced) return query();
       const call = currentPersistCall();
       return singleSaves.noteRead(
-        call ? (call.single?.read(builder, query) ?? query()) : trackQuery(fenced.metadata.name, query),
+        call
+          ? (call.single?.read(builder, query) ?? query())
+          : shared.readings.track(fenced.metadata.name, builder, query),
       );
     },
     relation: (...change) => junctions.changeRelation(...change),

@@ -4,23 +4,26 @@
 import { channel } from 'node:diagnostics_channel';
 import type { ServerResponse } from 'node:http';
 
-import { currentRequest, type Lease } from '../../../core/index.js';
+import { currentJob, currentRequest, type Lease } from '../../../core/index.js';
+import type { FencedEntity } from '../../fence/index.js';
 import { CallSite } from '../hooks/call-site.js';
 import { ContextSlot } from '../hooks/context-slot.js';
 
 const MOST_ROWS = 1_000;
 const MOST_READS_OF_ROW = 4;
-/** Outside a request nothing marks the end of the work, so the number and the age of remembered queries are limited. */
+/** Nothing marks the end of code outside a request or job, so the number and the age of its remembered queries are limited. */
 const MOST_QUERIES = 16;
 const LONGEST_AGE_MS = 60_000;
 
 /** When and where a query read its rows, and under which locks. */
 export interface Reading {
+  /** The sequence number of the query, or of its transaction's snapshot. */
   readonly at: number;
-  /** When the rows arrived. Even an old snapshot shows what its own transaction has written until then. */
+  /** The sequence number at which the rows arrived. They include what their own transaction had written by then. */
   readonly loadedAt?: number;
+  /** The locks in the async context of the query, including those whose work had ended. */
   readonly under: readonly Lease[];
-  /** Those of `under` whose body was still running. They may have been lost by then. */
+  /** The locks of `under` whose work was still running, even if their lease was lost. */
   readonly atWork: readonly Lease[];
   readonly site: CallSite | undefined;
 }
@@ -30,21 +33,51 @@ export interface RowSnapshot {
   readonly reading: Reading;
   /** In the order of the entity's columns. */
   readonly values: readonly unknown[];
-  /** Undefined if the values are not known. */
+  /** The entity whose columns `values` has. Undefined if the values are not known. */
+  readonly entity?: FencedEntity | undefined;
   readonly rowId?: string | undefined;
-  /** For a later comparison: the JSON of those values that the application may change in place. */
+  /** The JSON of each object among the values, taken at the read, because the application may edit the object later. */
   readonly texts?: readonly (string | undefined)[] | undefined;
   /** The latest read of the same row under each later lock. */
-  rereads?: WeakMap<Lease, Pick<RowSnapshot, 'reading' | 'values'>>;
-  /** True once the row has been read and written under one lock. */
-  consumed?: boolean;
-  /** True if the code that sees this read may be another job, which never got its result. */
+  rereads?: WeakMap<Lease, RowSnapshot>;
+  /** True if the object may have a loaded to-many or inverse relation. */
+  readonly hasRelatedRows?: boolean;
+  /** True if the row comes from the stored result of an idempotent call, and not from a query. */
+  readonly isReplayed?: boolean | undefined;
+  /** True if the query named a base class of `entity`. */
+  readonly isOfBaseClass?: boolean | undefined;
+  /** True once the request has loaded and written this row under one lock. Its later writes probably do not use this read. */
+  isSuperseded?: boolean | undefined;
+  /** What the request has written to the row, under the lock of this read. */
+  ownWrite?: OwnWrite;
+  /** True if another job may have made this read, in a shared async context. */
   mayBeForeign?: boolean;
 }
 
+/** Values as the application gave them. The database may store them in another form, such as `20` as `'20.00'`. */
+export interface OwnWrite {
+  /** In the order of the entity's columns. Undefined for a column that was not written. */
+  readonly values: readonly unknown[];
+  /** The token that the row got. While it has that token, no other owner has written it. */
+  readonly token: number | undefined;
+}
+
+/** The reads of one row that the current code can see. */
+export interface RowReads {
+  /** The latest last. */
+  readonly all: readonly RowSnapshot[];
+  /** Those that the log of the current job has. */
+  readonly ofJob: readonly RowSnapshot[];
+  /** Those that the log of the request has, or else the logs of the queries that this code continues from. */
+  readonly ofContext: readonly RowSnapshot[];
+}
+
+/** The reads of one request, job or query. Its size is bounded: it forgets the oldest rows. */
 class ReadLog {
   readonly rows = new Map<string, RowSnapshot[]>();
   readonly createdAtMs = performance.now();
+  /** For the log of a query: the job that has sent it. */
+  readonly job = currentJob();
   over = false;
   /** True once other work has started in the async context of its query, without waiting for the result. */
   isShared = false;
@@ -73,7 +106,8 @@ interface ReadContext {
 }
 
 const contexts = new ContextSlot<ReadContext>();
-const logsOfHandlers = new WeakMap<object, ReadLog>();
+/** By request scope, or by the key of a job. */
+const scopeLogs = new WeakMap<object, ReadLog>();
 const httpRequests = channel('http.server.request.start');
 let trackers = 0;
 
@@ -118,9 +152,9 @@ export function trackQuery<T>(entity: string, query: () => Promise<T>): Promise<
 }
 
 /**
- * Called when a query or a lock request starts. Outside a request, `trackQuery()` also marks the context of the jobs
- * that start after it in one `Promise.all()`. Such a job is recognised because it acts before the rows have arrived.
- * This affects only rows that arrive from now on.
+ * Called when a query or a lock request starts. Outside a request, a query's log leaks into the async context of other
+ * jobs that one `Promise.all()` starts after it. If work starts before the query's rows have arrived, it may be such a
+ * job, so those rows are marked as `mayBeForeign`.
  */
 export function noteNewWork(): void {
   const context = contexts.getStore();
@@ -133,23 +167,34 @@ export function currentQuerySite(): CallSite | undefined {
 }
 
 export function rememberRead(rowId: string, snapshot: RowSnapshot): void {
-  const { reading, values } = snapshot;
-  for (const earlier of reading.atWork.length > 0 ? readsOf(rowId) : [])
-    for (const lease of reading.atWork) (earlier.rereads ??= new WeakMap()).set(lease, { reading, values });
+  const { reading } = snapshot;
+  for (const earlier of reading.atWork.length > 0 ? readsOf(rowId).all : [])
+    for (const lease of reading.atWork) (earlier.rereads ??= new WeakMap()).set(lease, snapshot);
   (requestLog() ?? contexts.getStore()?.queries.at(-1))?.add(rowId, snapshot);
+  jobLog()?.add(rowId, snapshot);
 }
 
-/** The reads of a row in the current request, the latest last. */
-export function readsOf(rowId: string): readonly RowSnapshot[] {
-  return visibleLogs().flatMap(({ rows }) => rows.get(rowId) ?? []);
+export function readsOf(rowId: string): RowReads {
+  const ofContext = visibleLogs().flatMap(({ rows }) => rows.get(rowId) ?? []);
+  const ofJob = jobLog()?.rows.get(rowId) ?? [];
+  if (ofJob.every((read) => ofContext.includes(read))) return { all: ofContext, ofJob, ofContext };
+  const all = [...new Set([...ofContext, ...ofJob])];
+  return { all: all.sort((a, b) => arrivalOf(a) - arrivalOf(b)), ofJob, ofContext };
+}
+
+function arrivalOf({ reading }: RowSnapshot): number {
+  return reading.loadedAt ?? reading.at;
 }
 
 function visibleLogs(): readonly ReadLog[] {
   const request = requestLog();
   if (request) return [request];
   const oldestMs = performance.now() - LONGEST_AGE_MS;
+  const job = currentJob();
+  // A worker's async context keeps the logs of its previous jobs.
+  const isOwn = (log: ReadLog): boolean => !job?.isFromQueue || log.job === job;
   return (
-    contexts.getStore()?.queries.filter(({ over, createdAtMs }) => !over && createdAtMs > oldestMs) ?? []
+    contexts.getStore()?.queries.filter((log) => !log.over && log.createdAtMs > oldestMs && isOwn(log)) ?? []
   );
 }
 
@@ -157,7 +202,17 @@ function requestLog(): ReadLog | undefined {
   const http = contexts.getStore()?.http;
   if (http && !http.over) return http;
   const handler = currentRequest();
-  if (!handler || handler.over) return undefined;
-  if (!logsOfHandlers.has(handler)) logsOfHandlers.set(handler, new ReadLog());
-  return logsOfHandlers.get(handler);
+  return handler && !handler.over ? logOf(handler) : undefined;
+}
+
+/** Undefined in a request, whose log has all its reads. */
+function jobLog(): ReadLog | undefined {
+  const key = requestLog() ? undefined : currentJob()?.key;
+  return key && logOf(key);
+}
+
+function logOf(scope: object): ReadLog {
+  let log = scopeLogs.get(scope);
+  if (!log) scopeLogs.set(scope, (log = new ReadLog()));
+  return log;
 }

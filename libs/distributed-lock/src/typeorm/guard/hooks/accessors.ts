@@ -6,8 +6,11 @@ import type { EntityMetadata } from 'typeorm';
 import type { ColumnMetadata } from '../../fence/index.js';
 import { columnValue } from './row-identity.js';
 
-/** By watched column, and by row: the value that TypeORM has assigned. */
+type AssignListener = (column: ColumnMetadata, value: unknown) => void;
+
+/** By watched column, and by row: the value that TypeORM has assigned, before any listener or subscriber has run. */
 const assigned = new WeakMap<ColumnMetadata, WeakMap<object, unknown>>();
+const listeners = new WeakMap<ColumnMetadata, AssignListener>();
 
 /** True if the property of `column`, or that of an embedded object around it, is an accessor of its class. */
 export function hasAccessor({ target }: EntityMetadata, column: ColumnMetadata): boolean {
@@ -23,15 +26,29 @@ export function hasAccessor({ target }: EntityMetadata, column: ColumnMetadata):
 export function watchAccessors(metadata: EntityMetadata): void {
   for (const column of metadata.columns) {
     const mayBeChanged = metadata.afterLoadListeners.length > 0 && !column.relationMetadata;
-    if (assigned.has(column) || !(mayBeChanged || hasAccessor(metadata, column))) continue;
-    const values = new WeakMap<object, unknown>();
-    const assign = column.setEntityValue.bind(column);
-    column.setEntityValue = (row, value): void => {
-      assign(row, value);
-      values.set(row, value);
-    };
-    assigned.set(column, values);
+    if (mayBeChanged || hasAccessor(metadata, column)) watch(column);
   }
+}
+
+/** As {@link watchAccessors}, for each column that is no relation. `onAssign` is called whenever TypeORM assigns one. */
+export function watchAllColumns(metadata: EntityMetadata, onAssign: AssignListener): void {
+  for (const column of metadata.columns) {
+    if (column.relationMetadata) continue;
+    watch(column);
+    listeners.set(column, onAssign);
+  }
+}
+
+function watch(column: ColumnMetadata): void {
+  if (assigned.has(column)) return;
+  const values = new WeakMap<object, unknown>();
+  const assign = column.setEntityValue.bind(column);
+  column.setEntityValue = (row, value): void => {
+    assign(row, value);
+    values.set(row, value);
+    listeners.get(column)?.(column, value);
+  };
+  assigned.set(column, values);
 }
 
 /** The value with which `row` has just been loaded. Undefined if the column was not selected. */

@@ -1,49 +1,91 @@
 // Decides whether a write after a read outside its lock is rejected or only reported. `ReadTracker` calls it with the
 // reads that it has found. See ADR 29.
+//
+// The rule of `strict`: a write is rejected if it sets a column that has changed since the request or job last read it.
 
 import type { QueryRunner } from 'typeorm';
 
-import type { Lease } from '../../../core/index.js';
-import type { RowSnapshot } from '../calls/request-reads.js';
+import type { Lease, StrictVersion } from '../../../core/index.js';
+import type { RowReads, RowSnapshot } from '../calls/request-reads.js';
 import { currentWriteCall } from '../calls/write-call.js';
 import type { AttemptedWrite, Violations } from '../policy/violations.js';
 import { changedColumns } from './changed-columns.js';
-import type { Dependence, WrittenValues } from './stale-values.js';
+import { type Exposure, hasColumn, type WrittenValues } from './stale-values.js';
 
-/** `if-changed` is the rule of `strict`: the write is rejected if the row has changed since the read. */
-export type EarlyReadRule = 'warn' | 'refuse' | 'if-changed';
+/** The option `readBeforeLock`, or the strict set whose default applies. */
+export type EarlyReadRule = 'warn' | 'refuse' | StrictVersion;
 
-/** A write of values to a row that this request has read before the lock. */
-export interface WriteAfterRead {
+/** What the rules differ in. */
+export interface RuleParameters {
+  /** True: a write is compared with the row before it is rejected. False: an unprotected write is rejected at once. */
+  readonly comparesFirst: boolean;
+  /**
+   * `latest`: each column is judged by its latest read, wherever the request or job has made it. `every`: all reads count
+   * until one is superseded, but only those of the same entity class and async context can reject a write.
+   */
+  readonly reads: 'latest' | 'every';
+  /** Which unprotected writes are also rejected after the change of a column that they do not set. See {@link WriteDetails.isIndirect}. */
+  readonly anyColumn: 'none' | 'direct' | 'all';
+}
+
+export const RULE_PARAMETERS: Readonly<Record<EarlyReadRule, RuleParameters>> = {
+  warn: { comparesFirst: false, reads: 'every', anyColumn: 'none' },
+  refuse: { comparesFirst: false, reads: 'every', anyColumn: 'none' },
+  '0.5': { comparesFirst: true, reads: 'every', anyColumn: 'direct' },
+  '0.6': { comparesFirst: true, reads: 'every', anyColumn: 'all' },
+  '0.7': { comparesFirst: true, reads: 'latest', anyColumn: 'none' },
+};
+
+/** What the caller knows of a write, besides its values and criteria. */
+export interface WriteDetails {
+  /** Resolves with false if the criteria of the statement match no row, so that it writes nothing. */
+  readonly matchesRow?: (runner: QueryRunner) => Promise<boolean>;
+  /** True if the row was found by a pattern in SQL text, or if `save()` sends no UPDATE for it. */
+  readonly isIndirect?: boolean;
+}
+
+/** A write of values to a row that this request or job has read before the lock. */
+export interface WriteAfterRead extends WriteDetails {
   readonly write: AttemptedWrite;
   readonly leases: readonly Lease[];
   readonly values: object;
   readonly written: WrittenValues;
+  readonly reads: RowReads;
   /** The reads before the lock, the latest first. */
   readonly early: readonly RowSnapshot[];
   /** The values of the reads under the lock. */
   readonly rereads: readonly RowSnapshot['values'][];
   /** True if the values are an object that another query has loaded. Only a shared `Date` or JSON value then ties it to these reads. */
   readonly isLoadedObject: boolean;
-  /** False if the criteria of the statement match no row, so that it writes nothing. */
-  readonly matchesRow: ((runner: QueryRunner) => Promise<boolean>) | undefined;
 }
 
-/** By read: the columns that its own request has written since. */
+/** One early read, and what its changes would mean for a write. */
+interface ReadCheck {
+  readonly read: RowSnapshot;
+  readonly exposure: Exposure;
+  /** The write is stale if one of these columns has changed since the read. */
+  readonly columns: readonly number[];
+}
+
+/** By read: the columns that its own request has written since. Only the rules that judge every read need them. */
 const ownColumns = new WeakMap<RowSnapshot, ReadonlySet<number>>();
 
 /** By read: the locks under which a compare-and-set has followed it. */
 const comparedUnder = new WeakMap<RowSnapshot, readonly Lease[]>();
 
-/** A comparison needs a query, so it is left with the current write call. It runs before that call's first write is sent. */
+/** A comparison needs a query, so it is added to the current write call, which runs it before its first write is sent. */
 export class EarlyReads {
+  readonly #parameters: RuleParameters;
+
   constructor(
     private readonly violations: Violations,
     private readonly rule: EarlyReadRule,
-  ) {}
+  ) {
+    this.#parameters = RULE_PARAMETERS[rule];
+  }
 
   /**
-   * For an object that was loaded before the lock, and is now saved or removed.
+   * For an object that was loaded before the lock, and is now saved or removed. That counts as setting all its columns.
    *
    * @throws {UnfencedWriteError}
    */
@@ -51,8 +93,8 @@ export class EarlyReads {
     const { violations } = this;
     const { site } = read.reading;
     const call = currentWriteCall();
-    const canCompare = call && read.values.length > 0 && !hasRelatedRows(write, row);
-    if (this.rule !== 'if-changed' || !canCompare) return violations.readBeforeLock(write, site);
+    const canCompare = call && read.entity && !writesRelatedRows(write, row);
+    if (!this.#parameters.comparesFirst || !canCompare) return violations.readBeforeLock(write, site);
     call.addCheck(async (runner) => {
       await this.requireUnchanged(runner, write, leases, read);
       violations.reportReadBeforeLock(write, site);
@@ -66,113 +108,123 @@ export class EarlyReads {
     leases: readonly Lease[],
     read: RowSnapshot,
   ): Promise<void> {
-    const changed = (await changedColumns(runner, write.entity, [read], leases)).get(read) ?? [];
-    if (changed.length > 0) this.violations.readBeforeLock(write, read.reading.site, changed);
+    const { entity = write.entity, reading } = read;
+    const changed = (await changedColumns(runner, entity, [read], leases)).get(read)?.all ?? [];
+    if (changed.length > 0) this.violations.readBeforeLock({ ...write, entity }, reading.site, changed);
   }
 
   /**
-   * For a copy, a DTO or constants. Returns whether the write may depend on one of the early reads.
+   * For a copy, a DTO or constants. Returns whether the write may use one of the early reads.
    *
    * @throws {UnfencedWriteError}
    */
-  checkValues(given: WriteAfterRead): boolean {
-    const attempt = { ...given, early: copiedReadsFirst(given) };
-    const { write, early, rereads } = attempt;
+  checkValues(attempt: WriteAfterRead): boolean {
+    const { write, written } = attempt;
     const call = currentWriteCall();
-    const trustsComparison = this.rule === 'if-changed' && !hasRelatedRows(write, attempt.values);
-    let needsComparison = false;
-    let depends = false;
-    for (const read of early) {
-      const dependence = dependenceOf(attempt, read, rereads);
-      if (!dependence) continue;
-      depends = true;
-      if (!this.#mayReject(read, dependence)) this.#report(write, read, dependence);
-      else if (!call || (!trustsComparison && dependence.evidence === 'unprotected'))
+    const checks = this.#checksOf(attempt);
+    const compared: ReadCheck[] = [];
+    for (const check of checks) {
+      const { read, exposure } = check;
+      const mayReject = this.#mayReject(attempt, check);
+      if (mayReject && exposure.isUnprotected && !(call && this.#canCompare(attempt, read)))
         this.violations.readBeforeLock(write, read.reading.site);
-      else needsComparison = true;
+      else if (mayReject && call && this.#needsComparison(attempt, check)) compared.push(check);
+      else if (exposure.isSuspect) this.violations.reportReadBeforeLock(write, read.reading.site);
     }
-    const ownBefore = early.map((read) => ownColumns.get(read));
-    if (this.rule === 'if-changed') {
-      for (const [i, read] of early.entries())
-        ownColumns.set(read, new Set([...(ownBefore[i] ?? []), ...attempt.written.columns]));
-      // Otherwise a later write under this lock would take this one for the change of another owner.
-      needsComparison ||= early.some((read) => changesUnreadColumn(attempt, read));
-    }
-    if (needsComparison) call?.addCheck((runner) => this.#compare(runner, attempt, ownBefore));
-    return depends;
+    if (compared.length > 0) call?.addCheck((runner) => this.#compare(runner, attempt, compared));
+    if (this.#parameters.anyColumn !== 'none')
+      for (const read of attempt.early)
+        ownColumns.set(read, new Set([...(ownColumns.get(read) ?? []), ...written.columns]));
+    return checks.some(
+      ({ exposure }) => exposure.isSuspect || (exposure.mayUseRead && exposure.columns.length > 0),
+    );
   }
 
-  /** @param ownBefore for each early read, the columns that its request had written before this write */
-  async #compare(
-    runner: QueryRunner,
-    attempt: WriteAfterRead,
-    ownBefore: readonly (ReadonlySet<number> | undefined)[],
-  ): Promise<void> {
-    const { write, leases, written, early, rereads, matchesRow } = attempt;
-    const changes = await changedColumns(runner, write.entity, early, leases);
-    const upToDate = early.filter((read) => changes.get(read)?.length === 0).map(({ values }) => values);
-    const passed: [RowSnapshot, Dependence][] = [];
-    for (const [i, read] of early.entries()) {
-      const changed = changes.get(read) ?? [];
-      // A request that has changed the row itself, and has then loaded it again, is taken to use the newer read.
-      const isReplaced = changed.length > 0 && changed.every((index) => ownBefore[i]?.has(index));
-      const dependence = dependenceOf(attempt, read, isReplaced ? [...rereads, ...upToDate] : rereads);
-      if (!dependence) continue;
-      // After a compare-and-set, a rejection would leave the method half done. Only a lost update is worth that.
-      const hasBegun = leases.every((lease) => comparedUnder.get(read)?.includes(lease));
-      const isConflict = (index: number): boolean =>
-        written.sets(index) || (!hasBegun && !ownColumns.get(read)?.has(index));
-      const conflicts = changed.filter((index) => dependence.columns?.includes(index) ?? isConflict(index));
-      if (conflicts.length > 0 && this.#mayReject(read, dependence) && (await matchesRow?.(runner)) !== false)
+  /** A copy comes first, so that a report names the read that was copied. */
+  #checksOf(attempt: WriteAfterRead): readonly ReadCheck[] {
+    const { written, early, rereads, isLoadedObject } = attempt;
+    const checks = early.flatMap((read, position) => {
+      const sharesObject = written.sharesObjectWith(read);
+      if (isLoadedObject && !sharesObject) return [];
+      // `refuse` asks for rejections on suspicion.
+      const isCopy =
+        sharesObject || (this.rule === 'refuse' && !read.mayBeForeign && written.reverts(read, rereads));
+      const exposure = written.exposureTo(read, rereads, isCopy);
+      const newer = early.slice(0, position).map(({ values }) => values);
+      return { read, exposure, columns: this.#judgedColumns(attempt, read, exposure, newer) };
+    });
+    return checks.sort((a, b) => Number(b.exposure.isCopy) - Number(a.exposure.isCopy));
+  }
+
+  /** @param newer the values of the reads between `read` and the lock */
+  #judgedColumns(
+    { leases, written, isIndirect }: WriteAfterRead,
+    read: RowSnapshot,
+    { columns, isCopy, mayUseRead, isUnprotected }: Exposure,
+    newer: WriteAfterRead['rereads'],
+  ): readonly number[] {
+    const { reads, anyColumn } = this.#parameters;
+    // The first call has already used a replayed result, and has perhaps changed its row.
+    if (!mayUseRead && (reads === 'every' || read.isReplayed)) return [];
+    const own = ownColumns.get(read);
+    const isReloaded = (index: number): boolean =>
+      !isCopy && hasColumn(newer, index) && (reads === 'latest' || own?.has(index) === true);
+    const overwritten = columns.filter((index) => !isReloaded(index));
+    // After a compare-and-set, a rejection would leave the method half done. Only a lost update is worth that.
+    const hasBegun = leases.every((lease) => comparedUnder.get(read)?.includes(lease));
+    const countsAny = anyColumn === 'all' || (anyColumn === 'direct' && !isIndirect);
+    if (!countsAny || !isUnprotected || hasBegun) return overwritten;
+    const untouched = [...read.values.keys()].filter(
+      (index) => !own?.has(index) && !written.columns.includes(index),
+    );
+    return [...overwritten, ...untouched];
+  }
+
+  /** False if the read may be another job's, or if the rule only warns of such reads. */
+  #mayReject({ reads }: WriteAfterRead, { read, exposure }: ReadCheck): boolean {
+    if (this.rule === 'warn') return false;
+    const isOwn = exposure.isCopy || !read.mayBeForeign;
+    if (this.#parameters.reads === 'latest') return isOwn || reads.ofJob.includes(read);
+    return isOwn && reads.ofContext.includes(read) && !read.isOfBaseClass;
+  }
+
+  #canCompare({ write, values }: WriteAfterRead, read: RowSnapshot): boolean {
+    const { comparesFirst, reads } = this.#parameters;
+    const mayBeCopied = reads === 'every' || read.hasRelatedRows === true;
+    return comparesFirst && !(mayBeCopied && writesRelatedRows(write, values));
+  }
+
+  #needsComparison({ written, rereads }: WriteAfterRead, { read, exposure, columns }: ReadCheck): boolean {
+    if (columns.length > 0) return true;
+    const { comparesFirst, reads } = this.#parameters;
+    // A write such as increment() is safe itself. But a later one under this lock would take its change for another owner's.
+    return (
+      comparesFirst &&
+      (reads === 'latest' || exposure.mayUseRead) &&
+      written.columns.some((index) => read.values[index] !== undefined && !hasColumn(rereads, index))
+    );
+  }
+
+  async #compare(runner: QueryRunner, attempt: WriteAfterRead, checks: readonly ReadCheck[]): Promise<void> {
+    const { write, leases, written, early, matchesRow } = attempt;
+    const reads = checks.map(({ read }) => read);
+    const changes = await changedColumns(runner, write.entity, reads, leases);
+    for (const { read, exposure, columns } of checks) {
+      // A copy of the read lacks what the request itself has written since.
+      const changed = changes.get(read)?.[exposure.isCopy ? 'all' : 'byOthers'] ?? [];
+      const conflicts = changed.filter((index) => columns.includes(index));
+      if (conflicts.length > 0 && (await matchesRow?.(runner)) !== false)
         return this.violations.readBeforeLock(write, read.reading.site, conflicts);
-      passed.push([read, dependence]);
     }
     if (written.isCompareAndSet) for (const read of early) comparedUnder.set(read, leases);
-    for (const [read, dependence] of passed) this.#report(write, read, dependence);
-  }
-
-  /** False where it is a guess that the write uses this read: another job may have made it, or a value is set back on purpose. */
-  #mayReject({ mayBeForeign }: RowSnapshot, { sharesObject, maySetBack }: Dependence): boolean {
-    if (this.rule === 'warn' || (mayBeForeign && !sharesObject)) return false;
-    return this.rule === 'refuse' || !maySetBack;
-  }
-
-  #report(write: AttemptedWrite, { reading }: RowSnapshot, { evidence }: Dependence): void {
-    if (evidence !== 'possible') this.violations.reportReadBeforeLock(write, reading.site);
+    for (const { read, exposure } of checks)
+      if (exposure.isSuspect) this.violations.reportReadBeforeLock(write, read.reading.site);
   }
 }
 
 /** True if saving `row` also writes which rows of other tables belong to it. Its own columns do not show whether those have changed. */
-function hasRelatedRows({ entity }: AttemptedWrite, row: object): boolean {
+function writesRelatedRows({ entity }: AttemptedWrite, row: object): boolean {
   return entity.metadata.relations.some(
     (relation) => !relation.isWithJoinColumn && relation.getEntityValue(row) !== undefined,
-  );
-}
-
-function dependenceOf(
-  { written, isLoadedObject }: WriteAfterRead,
-  read: RowSnapshot,
-  rereads: WriteAfterRead['rereads'],
-): Dependence | undefined {
-  const dependence = written.dependenceOn(read, rereads);
-  return isLoadedObject && !dependence?.sharesObject ? undefined : dependence;
-}
-
-/** A report names the first read that the write depends on. It should be the one whose objects the write contains. */
-function copiedReadsFirst(attempt: WriteAfterRead): readonly RowSnapshot[] {
-  const rank = (read: RowSnapshot): number =>
-    dependenceOf(attempt, read, attempt.rereads)?.sharesObject ? 0 : 1;
-  return attempt.early.toSorted((a, b) => rank(a) - rank(b));
-}
-
-function changesUnreadColumn(
-  { written, rereads }: WriteAfterRead,
-  { values, consumed }: RowSnapshot,
-): boolean {
-  return (
-    !consumed &&
-    written.columns.some(
-      (index) => values[index] !== undefined && rereads.every((row) => row[index] === undefined),
-    )
   );
 }

@@ -13,36 +13,41 @@ import {
   readsOf,
   rememberRead,
   type RowSnapshot,
+  trackQuery,
 } from '../calls/request-reads.js';
 import type { ReadPoint } from '../connection/connection-state.js';
 import type { Statement } from '../connection/statement.js';
 import type { DataSourceFence } from '../fence/data-source-fence.js';
 import type { WriteToken } from '../expression/guard-expression.js';
 import { loadedValue } from '../hooks/accessors.js';
-import { rowIdOf } from '../hooks/row-identity.js';
+import { columnValue, rowIdOf } from '../hooks/row-identity.js';
+import type { LoadedRows, ReadBuilder } from '../hooks/typeorm-hooks.js';
 import type { AttemptedWrite, Violations } from '../policy/violations.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
 import { currentStatement, currentWriteCall } from '../calls/write-call.js';
-import { textsOf } from './changed-columns.js';
-import { type EarlyReadRule, EarlyReads, type WriteAfterRead } from './early-reads.js';
+import { type EarlyReadRule, EarlyReads, RULE_PARAMETERS, type WriteDetails } from './early-reads.js';
+import { filteredForeignKeys, ignoreLoadHooks, mayHaveRelatedRows, textsOf } from './snapshots.js';
 import { WrittenValues } from './stale-values.js';
+import { textOf } from './value-comparison.js';
 
 /** What happens when a row is saved that was read before its lock was taken. */
 export type ReadBeforeLock = 'warn' | 'refuse';
 
 interface LatestQuery {
   readonly sent?: ReadPoint;
-  /** For those of its rows whose values are not remembered. */
+  /** A snapshot without values, shared by the rows of this query whose values are not remembered. */
   readonly read: RowSnapshot;
   /** True for what TypeORM loads during a write: the rows that `save()` compares, or generated columns on MySQL. */
   readonly isOfTypeOrm: boolean;
 }
 
-/** By row. All DataSources share it, because `reload()` belongs to the class of the row. */
+/** The latest read of each row object. All DataSources share the map, because `reload()` is intercepted on the entity class. */
 const readings = new WeakMap<object, RowSnapshot>();
 const BEFORE_ANY_LOCK: Reading = { at: 0, under: [], atWork: [], site: undefined };
 /** For an object whose values at the time of its reading are not known. */
 const NO_VALUES: RowSnapshot['values'] = [];
+/** The token of a row that was inserted without a lock. */
+const TOKEN_OF_NEW_ROW = 0;
 /** The prototypes whose `reload()` is intercepted. */
 const intercepted = new WeakSet<object>();
 
@@ -64,15 +69,58 @@ export class ReadTracker {
   readonly #earlyReads: EarlyReads;
   /** True if a write after an early read is judged by whether the row has changed. */
   readonly comparesEarlyReads: boolean;
+  /** True if the rule judges the latest read, wherever the request or job has made it. */
+  readonly judgesLatestRead: boolean;
+  /** How many subscribers the DataSource had when they were last searched for `afterLoad()`. */
+  #subscriberCount = -1;
 
   constructor(
+    private readonly dataSource: DataSource,
+    private readonly entities: readonly FencedEntity[],
     private readonly fence: DataSourceFence,
     private readonly violations: Violations,
     private readonly transactions: Transactions,
     rule: EarlyReadRule,
   ) {
     this.#earlyReads = new EarlyReads(violations, rule);
-    this.comparesEarlyReads = rule === 'if-changed';
+    this.comparesEarlyReads = RULE_PARAMETERS[rule].comparesFirst;
+    this.judgesLatestRead = RULE_PARAMETERS[rule].reads === 'latest';
+  }
+
+  /** Runs a query of the application that loads fenced rows. It is not async, because `trackQuery()` marks its caller's context. */
+  track(entity: string, builder: ReadBuilder, query: () => Promise<LoadedRows>): Promise<LoadedRows> {
+    if (!this.comparesEarlyReads) return trackQuery(entity, query);
+    this.#watchLoadHooks();
+    // A join to a soft-deletable entity has a condition, too.
+    if (!builder.expressionMap.joinAttributes.some(({ condition }) => condition))
+      return trackQuery(entity, query);
+    return trackQuery(entity, async () => {
+      const rows = await query();
+      this.#restoreForeignKeys(builder, rows);
+      return rows;
+    });
+  }
+
+  /** An `afterLoad` hook may change a row before its snapshot is taken. Subscribers can be added at any time. */
+  #watchLoadHooks(): void {
+    const { subscribers } = this.dataSource;
+    if (subscribers.length === this.#subscriberCount) return;
+    this.#subscriberCount = subscribers.length;
+    // Each fenced entity has one subscriber of the guard.
+    const hasOthers = subscribers.filter((one) => 'afterLoad' in one).length > this.entities.length;
+    for (const entity of this.entities)
+      if (hasOthers || entity.metadata.afterLoadListeners.length > 0) ignoreLoadHooks(entity);
+  }
+
+  /** Puts the stored foreign key into the snapshots of this query, where a join's condition has left the relation null. */
+  #restoreForeignKeys(builder: ReadBuilder, { raw }: LoadedRows): void {
+    const keys = filteredForeignKeys(this.dataSource, this.entities, builder, raw);
+    for (const { entity, row, column, value } of keys) {
+      const index = entity.metadata.columns.indexOf(column);
+      for (const { reading, values } of readsOf(this.#idOf(entity, row) ?? '').all)
+        if (reading.site === currentQuerySite() && values[index] === null)
+          (values as unknown[])[index] = value;
+    }
   }
 
   /** Called before each statement. Its rows are as old as the statement, or as the transaction if that has one snapshot. */
@@ -82,22 +130,49 @@ export class ReadTracker {
     connection.readPoint = { at: (isOld ? transaction.snapshotAt : undefined) ?? nextSequenceNumber() };
   }
 
-  /** `row` has just been written through `runner`. */
-  read(row: object, runner: QueryRunner): void {
+  /** `row` has just been updated through `runner`. */
+  updated(row: object, runner: QueryRunner): void {
     readings.set(row, this.#latestQuery(runner).read);
+  }
+
+  /** `row` has just been inserted through `runner`. Its values are kept, because it may be saved again under a later lock. */
+  inserted(entity: FencedEntity, row: object, runner: QueryRunner): void {
+    const { read } = this.#latestQuery(runner);
+    const rowId = this.comparesEarlyReads ? this.#idOf(entity, row) : undefined;
+    if (!rowId) return void readings.set(row, read);
+    const { columns } = entity.metadata;
+    const values = columns.map((column) => columnValue(column, row));
+    const texts = columns.map((column, index) => textOf(column, values[index]));
+    readings.set(row, {
+      ...read,
+      entity,
+      rowId,
+      values,
+      texts,
+      ownWrite: { values, token: TOKEN_OF_NEW_ROW },
+    });
   }
 
   /** `row` has just been loaded through `runner`. If the application has loaded it, its values are remembered. */
   loaded(entity: FencedEntity, row: object, runner: QueryRunner): void {
     const { read, isOfTypeOrm } = this.#latestQuery(runner);
-    if (isOfTypeOrm) readings.set(row, read);
-    else this.#remember(entity, row, read.reading, false);
+    if (isOfTypeOrm) return void readings.set(row, read);
+    // A row that is loaded through its base class may be written through its own class.
+    const subclass = row.constructor === entity.target ? undefined : this.#subclassOf(entity, row);
+    if (subclass) this.#remember(subclass, row, { reading: read.reading, isOfBaseClass: true });
+    this.#remember(entity, row, read);
   }
 
-  /** A replayed result is as old as the first call, so it counts as read before any lock. */
+  /** A replayed result is as old as the first call, so it counts as read before any lock. That call has already used it. */
   replayed(entity: FencedEntity, row: object): void {
-    // The first call has already used this read. Only a write that copies its values depends on it.
-    this.#remember(entity, row, BEFORE_ANY_LOCK, true);
+    this.#remember(entity, row, { reading: BEFORE_ANY_LOCK, isReplayed: true, isSuperseded: true });
+  }
+
+  /** Undefined if the query has named that subclass, whose own subscriber then reports the row. */
+  #subclassOf({ metadata }: FencedEntity, row: object): FencedEntity | undefined {
+    if (metadata.childEntityMetadatas.length === 0) return undefined;
+    const subclass = this.entities.find(({ target }) => target === row.constructor);
+    return readings.get(row)?.entity === subclass ? undefined : subclass;
   }
 
   #latestQuery(runner: QueryRunner): LatestQuery {
@@ -111,15 +186,26 @@ export class ReadTracker {
     });
   }
 
-  #remember(entity: FencedEntity, row: object, reading: Reading, consumed: boolean): void {
+  #remember(entity: FencedEntity, row: object, read: Omit<RowSnapshot, 'values'>): void {
     const { columns, primaryColumns } = entity.metadata;
     const hasId = primaryColumns.every((column) => loadedValue(column, row) !== undefined);
     const rowId = hasId ? this.#idOf(entity, row) : undefined;
-    const values = rowId ? columns.map((column) => loadedValue(column, row)) : NO_VALUES;
-    const texts = this.comparesEarlyReads ? textsOf(entity, values) : undefined;
-    const snapshot = { reading, consumed, rowId, values, texts };
+    const { reading, isReplayed, isSuperseded, isOfBaseClass } = read;
+    if (!rowId) return void readings.set(row, { reading, values: NO_VALUES });
+    const values = columns.map((column) => loadedValue(column, row));
+    const snapshot: RowSnapshot = {
+      reading,
+      entity,
+      rowId,
+      values,
+      texts: this.comparesEarlyReads ? textsOf(entity, values) : undefined,
+      hasRelatedRows: this.judgesLatestRead && mayHaveRelatedRows(entity, row),
+      isReplayed,
+      isSuperseded,
+      isOfBaseClass,
+    };
     readings.set(row, snapshot);
-    if (rowId) rememberRead(rowId, snapshot);
+    rememberRead(rowId, snapshot);
   }
 
   /**
@@ -145,7 +231,7 @@ export class ReadTracker {
     const id = leases.length > 0 ? this.#idOf(entity, row) : undefined;
     const isEarly = (read: RowSnapshot | undefined): boolean =>
       read !== undefined && leases.some((lease) => !this.#isFresh(read.reading, [lease]));
-    return id !== undefined && (isEarly(readings.get(row)) || readsOf(id).some(isEarly));
+    return id !== undefined && (isEarly(readings.get(row)) || readsOf(id).all.some(isEarly));
   }
 
   /**
@@ -161,8 +247,9 @@ export class ReadTracker {
   ): Promise<void> {
     const read = readings.get(row);
     const leases = leasesOf(tokens);
-    if (!read?.rowId || leases.length === 0 || this.#isFresh(read.reading, leases)) return;
-    if (read.rowId === this.#idOf(write.entity, row))
+    if (!read?.entity || leases.length === 0 || this.#isFresh(read.reading, leases)) return;
+    // An object that has been given another id is a new row.
+    if (read.rowId === this.#idOf(read.entity, row))
       await this.#earlyReads.requireUnchanged(runner, write, leases, read);
   }
 
@@ -176,30 +263,34 @@ export class ReadTracker {
     values: object,
     tokens: readonly WriteToken[],
     write: AttemptedWrite,
-    matchesRow?: WriteAfterRead['matchesRow'],
+    details: WriteDetails = {},
   ): void {
     const leases = leasesOf(tokens);
     const id = leases.length > 0 ? this.#idOf(write.entity, criteria) : undefined;
-    const reads = id ? readsOf(id) : [];
-    const early = reads.filter(({ reading }) => !this.#isFresh(reading, leases)).reverse();
+    if (!id) return;
+    const reads = readsOf(id);
+    const early = reads.all.filter(({ reading }) => !this.#isFresh(reading, leases)).reverse();
     const later = early.flatMap((read) => leases.flatMap((lease) => read.rereads?.get(lease) ?? []));
-    const fresh = [...later, ...reads].filter(({ reading }) => this.#isFresh(reading, leases));
+    const fresh = [...later, ...reads.all].filter(({ reading }) => this.#isFresh(reading, leases));
     // A loaded object has a reading of its own, which requireFresh() checks when it is saved.
     const own = readings.get(values);
     const others = early.filter(({ reading }) => reading !== own?.reading);
-    const depends =
+    const mayUseEarlyRead =
       others.length > 0 &&
       this.#earlyReads.checkValues({
+        ...details,
         write,
         leases,
         values,
         written: new WrittenValues(write.entity, values, criteria),
+        reads,
         early: others,
         rereads: fresh.map((read) => read.values),
         isLoadedObject: own !== undefined,
-        matchesRow,
       });
-    if (fresh.length > 0 && !depends) for (const read of reads) read.consumed = true;
+    if (fresh.length === 0) return;
+    if (!mayUseEarlyRead) for (const read of reads.all) read.isSuperseded = true;
+    if (this.judgesLatestRead) noteOwnWrite(write.entity, values, tokens, fresh);
   }
 
   #isFresh(reading: Reading, leases: readonly Lease[]): boolean {
@@ -215,6 +306,24 @@ export class ReadTracker {
   }
 }
 
+/** A request knows what it writes to a row that it has loaded under the same lock, so a later lock does not take that for a change. */
+function noteOwnWrite(
+  { metadata }: FencedEntity,
+  written: object,
+  tokens: readonly WriteToken[],
+  reads: readonly RowSnapshot[],
+): void {
+  const token = tokens.length === 1 ? tokens[0]?.token : undefined;
+  const given = metadata.columns.map((column) => columnValue(column, written));
+  for (const read of new Set(reads)) {
+    const before = read.ownWrite?.values;
+    const values = before
+      ? given.map((value, index) => (value === undefined ? before[index] : value))
+      : given;
+    read.ownWrite = { values, token };
+  }
+}
+
 /** True while TypeORM runs a write. What it loads meanwhile is not a read of the application. */
 function isInsideWrite(): boolean {
   return (
@@ -223,7 +332,7 @@ function isInsideWrite(): boolean {
   );
 }
 
-/** Empty if one of the tokens was received: the time at which its lock was acquired is unknown. */
+/** The leases of these tokens. Empty if a token came from another process, because it is unknown when that lock was acquired. */
 function leasesOf(tokens: readonly WriteToken[]): readonly Lease[] {
   const leases = tokens.flatMap(({ lease }) => lease ?? []);
   return leases.length < tokens.length ? [] : leases;
@@ -250,7 +359,7 @@ function isOwn({ atWork }: Reading, lease: Lease): boolean {
   return !reader || !isEarlier(reader, lease);
 }
 
-/** A retained lock keeps other transactions out, but another call of the same transaction may have changed the row. */
+/** True if another call has used this retained lock since the read. It ran in the same transaction, and may have changed the row. */
 function isOvertaken({ at, loadedAt = at, atWork }: Reading, { hold }: Lease): boolean {
   if (!hold.resumption) return false;
   const ownCalls = atWork.some((reader) => reader.hold === hold) ? 1 : 0;

@@ -1,5 +1,5 @@
-// Decides whether the values that a write sets may come from an earlier read, by the rules of ADR 29. `ReadTracker`
-// calls it for writes of copies and partial objects.
+// Finds the columns in which a write could overwrite a change that came after an early read. `EarlyReads` uses it for
+// writes of copies and partial objects. See ADR 29.
 
 import { isDeepStrictEqual } from 'node:util';
 
@@ -9,7 +9,7 @@ import { columnValue, operatorOf } from '../hooks/row-identity.js';
 
 /** One old value may reappear by coincidence, as when a status is set back. */
 const VALUES_THAT_SHOW_A_COPY = 2;
-/** `balance >= amount` still matches after a concurrent change. */
+/** These operators protect nothing: `balance >= amount` still matches after a concurrent change. */
 const LOWER_BOUND = /^(?:moreThan|between)/;
 
 /** In the order of the entity's columns. Undefined for a column that was not loaded. */
@@ -21,22 +21,21 @@ interface WrittenColumn {
   readonly value: unknown;
 }
 
-/** How a write may depend on a read that came before its lock. */
-export interface Dependence {
-  /** The write is stale if one of these columns has changed since the read. Undefined: if any column has. */
-  readonly columns: readonly number[] | undefined;
-  /**
-   * - `unprotected`: neither the criteria nor a new read protect the write.
-   * - `repeats`: they protect some of its columns, and another one gets its old value.
-   * - `possible`: they protect some of its columns, and nothing points to the old read.
-   */
-  readonly evidence: 'unprotected' | 'repeats' | 'possible';
-  /** True if the write may just as well set a value back on purpose, after it has read the row again. */
-  readonly maySetBack?: boolean;
-  /** True if the write contains a `Date` or JSON object of that very read. */
-  readonly sharesObject?: boolean;
+/** How a write relates to one read that came before its lock. */
+export interface Exposure {
+  /** The columns that the read has and the write sets, unless the criteria or a read under the lock protect them. */
+  readonly columns: readonly number[];
+  /** True if the write contains a `Date` or JSON object of that read, which proves that it is a copy. */
+  readonly isCopy: boolean;
+  /** False if the read is superseded, and the write does not repeat its values. */
+  readonly mayUseRead: boolean;
+  /** True if the write may use the read, and neither its criteria nor a read under the lock protect any column. */
+  readonly isUnprotected: boolean;
+  /** True if the write looks as if it used the read. That is enough for a warning. */
+  readonly isSuspect: boolean;
 }
 
+/** The values of one write, with the criteria that select its row. */
 export class WrittenValues {
   /** All columns that the write changes, also those that SQL or TypeORM computes. */
   readonly columns: readonly number[];
@@ -44,14 +43,10 @@ export class WrittenValues {
   readonly #given: readonly WrittenColumn[];
   /** Those of {@link #given} that the criteria do not compare. None if the criteria compare the version. */
   readonly #unchecked: readonly WrittenColumn[];
-  /** That makes a stale write unlikely. It is no proof, because two writes can have the same date. */
+  /** Comparing the update date makes a stale write unlikely. It is no proof, because two writes can have the same date. */
   readonly #comparesUpdateDate: boolean;
 
-  constructor(
-    private readonly entity: FencedEntity,
-    private readonly values: object,
-    criteria: object,
-  ) {
+  constructor(entity: FencedEntity, values: object, criteria: object) {
     const { columns, versionColumn, updateDateColumn } = entity.metadata;
     const versions = [versionColumn, updateDateColumn].filter((column) => column !== undefined);
     const written = columns.flatMap((column, index) => {
@@ -78,69 +73,52 @@ export class WrittenValues {
     return this.#comparesUpdateDate || this.#unchecked.length < this.#given.length;
   }
 
-  /** True if the application has computed a value for this column. */
-  sets(index: number): boolean {
-    return this.#given.some((one) => one.index === index);
+  /** True if the write contains a `Date` or JSON object of this read. Such a value keeps its identity through shallow copies. */
+  sharesObjectWith({ values }: RowSnapshot): boolean {
+    // A transformer may return the same object for all reads.
+    return this.#unchecked.some(
+      ({ column, index, value }) =>
+        !column.transformer && typeof value === 'object' && value !== null && value === values[index],
+    );
   }
 
   /**
-   * Undefined if the write cannot undo a change since `read`, or if nothing suggests that it does.
-   *
-   * @param rereads the later reads of the row that are up to date
+   * True if the write undoes a change between the two reads, and also changes another column. A stale copy does that, but so
+   * does a refund.
    */
-  dependenceOn(read: RowSnapshot, rereads: readonly RowValues[]): Dependence | undefined {
-    const dependence = this.#dependenceOn(read, rereads);
-    return dependence && this.#comparesUpdateDate ? { ...dependence, evidence: 'possible' } : dependence;
-  }
-
-  #dependenceOn(read: RowSnapshot, rereads: readonly RowValues[]): Dependence | undefined {
-    const exposed = this.#unchecked.filter(({ index }) => read.values[index] !== undefined);
-    const { isCompareAndSet } = this;
-    const evidence = isCompareAndSet ? 'repeats' : 'unprotected';
-    const columns = isCompareAndSet ? indexesOf(exposed) : undefined;
-    if (exposed.some((one) => isSameObject(one, read.values)))
-      return { columns, evidence, sharesObject: true };
-    const current = read.values.map((_, index) => rereads.find((row) => row[index] !== undefined)?.[index]);
-    if (!read.consumed && this.#reverts(read.values, current))
-      return { columns: indexesOf(exposed), evidence, maySetBack: !this.#isCopyOf(read.values, current) };
-    const unread = exposed.filter(({ index }) => current[index] === undefined);
-    const repeated = unread.filter(
-      ({ index, value }) => value !== null && isDeepStrictEqual(value, read.values[index]),
-    );
-    if (unread.length === 0 || (read.consumed && repeated.length < VALUES_THAT_SHOW_A_COPY)) return undefined;
-    if (!isCompareAndSet && rereads.length === 0) return { columns: undefined, evidence };
-    return { columns: indexesOf(unread), evidence: repeated.length > 0 ? 'repeats' : 'possible' };
-  }
-
-  /** True when the write undoes a change between the two reads, and also changes another column. */
-  #reverts(early: RowValues, current: RowValues): boolean {
+  reverts({ values: early, isSuperseded }: RowSnapshot, rereads: readonly RowValues[]): boolean {
+    const current = (index: number): unknown => rereads.find((row) => row[index] !== undefined)?.[index];
     const isChange = ({ index, value }: WrittenColumn): boolean =>
-      current[index] !== undefined && !isDeepStrictEqual(value, current[index]);
+      current(index) !== undefined && !isDeepStrictEqual(value, current(index));
     return (
+      !isSuperseded &&
       this.#unchecked.some((one) => isChange(one) && isDeepStrictEqual(one.value, early[one.index])) &&
-      this.#given.some((one) => isChange(one) && isDeepStrictEqual(early[one.index], current[one.index]))
+      this.#given.some((one) => isChange(one) && isDeepStrictEqual(early[one.index], current(one.index)))
     );
   }
 
-  /** A copy has every loaded column, or at least one that it does not mean to change. A targeted update has neither. */
-  #isCopyOf(early: RowValues, current: RowValues): boolean {
-    const hasEveryColumn = this.entity.metadata.columns.every(
-      (column, index) => early[index] === undefined || columnValue(column, this.values) !== undefined,
+  /**
+   * @param rereads the reads of the row under the lock
+   * @param isCopy true if the write counts as a copy of `read`, so that no later read protects it
+   */
+  exposureTo(read: RowSnapshot, rereads: readonly RowValues[], isCopy: boolean): Exposure {
+    const exposed = this.#unchecked.filter(
+      ({ index }) => read.values[index] !== undefined && (isCopy || !hasColumn(rereads, index)),
     );
-    return (
-      hasEveryColumn ||
-      this.#given.some(({ index, value }) =>
-        [early, current].every((row) => isDeepStrictEqual(value, row[index])),
-      )
-    );
+    const repeats = exposed.filter(
+      ({ index, value }) => value !== null && isDeepStrictEqual(value, read.values[index]),
+    ).length;
+    const mayUseRead = isCopy || !read.isSuperseded || repeats >= VALUES_THAT_SHOW_A_COPY;
+    const isUnprotected =
+      mayUseRead && exposed.length > 0 && !this.isCompareAndSet && (isCopy || rereads.length === 0);
+    const isSuspect =
+      !this.#comparesUpdateDate &&
+      (isCopy || isUnprotected || (mayUseRead && repeats > 0) || this.reverts(read, rereads));
+    return { columns: exposed.map(({ index }) => index), isCopy, mayUseRead, isUnprotected, isSuspect };
   }
 }
 
-/** A `Date` or JSON value keeps its identity through shallow copies. A transformer may return one object for all reads. */
-function isSameObject({ column, index, value }: WrittenColumn, read: RowValues): boolean {
-  return !column.transformer && typeof value === 'object' && value !== null && value === read[index];
-}
-
-function indexesOf(columns: readonly WrittenColumn[]): readonly number[] {
-  return columns.map(({ index }) => index);
+/** True if one of these reads has loaded the column. */
+export function hasColumn(reads: readonly RowValues[], index: number): boolean {
+  return reads.some((values) => values[index] !== undefined);
 }

@@ -51,6 +51,8 @@ export class EntityManagers {
         const save = method === 'save' && !this.shared.policy.observing && { manager, target, call, persist };
         const work = async (): Promise<unknown> => {
           if (save) this.#withoutUpdate.before(save);
+          const cascadeCheck = save && this.#withoutUpdate.checkCascades(save);
+          if (cascadeCheck) await cascadeCheck;
           const persisted = await original(...(single?.arguments ?? args));
           if (save) await this.#withoutUpdate.after(save);
           return persisted;

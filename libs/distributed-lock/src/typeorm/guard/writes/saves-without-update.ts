@@ -1,8 +1,9 @@
 // Checks the rows of a `save()` that get no UPDATE, and so no guard: they already have these values, or are inserted.
 // `EntityManagers` calls it around each `save()`.
 
-import type { EntityManager, EntityTarget } from 'typeorm';
+import type { DataSource, EntityManager, EntityMetadata, EntityTarget, QueryRunner } from 'typeorm';
 
+import { contextLeases } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { isUnfenced, type PersistCall } from '../calls/call-context.js';
 import type { WriteCall } from '../calls/write-call.js';
@@ -43,10 +44,36 @@ export class SavesWithoutUpdate {
       for (const { entity, row, writeToken } of this.#lockedRows(early, target)) {
         const write = { entity, path: call.path, key: writeToken.key };
         await readings.requireUnchanged(runner, row, [writeToken], write);
-        if (!persist.guardedRows.has(row))
-          readings.requireFreshValues(entity.metadata.getEntityIdMap(row) ?? {}, row, [writeToken], write);
+        if (persist.guardedRows.has(row)) continue;
+        const id = entity.metadata.getEntityIdMap(row) ?? {};
+        readings.requireFreshValues(id, row, [writeToken], write, { isIndirect: true });
       }
       await call.runChecks(runner);
+    });
+  }
+
+  /**
+   * Compares the early objects that the call reaches through a cascade. They may get no UPDATE either, while the rows
+   * around them are not fenced. So this must be awaited before the call begins. Undefined if there are none.
+   *
+   * @throws {UnfencedWriteError} such a row has changed since it was read before its lock
+   */
+  checkCascades({ manager, target, call, persist }: Save): Promise<void> | undefined {
+    const { readings, dataSource, entityOf } = this.shared;
+    if (!readings.judgesLatestRead || contextLeases().length === 0 || isUnfenced()) return undefined;
+    const cascaded = new Map<object, EntityMetadata>();
+    for (const row of persist.rows) addCascades(this.#metadataOf(row, target), row, cascaded);
+    const early = [...cascaded].flatMap(([row, metadata]) => {
+      const entity = entityOf(metadata);
+      const isEarly = entity && !persist.rows.includes(row) && readings.mayBeReadEarly(entity, row);
+      return isEarly ? this.#lockedRows([row], metadata.target) : [];
+    });
+    if (early.length === 0) return undefined;
+    return withRunner(dataSource, manager, async (runner) => {
+      for (const { entity, row, writeToken } of early) {
+        const write = { entity, path: call.path, key: writeToken.key };
+        await readings.requireUnchanged(runner, row, [writeToken], write);
+      }
     });
   }
 
@@ -63,14 +90,11 @@ export class SavesWithoutUpdate {
       this.#lockedRows(unchanged, target).map((one) => [one.writeToken.qualifiedKey, one]),
     );
     if (byLock.size === 0) return;
-    const runner = manager.queryRunner ?? this.shared.dataSource.createQueryRunner();
-    try {
+    await withRunner(this.shared.dataSource, manager, async (runner) => {
       for (const { entity, writeToken } of byLock.values())
         await this.shared.fence.checkEmptyWrite(runner, entity, [writeToken]);
       await call.runChecks(runner);
-    } finally {
-      if (runner !== manager.queryRunner) await runner.release();
-    }
+    });
   }
 
   #lockedRows(rows: readonly object[], target: unknown): LockedRow[] {
@@ -83,8 +107,42 @@ export class SavesWithoutUpdate {
   }
 
   #entityOf(row: object, target: unknown): FencedEntity | undefined {
-    const { dataSource, entityOf } = this.shared;
+    const metadata = this.#metadataOf(row, target);
+    return metadata && this.shared.entityOf(metadata);
+  }
+
+  #metadataOf(row: object, target: unknown): EntityMetadata | undefined {
+    const { dataSource } = this.shared;
     const known = (target ?? row.constructor) as EntityTarget<object>;
-    return dataSource.hasMetadata(known) ? entityOf(dataSource.getMetadata(known)) : undefined;
+    return dataSource.hasMetadata(known) ? dataSource.getMetadata(known) : undefined;
+  }
+}
+
+/** Adds the objects that `save(row)` updates through cascades, at any depth. */
+function addCascades(
+  metadata: EntityMetadata | undefined,
+  row: object,
+  found: Map<object, EntityMetadata>,
+): void {
+  for (const relation of metadata?.relations ?? []) {
+    if (!relation.isCascadeUpdate) continue;
+    for (const related of [relation.getEntityValue(row) as unknown].flat()) {
+      if (typeof related !== 'object' || related === null || found.has(related)) continue;
+      found.set(related, relation.inverseEntityMetadata);
+      addCascades(relation.inverseEntityMetadata, related, found);
+    }
+  }
+}
+
+async function withRunner(
+  dataSource: DataSource,
+  manager: EntityManager,
+  work: (runner: QueryRunner) => Promise<void>,
+): Promise<void> {
+  const runner = manager.queryRunner ?? dataSource.createQueryRunner();
+  try {
+    await work(runner);
+  } finally {
+    if (runner !== manager.queryRunner) await runner.release();
   }
 }

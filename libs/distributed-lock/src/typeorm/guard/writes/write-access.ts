@@ -7,7 +7,7 @@ import type { FencedEntity } from '../../fence/index.js';
 import { isUnfenced } from '../calls/call-context.js';
 import { currentStatement, currentWriteCall, type WriteStatement } from '../calls/write-call.js';
 import type { RowList, WriteToken } from '../expression/guard-expression.js';
-import { criteriaInSql, rowsNamedBy } from '../hooks/row-identity.js';
+import { criteriaInSql, rowsNamedBy, whereOf } from '../hooks/row-identity.js';
 import { type AttemptedWrite, missingLock } from '../policy/violations.js';
 import { notePassed, unlessPassed } from '../transactions/checked-fences.js';
 import type { GuardDependencies } from './guard-dependencies.js';
@@ -114,7 +114,7 @@ export class WriteAccess {
     const keys = keysOf(entity, rows);
     const held = (keys && writeTokens.forKeys(entity, keys)) ?? writeTokens.forEntity(entity);
     if (held.length + newRows.length === 0) {
-      violations.withoutToken(write);
+      violations.withoutToken({ ...write, isBulk: !rows && !mentionsKey(entity, statement) });
       statement.exempt = true;
       return null;
     }
@@ -127,8 +127,8 @@ export class WriteAccess {
       (await this.probes.keysReached(on, entity, statement.builder, 1)).length > 0;
     const inSql = !rows && readings.comparesEarlyReads ? criteriaInSql(entity, statement.builder) : undefined;
     for (const row of rows ?? (inSql ? [inSql] : []))
-      readings.requireFreshValues(row, changes, named, write, matchesRow);
-    // A new row passes before any fence is read.
+      readings.requireFreshValues(row, changes, named, write, { matchesRow, isIndirect: !rows });
+    // The guard may accept a new row without reading the fence, so this statement cannot count as the transaction's check.
     const needed = newRows.length > 0 ? tokens : this.#oncePerTransaction(tokens);
     return this.#guardOf(entity, statement, { tokens: needed, newRows, keys });
   }
@@ -251,6 +251,14 @@ export class WriteAccess {
     if (owners.some(({ key }) => write.entity.movesFrom(key ?? '', changes)))
       this.shared.violations.keyChange(write);
   }
+}
+
+/** True if the criteria name each column of the lock key. It only chooses the advice of an error. */
+function mentionsKey({ keyColumns }: FencedEntity, { builder }: WriteStatement): boolean {
+  const words = new Set(whereOf(builder).split(/\W+/));
+  return keyColumns.every(
+    ({ propertyName, databaseName }) => words.has(propertyName) || words.has(databaseName),
+  );
 }
 
 function listed({ metadata }: FencedEntity, rows: readonly NewRow[]): RowList {

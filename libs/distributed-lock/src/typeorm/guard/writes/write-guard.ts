@@ -85,17 +85,16 @@ export class WriteGuard implements EntitySubscriberInterface {
   }
 
   afterInsert({ entity: row, queryRunner }: InsertEvent<ObjectLiteral>): void {
-    if (row) this.#written(row, queryRunner);
+    if (!row) return;
+    this.tokenValues.showToken(this.entity, row);
+    this.shared.readings.inserted(this.entity, row, queryRunner);
   }
 
   /** After `update()` there is no row, only the new values. */
   afterUpdate({ entity: row, databaseEntity, queryRunner }: UpdateEvent<ObjectLiteral>): void {
-    if (row && databaseEntity) this.#written(row, queryRunner);
-  }
-
-  #written(row: object, runner: QueryRunner): void {
+    if (!row || !databaseEntity) return;
     this.tokenValues.showToken(this.entity, row);
-    this.shared.readings.read(row, runner);
+    this.shared.readings.updated(row, queryRunner);
   }
 
   /**

@@ -1,0 +1,28 @@
+// Marks where a job begins and ends: a message of a queue, or the outermost locked, idempotent or scheduled call.
+// `Lifecycle` and `Execution` create the jobs, and the TypeORM guard remembers the reads of each.
+
+/** Work that has no request, but a beginning and an end. */
+export class Job {
+  #over = false;
+  #key: object | undefined;
+
+  /** @param isFromQueue true if the job continues no caller's work, although it inherits the async context of its worker */
+  constructor(readonly isFromQueue = false) {}
+
+  get over(): boolean {
+    return this.#over;
+  }
+
+  /**
+   * The key for this job in a `WeakMap`. Undefined once the job is over, so that its entry is freed even if a timer or a
+   * connection keeps the job's async context alive.
+   */
+  get key(): object | undefined {
+    return this.#over ? undefined : (this.#key ??= {});
+  }
+
+  end(): void {
+    this.#over = true;
+    this.#key = undefined;
+  }
+}

@@ -1,0 +1,73 @@
+// Takes the values of a loaded row as the database returned them, whatever listeners, subscribers or joins make of them.
+// `ReadTracker` stores them, and compares them with the row later.
+
+import type { DataSource, ObjectLiteral } from 'typeorm';
+
+import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
+import type { RowSnapshot } from '../calls/request-reads.js';
+import { watchAllColumns } from '../hooks/accessors.js';
+import type { ReadBuilder } from '../hooks/typeorm-hooks.js';
+import { isObject, textOf } from './value-comparison.js';
+
+/** By object value of a watched column: its text when TypeORM assigned it, before a listener could edit it. */
+const assignedTexts = new WeakMap<object, string | undefined>();
+
+/** From now on, the snapshots of this entity ignore what listeners and subscribers do to a loaded row. */
+export function ignoreLoadHooks({ metadata }: FencedEntity): void {
+  watchAllColumns(metadata, (column, value) => {
+    if (isObject(value)) assignedTexts.set(value, textOf(column, value));
+  });
+}
+
+/** Keeps the dates, arrays and JSON values of a loaded row as text. Undefined if it has none. */
+export function textsOf({ metadata }: FencedEntity, values: RowSnapshot['values']): RowSnapshot['texts'] {
+  if (!values.some(isObject)) return undefined;
+  return metadata.columns.map((column, index) => {
+    const value = values[index];
+    return isObject(value) ? (assignedTexts.get(value) ?? textOf(column, value)) : undefined;
+  });
+}
+
+/** True if a to-many or inverse relation of `row` is loaded. It calls no getter, so an accessor counts as loaded. */
+export function mayHaveRelatedRows({ metadata }: FencedEntity, row: object): boolean {
+  return metadata.relations.some(({ isWithJoinColumn, embeddedMetadata, propertyName }) => {
+    if (isWithJoinColumn) return false;
+    const own = Object.getOwnPropertyDescriptor(row, propertyName);
+    return own && 'value' in own ? own.value !== undefined : !!embeddedMetadata || propertyName in row;
+  });
+}
+
+/** A foreign key as the database returned it. */
+export interface ForeignKey {
+  readonly entity: FencedEntity;
+  /** The primary key of the row that has the foreign key. */
+  readonly row: ObjectLiteral;
+  readonly column: ColumnMetadata;
+  readonly value: unknown;
+}
+
+/**
+ * The foreign keys of the relations that a query joins with a condition. If the condition filters the related row away, or
+ * that row is soft-deleted, the relation is null although its foreign key is not.
+ */
+export function filteredForeignKeys(
+  { driver }: DataSource,
+  entities: readonly FencedEntity[],
+  { expressionMap }: ReadBuilder,
+  rawRows: readonly ObjectLiteral[],
+): readonly ForeignKey[] {
+  return expressionMap.joinAttributes.flatMap((join) => {
+    if (!join.condition || !join.relation?.isWithJoinColumn) return [];
+    const alias = expressionMap.aliases.find(({ name }) => name === join.parentAlias);
+    const entity = entities.find(({ metadata }) => alias?.hasMetadata && metadata === alias.metadata);
+    if (!alias || !entity) return [];
+    const columns = join.relation.joinColumns.filter(({ isVirtual }) => isVirtual);
+    return rawRows.flatMap((raw) => {
+      const valueOf = (column: ColumnMetadata): unknown =>
+        driver.prepareHydratedValue(raw[`${alias.name}_${column.databaseName}`], column);
+      const row: ObjectLiteral = {};
+      for (const column of entity.metadata.primaryColumns) column.setEntityValue(row, valueOf(column));
+      return columns.map((column) => ({ entity, row, column, value: valueOf(column) }));
+    });
+  });
+}

@@ -1,0 +1,76 @@
+// Decides whether a column still has the value that a request has read or written. `changedColumns()` calls it.
+
+import { isDeepStrictEqual } from 'node:util';
+import { isDate, isMap, isSet } from 'node:util/types';
+
+import type { Driver } from 'typeorm';
+
+import type { ColumnMetadata } from '../../fence/index.js';
+
+/** A column without fractional seconds rounds or truncates a date. */
+const DATE_PRECISION_MS = 1_000;
+
+/** The content of a date, array or JSON value as it is now. Undefined for a primitive, a buffer, or a value without JSON form. */
+export function textOf({ transformer }: ColumnMetadata, value: unknown): string | undefined {
+  if (!isObject(value) || ArrayBuffer.isView(value)) return undefined;
+  if (isDate(value)) return String(value.getTime());
+  try {
+    return JSON.stringify(value, transformer ? withCollections : undefined);
+  } catch {
+    return undefined; // it is circular, or its toJSON() throws; the object itself is compared then
+  }
+}
+
+/** @param text what {@link textOf} returned at the read. It is used if the application has edited the value in place since */
+export function isAsRead(
+  column: ColumnMetadata,
+  read: unknown,
+  text: string | undefined,
+  current: unknown,
+): boolean {
+  const isEdited = text !== undefined && text !== textOf(column, read);
+  return isEdited ? text === textOf(column, current) : isSameValue(column, read, current);
+}
+
+/** Tolerates the form in which the database returns a value, such as `'20.00'` for `20`. */
+export function isAsWritten(
+  driver: Driver,
+  column: ColumnMetadata,
+  written: unknown,
+  current: unknown,
+): boolean {
+  if (written === undefined || typeof written === 'function' || current === undefined) return false;
+  if (isSameValue(column, written, current)) return true;
+  if (isDate(written) && isDate(current)) return Math.abs(+written - +current) < DATE_PRECISION_MS;
+  const [given, stored] = [written, current].map((one): unknown =>
+    driver.preparePersistentValue(one, column),
+  );
+  if (given === null || stored === null) return false;
+  const isNumeric = typeof given === 'number' || typeof stored === 'number';
+  return isNumeric ? Number(given) === Number(stored) : isDeepStrictEqual(given, stored);
+}
+
+/** An instance that a transformer returns may keep its value in private fields, so its stored form is compared too. */
+function isSameValue({ transformer }: ColumnMetadata, read: unknown, current: unknown): boolean {
+  if (!isDeepStrictEqual(read, current)) return false;
+  if (!transformer || !isInstance(read)) return true;
+  const stored = (value: unknown): unknown =>
+    [transformer].flat().reduce((one, each): unknown => each.to(one), value);
+  return isDeepStrictEqual(stored(read), stored(current));
+}
+
+/** A replacer for what a transformer may return, and JSON would drop or reject. */
+function withCollections(_key: string, value: unknown): unknown {
+  if (typeof value === 'bigint') return String(value);
+  return isMap(value) || isSet(value) ? [...value] : value;
+}
+
+function isInstance(value: unknown): boolean {
+  if (!isObject(value) || Array.isArray(value)) return false;
+  const prototype = Object.getPrototypeOf(value) as object | null;
+  return prototype !== null && Object.getPrototypeOf(prototype) !== null;
+}
+
+export function isObject(value: unknown): value is object {
+  return typeof value === 'object' && value !== null;
+}
