@@ -10,14 +10,31 @@ import {
 } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 
+interface UnlockedWrite {
+  readonly entity: FencedEntity;
+  readonly path?: string;
+  readonly key?: string | null;
+  readonly isBulk?: boolean;
+}
+
+/** For an upsert whose row has a generated key, so that the caller cannot know which lock to take. */
+export const UPSERT_ADVICE =
+  'The key of that lock is not known before the row is found. Insert with orIgnore(), find the id by the unique column, ' +
+  'and update the row under its lock.';
+
+const BULK_ADVICE =
+  'Select the ids first, and write each row under its lock, with the same conditions in the criteria. ' +
+  "Only if no locked call uses these rows meanwhile, use unfenced('why', () => …): a lock owner can overwrite that write.";
+
+const NEW_ROW_ADVICE = ' If you have just inserted the row, do both writes in one transaction instead.';
+
 /**
- * It names the locks that the call holds instead, because a different spelling of the key is the usual cause.
+ * If the call holds other locks, the advice names them, because a different spelling of the key is the usual cause.
  *
  * @param ofProcess all leases of this process. If the row's lock is among them, a queue has probably lost its context
  */
 export function missingLockAdvice(
-  entity: FencedEntity,
-  key: string | null | undefined,
+  { entity, key, path, isBulk }: UnlockedWrite,
   ofProcess: readonly Lease[] = [],
 ): string {
   const held = leasesAround().filter(({ over }) => !over);
@@ -27,7 +44,12 @@ export function missingLockAdvice(
   const hasKey = (lease: Lease): boolean => lease.key === key;
   if (!held.some(hasKey) && ofProcess.some(hasKey))
     return `Another call of this process holds it. ${KEEP_CONTEXT_ADVICE} Otherwise add @Locked.`;
-  const addLock = `Put ${lockedFor(entity, 'the outermost method that reads or writes the row')}.`;
+  if (isBulk) return BULK_ADVICE;
+  const hasGeneratedKey = entity.hasGeneratedKey({});
+  if (hasGeneratedKey && !key && path === 'upsert()') return UPSERT_ADVICE;
+  const addLock =
+    `Put ${lockedFor(entity, 'the outermost method that reads or writes the row')}.` +
+    (hasGeneratedKey ? NEW_ROW_ADVICE : '');
   const [first] = held;
   if (!first) return addLock;
   const holds = `This call holds "${first.key}"${held.length > 1 ? ` and ${held.length - 1} more` : ''}.`;
@@ -39,7 +61,7 @@ export function missingLockAdvice(
   return `This call holds "${similar.key}". If that is meant for this row, change '${similar.template}' to '${corrected}'. Otherwise take both locks.`;
 }
 
-/** The lease has as many values as the entity's key. They must be those of the row, if these are known. */
+/** True if the lease's key has as many placeholders as the entity's, and contains the row's values, where those are known. */
 function mayBeMisspelled(lease: Lease, template: KeyTemplate, key: string | null | undefined): boolean {
   const { length } = placeholdersIn(lease);
   const values = (key ? matchKey(template, key) : null) ?? [];
@@ -54,7 +76,7 @@ function placeholdersIn({ template }: Lease): readonly string[] {
   return template.match(/<[^>]+>/g) ?? [];
 }
 
-/** The entity's placeholders name columns, which a method need not have as parameters. Positions work in any method. */
+/** Suggests a `@Locked` for this entity. It names arguments by position, because a method's parameters need not be named like the columns. */
 export function lockedFor({ name, template }: FencedEntity, method: string): string {
   const positions = template.placeholders.map((_, index) => `<${index}>`);
   const meanings = template.placeholders.map(

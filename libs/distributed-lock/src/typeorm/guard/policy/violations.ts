@@ -11,10 +11,11 @@ import {
 } from '../../../core/index.js';
 import { type FenceRow, staleWriteEvent, type TenantKeys } from '../../../sql/fence/index.js';
 import type { FencedEntity } from '../../fence/index.js';
+import { currentWriteCall } from '../calls/write-call.js';
 import type { CallSite } from '../hooks/call-site.js';
 import { type WriteToken, writeTokenOf } from '../expression/guard-expression.js';
 import { type GuardPolicy, NO_STORE, type Violation } from './guard-policy.js';
-import { lockedFor, missingLockAdvice } from './lock-advice.js';
+import { lockedFor, missingLockAdvice, UPSERT_ADVICE } from './lock-advice.js';
 
 /** A write that may be rejected, as errors and events name it. */
 export interface AttemptedWrite {
@@ -23,6 +24,8 @@ export interface AttemptedWrite {
   readonly path: string;
   /** The key of the lock on the row, where it is known. */
   readonly key?: string | null;
+  /** True if the statement selects its rows by other columns than those of the lock key. */
+  readonly isBulk?: boolean;
 }
 
 /**
@@ -52,7 +55,8 @@ export class Violations {
     this.policy.enforce(missingLock(write), () => this.noToken(write));
   }
 
-  noToken({ entity, path, key }: AttemptedWrite): UnfencedWriteError {
+  noToken(write: AttemptedWrite): UnfencedWriteError {
+    const { entity, path, key } = write;
     const { tenant } = this.tenantKeys;
     const lock =
       (key ? `"${key}"` : `'${entity.template.text}'`) +
@@ -60,7 +64,7 @@ export class Violations {
     return this.#unfenced(
       { entity, path, key },
       `A write to ${entity.name} by ${path} carries no token: no lock on ${lock} is held here. It was not sent. ` +
-        missingLockAdvice(entity, key, this.locks.leases),
+        missingLockAdvice(write, this.locks.leases),
     );
   }
 
@@ -78,11 +82,11 @@ export class Violations {
   incompleteKey(write: AttemptedWrite): void {
     this.unguarded(
       write,
-      `Its key '${write.entity.template.text}' lacks a value that is not made for this row alone: give all its parts, and write under that lock.`,
+      `Its key '${write.entity.template.text}' lacks a value that is not generated for this row: give all its parts, and write under that lock.`,
     );
   }
 
-  /** The row is stamped first, and a rollback has to undo both statements. */
+  /** The write needs an UPDATE of the token before its own statement, and only a transaction makes the two atomic. */
   noTransaction(write: AttemptedWrite): void {
     this.unguarded(write, 'It takes two statements, which need a transaction: omit { transaction: false }.');
   }
@@ -92,7 +96,7 @@ export class Violations {
     this.unguarded(
       { entity, path, key },
       `It changes a column of the key '${entity.template.text}', which would move the row to another lock. ` +
-        'Insert a new row under that lock and remove this one.',
+        'Lock both keys. Then load this row, insert a new one and remove this one, in one transaction.',
     );
   }
 
@@ -120,7 +124,7 @@ export class Violations {
   readUnderAnotherHold(write: AttemptedWrite, lease: Lease, read: CallSite | undefined): void {
     const { entity, path } = write;
     const fix =
-      'Read the row again inside this lock. If a queue started this late, in the call of a newer owner, await it in its own call.';
+      'Read the row again inside this lock, and repeat your checks. If a queue started this late, in the call of a newer owner, await it in its own call.';
     const problem = `wrote a row that was read under an earlier lock${placeOf(read)}`;
     this.policy.enforce({ ...write, kind: 'stale-write', problem, fix }, () => {
       this.emitStaleWrite(entity, writeTokenOf(lease));
@@ -179,7 +183,7 @@ export class Violations {
     );
   }
 
-  /** This session of MySQL corrects bad values, so it would not reject a stale write. */
+  /** Without a strict `sql_mode`, MySQL stores 0 for the NULL by which the guard rejects a stale write. */
   laxSession({ name }: FencedEntity, cause: unknown): LockConfigInvalidError {
     return new LockConfigInvalidError(
       `A write to ${name} was rejected: the sql_mode of this session is not strict, so the database would correct values that ` +
@@ -188,8 +192,15 @@ export class Violations {
     );
   }
 
-  /** A row was inserted without a lock, and its key has been locked before. */
+  /** The database has rejected an insert without a lock: its key has been locked before, or an upsert has met an existing row. */
   keyWasLocked(entity: FencedEntity, cause: unknown): UnfencedWriteError {
+    if (currentWriteCall()?.path === 'upsert()')
+      return this.#unfenced(
+        { entity, path: 'upsert()' },
+        `A write to ${entity.name} by upsert() met an existing row, and no lock on '${entity.template.text}' is held here. ` +
+          `It changed nothing. ${UPSERT_ADVICE}`,
+        cause,
+      );
     return this.#unfenced(
       { entity, path: 'insert' },
       `A row of ${entity.name} was not inserted: its key has been locked before, and no lock on it is held here, so a ` +
@@ -252,8 +263,9 @@ function listed(tokens: readonly WriteToken[]): string {
 
 function earlyRead(write: AttemptedWrite, read: CallSite | undefined): Violation {
   const fix =
-    'Read the row inside the lock, and use no value of the earlier read. If that read finds the key, select only the id there, or load ' +
-    'the entity again under the lock, repeat your checks, and save that new object. A transaction with one snapshot must begin inside the lock, too.';
+    'Use no value of the earlier read: load the entity again under the lock, and repeat your checks on it. Or call update() with each value ' +
+    "that you checked or computed from in its criteria, as in { id, status: 'OPEN' }, and test `affected`. " +
+    'A transaction with one snapshot must begin inside the lock, too.';
   const problem = `wrote a row that was read before its lock was taken${placeOf(read)}`;
   return { ...write, kind: 'stale-read', problem, fix };
 }
@@ -263,7 +275,7 @@ function placeOf(read: CallSite | undefined): string {
 }
 
 export function missingLock(write: Partial<AttemptedWrite> & Pick<AttemptedWrite, 'entity'>): Violation {
-  const fix = missingLockAdvice(write.entity, write.key);
+  const fix = missingLockAdvice(write);
   return { ...write, kind: 'no-lock', problem: 'does not hold the lock of its row', fix };
 }
 

@@ -139,7 +139,7 @@ export class WriteTokens {
         entity,
         held,
         `expectedLockToken is ${expected}, but this code holds the lock "${held.key}" itself, with token ${held.token}`,
-        'Omit expectedLockToken: it is for code without the lock.',
+        'Omit expectedLockToken, which is for code without the lock, and load the row again under this lock.',
       );
     return held;
   }
