@@ -1,5 +1,4 @@
 /* Checked by the compiler (npm run typecheck), never run: the functions that the options of @Idempotent accept. */
-/* eslint-disable @typescript-eslint/no-unsafe-member-access, @typescript-eslint/no-unsafe-return -- untyped parameters are the subject */
 import { DistributedLockModule, Idempotent, type CallerOfRequest } from 'nestjs-distributed-lock';
 
 interface AppRequest<Id> {

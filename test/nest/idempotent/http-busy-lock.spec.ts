@@ -24,8 +24,10 @@ import {
 } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { markOutcomeUnknown } from '../../../libs/distributed-lock/src/core/index.js';
-import { CallWatch } from '../../../libs/distributed-lock/src/dashboard/call-watch.js';
+import {
+  recordsOnDashboard,
+  reportUnknownCommit,
+} from '../../../libs/distributed-lock/test/call-outcomes.js';
 import { Calls, HttpApp, problemOf, type AnyResponse, type AppParts } from './http-adapters.js';
 
 @Injectable()
@@ -117,11 +119,8 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
   const post = (key = 'k') => app.send('/idempotent/1', { key });
   const settled = () => app.nest.get(Invoices).settled;
 
-  async function callsOnDashboard() {
-    const { inspector, clock } = app.nest.get(LockService);
-    const past = inspector.localActivity(inspector.mainStore);
-    return (await new CallWatch(app.nest.get(IdempotencyService), clock).read(past)).reported;
-  }
+  const callsOnDashboard = () =>
+    recordsOnDashboard(app.nest.get(LockService), app.nest.get(IdempotencyService));
 
   it.each<[string, Work]>([
     ['directly', settle],
@@ -183,7 +182,7 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
     return invoices.settle(id);
   };
   const afterUnknownCommit: Work = async (invoices, id) => {
-    markOutcomeUnknown(new Error('COMMIT got no response'));
+    reportUnknownCommit();
     return invoices.settle(id);
   };
 

@@ -1,0 +1,19 @@
+// Lets tests of applications cause an unknown outcome, and see which calls the dashboard lists for it.
+
+import { markOutcomeUnknown, type LockService } from '../src/core/index.js';
+import { CallWatch } from '../src/dashboard/call-watch.js';
+import type { CallView, IdempotencyService } from '../src/idempotency/index.js';
+
+/** Tells the enclosing idempotent calls what a transaction tells them when its COMMIT gets no response. */
+export function reportUnknownCommit(): void {
+  markOutcomeUnknown(new Error('COMMIT got no response'));
+}
+
+/** The records that the dashboard of this process lists as needing attention. */
+export async function recordsOnDashboard(
+  { inspector, clock }: LockService,
+  idempotency: IdempotencyService,
+): Promise<readonly CallView[]> {
+  const activity = inspector.localActivity(inspector.mainStore);
+  return (await new CallWatch(idempotency, clock).read(activity)).reported;
+}
