@@ -20,7 +20,7 @@ import {
   LockService,
   memoryStore,
   ScheduledJobs,
-  type DistributedLockModuleOptions,
+  type DistributedLockOptions,
   type LockStore,
 } from 'nestjs-distributed-lock';
 
@@ -37,7 +37,7 @@ let runs: unknown[];
 let log: string[];
 const apps = new Set<INestApplicationContext>();
 
-type ReplicaOptions = Partial<DistributedLockModuleOptions> & {
+type ReplicaOptions = Partial<DistributedLockOptions> & {
   scheduler?: readonly DynamicModule[];
   instrument?: { instanceDecorator: typeof instanceDecorator };
 };
