@@ -3,6 +3,7 @@
 const { AsyncLocalStorage } = require('node:async_hooks');
 const { TestEnvironment } = require('jest-environment-node');
 const { bindBuiltIns, compileModulesOnce } = require('./fast-sandbox.cjs');
+const { openResources, reportOpenResources } = require('./open-resources.cjs');
 const { seedChildren } = require('./processes/child-seeds.cjs');
 
 compileModulesOnce();
@@ -31,9 +32,13 @@ function disableStorages() {
 }
 
 module.exports = class extends TestEnvironment {
+  #file;
+  #openBefore = openResources();
+
   constructor(config, context) {
     super(config, context);
-    seedChildren(context.testPath.slice(config.projectConfig.rootDir.length));
+    this.#file = context.testPath.slice(config.projectConfig.rootDir.length);
+    seedChildren(this.#file);
   }
 
   /** @override */
@@ -52,5 +57,7 @@ module.exports = class extends TestEnvironment {
   async teardown() {
     disableStorages();
     await super.teardown();
+    if (this.#file.endsWith('.full.spec.ts'))
+      await reportOpenResources(this.#file.slice(1), this.#openBefore);
   }
 };
