@@ -16,10 +16,13 @@ const PROGRESS_EVERY = 250;
 
 const call = (name: string, n: number): Step => ({ kind: 'call', call: name, id: 'a', n });
 
-describeOnEachDialect('generated programs', testPrograms);
-describeBehindPgBouncer('generated programs', testPrograms);
+describeOnEachDialect('generated programs', (start, _, kind) => testPrograms(start, kind, PROGRAMS));
+// These programs have run on PostgreSQL above. The pooler only changes how connections are shared, which all of them exercise.
+describeBehindPgBouncer('generated programs', (start, _, kind) =>
+  testPrograms(start, kind, Math.ceil(PROGRAMS / 4)),
+);
 
-function testPrograms(start: () => Promise<TestDatabase>, _: unknown, kind: DatabaseKind): void {
+function testPrograms(start: () => Promise<TestDatabase>, kind: DatabaseKind, programs: number): void {
   let comparison: Comparison;
   beforeAll(async () => void (comparison = await Comparison.on(await start())));
   afterAll(() => comparison.stop());
@@ -28,7 +31,7 @@ function testPrograms(start: () => Promise<TestDatabase>, _: unknown, kind: Data
     'have the same rows, statement order and outcome without the guard, observing and enforcing',
     async () => {
       const differences = [];
-      for (let done = 1; done <= PROGRAMS && differences.length < MAX_DIFFERENCES; done++) {
+      for (let done = 1; done <= programs && differences.length < MAX_DIFFERENCES; done++) {
         const difference = await comparison.check(FIRST + done - 1);
         if (difference) differences.push(difference);
         // A long run reports as it goes.

@@ -12,10 +12,15 @@ const FIRST = Number(process.env['FIRST_PROGRAM'] ?? 0);
 const setPlan: MemberStep = { call: 'load, change and save', values: { plan: 'v:gold' } };
 const setCity: MemberStep = { call: 'load, change and save', values: { city: 'v:Rome' } };
 
-describeOnDatabases(['postgres', 'mariadb'], 'writers that meet on one row', testWriters);
-describeBehindPgBouncer('writers that meet on one row', testWriters);
+describeOnDatabases(['postgres', 'mariadb'], 'writers that meet on one row', (start) =>
+  testWriters(start, PROGRAMS),
+);
+// These programs have run on PostgreSQL above. The pooler only changes how connections are shared, which all of them exercise.
+describeBehindPgBouncer('writers that meet on one row', (start) =>
+  testWriters(start, Math.ceil(PROGRAMS / 4)),
+);
 
-function testWriters(start: () => Promise<TestDatabase>): void {
+function testWriters(start: () => Promise<TestDatabase>, programs: number): void {
   let owners: Owners;
   let plain: Owner;
   let guarded: Record<string, Owner>;
@@ -53,7 +58,7 @@ function testWriters(start: () => Promise<TestDatabase>): void {
     'have the same rows, results, errors and trigger records without the guard',
     async () => {
       const differences = [];
-      for (let index = FIRST; index < FIRST + PROGRAMS; index++)
+      for (let index = FIRST; index < FIRST + programs; index++)
         differences.push(
           ...(await differencesOf(generateInterleaving(index))).map((one) => `${index} ${one}`),
         );

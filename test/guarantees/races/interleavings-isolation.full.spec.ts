@@ -1,3 +1,4 @@
 import { describeInterleavings } from './interleavings-isolation.js';
 
-describeInterleavings('remaining');
+describeInterleavings('basic', ['mysql']);
+describeInterleavings('remaining', ['sqlite', 'postgres', 'mariadb', 'mysql']);

@@ -1,3 +1,3 @@
 import { describeInterleavings } from './interleavings-isolation.js';
 
-describeInterleavings('basic');
+describeInterleavings('basic', ['sqlite', 'postgres', 'mariadb']);

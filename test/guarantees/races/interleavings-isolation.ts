@@ -1,6 +1,6 @@
 import { unfenced } from 'nestjs-distributed-lock/typeorm';
 
-import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
+import { type DatabaseKind, describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { orders, Stage, type Played, type WayOfWorking } from './interleavings-steps.js';
 import { Invoice } from '../../support/invoices.js';
 import { Owners, type Owner } from '../../support/owners.js';
@@ -32,8 +32,9 @@ const REJECTIONS = ['FENCED_OUT', '40001', 'ER_LOCK_DEADLOCK'];
 const DEFAULT_LEVEL = { sqlite: 'SERIALIZABLE', postgres: 'READ COMMITTED', mysql: 'REPEATABLE READ' };
 
 /** `basic` is a read inside `transaction()` at the database's default isolation level. */
-export function describeInterleavings(part: 'basic' | 'remaining'): void {
-  describeOnEachDatabase(
+export function describeInterleavings(part: 'basic' | 'remaining', kinds: readonly DatabaseKind[]): void {
+  describeOnDatabases(
+    kinds,
     'All 35 interleavings of two owners that acquire, read, write and commit',
     (start, dialect) => {
       const setting = SETTINGS[dialect];
