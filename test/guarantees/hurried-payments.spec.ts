@@ -374,7 +374,7 @@ describe('a hurried program is listed with a log line', () => {
     await recover();
     expect(await pay('1', 500)).toBe(UNFINISHED);
     expect(await invoice()).toMatchObject({ refunded: 500 });
-    expect(await report()).toEqual(STEP_MISSED);
+    expect(await report()).toEqual({ ...STEP_MISSED, logged: ['CALL_UNFINISHED', 'RECOVERY_FAILED'] });
   });
 
   it('if an operator calls forget() after a stored 500', async () => {

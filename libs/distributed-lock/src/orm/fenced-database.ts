@@ -288,7 +288,8 @@ export class FencedDatabase<Tx> {
     await this.open();
     return this.#transactions.run(
       { owners, outer: owners, isolation, idleLimitMs, hasRecord: true },
-      ({ tx, session, scope }) => work({ manager: tx, session, oneSnapshot: scope.oneSnapshot }),
+      ({ tx, session, scope }) =>
+        work({ manager: tx, session, oneSnapshot: scope.oneSnapshot, progress: scope }),
     );
   };
 

@@ -1,5 +1,6 @@
 import { SEED } from '../../../support/seed.js';
 import { collectWarnings } from '../warnings.js';
+import { PayoutScenario } from './payouts.js';
 import { Scenario } from './scenario.js';
 
 const PROGRAMS = Number(process.env['PROGRAMS'] ?? 600);
@@ -8,11 +9,15 @@ const TIMEOUT_MS = 300_000 + 500 * PROGRAMS;
 collectWarnings();
 
 /** Returns the shortest example of each broken rule. */
-async function explore(count: number, run: (scenario: Scenario) => Promise<void>) {
+async function explore<S extends Scenario | PayoutScenario>(
+  Kind: new (seed: number, changes: object) => S,
+  count: number,
+  run: (scenario: S) => Promise<void>,
+) {
   const examples: Record<string, string> = {};
   const seen = new Set<string>();
   for (let seed = SEED * 1_000_000; seed < SEED * 1_000_000 + count; seed += 1) {
-    const scenario = new Scenario(seed, JSON.parse(process.env['ONLY'] ?? '{}'));
+    const scenario = new Kind(seed, JSON.parse(process.env['ONLY'] ?? '{}'));
     await run(scenario).finally(() => scenario.stop());
     const story = [`seed ${seed}: ${JSON.stringify(scenario.program)}`, ...scenario.world.trace].join('\n');
     for (const rule of scenario.violations)
@@ -25,11 +30,22 @@ async function explore(count: number, run: (scenario: Scenario) => Promise<void>
 it(
   'generated payments lose no money, and each ends or is listed with a reason',
   async () => {
-    const { examples, seen } = await explore(PROGRAMS, (scenario) => scenario.run());
+    const { examples, seen } = await explore(Scenario, PROGRAMS, (scenario) => scenario.run());
     expect(examples).toEqual({});
     const told = ['paid', 'card_declined', 'payment required', 'sold out', 'IDEMPOTENCY_UNFINISHED'];
+    const undone = ['booking failed by throwing', 'booking failed at COMMIT'];
     const reasons = ['no-recover', 'refused', 'refusal-final', 'code-changed'];
-    expect(seen).toEqual(expect.arrayContaining([...told, ...reasons]));
+    expect(seen).toEqual(expect.arrayContaining([...told, ...undone, ...reasons]));
+  },
+  TIMEOUT_MS,
+);
+
+it(
+  'generated payouts in parallel branches pay each seller once, and end unless their path has changed',
+  async () => {
+    const { examples, seen } = await explore(PayoutScenario, PROGRAMS / 2, (scenario) => scenario.run());
+    expect(examples).toEqual({});
+    expect(seen).toContain('code-changed');
   },
   TIMEOUT_MS,
 );
@@ -37,7 +53,7 @@ it(
 it(
   'a recovery books nothing twice after the store has lost the end of a generated payment',
   async () => {
-    const { examples } = await explore(PROGRAMS / 5, (scenario) => scenario.runWithLoss());
+    const { examples } = await explore(Scenario, PROGRAMS / 5, (scenario) => scenario.runWithLoss());
     expect(examples).toEqual({});
   },
   TIMEOUT_MS,

@@ -5,10 +5,11 @@ import { type Attempt, CurrentAttempt, Idempotent, Locked, UndoneError } from 'n
 
 import type { Dice } from '../../../../simulation/world/dice.js';
 import { Declined, RateLimited } from '../provider.js';
-import type { Books, Request, World } from './world.js';
+import { type Books, LEASE_MS, type Request, type World } from './world.js';
 
 export const PRICE = 100;
-export const LEASE_MS = 1_000;
+
+class SoldOut extends Error {}
 
 export function generateProgram(dice: Dice) {
   return {
@@ -24,6 +25,10 @@ export function generateProgram(dice: Dice) {
     onRefusal: dice.pick(['rethrow', 'rethrow', 'map', 'return', 'undo'] as const),
     /** Whether it can find the item sold out after the charge, and void that. */
     voids: dice.chance(0.2),
+    /** How the booking fails if the item is sold out. The method then voids the charge, and throws `UndoneError`. */
+    bookingFails: dice.pick(['never', 'never', 'by throwing', 'at COMMIT'] as const),
+    /** Whether it also does so after any other error of the booking. */
+    undoesAnyError: dice.chance(0.3),
     mails: dice.pick(['none', 'one', 'two in parallel'] as const),
     keyPerTry: dice.chance(0.5),
     recover: dice.chance(0.8),
@@ -110,10 +115,21 @@ export function compile(program: Program, world: World, stage: Stage) {
       await release();
       throw new UndoneError(new Error('sold out'));
     }
-    await write('book', (books) => {
-      Object.assign(books, { status: 'PAID', bookings: books.bookings + 1 });
-      if (!program.reserves) books.debited += PRICE;
-    });
+    try {
+      await write('book', (books) => {
+        if (stage.isSoldOut && program.bookingFails === 'by throwing') throw new SoldOut('sold out');
+        if (stage.isSoldOut && program.bookingFails === 'at COMMIT')
+          books.violation = new SoldOut('duplicate key');
+        Object.assign(books, { status: 'PAID', bookings: books.bookings + 1 });
+        if (!program.reserves) books.debited += PRICE;
+      });
+    } catch (error) {
+      if (program.bookingFails === 'never' || !(program.undoesAnyError || error instanceof SoldOut))
+        throw error;
+      await step('void', { amount: -PRICE });
+      await release();
+      throw new UndoneError(new Error(`booking failed ${program.bookingFails}`));
+    }
     const mail = (to: string) => step(`mail ${to}`, { amount: 0 }).then(() => write(`note ${to}`, () => to));
     await Promise.all({ none: [], one: ['a'], 'two in parallel': ['a', 'b'] }[program.mails].map(mail));
     return 'paid';

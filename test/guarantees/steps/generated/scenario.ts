@@ -4,8 +4,8 @@ import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { idempotencyOf, markerDatabasesOf } from '../../../../libs/distributed-lock/test/step-internals.js';
 import { Dice } from '../../../../simulation/world/dice.js';
-import { compile, generateProgram, LEASE_MS, PRICE, type Program, type Stage } from './programs.js';
-import { World } from './world.js';
+import { compile, generateProgram, PRICE, type Program, type Stage } from './programs.js';
+import { LEASE_MS, World } from './world.js';
 
 const CARDS = ['visa', 'visa', 'bad card, amex', 'bad card, bad wallet', 'bad card, bad wallet'];
 const RETENTION_MS = 1_000 * LEASE_MS;
@@ -72,7 +72,7 @@ export class Scenario {
   }
 
   stop(): Promise<unknown> {
-    return this.#drive('stop', LockTesting.uninstall());
+    return this.world.drive('stop', LockTesting.uninstall());
   }
 
   readonly #events: (() => Promise<unknown>)[] = [
@@ -82,6 +82,7 @@ export class Scenario {
     () => this.#recover(),
     () => this.#operate(),
     () => this.#interfere(),
+    async () => (this.#stage.isSoldOut = false),
   ];
 
   #newTry(): Promise<unknown> {
@@ -94,7 +95,7 @@ export class Scenario {
     // Only a reservation keeps a second key from paying an invoice whose first payment is unfinished.
     const { reserves, keyPerTry } = this.program;
     const id = keyPerTry && !reserves ? 'r0' : request;
-    this.seen.add(await this.#drive(`pay ${id} with ${card}`, this.#shop.pay('1', id, card)));
+    this.seen.add(await this.world.drive(`pay ${id} with ${card}`, this.#shop.pay('1', id, card)));
   }
 
   /** A deploy that renames something, or a second method. Only `strict` stops the first, and a reservation the second. */
@@ -106,12 +107,12 @@ export class Scenario {
       return;
     }
     const status = this.program.reserves ? this.#dice.pick(['VOID', 'PAID'] as const) : 'VOID';
-    await this.#drive(`set to ${status}`, this.#shop.close('1', status));
+    await this.world.drive(`set to ${status}`, this.#shop.close('1', status));
   }
 
   async #recover(): Promise<void> {
     await this.world.clock.advance(2 * LEASE_MS);
-    await this.#drive('recover', LockTesting.recover());
+    await this.world.drive('recover', LockTesting.recover());
   }
 
   /** An operator who asks the provider, and says only what is true. */
@@ -125,7 +126,7 @@ export class Scenario {
       const denial = this.program.classes === 'refusals' && this.#dice.chance(0.5) ? 'refused' : 'no-effect';
       const outcome = found !== 'rerun' && 'completed' in found ? { completed: found.completed } : denial;
       this.#hasUnrecognizedRefusal ||= outcome === 'refused' && this.program.recognizes === 'by message';
-      await this.#drive(
+      await this.world.drive(
         `settle ${step} as ${JSON.stringify(outcome)}`,
         this.#calls.resolveStep(call, step, outcome),
       );
@@ -133,12 +134,13 @@ export class Scenario {
   }
 
   async #finish(): Promise<void> {
+    await this.#recover();
     this.#stage.reached.clear();
     await this.#recover();
     for (const call of await this.#calls.unfinished())
       this.#expect(
         !!call.reason || !this.#hasMissedStep(call),
-        'a rerun that misses its unknown step gives a reason',
+        'two reruns that miss their unknown step give a reason',
       );
     let listed = await this.#calls.unfinished();
     for (let round = 0; round < OPERATOR_ROUNDS + RECOVERIES_TO_GIVE_UP && listed.length > 0; round += 1) {
@@ -154,6 +156,11 @@ export class Scenario {
     this.#expect(
       listed.every(({ reason }) => reason),
       'each call ends, or is listed with a reason',
+    );
+    this.#expect(
+      !this.#callsSameSteps() ||
+        listed.every(({ reason }) => reason !== 'code-changed' && reason !== 'step-missed'),
+      'a program that calls the same steps is not stopped for its path',
     );
     this.#expect(listed.length > 0 || left === books.debited, 'what left equals what was debited');
     this.#expect(listed.length > 0 || books.status !== 'PAYING', 'each reservation ends');
@@ -176,6 +183,12 @@ export class Scenario {
     return Object.entries(steps).some(isMissed);
   }
 
+  /** Without a reservation it branches on the status, and without the class of a refusal on the copy of that. */
+  #callsSameSteps(): boolean {
+    const { reserves, classes } = this.program;
+    return reserves && classes !== 'nowhere' && !this.#hasUnrecognizedRefusal && !this.#wasDeployed;
+  }
+
   /** It reserves before any step, keeps the class of a refusal, and says so if it has undone a step. */
   #isTaught(): boolean {
     const { reserves, setUp, classes, fallback, onRefusal, recover } = this.program;
@@ -193,22 +206,5 @@ export class Scenario {
 
   #expect(holds: boolean, rule: string): void {
     if (!holds) this.violations.add(rule);
-  }
-
-  /** Advances the clock until the call has ended. After a crash, the process stays down until its leases have expired. */
-  async #drive(title: string, call: Promise<unknown>): Promise<string> {
-    const { world } = this;
-    world.trace.push(title);
-    let told: string | undefined;
-    call.then(
-      (value) => (told = typeof value === 'string' ? value : 'ok'),
-      (error) => (told = String(error.code ?? error.message)),
-    );
-    await world.clock.advance(0);
-    while (told === undefined) await world.clock.advance(LEASE_MS / 10);
-    if (world.isDown) await world.clock.advance(2 * LEASE_MS);
-    world.isDown = false;
-    world.trace.push(`  → ${told}`);
-    return told;
   }
 }

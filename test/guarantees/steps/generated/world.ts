@@ -7,11 +7,17 @@ import { mockDatabase } from '../../../../libs/distributed-lock/test/step-intern
 import type { Dice } from '../../../../simulation/world/dice.js';
 import { Declined, RateLimited } from '../provider.js';
 
+export const LEASE_MS = 1_000;
+
 export interface Books {
   status: 'OPEN' | 'PAYING' | 'PAID' | 'VOID';
   /** What the customer's account has been debited, less what was released. */
   debited: number;
   bookings: number;
+  /** The sellers whose transfers are booked. */
+  payees: string[];
+  /** Set by a transaction whose COMMIT the database rejects, as for a deferred constraint. */
+  violation?: Error;
 }
 
 export interface Request {
@@ -23,9 +29,11 @@ export interface Request {
 export class World {
   readonly clock = new ManualClock();
   readonly trace: string[] = [];
-  books: Books = { status: 'OPEN', debited: 0, bookings: 0 };
+  books: Books = { status: 'OPEN', debited: 0, bookings: 0, payees: [] };
   /** What has left at the provider. */
   left = 0;
+  /** The card of each request that has moved money. */
+  readonly payees: string[] = [];
   /** The chance of each fault. */
   faultRate = 0;
   /** While the process is down, nothing that it sends arrives. */
@@ -42,8 +50,12 @@ export class World {
   }
 
   /** With `honoursKeys`, it replays its first response to a key. It never stores a rate limit. */
-  async send(request: Request, key: string, honoursKeys: boolean): Promise<{ id: string }> {
-    const faults = request.card === undefined ? [] : ['rate-limit'];
+  async send(
+    request: Request,
+    key: string,
+    honoursKeys: boolean,
+    faults = request.card === undefined ? [] : ['rate-limit'],
+  ): Promise<{ id: string }> {
     const fault = this.#fault(`send ${key} ${JSON.stringify(request)}`, ['lost', 'timeout', ...faults]);
     if (fault === 'lost') throw new Error('timeout');
     if (fault === 'rate-limit') throw new RateLimited('too many requests');
@@ -66,8 +78,10 @@ export class World {
   /** A transaction works on a copy of the books, which its commit puts in their place. */
   database(): ReturnType<typeof mockDatabase> {
     const markers = mockDatabase(undefined);
+    const rejections = new Set<unknown>();
     return {
       ...markers,
+      provesRollback: (error) => rejections.has(error),
       findAndKeep: (prefix) => this.callOutside('find markers').then(() => markers.findAndKeep(prefix)),
       claimWithin: async (claim, isolation, work) => {
         await this.callOutside('begin');
@@ -75,6 +89,10 @@ export class World {
           const copy = { ...this.books };
           const ending = await work(claimed, copy);
           await this.callOutside(`commit ${JSON.stringify(copy)}`);
+          if (copy.violation) {
+            rejections.add(copy.violation);
+            throw copy.violation;
+          }
           this.books = copy;
           return ending;
         });
@@ -106,9 +124,26 @@ export class World {
     return connect(memoryIdempotencyStore({ clock: this.clock }));
   }
 
+  /** Advances the clock until the call has ended. After a crash, the process stays down until its leases have expired. */
+  async drive(title: string, call: Promise<unknown>): Promise<string> {
+    this.trace.push(title);
+    let told: string | undefined;
+    call.then(
+      (value) => (told = typeof value === 'string' ? value : 'ok'),
+      (error) => (told = String(error.code ?? error.message)),
+    );
+    await this.clock.advance(0);
+    while (told === undefined) await this.clock.advance(LEASE_MS / 10);
+    if (this.isDown) await this.clock.advance(2 * LEASE_MS);
+    this.isDown = false;
+    this.trace.push(`  → ${told}`);
+    return told;
+  }
+
   #process({ amount, card }: Request, key: string) {
     if (card?.startsWith('bad')) return new Declined('declined');
     this.left += amount;
+    if (card) this.payees.push(card);
     return { id: `receipt of ${key}` };
   }
 

@@ -44,6 +44,13 @@ export const STEP_WARNINGS = {
     fix: ({ command }: Values<'command'>) => `Settle it in the dashboard, or begin with: ${command}`,
     level: 'error',
   },
+  ERROR_CLASS_UNKNOWN: {
+    title: 'A method catches the error of a transaction whose class a rerun cannot restore',
+    message: ({ label, className }: Values<'label' | 'className'>) =>
+      `"${label}" went on after a transaction threw a ${className}. A rerun in another process gets a copy without that class, so instanceof would fail.`,
+    fix: ({ className }: Values<'className'>) =>
+      `Check its code instead, or register it in the options of the method: classes: { ${className}: { type: ${className} } }.`,
+  },
   ERROR_FREES_RECORD: {
     title: 'An error has freed the record of a method with onCrash',
     message: ({ label }: Values<'label'>) =>

@@ -19,6 +19,9 @@ interface Owner extends Omit<JournalPosition, 'version'> {
   readonly onAdopted?: () => void;
 }
 
+/** The fields that must be stored before a transaction begins. */
+const DECISIONS = ['afterRefusals', 'caughtErrors', 'afterErrors', 'waiting'] as const;
+
 export class CallJournal implements CallState {
   call: SavedCall | undefined;
   #steps = new Map<string, SavedStep>();
@@ -57,10 +60,10 @@ export class CallJournal implements CallState {
     return false;
   }
 
-  /** True if the store may not know that the method has caught a refusal, or that the call no longer waits. */
+  /** True if the store may not know that the method has caught a refusal or an error, or that the call no longer waits. */
   get hasUnstoredDecision(): boolean {
     const [now, stored] = [this.call, this.#storedCall];
-    return now?.afterRefusals !== stored?.afterRefusals || now?.waiting !== stored?.waiting;
+    return DECISIONS.some((field) => now?.[field] !== stored?.[field]);
   }
 
   /** Whether this attempt has sent a write. */

@@ -21,6 +21,11 @@ export const BACKGROUND_TIMEOUT_MS = 5_000;
 /** The first character of a body. */
 const PLAIN = 'p';
 const ENCRYPTED = 'e';
+/**
+ * Precedes the body of a call with caught errors. Versions up to 0.6 would ignore those, and run a transaction whose steps are
+ * undone. They reject a body that begins with an unknown character, and so leave the call to a newer replica.
+ */
+const HAS_CAUGHT_ERRORS = 'c';
 const SPACE_LENGTH = 22;
 
 type Request<T> = (journal: JournalStore, space: string, timeoutMs: number) => Promise<T>;
@@ -128,11 +133,13 @@ export class Journals {
     const { encryption } = this.options;
     const text = JSON.stringify(saved);
     const hasData = saved.call !== undefined || saved.steps.some(([, step]) => hasEffect(step));
-    return encryption && hasData ? ENCRYPTED + (await encryption.encrypt(text, id)) : PLAIN + text;
+    const body = encryption && hasData ? ENCRYPTED + (await encryption.encrypt(text, id)) : PLAIN + text;
+    return saved.call?.caughtErrors ? HAS_CAUGHT_ERRORS + body : body;
   }
 
   /** @throws {LockConfigInvalidError} this process cannot read the entry */
-  async decode({ id, isOpen, body }: JournalEntry): Promise<SavedJournal> {
+  async decode({ id, isOpen, body: stored }: JournalEntry): Promise<SavedJournal> {
+    const body = stored.startsWith(HAS_CAUGHT_ERRORS) ? stored.slice(1) : stored;
     if (body.startsWith(PLAIN)) return JSON.parse(body.slice(1)) as SavedJournal;
     if (!body.startsWith(ENCRYPTED))
       throw new LockConfigInvalidError('A newer version has written the steps of this call.');

@@ -30,7 +30,7 @@ export interface SavedStep {
    * `afterRefusals` of the first step or transaction that followed.
    */
   readonly caughtAt?: number | undefined;
-  /** What has begun while its request was running. A rerun that replays this step may not reach these. */
+  /** The steps and transactions that its request has called. A rerun that replays this step does not reach them. */
   readonly inner?: readonly Operation[] | undefined;
   /** `forget()` has dropped it while it was unknown, so the provider may know its next key. */
   readonly isForgotten?: boolean | undefined;
@@ -44,6 +44,18 @@ export interface SavedError {
   readonly isByOperator?: boolean;
   /** Typed JSON of the message and the error's own properties. */
   readonly properties: string;
+}
+
+/** The error of a rolled-back transaction, after which the method began another step or transaction. */
+export interface CaughtError {
+  readonly transaction: string;
+  readonly error: SavedError;
+  /** The errors in its properties, such as `cause` or `driverError`. */
+  readonly nested?: Readonly<Record<string, SavedError>> | undefined;
+  /** The index in `afterErrors` of the first step or transaction that followed. */
+  readonly caughtAt: number;
+  /** A run got this error and did not end with `UndoneError`. So what followed may belong to a parallel branch. */
+  readonly mayBeParallel?: boolean | undefined;
 }
 
 /** Why no attempt may continue a call until an operator has decided. */
@@ -88,13 +100,23 @@ export interface SavedCall {
   readonly mayHaveCommitted?: boolean | undefined;
   /** The steps and transactions that have begun after a refusal, in order. */
   readonly afterRefusals?: readonly Operation[] | undefined;
+  /** A rerun gets these errors again, instead of running their transactions. */
+  readonly caughtErrors?: readonly CaughtError[] | undefined;
+  /** The steps and transactions that have begun after one of the `caughtErrors`, in order. */
+  readonly afterErrors?: readonly Operation[] | undefined;
   /** Set while the call waits: after a refusal for a client's retry, and otherwise for an operator. */
   readonly waiting?:
     { readonly reason: Obstacle | RefusalReason; readonly step: string | undefined } | undefined;
-  /** The unknown step that the latest run has not reached. */
+  /** True once two of its steps or transactions have run side by side. */
+  readonly hasBranches?: boolean | undefined;
+  /** The done step that a rerun with branches has passed over, or an empty text for a transaction. */
+  readonly passedOver?: string | undefined;
+  /** How many reruns in a row have failed before they reached the work of earlier runs. */
+  readonly misses?: number | undefined;
+  /** The unknown step that those reruns have not reached. Set from `MISSES_TO_REPORT` on. */
   readonly missedStep?: string | undefined;
   readonly lastError?: string | undefined;
-  /** What other calls have got from this step. It helps an operator to enter its result. */
+  /** The shape of this step's result in other calls. It helps an operator to enter the result. */
   readonly expected?: { readonly step: string; readonly shape: ResultShape } | undefined;
   /** The changes on the command line since the latest attempt. The replica that next sees the call logs them. */
   readonly unlogged?: readonly UnloggedChange[] | undefined;
@@ -120,6 +142,14 @@ export function hasEffect({ state }: SavedStep): boolean {
 /** Why only an operator can continue the call, if that is so. */
 export function obstacleOf({ waiting }: SavedCall): Obstacle | undefined {
   return waiting?.reason === 'refused' || waiting?.reason === 'refusal-final' ? undefined : waiting?.reason;
+}
+
+/** One miss may be a lost connection, after which the next recovery finishes the call. */
+export const MISSES_TO_REPORT = 2;
+
+/** Whether the call has the reason `step-missed`. Entries of earlier versions have no count. */
+export function keepsMissing({ misses = 0, missedStep }: SavedCall): boolean {
+  return misses >= MISSES_TO_REPORT || missedStep !== undefined;
 }
 
 /** The entry of a call that has ended. It keeps what the next keys depend on, because the provider remembers the old ones. */
@@ -164,7 +194,7 @@ export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
  * - `result-omitted`: a rerun needs the result of a done step, which could not be stored.
  * - `max-attempts`: it has crashed or lost its lock `maxAttempts` times without progress.
  * - `code-changed`: a rerun passed over a done step or a committed transaction, or the method's parameters have moved.
- * - `step-missed`: a rerun ended before it reached its unknown step, so nobody has asked the provider. Recoveries go on.
+ * - `step-missed`: two reruns in a row failed before they reached an unknown step, or other earlier work. Recoveries go on.
  */
 export type UnfinishedReason = 'no-recover' | 'gave-up' | 'step-missed' | RefusalReason | Obstacle;
 

@@ -7,7 +7,7 @@
 //
 // steps/endings.ts has the table for the call as a whole.
 
-import type { Operation, SavedCall, SavedError, SavedStep } from './saved-call.js';
+import type { CaughtError, Operation, SavedCall, SavedError, SavedStep } from './saved-call.js';
 
 /** An unfinished call with its steps. */
 export interface CallState {
@@ -55,7 +55,7 @@ export function withoutEffect({ state, refusals, isForgotten, inner }: SavedStep
   return { state: 'refused', refusals: refusals + Number(isKeyUsed), inner };
 }
 
-/** Another step or a transaction begins while the request of this one is running. */
+/** The request of this step has called another step or a transaction. */
 export function withInner(step: SavedStep, operation: Operation): SavedStep {
   const { inner = [] } = step;
   return indexOf(inner, operation) >= 0 ? step : { ...step, inner: [...inner, operation] };
@@ -88,6 +88,35 @@ export function wasActedOn(call: SavedCall | undefined, step: SavedStep): boolea
 /** Whether a step that began after the refusal is done. It may have paid by other means. */
 export function isFollowedByDoneStep({ call, steps }: CallState, step: SavedStep): boolean {
   return begunAfter(call, step).some(([kind, name]) => kind === 'step' && steps.get(name)?.state === 'done');
+}
+
+/** The method begins `next` after these transactions have failed. From now on, each rerun gets their errors. */
+export function withCaughtErrors(
+  call: SavedCall,
+  errors: readonly Omit<CaughtError, 'caughtAt'>[],
+  next: Operation,
+): SavedCall {
+  const { caughtErrors = [], afterErrors = [] } = call;
+  const byName = new Map(caughtErrors.map((one) => [one.transaction, one]));
+  for (const one of errors)
+    byName.set(one.transaction, { caughtAt: afterErrors.length, ...byName.get(one.transaction), ...one });
+  const index = indexOf(afterErrors, next);
+  const isListed = errors.every(
+    ({ transaction }) => index >= (byName.get(transaction) as CaughtError).caughtAt,
+  );
+  return {
+    ...call,
+    caughtErrors: [...byName.values()],
+    afterErrors: isListed ? afterErrors : [...afterErrors, next],
+  };
+}
+
+/** The transaction may run again. */
+export function withoutCaughtError(call: SavedCall, name: string): SavedCall {
+  const caughtErrors = call.caughtErrors?.filter(({ transaction }) => transaction !== name);
+  return caughtErrors?.length
+    ? { ...call, caughtErrors }
+    : { ...call, caughtErrors: undefined, afterErrors: undefined };
 }
 
 /**

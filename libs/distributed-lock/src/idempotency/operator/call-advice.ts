@@ -52,7 +52,10 @@ const REASONS: Readonly<Record<UnfinishedReason, readonly [why: string, advice: 
     'The method has acted on a refusal, so that step is not sent again, but another step is done.',
     'Undo that one if you must, and end the call. If it never needs undoing, let the method throw UndoneError.',
   ],
-  'step-missed': ['Its reruns go on, but end before they reach the unknown step.', ASK_PROVIDER],
+  'step-missed': [
+    'Its reruns go on, but fail before they reach the point where the call had stopped.',
+    'Fix the cause of the last error, such as a status check outside a transaction. If a step is unknown, ask the provider and settle it.',
+  ],
 };
 
 /** The state of a call that needs attention, and why. */

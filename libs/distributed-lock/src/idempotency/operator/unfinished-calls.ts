@@ -6,6 +6,7 @@ import { CallJournal } from '../journal/call-journal.js';
 import { BACKGROUND_TIMEOUT_MS, type Journals } from '../journal/journals.js';
 import {
   currentStepOf,
+  keepsMissing,
   obstacleOf,
   reasonToWait,
   type SavedCall,
@@ -241,7 +242,13 @@ export class UnfinishedCalls {
       if (!after) return 'absent';
       journal.replace(after);
       const earlierAttempts = claimed.attempt - 1;
-      journal.update({ waiting: undefined, missedStep: undefined, recoveries: 0, earlierAttempts });
+      journal.update({
+        waiting: undefined,
+        misses: undefined,
+        missedStep: undefined,
+        recoveries: 0,
+        earlierAttempts,
+      });
       if (unlogged) journal.update({ unlogged: [...(journal.call?.unlogged ?? []), unlogged] });
       if ((await journal.write(0)) === 'stale') return 'moved-on';
       if (!journal.isOpen || call.rejectsTakeover) ending = FREED_AFTER_TAKEOVER;
@@ -312,7 +319,7 @@ export class UnfinishedCalls {
       caller: call?.caller,
       method: call?.method ?? record?.label ?? '',
       state: stateOf(call, record),
-      reason: call && (reasonOf(call, record) ?? (call.missedStep === undefined ? undefined : 'step-missed')),
+      reason: call && (reasonOf(call, record) ?? (keepsMissing(call) ? 'step-missed' : undefined)),
       step,
       stepKey: steps.find(([name]) => name === step)?.[1].key,
       steps: Object.fromEntries(steps.map(([name, { state }]) => [name, state])),

@@ -7,14 +7,20 @@ import { EntityClasses, type NamedSource } from './entities.js';
 import type { KnownClass } from './known-class.js';
 import { objectIdClassNamed, objectIdClassOf } from './object-ids.js';
 
+type ErrorClass = (abstract new (...args: never[]) => unknown) & { readonly prototype: unknown };
+
 export interface EntityProvider {
   /** Called again whenever a class is not found, because a DataSource may be initialised late. */
   readonly dataSources: () => readonly NamedSource[];
+  /** The errors of its framework. A rerun gets the caught error of a transaction with such a class. */
+  readonly errors?: readonly ErrorClass[];
   /** Gets each instance of a replayed result, also those of registered classes. */
   readonly onReplay?: (instance: object) => void;
 }
 
 export class KnownClasses {
+  /** The classes of the errors that methods have caught from transactions in this process, by their names. */
+  readonly caughtErrors = new Map<string, ErrorClass>();
   readonly #providers = new Set<EntityProvider>();
   #entities: EntityClasses | undefined;
   /** What {@link #entities} was built from. */
@@ -29,6 +35,10 @@ export class KnownClasses {
       this.#entities = undefined;
       this.#inputs = [];
     };
+  }
+
+  get errors(): ErrorClass[] {
+    return [...this.#providers].flatMap(({ errors = [] }) => errors);
   }
 
   classOf(value: object): KnownClass | undefined {

@@ -14,8 +14,10 @@ const CODEC = 'typed-json/1';
 const ENCRYPTED_CODEC = 'typed-json/1+encrypted';
 
 interface TransactionWork<T> {
-  /** Called before a transaction that is not known to be committed. It rejects if that must not run. */
+  /** Called before a transaction that is not known to be committed. It throws or rejects if that must not run. */
   checkPath(): Promise<void> | undefined;
+  /** Called when such a transaction has its turn. Its changes of the journal are stored before BEGIN. */
+  beforeBegin(): void;
   work(manager: unknown): PromiseLike<T> | T;
 }
 
@@ -27,11 +29,12 @@ export class AttemptTransactions {
   readonly #committed = new Map<string, MarkerDatabase>();
   /** The markers whose COMMIT this attempt has sent, without a response. */
   readonly #unconfirmed = new Set<string>();
+  /** The names of the transactions that have thrown, although they are committed or may be. */
+  readonly #inDoubt = new Set<string>();
   /** The id of the call whose markers were looked up. */
   #foundCallId: string | undefined;
   /** The markers of a call share a database lock, so its transactions run one after the other. */
   #latest: Promise<unknown> = Promise.resolve();
-  #latestReplay: Promise<unknown> = Promise.resolve();
 
   constructor(
     private readonly progress: CallProgress,
@@ -42,8 +45,10 @@ export class AttemptTransactions {
     return this.#committed.size > 0;
   }
 
-  get hasUnconfirmedCommit(): boolean {
-    return this.#unconfirmed.size > 0;
+  /** The name of a transaction that has thrown without proof of its rollback, and is not one of `except`. */
+  inDoubt(except?: ReadonlySet<string>): string | undefined {
+    for (const name of this.#inDoubt) if (!except?.has(name)) return name;
+    return undefined;
   }
 
   hasCommittedBesides(names: Iterable<string>): boolean {
@@ -65,22 +70,21 @@ export class AttemptTransactions {
       });
   }
 
-  /** Resolves when the replays that have begun are over. */
-  replays(): Promise<unknown> {
-    return Promise.allSettled([this.#latestReplay]);
-  }
-
   async run<T>(name: string, options: AttemptTransactionOptions, given: TransactionWork<T>): Promise<T> {
     const finding = this.findCommitted();
-    if (finding) await finding;
+    if (finding)
+      await finding.catch((error: unknown) => {
+        this.#inDoubt.add(name);
+        throw error;
+      });
     const isReplay = this.hasCommitted && this.#isCommitted(name);
     const checking = isReplay ? undefined : given.checkPath();
     if (checking) await checking;
     const run = (): Promise<T | typeof RESTART> => this.#run(name, options, given, isReplay);
-    const queued = (this.#latest = this.#latest.then(run, run));
-    if (isReplay) this.#latestReplay = queued;
-    const value = await queued;
-    return value === RESTART ? this.run(name, options, given) : value;
+    const value = await (this.#latest = this.#latest.then(run, run));
+    if (value === RESTART) return this.run(name, options, given);
+    this.#inDoubt.delete(name);
+    return value;
   }
 
   /** Call it only when the store has confirmed that the entry is closed. A marker that stays only takes up space. */
@@ -103,13 +107,15 @@ export class AttemptTransactions {
     const { label, tenant } = call.identity;
     const database = markerDatabasesOf(call.fences).choose(chosen, tenant, contextLeases());
     progress.requireOwner();
+    const isContinued = journal.call !== undefined && journal.call.callId !== progress.ownCallId;
+    if (isContinued || isReplay) this.#inDoubt.add(name);
     // An earlier attempt's commit may still be under way, until a granted claim proves that it is not.
     let mayBeCommitted = journal.call?.mayHaveCommitted === true;
     let value!: T;
-    let id: string;
+    let id = '';
     let response: ClaimAnswer;
     try {
-      const callId = isReplay ? journal.call?.callId : await this.#storeCall();
+      const callId = isReplay ? journal.call?.callId : await this.#storeCall(given);
       if (callId === undefined) return RESTART;
       id = markerId(callId, name);
       const terms = {
@@ -121,16 +127,18 @@ export class AttemptTransactions {
       const claim = { id, ownerId: newOwnerId(), fingerprint: NO_FINGERPRINT, label, ...terms };
       response = await database.claimWithin(claim, isolation, async (_, manager) => {
         mayBeCommitted = false;
-        this.#unconfirmed.delete(id);
+        this.#noteNotCommitted(name, id);
         // A successor may have finished the call, and its marker may have expired. Then our lease has expired by now.
         progress.requireOwner();
         value = await given.work(manager);
         const ending = await this.#endingWith(id, value);
         this.#unconfirmed.add(id);
+        this.#inDoubt.add(name);
         return ending;
       });
     } catch (error) {
-      const mayHaveCommitted = mayBeCommitted || this.hasUnconfirmedCommit || this.hasCommitted;
+      if (database.provesRollback?.(error)) this.#noteNotCommitted(name, id);
+      const mayHaveCommitted = mayBeCommitted || this.#unconfirmed.size > 0 || this.hasCommitted;
       if (!progress.blockedBy) journal.update({ mayHaveCommitted });
       throw error;
     }
@@ -152,11 +160,12 @@ export class AttemptTransactions {
    * Makes sure that the store has the id of the call, by which a rerun finds the marker, and returns that id. Returns
    * undefined if the store held the entry of an earlier attempt instead.
    */
-  async #storeCall(): Promise<string | undefined> {
+  async #storeCall(given: TransactionWork<unknown>): Promise<string | undefined> {
     const { progress } = this;
     const { journal } = progress;
     const isStored = this.hasCommitted || [...journal.steps.values()].some(({ state }) => state === 'done');
     const callId = progress.begin();
+    given.beforeBegin();
     journal.update({ mayHaveCommitted: true });
     // The transaction may act on a caught refusal, as by releasing stock. Then a retry must not charge.
     if (isStored && !journal.hasUnstoredDecision) return callId;
@@ -178,6 +187,11 @@ export class AttemptTransactions {
 
   #isCommitted(name: string): boolean {
     return this.#committed.has(markerId(this.progress.journal.call?.callId ?? '', name));
+  }
+
+  #noteNotCommitted(name: string, id: string): void {
+    this.#unconfirmed.delete(id);
+    this.#inDoubt.delete(name);
   }
 
   #noteCommitted(database: MarkerDatabase, id: string): void {

@@ -19,6 +19,7 @@ import { matchesRequest } from '../claims/record-matching.js';
 import { CallJournal } from '../journal/call-journal.js';
 import {
   currentStepOf,
+  keepsMissing,
   obstacleOf,
   pauseMs,
   reasonToWait,
@@ -47,8 +48,8 @@ export class CallProgress {
   #mayChangeEntry = true;
   /** True while the entry is that of a refused call with other arguments, which this attempt may replace. */
   #hasOtherArguments = false;
-  /** The missed step that an earlier attempt has reported. */
-  #reportedStep: string | undefined;
+  /** The call as an earlier attempt has left it. */
+  #adopted: SavedCall | undefined;
 
   constructor(
     readonly call: RunOnceCall,
@@ -134,15 +135,20 @@ export class CallProgress {
     return callId;
   }
 
-  /** Adds to the entry what the results of this step have looked like in this process, if there has been one. */
+  /** Stores the shape that this step's result has had in other calls of this process, as a hint for an operator. */
   noteExpectedResult(step = currentStepOf(this.journal.saved) ?? ''): void {
     const shape = this.call.journals.resultShapes.of(this.journal.call?.method ?? '', step);
     if (shape) this.journal.update({ expected: { step, shape } });
   }
 
-  /** A step has ended, so `maxAttempts` counts anew. */
+  /** A step has ended, so the counts of crashes and of misses start again. */
   noteProgress(): void {
-    this.journal.update({ earlierAttempts: this.record.attempt - 1, missedStep: undefined });
+    this.journal.update({
+      earlierAttempts: this.record.attempt - 1,
+      misses: undefined,
+      missedStep: undefined,
+      passedOver: undefined,
+    });
   }
 
   /** @throws {StoreUnavailableError} */
@@ -192,6 +198,11 @@ export class CallProgress {
     return (this.blockedBy ??= waitsForOperator(this.call, reason, step, cause));
   }
 
+  /** The error of a step or a transaction that does not begin, because the method has already thrown. */
+  branchFailed(): Error {
+    return unfinished(this.call, 'another branch of the method has failed, so nothing new was begun');
+  }
+
   /** Stores how an attempt without a result has ended, and when the recovery is due. */
   async leave(error: unknown): Promise<void> {
     const { journal, call, blockedBy } = this;
@@ -211,14 +222,15 @@ export class CallProgress {
       if (failure === this.blockedBy) this.blockedBy = blockedBy;
     });
     if (!saved || !journal.isOpen || !this.#mayChangeEntry) return;
-    const isNewlyMissed = saved.missedStep !== undefined && saved.missedStep !== this.#reportedStep;
-    const news = reason ?? (isNewlyMissed ? 'step-missed' : undefined);
-    if (news)
+    const before = this.#adopted;
+    const wasMissReported = before && keepsMissing(before) && before.missedStep === saved.missedStep;
+    const toReport = reason ?? (keepsMissing(saved) && !wasMissReported ? 'step-missed' : undefined);
+    if (toReport)
       call.emit({
         type: 'unfinished',
         method: saved.method,
         step: currentStepOf(journal.saved),
-        reason: news,
+        reason: toReport,
         cause: error,
       });
   }
@@ -237,7 +249,7 @@ export class CallProgress {
   #checkAdopted(): void {
     const { call, journal } = this;
     const saved = journal.call;
-    this.#reportedStep = saved?.missedStep;
+    this.#adopted = saved;
     if (!saved) return;
     call.journals.logChanges(saved);
     journal.update({ unlogged: undefined });
@@ -256,6 +268,7 @@ export class CallProgress {
     );
   }
 
+  /** Blocks this attempt, and keeps it from changing the entry. Returns the error to throw. */
   #leaveAlone(error: Error): Error {
     this.#mayChangeEntry = false;
     return (this.blockedBy ??= error);

@@ -13,6 +13,20 @@ export function currentRecovery(): Recovery | undefined {
   return part instanceof Recovery ? part : undefined;
 }
 
+/**
+ * The steps in whose request the running code is. If a queue or a callback has lost the async context of the attempt, it may be in
+ * any of the running requests.
+ */
+export function enclosingSteps(
+  attempt: AttemptBody['steps'],
+  requesting: ReadonlyMap<string, { readonly over: boolean }>,
+): string[] {
+  if (requesting.size === 0) return [];
+  const { parts } = contextChain;
+  const hasContext = parts.some((part) => part instanceof AttemptBody && part.steps === attempt);
+  return [...requesting].flatMap(([name, part]) => (!hasContext || parts.includes(part) ? [name] : []));
+}
+
 export function isInRecoverableCall(): boolean {
   return contextChain.parts.some((part) => part instanceof AttemptBody && part.isRecoverable && !part.over);
 }

@@ -22,6 +22,8 @@ const runOf = (changes: Partial<FailedRun> = {}): FailedRun => ({
   transactions: new Set(),
   hasCommitted: false,
   rejectedStep: undefined,
+  hasFallenShort: false,
+  hasReturned: false,
   isUndone: false,
   refusal: THROWN,
   ...changes,

@@ -1,6 +1,6 @@
 // Decides what becomes of a call whose method has thrown. It is a pure function of the stored steps and of that run.
 
-import { hasEffect, type SavedCall, type SavedStep } from '../journal/saved-call.js';
+import { hasEffect, MISSES_TO_REPORT, type SavedCall, type SavedStep } from '../journal/saved-call.js';
 import {
   begunAfter,
   isFollowedByDoneStep,
@@ -20,6 +20,10 @@ export interface FailedRun {
   readonly hasCommitted: boolean;
   /** The latest step that has failed, if its `onUnknown` is `'reject'`. */
   readonly rejectedStep: string | undefined;
+  /** It has failed before it got as far as an earlier run, and not by a fault of a step or a transaction. */
+  readonly hasFallenShort: boolean;
+  /** The method has returned, and the library has failed the run. */
+  readonly hasReturned: boolean;
   /** The method has thrown `UndoneError`. */
   readonly isUndone: boolean;
   /** The latest refusal, unless a step or a transaction has failed since. */
@@ -36,23 +40,27 @@ interface RunRefusal {
 /**
  * - `unfinished`: a retry or a recovery continues the call.
  * - `declined`, `undone`: the call is over, and the caller gets the method's error. The next call is a new one.
+ * - `step-missed`: as `unfinished`, but the run has not reached an unknown step or other earlier work. That is no
+ *   passing fault if the method has returned.
  * - The others leave it unfinished, with that reason.
  */
 export type Ending =
   | { readonly kind: 'unfinished' | 'declined' | 'undone' }
-  | { readonly kind: 'unknown-step' | 'step-missed' | 'refused' | 'refusal-final'; readonly step: string };
+  | { readonly kind: 'step-missed'; readonly step: string | undefined; readonly isCertain: boolean }
+  | { readonly kind: 'unknown-step' | 'refused' | 'refusal-final'; readonly step: string };
 
 const UNFINISHED: Ending = { kind: 'unfinished' };
 
 export function endingOf(state: CallState, run: FailedRun): Ending {
   const unknown = [...state.steps.keys()].filter((name) => state.steps.get(name)?.state === 'unknown');
   const rejected = unknown.find((name) => name === run.rejectedStep);
-  const missed = unknown.find((name) => !run.reachedSteps.has(name));
   if (rejected !== undefined) return { kind: 'unknown-step', step: rejected };
-  if (missed !== undefined) return { kind: 'step-missed', step: missed };
-  if (unknown.length > 0) return UNFINISHED;
+  // A step that has failed again may have ended the method before a parallel branch got to the others.
+  if (unknown.some((name) => run.reachedSteps.has(name))) return UNFINISHED;
+  if (unknown.length > 0) return { kind: 'step-missed', step: unknown[0], isCertain: run.hasReturned };
   if (run.isUndone) return { kind: 'undone' };
-  if (!run.refusal) return UNFINISHED;
+  if (!run.refusal)
+    return run.hasFallenShort ? { kind: 'step-missed', step: undefined, isCertain: false } : UNFINISHED;
   const facts = factsOf(state, run, run.refusal);
   const kind = AFTER_REFUSAL.find(([applies]) => applies(facts))?.[1] ?? 'refused';
   return { kind, step: run.refusal.step };
@@ -70,7 +78,10 @@ interface RefusalFacts {
 }
 
 /** The first row that applies decides. If none does, the call waits as `refused`, and a retry sends the step again. */
-const AFTER_REFUSAL: readonly (readonly [applies: (facts: RefusalFacts) => boolean, Ending['kind']])[] = [
+const AFTER_REFUSAL: readonly (readonly [
+  applies: (facts: RefusalFacts) => boolean,
+  Exclude<Ending['kind'], 'step-missed'>,
+])[] = [
   // Ending the call, or sending the step again, could pay a second time.
   [(facts) => facts.mayHavePaidInstead && facts.isThrown, 'refusal-final'],
   [(facts) => facts.mayHavePaidInstead, 'unfinished'],
@@ -112,14 +123,16 @@ export function mayKeepReservation(state: CallState, run: FailedRun): boolean {
 /** The state to store for an ending. The entry closes if no step has an effect and no transaction counts. */
 export function stateAfter(state: CallState, ending: Ending): CallState {
   const change = (changes: Partial<SavedCall>, steps = state.steps): CallState => ({
-    call: state.call && { ...state.call, missedStep: undefined, ...changes },
+    call: state.call && { ...state.call, misses: undefined, missedStep: undefined, ...changes },
     steps,
   });
   switch (ending.kind) {
     case 'unfinished':
       return change({});
-    case 'step-missed':
-      return change({ missedStep: ending.step });
+    case 'step-missed': {
+      const misses = (state.call?.misses ?? 0) + (ending.isCertain ? MISSES_TO_REPORT : 1);
+      return change({ misses, missedStep: misses >= MISSES_TO_REPORT ? ending.step : undefined });
+    }
     case 'declined':
       return change({ mayHaveCommitted: false });
     case 'undone':

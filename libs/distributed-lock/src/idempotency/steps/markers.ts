@@ -6,6 +6,7 @@
 // unfinished again.
 
 import { globalSlot, hasCode, type Lease, LockConfigInvalidError, sha256, warn } from '../../core/index.js';
+import type { ErrorClass } from '../options/step-options.js';
 import type { RecordTransactions } from '../store/idempotency-store.js';
 
 /** How long the marker of an unfinished call is kept: 100 years. */
@@ -17,7 +18,11 @@ export interface MarkerDatabase extends Pick<RecordTransactions, 'claimWithin'> 
   is(given: object): boolean;
   /** The tenant that owns it. Undefined if all share it. */
   readonly tenant: string | undefined;
+  /** The error classes of its ORM. A rerun gets a caught error with such a class. */
+  readonly errors?: readonly ErrorClass[] | undefined;
   isProtectedBy(lease: Lease): boolean;
+  /** For an error of `claimWithin()` after its work has returned: whether it is proven that nothing was committed. */
+  provesRollback?(error: unknown): boolean;
   /** Returns the ids of the markers that begin with `prefix`, and cancels their expiry. None if the table is missing. */
   findAndKeep(prefix: string): Promise<readonly string[]>;
   expire(ids: readonly string[], retentionMs: number): Promise<void>;

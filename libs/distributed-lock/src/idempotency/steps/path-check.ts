@@ -1,58 +1,142 @@
-// Detects a rerun that passes over a done step or a committed transaction. Its code then differs from the code that began the
-// call, as after a deploy, and finishing the call could repeat or omit a part of it.
+// Compares a rerun with the work of earlier runs. A rerun that passes over a done step or a committed transaction takes another
+// path, as after a deploy, and its new steps could repeat a payment. `Steps` asks here before anything new begins.
+//
+// A parallel branch may only be slower, and nothing shows that in advance. So new work waits until the run has called all earlier
+// work. The reasons are in docs/adr/0039-a-method-names-its-steps.md.
 
-import { nextTurn, warningOf } from '../../core/index.js';
+import { warningOf } from '../../core/index.js';
+import type { Operation } from '../journal/saved-call.js';
+import { unfinished } from '../outcomes/idempotency-errors.js';
 import type { AttemptTransactions } from './attempt-transactions.js';
 import type { CallProgress } from './call-progress.js';
-import type { Run } from './run.js';
+import type { Names, Run } from './run.js';
+
+/** A short `leaseMs` says nothing about how long the reads of a method take. */
+const MIN_PATIENCE_MS = 5_000;
+
+/** The new steps and transactions of one run that wait together. */
+interface Gate {
+  /** Their names, and those of the steps that have called them and so cannot end either. */
+  readonly blocked: Names;
+  readonly opened: Promise<void>;
+}
 
 export class PathCheck {
   #hasReported = false;
+  readonly #gates = new Map<Run, Gate>();
+  /** For each run whose wait has timed out: how many steps it had not reached then. */
+  readonly #timeouts = new Map<Run, number>();
 
   constructor(
     private readonly progress: CallProgress,
     private readonly transactions: AttemptTransactions,
   ) {}
 
-  /**
-   * Call it before a new step or transaction. It returns undefined if there is nothing to wait for. Otherwise it first lets
-   * parallel branches replay as far as they can.
-   */
-  beforeNew(run: Run): Promise<void> | undefined {
-    const finding = this.transactions.findCommitted();
-    return finding || this.#passedOver(run) ? this.#afterReplays(run, finding) : undefined;
+  /** How long a run may go without any step or transaction before a wait for it ends. */
+  get patienceMs(): number {
+    return Math.max(this.progress.call.options.leaseMs / 2, MIN_PATIENCE_MS);
   }
 
-  /** @throws {IdempotencyOutcomeUnknownError} the run has passed over something, and `strict` leaves that to an operator */
-  now(run: Run): void {
-    const passed = this.#passedOver(run);
+  /**
+   * Waits until a new step or transaction may begin, or the method has failed. Returns undefined if there is nothing to wait for.
+   *
+   * @param enclosing the steps in whose request it was called
+   * @throws as {@link check}
+   */
+  beforeNew(run: Run, operation: Operation, enclosing: readonly string[]): Promise<void> | undefined {
+    const finding = this.transactions.findCommitted();
+    if (finding) return finding.then(() => this.beforeNew(run, operation, enclosing));
+    if (!this.#gates.has(run) && this.#isCaughtUp(run)) return undefined;
+    const { blocked, opened } = this.#gates.get(run) ?? this.#newGate(run);
+    blocked[operation[0]].add(operation[1]);
+    for (const name of enclosing) blocked.step.add(name);
+    return opened;
+  }
+
+  /** Waits until the run has reached the earlier work, or has made no call for {@link patienceMs}. */
+  async untilCaughtUp(
+    run: Run,
+    isCancelled = (): boolean => false,
+    countBlocked = (): number => 0,
+  ): Promise<void> {
+    while (!this.#isCaughtUp(run) && !isCancelled() && !this.progress.blockedBy) {
+      if (this.#timeouts.get(run) === this.#countUnreachedSteps(run)) return;
+      const outcome = await run.nextChange(this.progress.call.clock, this.patienceMs);
+      // A running request or transaction may have earlier work behind it.
+      if (outcome === 'timeout' && run.pending.size <= countBlocked())
+        this.#timeouts.set(run, this.#countUnreachedSteps(run));
+    }
+  }
+
+  /**
+   * Warns if the run has passed over a done step or a committed transaction.
+   *
+   * @throws {IdempotencyOutcomeUnknownError} under `strict`, in place of the warning
+   * @throws {IdempotencyUnfinishedError} under `strict`, the first time that a call with branches passes over this work
+   */
+  check(run: Run): void {
+    const passed = this.#hasReported ? undefined : this.#passedOver(run);
     if (!passed) return;
-    const { key, label } = this.progress.call.identity;
+    const { progress } = this;
+    const { key, label } = progress.call.identity;
     const what = passed.step === undefined ? 'a committed transaction' : `its done step "${passed.step}"`;
-    this.progress.reportOtherCode(warningOf('STEP_SKIPPED', { key, label, what }), passed.step);
+    const [saved, passedOver] = [progress.journal.call, passed.step ?? ''];
+    // A branch may have failed at a read, which `Promise.allSettled()` hides. Then the next rerun gets past that.
+    if (this.#stopsCalls && (run.hasBranches || saved?.hasBranches) && saved?.passedOver !== passedOver) {
+      progress.journal.update({ passedOver });
+      throw (progress.blockedBy ??= unfinished(progress.call, `this attempt has not reached ${what}`));
+    }
+    progress.reportOtherCode(warningOf('STEP_SKIPPED', { key, label, what }), passed.step);
     this.#hasReported = true;
   }
 
-  async #afterReplays(run: Run, finding: Promise<void> | undefined): Promise<void> {
-    await finding;
-    const countReached = (): number => run.reached.step.size + run.reached.transaction.size;
-    for (let count = -1; count < countReached() && this.#passedOver(run);) {
-      count = countReached();
-      await this.transactions.replays();
-      await new Promise<void>((resolve) => nextTurn(resolve));
-    }
-    this.now(run);
+  hasPassedOver(run: Run): boolean {
+    return this.#passedOver(run) !== undefined;
   }
 
-  /** A marker does not show the name of its transaction, so that is found as a step without a name. */
-  #passedOver({ reached }: Run): { readonly step?: string } | undefined {
-    if (this.#hasReported) return undefined;
+  /** What the run has called, and what is inside those steps. That does not run again when its step is replayed. */
+  coveredBy({ reached }: Run): Names {
     const { steps } = this.progress.journal;
     const covered = { step: new Set(reached.step), transaction: new Set(reached.transaction) };
-    // What has run inside a step does not run again when that step is replayed.
     for (const outer of reached.step)
       for (const [kind, name] of steps.get(outer)?.inner ?? []) covered[kind].add(name);
-    for (const [step, { state }] of steps) if (state === 'done' && !covered.step.has(step)) return { step };
+    return covered;
+  }
+
+  #newGate(run: Run): Gate {
+    const blocked: Names = { step: new Set(), transaction: new Set() };
+    const countBlocked = (): number => blocked.step.size + blocked.transaction.size;
+    const opened = this.untilCaughtUp(run, () => run.isFailing, countBlocked).then(() => {
+      this.#gates.delete(run);
+      if (this.progress.blockedBy) throw this.progress.blockedBy;
+      if (run.isFailing && !this.#isCaughtUp(run)) throw this.progress.branchFailed();
+      if (this.#stopsCalls) this.check(run);
+    });
+    this.#gates.set(run, { blocked, opened });
+    return { blocked, opened };
+  }
+
+  /** Without `strict`, done work is not waited for. It is only checked when the call ends. */
+  #isCaughtUp(run: Run): boolean {
+    for (const [name, { state }] of this.progress.journal.steps)
+      if (state === 'unknown' && !run.reached.step.has(name)) return false;
+    return !this.#stopsCalls || !this.hasPassedOver(run);
+  }
+
+  get #stopsCalls(): boolean {
+    return this.progress.call.strict.has('STEP_SKIPPED');
+  }
+
+  #countUnreachedSteps({ reached }: Run): number {
+    const steps = [...this.progress.journal.steps];
+    return steps.filter(([name, { state }]) => state !== 'refused' && !reached.step.has(name)).length;
+  }
+
+  /** A marker does not show the name of its transaction, so that is returned without a `step`. */
+  #passedOver(run: Run): { readonly step?: string } | undefined {
+    const covered = this.coveredBy(run);
+    for (const [step, { state }] of this.progress.journal.steps)
+      if (state === 'done' && !covered.step.has(step)) return { step };
     return this.transactions.hasCommittedBesides(covered.transaction) ? {} : undefined;
   }
 }

@@ -1,10 +1,11 @@
 // What one run of the method has done so far. It is never stored. A retry decorator can cause several runs in one attempt.
 
+import type { Clock } from '../../core/index.js';
 import type { Operation } from '../journal/saved-call.js';
 import type { FailedRun } from './endings.js';
 import type { Likeness } from './saved-refusals.js';
 
-type Names = Record<Operation[0], Set<string>>;
+export type Names = Record<Operation[0], Set<string>>;
 
 /** A refusal that a step throws. */
 export interface Refusal {
@@ -15,14 +16,20 @@ export interface Refusal {
   readonly lostClass: string | undefined;
 }
 
+/** The error of a transaction. */
+export interface Failure {
+  readonly name: string;
+  readonly error: unknown;
+}
+
 export class Run {
   readonly pending = new Set<Promise<unknown>>();
   /** The names that the method has called. */
   readonly reached: Names = { step: new Set(), transaction: new Set() };
   /** The names that are running or have returned. */
   readonly used: Names = { step: new Set(), transaction: new Set() };
-  /** The steps whose request is running. */
-  readonly requesting = new Set<string>();
+  /** The steps whose request is running, each with the part that marks its request in the async context. */
+  readonly requesting = new Map<string, { over: boolean }>();
   /** The steps that have thrown a refusal. */
   readonly refused = new Map<string, Refusal>();
   /** The latest refusal, unless another error has followed it, or its step has succeeded since. */
@@ -35,33 +42,80 @@ export class Run {
   /** The latest step that has failed, if its `onUnknown` is `'reject'`. */
   rejectedStep: string | undefined;
   /** A transaction that has failed, unless another has begun since. */
-  failedTransaction: { readonly name: string; readonly error: unknown } | undefined;
+  failedTransaction: Failure | undefined;
+  /** The transactions that have failed, and that the method has not called again. */
+  readonly failures = new Map<string, Failure>();
+  /** True if a transaction has thrown its stored error. */
+  hasReplayedError = false;
+  /** True once two steps or transactions have run side by side. */
+  hasBranches = false;
   /** The first table that was written outside all steps and transactions. */
   plainWrite: string | undefined;
   isUndone = false;
   isOver = false;
+  /** What the method has thrown. Its other branches may still run. */
+  #thrown: 'undone' | 'error' | undefined;
+  readonly #changeListeners = new Set<() => void>();
+
+  /**
+   * True once the method has thrown an error that does not end the call. A refusal or `UndoneError` may end it, so other branches
+   * must then still be able to release what they have reserved.
+   */
+  get isFailing(): boolean {
+    return this.#thrown === 'error' && this.refused.size === 0;
+  }
+
+  /** True if a step or a transaction has thrown, and the method has not called it again. */
+  get hasFailedOperation(): boolean {
+    return this.failures.size > 0 || this.used.step.size < this.reached.step.size;
+  }
 
   /** Calls `begin`, and follows the step or transaction until it has ended. */
   track<T>([kind, name]: Operation, begin: () => Promise<T>): Promise<T> {
     this.reached[kind].add(name);
     this.used[kind].add(name);
     if (kind === 'step') this.refused.delete(name);
-    else this.failedTransaction = undefined;
+    else {
+      this.failedTransaction = undefined;
+      this.failures.delete(name);
+    }
     const result = begin();
     this.pending.add(result);
+    this.#changed();
     result.then(
       () => {
         this.pending.delete(result);
         if (kind === 'step' && this.refusal?.step === name) this.refusal = undefined;
+        this.#changed();
       },
       (error: unknown) => {
         this.pending.delete(result);
         this.used[kind].delete(name);
-        if (kind === 'transaction') this.failedTransaction = { name, error };
+        if (kind === 'transaction') this.failures.set(name, (this.failedTransaction = { name, error }));
         if (this.refusal?.error !== error) this.refusal = undefined;
+        this.#changed();
       },
     );
     return result;
+  }
+
+  noteThrown(what: 'undone' | 'error'): void {
+    this.#thrown = what;
+    this.#changed();
+  }
+
+  /** Waits until a step or a transaction begins or ends, or the method throws. */
+  nextChange(clock: Clock, timeoutMs: number): Promise<'changed' | 'timeout'> {
+    return new Promise((resolve) => {
+      const end = (outcome: 'changed' | 'timeout'): void => {
+        timer.cancel();
+        this.#changeListeners.delete(listener);
+        resolve(outcome);
+      };
+      const listener = (): void => end('changed');
+      const timer = clock.schedule(timeoutMs, () => end('timeout'));
+      this.#changeListeners.add(listener);
+    });
   }
 
   noteRefusal(refusal: Refusal): void {
@@ -76,16 +130,21 @@ export class Run {
   }
 
   /** Describes this run after it has thrown `error`. */
-  failedWith(error: unknown, hasCommitted: boolean): FailedRun {
+  failedWith(error: unknown, facts: Pick<FailedRun, 'hasCommitted' | 'hasFallenShort'>): FailedRun {
     const { refusal, rejectedStep, isUndone } = this;
     const isThrown = error === refusal?.error || (error as Error | undefined)?.cause === refusal?.error;
     return {
       reachedSteps: this.reached.step,
       transactions: this.used.transaction,
-      hasCommitted,
+      ...facts,
       rejectedStep,
+      hasReturned: this.#thrown === undefined,
       isUndone,
       refusal: refusal && { step: refusal.step, likeness: refusal.likeness, isThrown },
     };
+  }
+
+  #changed(): void {
+    for (const listener of this.#changeListeners) listener();
   }
 }

@@ -6,7 +6,15 @@
 // 4. The request is sent.
 // 5. The journal gets the result or the refusal. After any other error, the step stays unknown.
 
-import { isLockError, LockConfigInvalidError, raiseOnce, sha256, warn, warningOf } from '../../core/index.js';
+import {
+  contextChain,
+  isLockError,
+  LockConfigInvalidError,
+  raiseOnce,
+  sha256,
+  warn,
+  warningOf,
+} from '../../core/index.js';
 import type { SavedError, SavedStep } from '../journal/saved-call.js';
 import { done, refused, sent, unsent } from '../journal/transitions.js';
 import { KEY_TTL_MS, type StepOptions, type StepVerdict } from '../options/step-options.js';
@@ -181,19 +189,24 @@ export class Step<T> {
     const { progress, run } = this.context;
     const { clock } = progress.call;
     let value: T;
-    run.requesting.add(this.name);
+    const part = { over: false };
+    const endRequest = (): void => {
+      part.over = true;
+      run.requesting.delete(this.name);
+    };
+    run.requesting.set(this.name, part);
     this.#source = 'provider';
     try {
-      value = await request(begun.key as string);
+      value = await contextChain.run(part, () => request(begun.key as string));
     } catch (error) {
-      run.requesting.delete(this.name);
+      endRequest();
       if (this.#provesNoEffect(error, before)) return this.#refused(error);
       const lastSentAtMs = (begun.lastSentAtMs as number) + Math.ceil(clock.monotonicMs() - beganAtMs);
       this.#saved = { ...(this.#saved as SavedStep), lastSentAtMs };
       if (this.options.onUnknown === 'reject') run.rejectedStep = this.name;
       throw error;
     }
-    run.requesting.delete(this.name);
+    endRequest();
     return this.#done(value);
   }
 
@@ -280,7 +293,7 @@ export class Step<T> {
     raiseOnce(mistake);
   }
 
-  /** It has a counter and nothing random. So if the store loses the journal, the provider gets the same keys again. */
+  /** The provider's idempotency key. It has a counter and nothing random. So if the store loses the journal, the provider gets the same keys again. */
   #key(refusals: number): string {
     const { idempotencyKey } = this.context.progress.call.identity;
     const base = this.options.key ?? `${idempotencyKey}:${encodeURIComponent(this.name)}`;

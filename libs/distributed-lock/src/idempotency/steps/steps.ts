@@ -1,7 +1,7 @@
 // The steps and transactions of one attempt: the rules on their order, and the end of the attempt. `ClaimedWork` creates
 // it, and `Attempt.step()` and `Attempt.transaction()` call it. docs/steps.md explains the rules to users.
 
-import { contextLeases, LockConfigInvalidError, warn, warnOnce } from '../../core/index.js';
+import { contextLeases, LockConfigInvalidError, nextTurn, warn, warnOnce } from '../../core/index.js';
 import type { AttemptSteps } from '../claims/claimed-attempt.js';
 import type { OwnedRecord, RunOnceCall } from '../claims/owned-record.js';
 import type { Operation, SavedStep, StepState } from '../journal/saved-call.js';
@@ -18,11 +18,23 @@ import { fingerprintOf } from '../records/record-identity.js';
 import { knownClassesOf } from '../result-classes/known-classes.js';
 import { AttemptTransactions } from './attempt-transactions.js';
 import { CallProgress } from './call-progress.js';
+import { CaughtErrors } from './caught-errors.js';
+import { enclosingSteps } from './enclosing-attempt.js';
 import { endingOf, mayKeepReservation, stateAfter } from './endings.js';
 import { PathCheck } from './path-check.js';
-import { Run } from './run.js';
+import { type Failure, Run } from './run.js';
 import { SavedValues } from './saved-values.js';
 import { Step } from './step.js';
+
+/** One call of `step()` or `transaction()`, with what was true when the method made it. */
+interface Invocation {
+  readonly run: Run;
+  readonly operation: Operation;
+  /** The steps in whose request it was called. */
+  readonly enclosing: readonly string[];
+  /** The transactions that had failed. It may be their compensation. */
+  readonly failures: readonly Failure[];
+}
 
 export class Steps implements AttemptSteps {
   resumed = false;
@@ -32,6 +44,7 @@ export class Steps implements AttemptSteps {
   readonly #values: SavedValues;
   readonly #transactions: AttemptTransactions;
   readonly #path: PathCheck;
+  readonly #errors: CaughtErrors;
   #run: Run | undefined;
 
   constructor(
@@ -42,6 +55,7 @@ export class Steps implements AttemptSteps {
     this.#values = new SavedValues(call.options.classes ?? {}, knownClassesOf(call));
     this.#transactions = new AttemptTransactions(this.progress, this.#values);
     this.#path = new PathCheck(this.progress, this.#transactions);
+    this.#errors = new CaughtErrors(this.progress, this.#path);
   }
 
   /** Runs the work, and waits for the steps and transactions that it has not awaited. */
@@ -59,17 +73,18 @@ export class Steps implements AttemptSteps {
       value = await work();
       while (run.pending.size > 0) await Promise.all(run.pending);
     } catch (error) {
-      while (run.pending.size > 0) await Promise.allSettled(run.pending);
-      if (error instanceof UndoneError) this.#acceptUndone(run, error);
+      await this.#windUp(run, error);
       throw error;
     } finally {
       run.isOver = true;
     }
     const { refusal } = run;
     run.refusal = undefined; // If the attempt still fails, as by losing its lock, that is no decline.
+    if (run.failedTransaction) this.#reviewErrors(run, run.failedTransaction.error);
     this.requireComplete();
-    const checking = this.#path.beforeNew(run);
-    if (checking) await checking;
+    const findingAgain = this.#transactions.findCommitted(); // A write may have shown the entry of an earlier attempt.
+    if (findingAgain) await findingAgain;
+    this.#path.check(run);
     if (
       refusal &&
       !isFollowedByDoneStep(progress.journal, progress.journal.steps.get(refusal.step) as SavedStep)
@@ -94,13 +109,13 @@ export class Steps implements AttemptSteps {
     given: StepOptions<T>,
   ): Promise<T> {
     const operation = ['step', name] as const;
-    return this.#start(operation, request, async (run) => {
+    return this.#start(operation, request, async (invocation) => {
       const context = {
         progress: this.progress,
         values: this.#values,
-        run,
-        checkPath: () => this.#path.beforeNew(run),
-        beforeFirstRequest: () => this.#beforeFirstRequest(run, name),
+        run: invocation.run,
+        checkPath: () => this.#awaitTurn(invocation),
+        beforeFirstRequest: () => this.#beforeFirstRequest(invocation),
       };
       const options = readStepOptions(given);
       return new Step(context, name, this.#fingerprintOf(operation, input), options).run((key) =>
@@ -114,13 +129,22 @@ export class Steps implements AttemptSteps {
     work: (manager: Manager) => PromiseLike<T> | T,
     given: AttemptTransactionOptions = {},
   ): Promise<T> {
-    return this.#start(['transaction', name], work, async (run) => {
+    return this.#start(['transaction', name], work, async (invocation) => {
+      const { run, operation } = invocation;
       const options = readTransactionOptions(given);
-      this.#noteCaught(run, ['transaction', name]);
+      this.#noteCaughtRefusals(run, operation);
       return this.#transactions.run(name, options, {
-        checkPath: () => this.#path.beforeNew(run),
+        checkPath: async () => {
+          await this.#errors.replay(run, name);
+          await this.#awaitTurn(invocation);
+          this.#requireKnownOutcomes(run, name);
+        },
+        beforeBegin: () => {
+          this.#errors.forget(name);
+          this.#errors.note(run, invocation.failures, operation);
+        },
         work: (manager) => {
-          this.#requireNoSkippedStep(run, name);
+          this.#requireKnownOutcomes(run, name);
           return work(manager as Manager);
         },
       });
@@ -155,22 +179,43 @@ export class Steps implements AttemptSteps {
     });
   }
 
+  /** After the method has thrown: lets its other branches end, and decides about `UndoneError` and the caught errors. */
+  async #windUp(run: Run, error: unknown): Promise<void> {
+    const isUndone = error instanceof UndoneError;
+    run.noteThrown(isUndone ? 'undone' : 'error');
+    while (run.pending.size > 0) await Promise.allSettled(run.pending);
+    // Each rerun would throw this again, so a slower branch would never get to its earlier work.
+    if (isUndone || run.refusal || run.hasReplayedError) await this.#path.untilCaughtUp(run);
+    while (run.pending.size > 0) await Promise.allSettled(run.pending);
+    if (isUndone) this.#acceptUndone(run, error);
+    else this.#reviewErrors(run, error);
+  }
+
+  /** While an outcome is unknown, the method may only have been cut short in its compensation. */
+  #reviewErrors(run: Run, thrown: unknown): void {
+    const isCutShort = this.progress.blockedBy ?? this.#stepIn('unknown') ?? this.#transactions.inDoubt();
+    if (isCutShort === undefined && run.interrupted.size === 0) this.#errors.review(run, thrown);
+  }
+
   async #noteEnding(run: Run, error: unknown): Promise<void> {
     const { journal } = this.progress;
     await this.#transactions.findCommitted();
-    const failedRun = run.failedWith(error, this.#transactions.hasCommitted);
+    const failedRun = run.failedWith(error, {
+      hasCommitted: this.#transactions.hasCommitted,
+      hasFallenShort: this.#errors.isStuck || (!run.hasFailedOperation && this.#path.hasPassedOver(run)),
+    });
     const ending = endingOf(journal, failedRun);
-    if (ending.kind === 'declined' || ending.kind === 'undone') this.#path.now(run);
+    if (ending.kind === 'declined' || ending.kind === 'undone') this.#path.check(run);
     if (ending.kind === 'declined' && mayKeepReservation(journal, failedRun))
       warn('REFUSAL_REPLACED', this.call.identity, error);
     journal.replace(stateAfter(journal, ending));
     this.isUndone = ending.kind === 'undone';
   }
 
-  /** The method cannot have undone what it does not know. */
+  /** Throws if a step or a commit has an unknown outcome, because the method cannot have undone that. */
   #acceptUndone(run: Run, { cause }: UndoneError): void {
     this.#requireKnownSteps('threw UndoneError', cause);
-    if (this.#transactions.hasUnconfirmedCommit)
+    if (this.#transactions.inDoubt() !== undefined)
       throw unfinished(this.call, 'it threw UndoneError while a commit has an unknown outcome', cause);
     run.isUndone = true;
   }
@@ -183,14 +228,19 @@ export class Steps implements AttemptSteps {
     this.#run?.requireNoInterruptedStep();
   }
 
-  #start<T>(operation: Operation, work: unknown, begin: (run: Run) => Promise<T>): Promise<T> {
+  #start<T>(operation: Operation, work: unknown, begin: (invocation: Invocation) => Promise<T>): Promise<T> {
     const run = this.#run;
     const problem = this.#problemWith(operation, work);
     if (!run || problem) return Promise.reject(this.#invalid(operation, problem));
     const { journal } = this.progress;
-    for (const outer of run.requesting)
+    const enclosing = enclosingSteps(this, run.requesting);
+    run.hasBranches ||= run.pending.size > enclosing.length;
+    if (run.hasBranches && !journal.call?.hasBranches) journal.update({ hasBranches: true });
+    for (const outer of enclosing)
       journal.setStep(outer, withInner(journal.steps.get(outer) as SavedStep, operation));
-    return run.track(operation, () => begin(run));
+    return run.track(operation, () =>
+      begin({ run, operation, enclosing, failures: [...run.failures.values()] }),
+    );
   }
 
   #problemWith([kind, name]: Operation, work: unknown): string | undefined {
@@ -206,23 +256,53 @@ export class Steps implements AttemptSteps {
     return run.used[kind].has(name) ? 'its name is in use. In a loop, add the id of the item' : undefined;
   }
 
-  #beforeFirstRequest(run: Run, name: string): void {
-    this.#requireNoSkippedStep(run, name);
-    this.#noteCaught(run, ['step', name]);
+  /**
+   * Before a new step or transaction. Returns undefined if it may begin at once.
+   *
+   * @throws the method has failed in another branch, or the run has passed over earlier work
+   */
+  #awaitTurn(invocation: Invocation): Promise<void> | undefined {
+    const { run, operation, enclosing, failures } = invocation;
+    // A concurrency limit starts the next branch when one fails. In the rerun, the failed branch would wait for the work of that
+    // one, and keep its slot.
+    const requireRunning = (): void => {
+      if (run.isFailing && enclosing.length === 0) throw this.progress.branchFailed();
+    };
+    requireRunning();
+    // An uncaught error needs some microtasks to leave the method. It must not be stored as caught meanwhile.
+    const waiting =
+      failures.length > 0
+        ? new Promise<void>((resolve) => nextTurn(resolve)).then(() =>
+            this.#path.beforeNew(run, operation, enclosing),
+          )
+        : this.#path.beforeNew(run, operation, enclosing);
+    return waiting?.then(requireRunning);
+  }
+
+  #beforeFirstRequest({ run, operation, failures }: Invocation): void {
+    this.#requireKnownOutcomes(run, operation[1]);
+    this.#noteCaughtRefusals(run, operation);
     if (run.plainWrite !== undefined)
       warnOnce('WRITE_BEFORE_STEP', { label: this.call.identity.label, table: run.plainWrite });
     this.progress.begin();
+    this.#errors.note(run, failures, operation);
   }
 
-  /** Throws if the method has gone past a step with an unknown outcome. It may be about to pay by other means. */
-  #requireNoSkippedStep(run: Run, name: string): void {
+  /**
+   * Throws if the method has gone past a step or a commit with an unknown outcome. It may be about to pay by other means, or to
+   * refund what is booked.
+   */
+  #requireKnownOutcomes(run: Run, name: string): void {
     const skipped = this.#stepIn('unknown', run.used.step);
     if (skipped !== undefined)
       throw unfinished(this.call, `its step "${skipped}" has an unknown outcome, so "${name}" did not run`);
+    const inDoubt = this.#transactions.inDoubt(run.used.transaction);
+    if (inDoubt !== undefined)
+      throw unfinished(this.call, `its transaction "${inDoubt}" may be committed, so "${name}" did not run`);
     if (!run.interrupted.has(name)) run.requireNoInterruptedStep();
   }
 
-  #noteCaught({ refused }: Run, next: Operation): void {
+  #noteCaughtRefusals({ refused }: Run, next: Operation): void {
     if (refused.size === 0) return;
     const { journal } = this.progress;
     journal.replace(caught(journal, new Set(refused.keys()), next));

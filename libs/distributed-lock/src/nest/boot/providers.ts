@@ -25,6 +25,7 @@ import { missedPlaceholdersOf } from '../diagnostics/likely-mistakes.js';
 import { rejectNestedCalls } from '../diagnostics/nested-calls.js';
 import { queuedFunctions } from '../diagnostics/queued-functions.js';
 import { sharedRecords } from '../diagnostics/shared-records.js';
+import { httpExceptionClasses } from '../framework/http-exceptions.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { assignStoredNames } from './stored-names.js';
 import {
@@ -83,6 +84,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     const remembered = rememberDataSources(modules);
     knownClassesOf(this.locks).add({
       dataSources: () => (this.#isInitialized ? remembered() : dataSourcesOf(modules)),
+      errors: httpExceptionClasses(),
     });
     for (const provider of providersOf(this.modules)) this.#watchFactory(provider);
     if (!changeScheduled(this.modules, oncePerTick)) {

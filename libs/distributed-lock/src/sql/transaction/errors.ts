@@ -64,6 +64,27 @@ export function isServerRejection(error: unknown, code?: string): boolean {
   return false;
 }
 
+/**
+ * The responses of PostgreSQL to COMMIT that prove a rollback: a violated constraint, a serialization failure, a deadlock, and a
+ * transaction that had failed before.
+ */
+const REJECTS_COMMIT = /^(?:23[\dA-Z]{3}|40001|40P01|25P02)$/;
+
+/**
+ * True if this error of a COMMIT is proof enough to send a compensation, such as a refund. It is stricter than {@link isServerRejection}.
+ *
+ * @param code the server's error code, if the driver's `code` is another one
+ */
+export function isCommitRejection(error: unknown, code?: string): boolean {
+  if (code !== undefined) return REJECTS_COMMIT.test(code);
+  let cause = error as { readonly cause?: unknown } | null | undefined;
+  for (let depth = 0; cause && depth < MOST_CAUSES; depth += 1) {
+    if (driverCode(cause) !== '') return REJECTS_COMMIT.test(driverCode(cause));
+    cause = cause.cause as typeof cause;
+  }
+  return false;
+}
+
 /** Not all drivers and libraries give these errors a code. */
 const OF_SESSION =
   /\b(?:ECONNRESET|EPIPE|ETIMEDOUT|PROTOCOL_CONNECTION_LOST|25P03|57P0\d)\b|not queryable|closed state|terminating connection|socket has unexpectedly|(?:connection|socket) (?:was |is |has been )?(?:terminated|closed|lost|killed)|closed the connection|ConnectionClosed/i;

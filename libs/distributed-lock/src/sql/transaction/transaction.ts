@@ -13,7 +13,7 @@ import {
   type TransactionOutcome,
 } from '../../core/index.js';
 import type { Dialect } from '../index.js';
-import { isServerRejection, type SessionEndedError } from './errors.js';
+import { isCommitRejection, isServerRejection, type SessionEndedError } from './errors.js';
 import { TransactionEnd } from './transaction-end.js';
 
 export type TransactionState = 'beginning' | 'open' | 'committing' | 'rolling-back' | TransactionOutcome;
@@ -42,6 +42,8 @@ export class Transaction {
   /** When a transactional idempotent call took it, or 0. The record of that call shows whether it has committed. */
   recordSince = 0;
   activity: Activity | undefined;
+  /** True if the response to its COMMIT has proven that it was rolled back. */
+  isCommitRejected = false;
 
   /** The locks that its statements ran under. */
   readonly owners = new Set<Lease>();
@@ -107,6 +109,7 @@ export class Transaction {
    */
   commitFailed(error: unknown, code?: string): void {
     if (this.#state !== 'committing') return;
+    this.isCommitRejected = isCommitRejection(error, code);
     if (isServerRejection(error, code)) this.#state = 'rolling-back';
     else if (!this.recordSince) markOutcomeUnknown(error);
   }
@@ -135,6 +138,7 @@ export class Transaction {
   /** Settles the records and releases the locks that wait for it. Without `outcome`, it has rolled back unless a COMMIT is unconfirmed. */
   finish(outcome?: TransactionOutcome): void {
     if (this.over) return;
+    if (this.#state === 'committing' && outcome === 'rolled-back') this.isCommitRejected = true; // the response was ROLLBACK
     this.#state = outcome ?? (this.#state === 'committing' ? 'unknown' : 'rolled-back');
     this.end.reach(!outcome && this.rolledBack ? this.#outcomeOfRollback() : this.#state);
   }

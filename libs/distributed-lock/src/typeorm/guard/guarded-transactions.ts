@@ -1,7 +1,13 @@
 // Runs a transactional idempotent call in a transaction of the application's DataSource, which also completes its
 // record. `typeormIdempotencyStore()` creates it, and the guard for the markers of `attempt.transaction()`.
 
-import type { DataSource, QueryRunner } from 'typeorm';
+import {
+  type DataSource,
+  EntityNotFoundError,
+  QueryFailedError,
+  type QueryRunner,
+  TypeORMError,
+} from 'typeorm';
 
 import { contextLeases, LockConfigInvalidError } from '../../core/index.js';
 import type { IsolationLevel } from '../../idempotency/index.js';
@@ -23,6 +29,7 @@ export function markersOf(guard: TransactionGuard, tenant: string | undefined): 
     fence,
     tenant,
     is: (given) => 'createQueryRunner' in given && realDataSource(given as DataSource) === dataSource,
+    errors: [TypeORMError, QueryFailedError, EntityNotFoundError],
     transactions: (statements) => new GuardedTransactions(dataSource, statements, () => guard),
   });
 }
@@ -67,10 +74,11 @@ export class GuardedTransactions extends SqlRecordTransactions {
     const limits = [idleLimitMs, ...leases.map((lease) => lease.remainingMs)];
     const runCall = async (_manager: unknown, runner: QueryRunner, session: SqlSession): Promise<T> => {
       guard.transactions.keepAllWrites(runner);
-      const oneSnapshot = guard.transactions.of(runner)?.oneSnapshot;
+      const progress = guard.transactions.of(runner);
+      const oneSnapshot = progress?.oneSnapshot;
       try {
         if (claim && session === runner) await claim(session);
-        return await work({ session, manager: runner.manager, oneSnapshot });
+        return await work({ session, manager: runner.manager, oneSnapshot, progress });
       } finally {
         guard.transactions.mayEnd(runner);
       }

@@ -14,6 +14,7 @@ import {
   tableIn,
   withPlaceholders,
 } from '../../../sql/index.js';
+import { provesRollback } from './record-transactions.js';
 import { BY_PRIMARY_KEY, IDS_PER_STATEMENT, type RecordStatements, rowsOf } from './records.js';
 import { DEFAULT_IDEMPOTENCY_TABLE, recordStatements } from './sql-idempotency-store.js';
 
@@ -45,12 +46,15 @@ interface SqlMarkersOptions {
   readonly fence: Pick<DatabaseFence, 'concerns' | 'database' | 'own'>;
   readonly tenant: string | undefined;
   readonly is: (given: object) => boolean;
+  readonly errors?: MarkerDatabase['errors'];
   readonly transactions: (statements: RecordStatements) => RecordTransactions;
 }
 
 export class SqlMarkers implements MarkerDatabase {
   readonly tenant: string | undefined;
   readonly is: (given: object) => boolean;
+  readonly errors: MarkerDatabase['errors'];
+  readonly provesRollback = provesRollback;
   readonly #transactions = new Opening(() => runOutside(() => this.#open()));
   /** By retention. */
   readonly #batches = new Map<number, Batch>();
@@ -58,6 +62,7 @@ export class SqlMarkers implements MarkerDatabase {
   constructor(private readonly options: SqlMarkersOptions) {
     this.tenant = options.tenant;
     this.is = options.is;
+    this.errors = options.errors;
   }
 
   isProtectedBy(lease: Lease): boolean {

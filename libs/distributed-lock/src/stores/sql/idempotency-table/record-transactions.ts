@@ -25,6 +25,15 @@ export interface RecordTransaction {
   readonly manager: unknown;
   /** True if all its reads see one snapshot, and so no renewal of the record. */
   readonly oneSnapshot: boolean | undefined;
+  /** Read after a failure: whether the server has rejected its COMMIT. */
+  readonly progress: { readonly isCommitRejected: boolean } | undefined;
+}
+
+const rolledBack = new WeakSet<object>();
+
+/** For an error of `claimWithin()` after its work has returned: whether it is proven that nothing was committed. */
+export function provesRollback(error: unknown): boolean {
+  return rolledBack.has(Object(error) as object);
 }
 
 /** Claims a record in the transaction of `session`. */
@@ -89,16 +98,20 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
   ): Promise<ClaimAnswer | null> {
     const { id, ownerId, leaseMs } = claim;
     const { statements } = this;
-    let entered = false;
+    let entered: RecordTransaction | undefined;
+    /** True while the record is being completed. If that fails, no COMMIT follows. */
+    let isSettling = false;
     let response: ClaimAnswer | null = null;
-    const runIfClaimed = async ({ session, manager }: RecordTransaction): Promise<ClaimAnswer | null> => {
+    const runIfClaimed = async (transaction: RecordTransaction): Promise<ClaimAnswer | null> => {
       if (response?.kind !== 'claimed') return response;
-      entered = true;
+      const { session, manager } = (entered = transaction);
       const ending = await work(response, manager);
+      isSettling = true;
       const settling = statements.settleAtCommit?.(session, id, ownerId, ending);
       if (settling) await settling;
       else if (!(await statements.settle(session, id, ownerId, ending)))
         throw new Error('The record that this transaction has claimed could not be settled by it.');
+      isSettling = false;
       return response;
     };
     try {
@@ -106,6 +119,7 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
         response = await statements.claimWithin(session, claim);
       });
     } catch (error) {
+      if (isSettling || entered?.progress?.isCommitRejected) rolledBack.add(Object(error) as object);
       if (entered) throw error;
       if (isSerializationFailure(error)) return null;
       if (isTransient(error)) return { kind: 'running', retryAfterMs: null }; // another transaction has locked the row, or the SQLite file

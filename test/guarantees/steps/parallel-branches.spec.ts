@@ -1,0 +1,101 @@
+import type { Attempt } from 'nestjs-distributed-lock';
+
+import { limiter } from './limiter.js';
+import { RULES, UNFINISHED, WAITS } from './one-call.js';
+import { failing } from './provider.js';
+import { timedCall } from './timed-call.js';
+import { collectWarnings } from './warnings.js';
+
+const warnings = collectWarnings();
+
+const SELLERS = ['a', 'b', 'c', 'd'];
+const JOINS: Record<string, (branches: Promise<unknown>[]) => Promise<unknown>> = {
+  'Promise.all()': (branches) => Promise.all(branches),
+  'Promise.allSettled()': async (branches) => {
+    if ((await Promise.allSettled(branches)).some(({ status }) => status === 'rejected'))
+      throw new Error('a branch has failed');
+  },
+};
+
+/** Each branch reads its seller, transfers, and books. Later sellers take longer to read. */
+function payout(strict: '0.5' | '0.7', { limit = 100, join = JOINS['Promise.allSettled()']! } = {}) {
+  const call = timedCall({ strict });
+  const stage = { sellers: SELLERS, read: (_seller: string) => {}, book: (_seller: string) => {} };
+  const transfer = (input: { card: string }, key: string) =>
+    call.sleep(2_000).then(() => call.provider.charge(input, key));
+  const pay = async ({ step, transaction }: Attempt) => {
+    const limited = limiter(limit);
+    const branch = async (seller: string, index: number) => {
+      await call.sleep(300 * (index + 1));
+      stage.read(seller);
+      await step(`transfer ${seller}`, { card: seller }, transfer, RULES);
+      await transaction(`book ${seller}`, () => void (stage.book(seller), call.ledger.push(seller)));
+    };
+    await join(stage.sellers.map((seller, index) => limited(() => branch(seller, index))));
+  };
+  const money = () => [call.provider.charges.map(({ card }) => card).sort(), call.ledger.toSorted()];
+  return { ...call, stage, money, attempt: () => call.run(pay) };
+}
+
+const failingFor = (wanted: string, times = 1) => {
+  const fail = failing(times);
+  return (seller: string) => void (seller === wanted && fail());
+};
+
+describe.each(['0.5', '0.7'] as const)('under strict %s, branches that read before their steps', (strict) => {
+  describe.each(Object.entries(JOINS))('in %s', (_, join) => {
+    it.each([1, 2, 100])('finish after a timeout, with %d at a time', async (limit) => {
+      const { attempt, provider, money } = payout(strict, { limit, join });
+      provider.faults.push(undefined as never, 'timeout');
+      expect([await attempt(), await attempt(), money()]).toEqual([UNFINISHED, 'ok', [SELLERS, SELLERS]]);
+      expect(warnings).toEqual(['CALL_UNFINISHED']);
+    });
+
+    it.each([2, 100])('retry a booking whose error is not caught, with %d at a time', async (limit) => {
+      const { attempt, stage, money } = payout(strict, { limit, join });
+      stage.book = failingFor('a');
+      expect([await attempt(), await attempt(), money()]).toEqual([UNFINISHED, 'ok', [SELLERS, SELLERS]]);
+    });
+  });
+
+  it.each(['read', 'book'] as const)(
+    'finish in Promise.all(), one at a time, after a failed %s',
+    async (what) => {
+      const { attempt, stage, money } = payout(strict, { limit: 1, join: JOINS['Promise.all()'] });
+      stage[what] = failingFor('b');
+      expect([await attempt(), await attempt(), money()]).toEqual([UNFINISHED, 'ok', [SELLERS, SELLERS]]);
+    },
+  );
+
+  it('finish after a rerun in which one read has failed', async () => {
+    const { attempt, provider, stage, money } = payout(strict);
+    provider.faults.push('timeout');
+    await attempt();
+    stage.read = failingFor('c');
+    expect([await attempt(), await attempt(), money()]).toEqual([UNFINISHED, 'ok', [SELLERS, SELLERS]]);
+  });
+});
+
+it('branches send nothing new if the data has another seller in place of a paid one', async () => {
+  const { attempt, provider, stage, money, reasons } = payout('0.7');
+  provider.faults.push('timeout');
+  await attempt();
+  stage.sellers = ['a', 'b', 'c', 'substitute'];
+  expect([await attempt(), await attempt(), await reasons()]).toEqual([UNFINISHED, WAITS, ['code-changed']]);
+  expect(money()).toEqual([SELLERS, []]);
+});
+
+it('a decline in one branch ends the call, although a slower branch has a reservation', async () => {
+  const { run, write, sleep, provider, reasons } = timedCall({ strict: '0.7' });
+  const stage = { delayMs: 0 };
+  const rules = { ...RULES, isStoredRefusal: () => true };
+  const pay = (attempt: Attempt) =>
+    Promise.all([
+      sleep(100).then(() => attempt.step('charge', { card: 'bad' }, provider.charge, rules)),
+      sleep(stage.delayMs).then(() => write(attempt, 'note')),
+    ]);
+  provider.faults.push('timeout');
+  await run(pay);
+  stage.delayMs = 1_000;
+  expect([await run(pay), await reasons()]).toEqual(['card_declined', []]);
+});
