@@ -2,7 +2,6 @@
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 
-import { FLAGS } from '../../libs/distributed-lock/src/cli/help.js';
 import { publicApi } from '../public-api.mjs';
 import { diagrams } from './diagrams.mjs';
 import { errorRows } from './errors.js';
@@ -20,11 +19,6 @@ export const GENERATORS: Readonly<Record<string, () => Files>> = {
   api: () => ({ 'docs/public-api.txt': publicApi() }),
   warnings: () => ({ 'docs/warnings.md': warningsPage() }),
   errors: () => withTable('docs/errors.md', 'errors', errorRows()),
-  flags: () =>
-    withTable('docs/command-line.md', 'flags', [
-      ['Flag', 'Meaning'],
-      ...FLAGS.map(([flag, text]) => [`\`${flag}\``, text]),
-    ]),
   metrics: () => ({ 'docs/metrics.md': metricsPage(), 'docs/public/grafana-dashboard.json': dashboard() }),
   diagrams,
 };

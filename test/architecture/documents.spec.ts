@@ -7,7 +7,8 @@ describe.each(documents)('%s', (path) => {
   const text = readFileSync(join(REPOSITORY, path), 'utf8');
 
   it('has no link that leads nowhere', () => {
-    const targets = [...text.matchAll(/\]\(([^)#\s]+)/g)].map(([, target]) => target as string);
+    const prose = text.replace(/^```.*?^```$/gms, ''); // `handlers[kind](id)` is no link
+    const targets = [...prose.matchAll(/\]\(([^)#\s]+)/g)].map(([, target]) => target as string);
     const here = targets.filter((target) => !/^[a-z]+:/.test(target));
     expect(here.filter((target) => !existsSync(join(REPOSITORY, dirname(path), target)))).toEqual([]);
   });

@@ -1,43 +1,43 @@
-// The text of `--help`. docs/command-line.md has its table of flags from here.
+// The text of `--help`.
 
 import type { FlagName } from './args.js';
 
 const FLAG_TEXTS: Readonly<Record<Exclude<FlagName, 'help'>, readonly [value: string, text: string]>> = {
-  store: ['URL', 'The lock store. Default: `LOCK_STORE`'],
-  namespace: ['NAME', 'As in `forRoot()`'],
-  'key-prefix': ['TEXT', "The store's `keyPrefix`"],
-  'token-offset': ['N', "The store's `tokenOffset`"],
+  store: ['URL', 'The lock store. Default: LOCK_STORE'],
+  namespace: ['NAME', 'As in forRoot()'],
+  'key-prefix': ['TEXT', "The store's keyPrefix"],
+  'token-offset': ['N', "The store's tokenOffset"],
   'idempotency-store': ['URL', 'The records, if they are not beside the locks'],
-  'idempotency-key-prefix': ['TEXT', "That store's `keyPrefix`"],
-  encryption: ['FILE', 'A compiled module that exports your `encryption`'],
+  'idempotency-key-prefix': ['TEXT', "That store's keyPrefix"],
+  encryption: ['FILE', 'A compiled module that exports your encryption'],
   tenant: ['NAME', "The key's tenant"],
   operation: [
     'NAME',
-    "The route of a client's key, such as `'POST /invoices/:id/pay'`, or the method's option `name`",
+    "The route of a client's key, such as 'POST /invoices/:id/pay', or the method's option name",
   ],
   caller: ['ID', "The call's caller"],
   token: ['N', 'The holder to release'],
   fence: ['URL', 'The database with the guarded tables'],
   reason: ['TEXT', 'Required for each change'],
-  revision: ['R', "The call's revision, from `show`"],
+  revision: ['R', "The call's revision, from show"],
   step: ['NAME', 'The step to settle'],
   result: ['JSON', 'What the step or method would have returned'],
   refused: ['', 'The provider has refused the step'],
   'no-effect': ['', 'The step may be sent again'],
   confirm: ['', 'Make a change that was questioned'],
-  scan: ['', '`calls`: list unknown outcomes without steps'],
-  after: ['CURSOR', '`calls`: the next page'],
-  'min-replicas': ['N', "`doctor`: the store's `minReplicas`"],
-  replicas: ['N', "`doctor`: your application's replicas, at most"],
-  'pool-size': ['N', '`doctor`: the `poolSize` of store and guard'],
-  'app-pool-size': ['N', "`doctor`: your own pool's size. Default 10"],
-  schema: ['NAME', '`schema`: a PostgreSQL schema'],
-  down: ['', '`schema`: drop the tables'],
+  scan: ['', 'calls: list unknown outcomes without steps'],
+  after: ['CURSOR', 'calls: the next page'],
+  'min-replicas': ['N', "doctor: the store's minReplicas"],
+  replicas: ['N', "doctor: your application's replicas, at most"],
+  'pool-size': ['N', 'doctor: the poolSize of store and guard'],
+  'app-pool-size': ['N', "doctor: your own pool's size. Default 10"],
+  schema: ['NAME', 'schema: a PostgreSQL schema'],
+  down: ['', 'schema: drop the tables'],
   json: ['', 'Print JSON'],
 };
 
-/** Each flag with its placeholder, and its description in Markdown. */
-export const FLAGS = Object.entries(FLAG_TEXTS).map(
+/** Each flag with its placeholder, and its description. */
+const FLAGS = Object.entries(FLAG_TEXTS).map(
   ([name, [value, text]]) => [`--${name} ${value}`.trim(), text] as const,
 );
 
@@ -58,6 +58,6 @@ export const HELP = `Who holds a lock, and how to free it. Which calls are unfin
 Write ids in KEY and PREFIX as they are: 'invoice:GTC/2025/0003'. KEY may also be a line of the log, in single quotes.
 For a call, KEY may also be its id. show prints the revision: if the call has moved on since, nothing is changed.
 
-${FLAGS.map(([flag, text]) => `  ${flag.padEnd(20)}  ${text.replaceAll('`', '')}`).join('\n')}
+${FLAGS.map(([flag, text]) => `  ${flag.padEnd(20)}  ${text}`).join('\n')}
 
 Exit code: 0 fine; 1 something was found, not released or not changed, or did not respond; 2 usage error.`;
