@@ -7,21 +7,21 @@ const HEAD = `# Warnings
 
 Each warning has a code that never changes, and a message that explains it and names its fix. In Nest, it is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. Without Nest, it is a process warning. Some are also process warnings in Nest; \`node --disable-warning=TYPE\` keeps those off stderr. \`CALL_PENDING\` and \`CALL_FINISHED\` are only logged.
 
-Those that [strict mode](strict.md) rejects, or that are logged as errors, have a summary here.
+Those with the log level \`error\` have a summary here. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
 `;
 
 export function warningsPage(): string {
   const chapters = Object.entries(WARNING_GROUPS).map(([heading, entries]) => {
     const sorted = Object.entries<WarningEntry>(entries).sort(([a], [b]) => (a < b ? -1 : 1));
-    const serious = sorted.filter((entry) => notesOn(entry) !== '');
-    const lines = serious.map((entry) => `- \`${entry[0]}\` (${notesOn(entry)}): ${entry[1].title}.\n`);
-    const others = sorted.filter((entry) => !serious.includes(entry)).map(([code]) => `\`${code}\``);
-    return `\n## ${heading}\n\n${lines.join('')}\nOthers: ${others.join(', ')}.\n`;
+    const errors = sorted.filter(([, { level }]) => level === 'error');
+    const lines = errors.map(([code, { title }]) => `- ${nameOf(code)}: ${title}.\n`);
+    const others = sorted.filter((entry) => !errors.includes(entry)).map(([code]) => nameOf(code));
+    return `\n## ${heading}\n\n${lines.join('')}- Warnings: ${others.join(', ')}.\n`;
   });
   return HEAD + chapters.join('');
 }
 
-function notesOn([code, { level }]: [string, WarningEntry]): string {
+function nameOf(code: string): string {
   const isStrict = STRICT_SETS[NEWEST_STRICT].some((rule) => rule === code);
-  return [isStrict && 'strict', level === 'error' && 'error'].filter(Boolean).join(', ');
+  return `\`${code}\`${isStrict ? ' (strict)' : ''}`;
 }

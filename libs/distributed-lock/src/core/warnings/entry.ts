@@ -7,7 +7,7 @@ export type Values<Name extends string> = Readonly<Record<Name, string | number>
 export type WarningText = string | ((values: never) => string);
 
 export interface WarningEntry {
-  /** The hazard in one short sentence. The reference page shows it for errors and for the rules of `strict`. */
+  /** The hazard in one short sentence. The reference page shows it if the level is `error`. */
   readonly title: string;
   readonly message: WarningText;
   readonly fix: WarningText;

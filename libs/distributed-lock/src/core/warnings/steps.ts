@@ -78,7 +78,7 @@ export const STEP_WARNINGS = {
   REFUSAL_COUNT_UNREADABLE: {
     title: 'The count of refusals of an ended call cannot be decrypted',
     message:
-      'Version 0.5 has encrypted the count of refusals of an ended call with a key that is gone. The next call starts with the first provider key again.',
+      'The count of refusals of an ended call was encrypted with a key that is gone. The next call starts with the first provider key again.',
     fix: 'Nothing is needed if the provider has forgotten that key. Otherwise, restore the old encryption key.',
   },
   REFUSAL_CLASS_UNKNOWN: {

@@ -99,7 +99,7 @@ function read(
   { identity, options: { classes }, encryption, lifecycle, fences }: RunOnceCall,
   { outcome, codec, body }: StoredResult,
 ): unknown {
-  if (identity.shared?.withholdsResult) throw new TypeError('an earlier version stored it without its user');
+  if (identity.shared?.withholdsResult) throw new TypeError('it was stored without its user');
   if (outcome === 'omitted') throw new TypeError('the result was not stored');
   const parse = (text: string): unknown =>
     fromTypedJson(text, classes, knownClassesOf({ lifecycle, fences }));

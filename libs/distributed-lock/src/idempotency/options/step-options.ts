@@ -41,7 +41,7 @@ export interface StepOptions<T> {
   readonly isStoredRefusal?: (error: unknown) => boolean;
   /**
    * How long the provider remembers a key, or `Infinity` for an effect that may repeat. After that, `'rerun'` acts as
-   * `'reject'`. `strict: '0.6'` requires it with `'rerun'`. Default 23 hours.
+   * `'reject'`. `strict` requires it with `'rerun'`. Default 23 hours.
    */
   readonly keyTtlMs?: number;
   /**
