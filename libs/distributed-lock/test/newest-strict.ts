@@ -1,0 +1,3 @@
+// Gives the shared test harnesses the name of the newest `strict` set, which no entry point exports.
+
+export { NEWEST_STRICT } from '../src/core/validation/strict.js';
