@@ -35,7 +35,7 @@ const SCHEMA = [
 
 export async function orderWith({ locks, key, admin }: Orm, book: (manager: never) => unknown) {
   for (const sql of SCHEMA) await admin.query(sql);
-  const calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks });
+  const calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks, namespace: 'shop' });
   const provider = new Provider();
   const run = (work: (attempt: Attempt) => Promise<unknown>) =>
     told(calls.runOnce(key, { around: (inner) => locks.withLock(key, inner) }, work));
