@@ -1,4 +1,4 @@
-// Payments with steps, written for 0.5. A test can make them fail at any of their points.
+// Payments with steps, written for 0.5 and 0.6. A test can make them fail at any of their points.
 import 'reflect-metadata';
 
 import { type INestApplicationContext, Injectable, Module } from '@nestjs/common';
@@ -28,18 +28,20 @@ class Invoice {
 
 class Declined extends Error {}
 class RateLimited extends Error {}
+class SoldOut extends Error {}
 
-export type Flow = 'reserve first' | 'fall back' | 'set up first';
+export type Flow = 'reserve first' | 'fall back' | 'set up first' | 'refund if sold out';
 
 let app: INestApplicationContext;
 let database: DataSource;
 let provider: string;
-/** By invoice: the point at which its attempts fail in this process. */
+let failedRecoveries = 0;
+/** By invoice: the points at which its attempts fail in this process, separated by commas. */
 const failures = new Map<string, string | undefined>();
 
 async function pay(id: string, flow: Flow, card: string, { step, transaction }: Attempt) {
   const reach = (point: string) => {
-    if (failures.get(id) === point) throw new Error(point);
+    if (failures.get(id)?.split(', ').includes(point)) throw new Error(point);
   };
   const send = (name: string, path: string, payer: string) =>
     step(
@@ -76,7 +78,12 @@ async function pay(id: string, flow: Flow, card: string, { step, transaction }: 
     if (error instanceof Declined && flow === 'reserve first') await add('release', 'reserved', -1);
     throw error;
   });
-  await add('book', 'booked', 1);
+  await add('book', 'booked', 1).catch(async (error: Error) => {
+    if (flow !== 'refund if sold out' || error.message !== 'inside book') throw error;
+    await send('refund', 'transfer', 'refund');
+    const { UndoneError } = await import('nestjs-distributed-lock'); // 0.5 lacks it, and does not get here
+    throw new UndoneError(new SoldOut());
+  });
   return transfer;
 }
 
@@ -115,6 +122,10 @@ const commands = {
     @Module({ imports: [locks], providers: [guard, Billing, { provide: 'billing', useExisting: Billing }] })
     class Shop {}
     app = await NestFactory.createApplicationContext(Shop, { logger: false, abortOnError: false });
+    failedRecoveries = 0;
+    app
+      .get(IdempotencyService)
+      .subscribe(({ type }) => void (failedRecoveries += Number(type === 'recovery-failed')));
   },
 
   async close() {
@@ -133,6 +144,8 @@ const commands = {
         (error) => error.code ?? error.constructor.name,
       );
   },
+
+  failedRecoveries: async () => failedRecoveries,
 
   unfinished: () => app.get(IdempotencyService).unfinished(),
 };

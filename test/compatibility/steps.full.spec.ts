@@ -10,10 +10,12 @@ const APPLICATION = 'test/compatibility/steps-process.ts';
 const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 const LIMIT_MS = 120_000;
 
-type Version = '0.5' | 'present';
+const EARLIER = ['0.5', '0.6'] as const;
+type Version = (typeof EARLIER)[number] | 'present';
 const replicas = {} as Record<Version, Replica<Commands>>;
 beforeAll(() => {
-  for (const version of ['0.5', 'present'] as const) replicas[version] = new Replica(version, APPLICATION);
+  for (const version of [...EARLIER, 'present'] as const)
+    replicas[version] = new Replica(version, APPLICATION);
 });
 afterAll(() => Promise.all(Object.values(replicas).map((replica) => replica.kill())));
 
@@ -55,10 +57,10 @@ const CASES = Object.entries<Case>({
   },
 });
 
-const DIRECTIONS = [
-  ['0.5', 'present'],
-  ['present', '0.5'],
-] as const;
+const directionsWith = (earlier: Version): [Version, Version][] => [
+  [earlier, 'present'],
+  ['present', earlier],
+];
 
 describeOnEachStore('calls with steps', (store) => {
   let deployment: Deployment;
@@ -100,37 +102,70 @@ describeOnEachStore('calls with steps', (store) => {
     ]);
   }
 
-  describe.each(DIRECTIONS)('that %s began are recovered by %s after a deploy', (from, to) => {
-    const ids = new Map<Case, string>();
-    beforeAll(async () => {
-      await replicas[from].do('open', places, true);
-      for (const [, one] of CASES) ids.set(one, await begin(replicas[from], one));
-      await replicas[from].do('close');
-      await replicas[to].do('open', places, true);
-    }, LIMIT_MS);
-    afterAll(() => replicas[to].do('close'));
+  describe.each(EARLIER.flatMap(directionsWith))(
+    'that %s began are recovered by %s after a deploy',
+    (from, to) => {
+      const ids = new Map<Case, string>();
+      beforeAll(async () => {
+        await replicas[from].do('open', places, true);
+        for (const [, one] of CASES) ids.set(one, await begin(replicas[from], one));
+        await replicas[from].do('close');
+        await replicas[to].do('open', places, true);
+      }, LIMIT_MS);
+      afterAll(() => replicas[to].do('close'));
 
-    it.each(CASES)(
-      'with %s',
-      async (_, one) => {
-        const id = ids.get(one)!;
-        await eventually(async () => {
-          const listed = (await replicas[to].do('unfinished')).filter(({ key }) => key === `payment:${id}`);
-          expect(listed.map(({ state }) => state)).toEqual(one.flow === 'set up first' ? ['refused'] : []);
-        }, LIMIT_MS);
-        const told = one.needsClient ? await replicas[to].do('pay', id, one.flow, 'good') : 'paid';
-        expect(told).toBe('paid');
-        await expectPaidOnce(id, one);
-      },
-      2 * LIMIT_MS,
-    );
-  });
+      it.each(CASES)(
+        'with %s',
+        async (_, one) => {
+          const id = ids.get(one)!;
+          await eventually(async () => {
+            const listed = (await replicas[to].do('unfinished')).filter(({ key }) => key === `payment:${id}`);
+            expect(listed.map(({ state }) => state)).toEqual(one.flow === 'set up first' ? ['refused'] : []);
+          }, LIMIT_MS);
+          const told = one.needsClient ? await replicas[to].do('pay', id, one.flow, 'good') : 'paid';
+          expect(told).toBe('paid');
+          await expectPaidOnce(id, one);
+        },
+        2 * LIMIT_MS,
+      );
+    },
+  );
 
-  describe('beside a replica of 0.5', () => {
-    beforeAll(() => Promise.all(Object.values(replicas).map((replica) => replica.do('open', places, false))));
-    afterAll(() => Promise.all(Object.values(replicas).map((replica) => replica.do('close'))));
+  it(
+    'keep a caught error from a replica of 0.6, which would book the refunded payment',
+    async () => {
+      const [flow, old, present] = ['refund if sold out', replicas['0.6'], replicas.present] as const;
+      await present.do('open', places, true);
+      const id = await begin(present, {
+        flow,
+        card: 'good',
+        failure: 'inside book, response of refund',
+        keys: [],
+      });
+      await present.do('close');
 
-    describe.each(DIRECTIONS)('that %s began are finished by retries at %s', (from, to) => {
+      await old.do('open', places, true);
+      await eventually(async () => expect(await old.do('failedRecoveries')).toBeGreaterThan(0), LIMIT_MS);
+      expect(await old.do('pay', id, flow, 'good')).toBe(UNFINISHED);
+
+      await present.do('open', places, true);
+      await eventually(async () => {
+        expect((await present.do('unfinished')).filter(({ key }) => key === `payment:${id}`)).toEqual([]);
+      }, LIMIT_MS);
+      await Promise.all([old.do('close'), present.do('close')]);
+      const cards = provider.transfers.filter(({ invoice }) => invoice === id).map(({ card }) => card);
+      const rows = await deployment.sql.query(`SELECT booked FROM invoice WHERE id = '${id}'`);
+      expect([cards, rows]).toEqual([['good', 'refund'], [{ booked: 0 }]]);
+    },
+    3 * LIMIT_MS,
+  );
+
+  describe.each(EARLIER)('beside a replica of %s', (earlier) => {
+    const both = () => [replicas[earlier], replicas.present];
+    beforeAll(() => Promise.all(both().map((replica) => replica.do('open', places, false))));
+    afterAll(() => Promise.all(both().map((replica) => replica.do('close'))));
+
+    describe.each(directionsWith(earlier))('that %s began are finished by retries at %s', (from, to) => {
       it.each(CASES)('with %s', async (_, one) => {
         const { flow, card, failure, told } = one;
         const id = await begin(replicas[from], one);

@@ -133,4 +133,25 @@ export const STEP_MISTAKES = [
     test: 'makes a rerun resumed',
     ...on('attempt-transactions'),
   },
+  {
+    name: 'a rerun runs a transaction whose error was caught',
+    file: 'idempotency/steps/steps.ts',
+    instead: 'await this.#errors.replay(run, name);',
+    write: '',
+    ...on('compensation'),
+  },
+  {
+    name: 'a step that ran beside another counts as inside it',
+    file: 'idempotency/steps/enclosing-attempt.ts',
+    instead: '!hasContext || parts.includes(part)',
+    write: 'true',
+    ...on('parallel-branches'),
+  },
+  {
+    name: 'a refund follows a COMMIT whose outcome is unknown',
+    file: 'idempotency/steps/steps.ts',
+    instead: 'this.#transactions.inDoubt(run.used.transaction)',
+    write: 'undefined',
+    ...on('rejected-commits', 'postgres'),
+  },
 ];

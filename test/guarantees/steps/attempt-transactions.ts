@@ -210,7 +210,8 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
   it.each([[false], [true]])(
     'is neither repeated nor joined by the card if a rerun throws the refusal that it followed (a done step: %p)',
     async (hasFee) => {
-      const { run, charge, book, balance, provider } = await setUp();
+      // Under strict, each rerun would first wait for its payment from the balance, on the real clock.
+      const { run, charge, book, balance, provider } = await setUp({ strict: false });
       const hiccup = failing();
       const pay = async (attempt: Attempt) => {
         if (hasFee) await attempt.step('fee', {}, () => 'paid', WITH_KEYS);

@@ -1,3 +1,6 @@
+import { Injectable } from '@nestjs/common';
+import { type Attempt, CurrentAttempt, Idempotent } from 'nestjs-distributed-lock';
+
 import { billingWith, codes, deployment, SWEEP_MS } from './deployment.js';
 import { failing, WITH_KEYS } from './provider.js';
 
@@ -36,4 +39,25 @@ describe.each([
       charges: 1,
     });
   });
+});
+
+it('a call whose method no replica has gets a reason, and is recovered once the method is back', async () => {
+  const { boot, start, clock, provider, booked } = deployment();
+  @Injectable()
+  class Billing {
+    @Idempotent('settlement:<id>', { recover: true })
+    async settle(id: string, @CurrentAttempt() attempt?: Attempt) {
+      return [id, attempt];
+    }
+  }
+  const old = await boot();
+  provider.faults.push('timeout');
+  await old.pay();
+  await old.app.close();
+  const { calls } = await start([Billing]);
+  await clock.advance(5 * SWEEP_MS);
+  expect(await calls.unfinished()).toMatchObject([{ reason: 'no-recover' }]);
+  await boot();
+  await clock.advance(20 * SWEEP_MS);
+  expect([await calls.unfinished(), booked]).toEqual([[], ['1']]);
 });

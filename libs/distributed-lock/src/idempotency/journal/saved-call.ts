@@ -107,6 +107,8 @@ export interface SavedCall {
   /** Set while the call waits: after a refusal for a client's retry, and otherwise for an operator. */
   readonly waiting?:
     { readonly reason: Obstacle | RefusalReason; readonly step: string | undefined } | undefined;
+  /** A replica without its method has found it due twice, and no attempt has run since. */
+  readonly isMethodMissing?: boolean | undefined;
   /** True once two of its steps or transactions have run side by side. */
   readonly hasBranches?: boolean | undefined;
   /** The done step that a rerun with branches has passed over, or an empty text for a transaction. */
@@ -184,7 +186,7 @@ export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
 /**
  * Why a call needs attention. Except after `step-missed`, no recovery will come. Later releases may add reasons.
  *
- * - `no-recover`: the method has no `recover`, so only a client's retry continues it.
+ * - `no-recover`: the method has no `recover`, or was renamed, so only a client's retry continues it.
  * - `refused`: a step was refused after another was done. Only a client's retry tries it again.
  * - `refusal-final`: the method threw a refusal after it had acted on it, and a step is done. The refused step is not sent
  *   again. Let the method throw `UndoneError`, or end the call with `resolve()`.

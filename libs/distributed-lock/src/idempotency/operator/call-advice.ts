@@ -38,7 +38,7 @@ const REASONS: Readonly<Record<UnfinishedReason, readonly [why: string, advice: 
     'Look it up at the provider, and enter it.',
   ],
   'max-attempts': ['It has crashed or lost its lock maxAttempts times.', ASK_PROVIDER],
-  'no-recover': ['Its method has no recover.', "Only a client's retry continues it."],
+  'no-recover': ['Its method has no recover, or was renamed.', "Only a client's retry continues it."],
   refused: ['A step was refused after another was done.', "A client's retry tries it again."],
   'gave-up': [
     'Its recoveries have failed for retentionMs, and have stopped.',

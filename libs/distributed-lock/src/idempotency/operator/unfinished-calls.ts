@@ -150,6 +150,13 @@ export class UnfinishedCalls {
     return this.#change(id, revision, retried, { unlogged });
   }
 
+  /** Lists the call as `no-recover` until an attempt continues it. A replica that has its method still recovers it. */
+  async noteMissingMethod(id: string): Promise<void> {
+    const mark = ({ call, steps }: CallState): CallState | undefined =>
+      call && !call.waiting ? { call: { ...call, isMethodMissing: true }, steps } : undefined;
+    await this.#change(id, undefined, mark, {});
+  }
+
   /** Deletes a record. An unfinished call only loses its unknown steps. They keep their keys, in case they had an effect. */
   async forget(id: string, revision?: string, unlogged?: UnloggedChange): Promise<ChangeOutcome> {
     const entry = await this.journals.get(id);
@@ -319,7 +326,7 @@ export class UnfinishedCalls {
       caller: call?.caller,
       method: call?.method ?? record?.label ?? '',
       state: stateOf(call, record),
-      reason: call && (reasonOf(call, record) ?? (keepsMissing(call) ? 'step-missed' : undefined)),
+      reason: call && (reasonOf(call, record) ?? reasonBesideRecoveries(call)),
       step,
       stepKey: steps.find(([name]) => name === step)?.[1].key,
       steps: Object.fromEntries(steps.map(([name, { state }]) => [name, state])),
@@ -342,6 +349,12 @@ export class UnfinishedCalls {
 /** Why no recovery will finish the call. A version of the method without steps may have abandoned its record. */
 export function reasonOf(call: SavedCall, record: StoredRecord | null): UnfinishedReason | undefined {
   return record?.state === 'abandoned' && !call.waiting ? 'unknown-step' : reasonToWait(call);
+}
+
+/** Why a call needs attention although its recoveries go on. */
+function reasonBesideRecoveries(call: SavedCall): UnfinishedReason | undefined {
+  if (call.isMethodMissing) return 'no-recover';
+  return keepsMissing(call) ? 'step-missed' : undefined;
 }
 
 /** Whether a running call is in its first attempt, and has not run for long. */

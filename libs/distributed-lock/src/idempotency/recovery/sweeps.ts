@@ -1,4 +1,4 @@
-// Sends the retry that no client sends. Every replica sweeps, and needs no lock for it: the store hands each due entry to
+// Finds the unfinished calls that are due, and runs their recoveries. Every replica sweeps, and needs no lock for it: the store hands each due entry to
 // one sweep, and the claim of the record lets one attempt in.
 
 import {
@@ -42,8 +42,9 @@ const SLOTS_PER_METHOD = 16;
 const PAGE_SIZE = 64;
 /** How many calls of one method's backlog become due again in each sweep period. */
 const BACKLOG_PER_PERIOD = 256;
-/** One crash is usually not the fault of the call, and would slow down the recovery of all calls of that process. */
+/** A call is suspected of crashing its process after this many crashes. One is not enough, because a crash hits all running calls. */
 const CRASHES_OF_A_SUSPECT = 2;
+/** The pause after a recovery that has failed before it could claim the record. */
 const AFTER_EARLY_FAILURE_MS = 60_000;
 const SUBJECT = { key: 'idempotency-recovery', label: 'idempotency-recovery' };
 
@@ -70,8 +71,10 @@ export class Sweeps {
   readonly #suspects = new RecoveryQueue({ perMethod: 1, total: 1 }, (_, position, freeSlot) =>
     this.#visit(position, freeSlot),
   );
-  /** The entries that this process cannot recover, though another one may. */
+  /** The entries that this process cannot recover, though another one may. Each is reported once. */
   readonly #reported = new WarnOnce(10_000);
+  /** The entries whose method this process lacks, each with the fence that it had then. */
+  readonly #withoutMethod = new WarnOnce(10_000);
   #periodMs: number;
   #timer: Timer | undefined;
   #isStopped = false;
@@ -127,7 +130,7 @@ export class Sweeps {
     const { journals, lifecycle } = this.dependencies;
     const seen = new Set<string>();
     const takenByMethod = new Map<string, number>();
-    // The next page is probably of the same backlog as this one, and then needs no second write.
+    // Each page is taken with the delay that the previous one needed. That usually saves a `postpone` for each entry.
     let heldMs = this.#periodMs;
     while (!this.isPaused && !this.#isStopped && !lifecycle.closing.aborted) {
       const due = await journals.send((journal, space, timeoutMs) =>
@@ -199,10 +202,14 @@ export class Sweeps {
       }
       const name = this.currentNameOf(call);
       const method = this.#methods.get(name);
-      if (!method)
+      if (!method) {
+        // The first time, another replica may simply not have had its turn.
+        if (!this.#withoutMethod.isFirst(`${entry.id} ${entry.fence}`) && !call.isMethodMissing)
+          await calls.noteMissingMethod(entry.id);
         throw new Error(
           `This process has no method ${call.method} with recover. If no replica has it, because the method was renamed, retry the call.`,
         );
+      }
       const crashes = record ? record.attempt - call.earlierAttempts : 0;
       if (setAside && isSuspect(crashes, method.maxAttempts)) return setAside();
       overdue = freeSlot && clock.schedule(call.leaseMs, () => giveUpSlot(call, freeSlot));
@@ -256,7 +263,7 @@ export class Sweeps {
   }
 }
 
-/** The last attempt before `maxAttempts` must not end by the crash of another call. */
+/** True if this call may be what crashes the process. It is set aside, so that it uses up no other call's attempts. */
 function isSuspect(crashes: number, maxAttempts: number): boolean {
   return crashes > 0 && crashes >= Math.min(CRASHES_OF_A_SUSPECT, maxAttempts - 1);
 }

@@ -90,7 +90,7 @@ export class CallProgress {
     if (this.blockedBy) throw this.blockedBy;
     if (saved && record.attempt - saved.earlierAttempts > maxAttempts)
       throw this.waitForOperator('max-attempts');
-    journal.update({ isContinued: true });
+    journal.update({ isContinued: true, isMethodMissing: undefined });
     return saved !== undefined;
   }
 
