@@ -84,6 +84,21 @@ describeWithServers(['chromium'], 'the hosted checkout', () => {
   );
 
   it(
+    'tells a customer why the payment has failed, and leads to another try',
+    async () => {
+      const { page } = await openCheckout('GTC/2025/0015', 'form');
+      await click(page, 'Decline the card', 'Not paid');
+      expect(await page.locator('body').innerText()).toContain('The card was declined.');
+      await page.getByRole('button', { name: 'Try again' }).click();
+      await click(page, 'Pay', 'Paid');
+      await eventually(() =>
+        expect(log).toMatch(/0015: PENDING.*0015: FAILED.*0015: PENDING.*0015: SUCCEEDED/s),
+      );
+    },
+    SLOW_MS,
+  );
+
+  it(
     'lets a customer start again after a decline and after an abandoned checkout, whose tab can no longer pay',
     async () => {
       const invoice = 'GTC/2025/0009';

@@ -3,7 +3,7 @@ import type { Server } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-import type { INestApplication } from '@nestjs/common';
+import { Logger, type INestApplication } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import request from 'supertest';
 
@@ -101,6 +101,45 @@ describe('checkouts and payouts (e2e)', () => {
     await checkout('second').expect(409, /is SETTLED/);
   });
 
+  it('logs the states of a checkout, and its page gives the reason and another try', async () => {
+    const log = jest.spyOn(Logger, 'log').mockImplementation(() => undefined);
+    const { body } = await checkout('form').expect(201);
+    const page = async (id: string) => (await api().get(`/checkouts/${id}`).expect(200)).text;
+    const retry = async () =>
+      (await api().post(`/checkouts/${body.id}/retry`).expect(303)).headers['location'];
+    expect(await page(body.id)).toContain(`href="${body.url}"`);
+    expect(await retry()).toBe(`/checkouts/${body.id}`);
+
+    provider.finish(atProvider(body.id)[0]!, 'failed', 'The <card> was declined');
+    expect(await page(body.id)).toMatch(/<h1>Not paid.*The &#60;card&#62; was declined.*Try again/s);
+    const [url, again] = await Promise.all([retry(), retry()]);
+    const second = provider.payments.at(-1)!;
+    expect([url, again]).toEqual([second.url, second.url]);
+
+    provider.finish(second, 'paid');
+    expect(await page(second.reference)).toMatch(/<h1>Paid.*100\.00 EUR/s);
+    expect(await page(body.id)).toMatch(/is already paid(?!.*Try again)/s);
+    expect(log.mock.calls.map(([line]) => String(line).split(': ')[1])).toEqual([
+      'PENDING',
+      'FAILED (The <card> was declined)',
+      'PENDING',
+      'SUCCEEDED',
+    ]);
+    log.mockRestore();
+  });
+
+  it('lists a state that it does not know, and offers no second payment meanwhile', async () => {
+    const { body } = await checkout('form').expect(201);
+    Object.assign(atProvider(body.id)[0]!, { state: 'in_review' });
+    await api()
+      .get(`/checkouts/${body.id}`)
+      .expect(200, /Do not pay again/);
+    expect(await get('/payments/problems')).toMatchObject([{ id: body.id, problem: 'unknown-status' }]);
+    atProvider(body.id)[0]!.state = 'paid';
+    await notify('checkouts', body.id);
+    expect([await status(), await get('/payments/problems')]).toEqual(['SETTLED', []]);
+  });
+
   it('neither charges nor voids an invoice in checkout, and does once that has ended', async () => {
     await checkout('form').expect(201);
     await post(`${invoice}/pay`).expect(409, /IN_CHECKOUT/);
@@ -149,6 +188,10 @@ describe('checkouts and payouts (e2e)', () => {
       post('/payouts', 'rent').send({ from: 'rent', iban: IBAN, amount: '250' }).expect(201);
     const { body } = await payout();
     await payout();
+    const reused = await post('/payouts', 'rent')
+      .send({ from: 'rent', iban: IBAN, amount: '251' })
+      .expect(422);
+    expect(reused.body).toMatchObject({ id: body.id, status: 'PENDING' });
     expect(atProvider(body.id)).toHaveLength(1);
     provider.finish(atProvider(body.id)[0]!, 'paid');
     await notify('transfers', body.id);

@@ -21,10 +21,10 @@ import { storageFor, type StorageSettings } from './storage/storage-settings.js'
 
 const EXIT_UNUSABLE = 2;
 const EXIT_FAILED = 1;
-/** As a shell reports a program that Ctrl-C has ended. */
+/** The exit code that shells use for Ctrl-C. */
 const EXIT_INTERRUPTED = 130;
 const SAME_KEYSTROKE_MS = 500;
-/** To read so much takes seconds, which would otherwise pass without output. */
+/** Reading a file of this size takes seconds, so a line announces it. */
 const LARGE_FILE_BYTES = 4_000_000;
 
 async function main(args: readonly string[]): Promise<number> {
@@ -34,7 +34,11 @@ async function main(args: readonly string[]): Promise<number> {
     return 0;
   }
   if (isLarge(options.input)) process.stderr.write(`reading ${options.input}\n`);
-  const invoices = readInvoiceFile(options.input, options);
+  const invoices = readInvoiceFile(options.input, {
+    ...options,
+    onSkipped: (count) =>
+      process.stderr.write(`invoices skipped as paid, void or otherwise not due: ${count}\n`),
+  });
   const { servePort: port } = options;
   return port === null ? settle(options, invoices) : serve({ ...options, port }, invoices);
 }
@@ -48,7 +52,7 @@ function isLarge(file: string): boolean {
 }
 
 async function settle(options: DemoOptions, invoices: readonly InvoiceLine[]): Promise<number> {
-  const { BillingRun } = await import('./run/billing-run.js'); // databases and all: not for a mistyped option
+  const { BillingRun } = await import('./run/billing-run.js'); // loaded late, so that an invalid option fails fast
   const plan = planFaults(
     options.seed,
     invoices.map(({ id }) => id),
@@ -94,14 +98,14 @@ function place(store: StoreChoice): [StorageSettings, string] {
   return [storageFor(store, folder, randomBytes(4).toString('hex')), folder];
 }
 
-/** It goes with this process, however that ends. */
+/** The run's temporary folder is removed when this process exits. */
 function temporaryFolder(): string {
   const folder = mkdtempSync(join(tmpdir(), 'demo-billing-'));
   process.on('exit', () => rmSync(folder, { recursive: true, force: true }));
   return folder;
 }
 
-/** The first signal ends the run in good order, a later one at once. One keystroke may arrive twice, by way of npm. */
+/** The first signal stops the run gracefully, and a later one exits at once. npm may forward one Ctrl-C a second time. */
 function endWithSignals(currentRun: () => { interrupt(): void; fail(reason: string): void }): void {
   let firstAtMs = Infinity;
   for (const signal of ['SIGINT', 'SIGTERM'] as const) {

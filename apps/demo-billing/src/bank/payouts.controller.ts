@@ -17,6 +17,7 @@ import {
   ApiOkResponse,
   ApiOperation,
   ApiTags,
+  ApiUnprocessableEntityResponse,
 } from '@nestjs/swagger';
 
 import { amountField, textField } from '../http/body-fields.js';
@@ -43,8 +44,9 @@ export class PayoutsController {
     type: PendingPaymentDto,
     description: 'The account is debited, unless the payout has failed.',
   })
-  @ApiConflictResponse({
-    description: 'The account has too little money, or the key was sent with other data.',
+  @ApiConflictResponse({ description: 'The account has too little money.' })
+  @ApiUnprocessableEntityResponse({
+    description: 'The key was sent with other data. `id` and `status` are those of that payout.',
   })
   async start(@Body() body: NewPayoutDto, @RequestId() requestId: string): Promise<PendingPaymentDto> {
     const [subjectId, iban] = [textField(body, 'from'), textField(body, 'iban')];

@@ -1,4 +1,4 @@
-// Inserts the invoices of the file SAMPLE_INVOICES into an empty table at boot, so that there is something to pay.
+// Inserts the due invoices of the file SAMPLE_INVOICES into an empty table at boot, so that there is something to pay.
 import { readFile } from 'node:fs/promises';
 
 import { Inject, Injectable, type OnApplicationBootstrap } from '@nestjs/common';
@@ -8,6 +8,7 @@ import { Repository } from 'typeorm';
 
 import { appConfig, type AppConfig } from '../config/app.config.js';
 import { parseMoney } from '../money/money.js';
+import { statusReaderFor } from './exported-status.js';
 import { Invoice } from './invoice.entity.js';
 
 type SampleRow = Record<'id' | 'tenant' | 'customer' | 'amount' | 'currency' | 'due_date', string>;
@@ -22,7 +23,7 @@ export class SampleInvoices implements OnApplicationBootstrap {
   async onApplicationBootstrap(): Promise<void> {
     const file = this.config.sampleInvoices;
     if (file === undefined || (await this.invoices.exists())) return;
-    const rows = parse<SampleRow>(await readFile(file), { columns: true });
+    const rows = parse<SampleRow>(await readFile(file), { columns: true }).filter(isDue);
     await this.invoices.insert(
       rows.map(({ id, tenant, customer, amount, currency, due_date: dueDate }) => ({
         id,
@@ -34,4 +35,8 @@ export class SampleInvoices implements OnApplicationBootstrap {
       })),
     );
   }
+}
+
+function isDue(row: SampleRow): boolean {
+  return Object.entries(row).every(([header, cell]) => statusReaderFor(header)?.(cell) ?? true);
 }

@@ -10,6 +10,7 @@ import {
   NotFoundException,
   Param,
   Post,
+  Redirect,
   UseGuards,
 } from '@nestjs/common';
 import {
@@ -23,21 +24,15 @@ import {
 import { ApiInvoiceId, ApiTenant } from '../billing/invoice-api.js';
 import { InvoiceOwnerGuard } from '../billing/invoice-owner.guard.js';
 import { textField } from '../http/body-fields.js';
-import { htmlPage } from '../http/html-page.js';
 import {
   ApiRequestId,
   PendingPaymentDto,
   pendingPaymentDto,
   RequestId,
 } from '../http/pending-payment-api.js';
+import type { Checkout } from './checkout.entity.js';
 import { Checkouts } from './checkouts.js';
-
-const TITLES = {
-  PENDING: 'Your payment is pending',
-  SUCCEEDED: 'Paid',
-  FAILED: 'Not paid',
-  NOT_RECEIVED: 'Not paid',
-};
+import { isInReview, resultPage } from './result-page.js';
 
 @Controller('invoices/:id/checkouts')
 @UseGuards(InvoiceOwnerGuard)
@@ -72,7 +67,7 @@ export class CheckoutsController {
   }
 }
 
-/** Neither route trusts its caller. Each only makes the application ask the provider about a random id. */
+/** These routes have no login. The checkout's id cannot be guessed, and only the provider's report is booked. */
 @Controller()
 @ApiExcludeController()
 export class CheckoutResultsController {
@@ -81,9 +76,23 @@ export class CheckoutResultsController {
   @Get('checkouts/:id')
   @Header('Content-Type', 'text/html; charset=utf-8')
   async returned(@Param('id') id: string): Promise<string> {
-    const row = await this.checkouts.settle(id).catch(() => this.checkouts.read(id)); // the poller will try again
-    if (!row) throw new NotFoundException();
-    return htmlPage(TITLES[row.status], `Invoice ${row.subjectId}`);
+    const row = await this.#current(id);
+    return resultPage(row, await this.checkouts.invoiceStatusOf(row));
+  }
+
+  /** The button "Try again". Its request id comes from the failed checkout, so a double click starts one try. */
+  @Post('checkouts/:id/retry')
+  @Redirect('', 303)
+  async retry(@Param('id') id: string): Promise<{ url: string }> {
+    let row = await this.#current(id);
+    if (row.status === 'PENDING' || row.status === 'SUCCEEDED' || isInReview(row))
+      return { url: `/checkouts/${id}` };
+    try {
+      row = await this.checkouts.open(row.subjectId, `retry-of-${id}`);
+    } catch (error) {
+      if (!(error instanceof ConflictException)) throw error; // otherwise the page says why the invoice is not due
+    }
+    return { url: pendingPaymentDto(row).url ?? `/checkouts/${row.id}` };
   }
 
   /** After an error response, a provider delivers it again. */
@@ -91,5 +100,12 @@ export class CheckoutResultsController {
   @HttpCode(204)
   async notified(@Body() body: { readonly reference: string }): Promise<void> {
     await this.checkouts.settle(textField(body, 'reference'));
+  }
+
+  /** If the look-up fails, it returns the stored row. The poller tries again. */
+  async #current(id: string): Promise<Checkout> {
+    const row = await this.checkouts.settle(id).catch(() => this.checkouts.read(id));
+    if (!row) throw new NotFoundException(`There is no checkout ${id}.`);
+    return row;
   }
 }

@@ -3,7 +3,7 @@ import { Injectable } from '@nestjs/common';
 import { lockKey, type KeyInput } from 'nestjs-distributed-lock';
 import type { EntityManager } from 'typeorm';
 
-import { Invoice } from '../billing/invoice.entity.js';
+import { Invoice, type InvoiceStatus } from '../billing/invoice.entity.js';
 import { InvoicesService } from '../billing/invoices.service.js';
 import { PaymentFlow, type ProviderReport } from '../pending-payments/payment-flow.js';
 import { ProviderClient } from '../provider/provider-client.js';
@@ -24,12 +24,12 @@ export class Checkouts extends PaymentFlow<Checkout> {
   }
 
   /**
-   * Ends a checkout that the customer has abandoned, and starts another. A retry ends none.
+   * Cancels the invoice's pending checkout, and starts another. A repeated `requestId` cancels nothing.
    *
    * @throws {ConflictException} the invoice is paid, void or still reserved
    */
   async open(subjectId: string, requestId: string): Promise<Checkout> {
-    const pending = await this.pendingOf(subjectId); // before the next check, so that it is never this request's row
+    const pending = await this.pendingOf(subjectId); // read first, so that a double click cannot cancel its own checkout
     if (pending && !(await this.db.manager.existsBy(Checkout, { subjectId, requestId })))
       await this.cancel(pending.id);
     const { amountMinor, currency } = await this.db.manager.findOneByOrFail(Invoice, { id: subjectId });
@@ -38,6 +38,14 @@ export class Checkouts extends PaymentFlow<Checkout> {
 
   pendingOf(subjectId: string): Promise<Checkout | null> {
     return this.db.manager.findOneBy(Checkout, { subjectId, status: 'PENDING' });
+  }
+
+  async invoiceStatusOf({ subjectId: id }: Checkout): Promise<InvoiceStatus> {
+    return (await this.db.manager.findOneByOrFail(Invoice, { id })).status;
+  }
+
+  protected override isHosted(): boolean {
+    return true;
   }
 
   protected lockOf(id: string): KeyInput {

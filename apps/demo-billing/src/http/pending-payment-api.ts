@@ -24,7 +24,7 @@ export class PaymentProblemDto extends PendingPaymentDto {
   @ApiProperty({ example: 'Payout' })
   readonly kind!: string;
 
-  @ApiProperty({ enum: ['overdue', 'conflict', 'not-received'] })
+  @ApiProperty({ enum: ['overdue', 'conflict', 'not-received', 'unknown-status'] })
   readonly problem!: string;
 
   @ApiProperty({ enum: STATUSES, nullable: true })
@@ -57,6 +57,6 @@ export function ApiRequestId(): MethodDecorator {
   return ApiHeader({
     name: 'Idempotency-Key',
     required: true,
-    description: 'One per form. Repeat it in a retry.',
+    description: 'One per form. Make a new one only after FAILED or NOT_RECEIVED.',
   });
 }

@@ -7,17 +7,19 @@ import type { AddressInfo } from 'node:net';
 import { json, text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { htmlPage } from '../http/html-page.js';
+import { htmlPage, link } from '../http/html-page.js';
 import { formatMoney } from '../money/money.js';
 import type { NewProviderPayment, ProviderPayment } from './provider-api.js';
 
-/** `early`: the provider sends it before its response to the request that made or paid the payment. */
+/** `early`: the webhook arrives before the response to the request that created or paid the payment. */
 export type WebhookTiming = 'on-time' | 'early' | 'late' | 'doubled' | 'missing';
 
 export interface MockOptions {
   /** How long the bank takes. Default: until {@link MockProvider.finish} is called. */
   readonly transferMs?: number;
   readonly webhookOf?: (payment: ProviderPayment) => WebhookTiming;
+  /** A rate limit. It is asked for each request, and true responds with 429. */
+  readonly isOverLimit?: (request: IncomingMessage) => boolean;
 }
 
 const CHECKOUT_EXPIRES_MS = 30 * 60_000;
@@ -51,9 +53,10 @@ export class MockProvider {
   }
 
   /** Ends an open payment, and sends its webhook. */
-  finish(payment: ProviderPayment, state: 'paid' | 'failed'): void {
+  finish(payment: ProviderPayment, state: 'paid' | 'failed', reason?: string): void {
     if (payment.state !== 'open') return;
     payment.state = state;
+    if (state === 'failed') payment.reason = reason;
     for (const delayMs of WEBHOOK_DELAYS_MS[this.#timingOf(payment)]) {
       const webhook: Promise<unknown> = this.#after(delayMs, () => this.#notify(payment)).then(() =>
         this.#webhooks.delete(webhook),
@@ -69,6 +72,7 @@ export class MockProvider {
   }
 
   async #serve(request: IncomingMessage, response: ServerResponse): Promise<unknown> {
+    if (this.options.isOverLimit?.(request)) return response.writeHead(429).end('Too many requests');
     const { pathname, searchParams } = new URL(request.url ?? '/', this.url);
     const [, , id] = pathname.split('/');
     const payment = this.payments.find((each) => each.id === id);
@@ -80,12 +84,16 @@ export class MockProvider {
       case 'GET /payments':
         return send(this.payments.filter(({ reference }) => reference === searchParams.get('reference')));
       case 'POST /payments/:id/expire':
-        this.finish(payment!, 'failed');
+        this.finish(payment!, 'failed', 'The checkout was cancelled');
         return send(payment);
       case 'GET /pay/:id':
         return response.setHeader('content-type', 'text/html').end(checkoutPage(payment!));
       case 'POST /pay/:id':
-        this.finish(payment!, (await text(request)) === 'result=paid' ? 'paid' : 'failed');
+        this.finish(
+          payment!,
+          (await text(request)) === 'result=paid' ? 'paid' : 'failed',
+          'The card was declined',
+        );
         if (this.#timingOf(payment!) === 'early') await sleep(HEAD_START_MS);
         return response.writeHead(303, { location: payment!.returnUrl }).end();
       default:
@@ -98,11 +106,12 @@ export class MockProvider {
     const url = request.kind === 'checkout' ? `${this.url}/pay/${id}` : undefined;
     const payment: ProviderPayment = { ...request, id, url, state: 'open' };
     const accepted = { ...payment };
-    const execute = () => this.finish(payment, request.iban?.endsWith('99') ? 'failed' : 'paid');
+    const execute = () =>
+      this.finish(payment, request.iban?.endsWith('99') ? 'failed' : 'paid', 'The account is closed');
     const { transferMs } = this.options;
     this.payments.push(payment);
     if (request.kind === 'checkout')
-      void this.#after(CHECKOUT_EXPIRES_MS, () => this.finish(payment, 'failed'));
+      void this.#after(CHECKOUT_EXPIRES_MS, () => this.finish(payment, 'failed', 'The checkout has expired'));
     else if (this.#timingOf(payment) === 'early') await sleep(HEAD_START_MS, execute());
     else if (transferMs !== undefined) void this.#after(transferMs, execute);
     return accepted;
@@ -127,15 +136,19 @@ export class MockProvider {
       await sleep(delayMs, undefined, { ref: false });
       if (!this.#isClosed) await work();
     } catch {
-      // A webhook that fails is a missing one, and the application must cope with those.
+      // A failed webhook is not repeated. The application's poller must find the result.
     }
   }
 }
 
-function checkoutPage({ description, amountMinor, currency, state }: ProviderPayment): string {
+function checkoutPage({ description, amountMinor, currency, state, returnUrl }: ProviderPayment): string {
   const amount = formatMoney({ amountMinor: BigInt(amountMinor), currency });
   if (state !== 'open')
-    return htmlPage(state === 'paid' ? 'This checkout is paid' : 'This checkout has ended', description);
+    return htmlPage(
+      state === 'paid' ? 'This checkout is paid' : 'This checkout has ended',
+      description,
+      link(returnUrl ?? '/', 'Back to the shop'),
+    );
   const buttons = `<button name="result" value="paid">Pay</button> <button name="result" value="failed">Decline the card</button>`;
   return htmlPage(`Mock checkout: ${amount}`, description, `<form method="post">${buttons}</form>`);
 }

@@ -18,6 +18,8 @@ export interface NewProviderPayment {
 export interface ProviderPayment extends NewProviderPayment {
   readonly id: string;
   state: 'open' | 'paid' | 'failed';
+  /** Why it has failed. */
+  reason?: string | undefined;
   /** The page of a checkout. */
   readonly url?: string | undefined;
 }

@@ -11,8 +11,8 @@ import { MockProvider } from './mock-provider.js';
 import type { NewProviderPayment, ProviderPayment } from './provider-api.js';
 
 const STATUS = { open: 'PENDING', paid: 'SUCCEEDED', failed: 'FAILED' } as const;
-/** The provider sends these before it has made a payment. */
-const NOT_TAKEN = [400, 401, 403, 404, 422, 429];
+/** With these HTTP statuses, the provider has rejected the request and made no payment. */
+const REJECTED = [400, 401, 403, 404, 422, 429];
 
 @Injectable()
 export class ProviderClient implements OnApplicationShutdown {
@@ -28,7 +28,7 @@ export class ProviderClient implements OnApplicationShutdown {
     const returnUrl =
       payment.kind === 'checkout' ? `${this.#ownUrl}/checkouts/${payment.reference}` : undefined;
     const response = await this.#request('/payments', { ...payment, webhookUrl, returnUrl });
-    if (NOT_TAKEN.includes(response.status)) return { status: 'NOT_RECEIVED', detail: await response.text() };
+    if (REJECTED.includes(response.status)) return { status: 'NOT_RECEIVED', detail: await response.text() };
     return reportOf(await jsonOf<ProviderPayment>(response));
   }
 
@@ -75,8 +75,7 @@ async function jsonOf<T>(response: Response): Promise<T> {
   throw new Error(`The provider responded with ${response.status}: ${await response.text()}`);
 }
 
-function reportOf({ id, state, url }: ProviderPayment): ProviderReport {
-  // A state that this client does not know must not release a reservation.
-  const status = STATUS[state] ?? 'PENDING';
-  return { status, providerId: id, detail: state === 'open' ? url : undefined };
+function reportOf({ id, state, url, reason }: ProviderPayment): ProviderReport {
+  if (!Object.hasOwn(STATUS, state)) return { status: 'UNKNOWN', providerId: id, detail: state };
+  return { status: STATUS[state], providerId: id, detail: state === 'open' ? url : reason };
 }

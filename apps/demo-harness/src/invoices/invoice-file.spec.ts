@@ -32,6 +32,43 @@ describe('the invoice file', () => {
     throw new Error('the file was accepted');
   };
 
+  describe('with a status', () => {
+    const withColumn = (name: string, ...cells: string[]) =>
+      HEADER.replace('\n', `,${name}\n`) +
+      cells.map((cell, i) => `${i},t,c,1,EUR,2025-01-01,${cell}\n`).join('');
+
+    it.each([
+      [
+        'Status',
+        ['open', '', 'Past Due', 'unpaid', 'Not paid'],
+        ['paid', ' PAID ', 'Void', 'voided', 'draft', 'uncollectible'],
+      ],
+      ['payment_status', ['READY'], ['SETTLED', 'Cancelled', 'ｐａｉｄ']],
+      ['Paid', ['false', 'no', '0', '0.00', ''], ['TRUE', 'yes', '1', 'x']],
+      ['Voided At (UTC)', ['', '-', '0000-00-00'], ['2025-01-02 10:00']],
+    ])('in %s returns only the rows that are due, and counts the others', (name, due, closed) => {
+      const onSkipped = jest.fn();
+      const ids = read(withColumn(name, ...due, ...closed), { onSkipped }).map(({ id }) => id);
+      expect([ids, onSkipped.mock.calls]).toEqual([Object.keys(due), [[closed.length]]]);
+    });
+
+    it('skips a row if any column calls it paid, and needs neither its amount nor its date', () => {
+      const text = `${HEADER.trim()},Status,Paid\n1,t,c,,EUR,,open,true\n2,t,c,1,EUR,2025-01-01,open,false`;
+      expect(read(text)).toMatchObject([{ id: '2' }]);
+    });
+
+    it('rejects a status that may mean either, a file with nothing due, and an id that is both paid and due', () => {
+      expect(errorFor(withColumn('Status', 'open', 'partially paid'))).toMatch(
+        /^file:3:24: Status "partially paid".*open, paid or void/,
+      );
+      expect(errorFor(withColumn('Paid', '0.50'))).toMatch(/^file:2:24: Paid "0.50".*yes or no/);
+      expect(errorFor(withColumn('Status', 'paid'))).toContain('no invoice is due');
+      expect(errorFor(withColumn('Status', 'paid', 'open').replace('\n1,', '\n0,'))).toContain(
+        'was used before',
+      );
+    });
+  });
+
   it('reads quotes, CRLF, a byte order mark, blank lines and a last line without an end', () => {
     const text =
       '\uFEFFid,tenant,customer,amount,currency,due_date\r\n' +

@@ -9,28 +9,33 @@ import { parseInvoiceLine, type InvoiceLine } from './invoice-line.js';
 import { readTable, type InvoiceRow } from './invoice-table.js';
 import { ContentError, positionIn } from './source-text.js';
 
-/** For files whose own values do not show how they are written. */
+/** Needed only if the file's values are ambiguous. */
 export interface FileConventions {
   readonly decimalMark?: DecimalMark;
   readonly dateOrder?: DateOrder;
 }
 
+interface ReadOptions extends FileConventions {
+  /** Gets the number of rows that are not due, if there are any. */
+  readonly onSkipped?: (count: number) => void;
+}
+
 /**
- * The invoices of a CSV file as spreadsheets save it, all of them or none.
+ * Returns the due invoices of a CSV file, as spreadsheets save it. One invalid row rejects the whole file.
  *
  * @throws {InputError} `file:line:column: what is wrong`
  */
-export function readInvoiceFile(file: string, conventions: FileConventions = {}): InvoiceLine[] {
+export function readInvoiceFile(file: string, options: ReadOptions = {}): InvoiceLine[] {
   const { text, problem } = decodeText(readBytes(file));
   if (problem) throw inputError(file, text, problem.offset, problem.message);
   try {
-    return parseInvoices(text, conventions);
+    return parseInvoices(text, options);
   } catch (error) {
     throw error instanceof ContentError ? inputError(file, text, error.offset, error.message) : error;
   }
 }
 
-function parseInvoices(text: string, { decimalMark, dateOrder }: FileConventions): InvoiceLine[] {
+function parseInvoices(text: string, { decimalMark, dateOrder, onSkipped }: ReadOptions): InvoiceLine[] {
   const table = readTable(text);
   const { rows } = table;
   const readAmount = amountReader(rows, table.delimiter, decimalMark);
@@ -39,7 +44,7 @@ function parseInvoices(text: string, { decimalMark, dateOrder }: FileConventions
     dateOrder,
   );
   const rowWithId = new Map<string, InvoiceRow>();
-  return rows.map((row) => {
+  const invoices = rows.flatMap((row) => {
     try {
       const earlier = rowWithId.get(row.id);
       if (earlier) {
@@ -47,6 +52,7 @@ function parseInvoices(text: string, { decimalMark, dateOrder }: FileConventions
         throw new FieldError('id', `"${row.id}" was used before, in line ${line}`);
       }
       rowWithId.set(row.id, row);
+      if (!row.isDue) return [];
       return parseInvoiceLine({ ...row, amount: readAmount(row), due_date: readDate(row.due_date) });
     } catch (error) {
       throw error instanceof FieldError
@@ -54,6 +60,10 @@ function parseInvoices(text: string, { decimalMark, dateOrder }: FileConventions
         : error;
     }
   });
+  if (invoices.length === 0)
+    throw new ContentError(0, 'no invoice is due; each is paid, void or otherwise closed');
+  if (invoices.length < rows.length) onSkipped?.(rows.length - invoices.length);
+  return invoices;
 }
 
 function readBytes(file: string): Buffer {

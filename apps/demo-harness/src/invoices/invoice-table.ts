@@ -1,9 +1,14 @@
+import {
+  StatusError,
+  statusReaderFor,
+  type StatusReader,
+} from '../../../demo-billing/src/billing/exported-status.js';
 import { columnNamed, COLUMNS, type Column } from './columns.js';
 import { fieldOffsets, forEachRecord, type CsvRecord, type Place } from './csv-records.js';
 import { ContentError } from './source-text.js';
 
-/** The cells of one invoice, trimmed and in NFC, and where the row is in the text. */
-export type InvoiceRow = Readonly<Record<Column, string>> & Place;
+/** The cells of one invoice, trimmed and in NFC, and its position in the text. A paid or void invoice is not due. */
+export type InvoiceRow = Readonly<Record<Column, string>> & Place & { readonly isDue: boolean };
 
 export interface InvoiceTable {
   readonly delimiter: string;
@@ -14,6 +19,8 @@ export interface InvoiceTable {
 
 interface Header extends CsvRecord {
   readonly indexes: Readonly<Record<Column, number>>;
+  /** By column index, for the columns that say whether an invoice is paid or void. */
+  readonly statusReaders: readonly (StatusReader | undefined)[];
 }
 
 interface HeaderLine {
@@ -25,7 +32,7 @@ interface HeaderLine {
 const DELIMITERS = [',', ';', '\t', '|'];
 const LINES = /[^\r\n]+/g;
 const TOTAL = /^(?:(?:grand |sub[ -]?)?totals?|sum|summe|gesamt|合計):?$/i;
-/** Japanese keyboards type digits, letters and signs in these forms. */
+/** Full-width digits, letters and signs, as Japanese keyboards type them. */
 const FULL_WIDTH = /[\uff01-\uff5e\uffe0-\uffe6]/g;
 const NEEDED = `the header needs ${COLUMNS.join(', ')}`;
 
@@ -41,11 +48,15 @@ export function readTable(text: string): InvoiceTable {
   let header: Header | undefined;
   forEachRecord(text, start, delimiter, (record) => {
     if (!header) {
-      header = { ...record, indexes: columnIndexes(record, offsetsOf(record)) };
+      header = {
+        ...record,
+        indexes: columnIndexes(record, offsetsOf(record)),
+        statusReaders: record.fields.map(statusReaderFor),
+      };
       requireOnlyTitles(text.slice(0, start), delimiter);
     } else if (record.fields.some(isFilled) && !repeats(header, record) && !isTotal(header, record)) {
       requireWidth(record, header, offsetsOf);
-      const row = rowOf(record, header);
+      const row = { ...rowOf(record, header), isDue: isDue(record, header, offsetsOf) };
       if (!row.id && !row.due_date)
         throw new ContentError(
           row.start,
@@ -64,7 +75,7 @@ function repeats({ indexes }: Header, { fields }: CsvRecord): boolean {
   return COLUMNS.every((column) => columnNamed(fields[indexes[column]] ?? '') === column);
 }
 
-/** It has a label such as `Total`, and lacks what an invoice needs, so no invoice is skipped. */
+/** True for a row with a label such as `Total`. It must also lack a due date and a name, so that no invoice is skipped. */
 function isTotal({ indexes }: Header, { fields }: CsvRecord): boolean {
   const isEmpty = (column: Column): boolean => !isFilled(fields[indexes[column]] ?? '');
   const lacksName = isEmpty('id') || isEmpty('tenant') || isEmpty('customer');
@@ -72,7 +83,7 @@ function isTotal({ indexes }: Header, { fields }: CsvRecord): boolean {
   return lacksName && isEmpty('due_date') && TOTAL.test(label.trim());
 }
 
-function rowOf({ fields, start, end }: CsvRecord, { indexes }: Header): InvoiceRow {
+function rowOf({ fields, start, end }: CsvRecord, { indexes }: Header): Omit<InvoiceRow, 'isDue'> {
   const cell = (column: Column): string =>
     (fields[indexes[column]] as string).trim().normalize('NFC').replaceAll('\u00a0', ' ');
   const narrow = (column: Column): string =>
@@ -87,6 +98,18 @@ function rowOf({ fields, start, end }: CsvRecord, { indexes }: Header): InvoiceR
     start,
     end,
   };
+}
+
+function isDue(record: CsvRecord, header: Header, offsetsOf: (place: Place) => number[]): boolean {
+  return header.statusReaders.every((read, index) => {
+    try {
+      return read?.(record.fields[index] as string) ?? true;
+    } catch (error) {
+      throw error instanceof StatusError
+        ? new ContentError(offsetsOf(record)[index] as number, error.message)
+        : error;
+    }
+  });
 }
 
 /** The first line that names the most columns. Titles are not parsed as CSV, so a stray quote in one does no harm. */
@@ -125,7 +148,7 @@ function requireOnlyTitles(above: string, delimiter: string): void {
       throw new ContentError(index, 'this row is above the header; move it below, or delete it');
 }
 
-/** Empty cells at the end are harmless, unless an unquoted comma in the amount has pushed them there. */
+/** Rejects a row with more or fewer cells than the header. Extra empty cells pass, unless an unquoted comma has split the amount. */
 function requireWidth(record: CsvRecord, header: Header, offsetsOf: (place: Place) => number[]): void {
   const { fields, end } = record;
   const amountIndex = header.indexes.amount;

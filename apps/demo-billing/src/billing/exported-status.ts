@@ -1,0 +1,59 @@
+// Reads the columns in which an exported CSV file says that an invoice is paid or void. Both importers skip such rows.
+
+/** Whether a cell leaves its invoice due. It throws a {@link StatusError} if the cell could mean either. */
+export type StatusReader = (cell: string) => boolean;
+
+export class StatusError extends Error {
+  override readonly name = 'StatusError';
+}
+
+interface ColumnKind {
+  readonly header: RegExp;
+  readonly due: RegExp;
+  readonly closed: RegExp;
+  readonly advice: string;
+}
+
+/** The patterns match text in lower case, without spaces and punctuation. */
+const COLUMN_KINDS: readonly ColumnKind[] = [
+  {
+    header: /^(invoice|payment)?status$/,
+    due: /^(|open|due|overdue|pastdue|unpaid|notpaid|outstanding|sent|ready|declined)$/,
+    closed: /^(paid|settled|void|voided|cancell?ed|refunded|draft|uncollectible)$/,
+    advice: 'open, paid or void',
+  },
+  {
+    header: /^(is)?(paid|void|voided)$/,
+    due: /^(0*|false|no|n|unpaid)$/,
+    closed: /^(1|true|yes|y|x|paid|void)$/,
+    advice: 'yes or no',
+  },
+  {
+    header: /^((paid|void|voided)(at|on|date)|date(paid|voided))(utc)?$/,
+    due: /^(0*|null|na)$/,
+    closed: /\d/,
+    advice: 'a date or nothing',
+  },
+];
+
+/** Returns undefined if this header names no column about the invoice's status. */
+export function statusReaderFor(header: string): StatusReader | undefined {
+  const kind = COLUMN_KINDS.find((each) => each.header.test(normalized(header)));
+  if (!kind) return undefined;
+  return (cell) => {
+    const text = normalized(cell);
+    if (kind.due.test(text)) return true;
+    if (kind.closed.test(text)) return false;
+    throw new StatusError(
+      `${header.trim()} "${cell.trim()}" does not say whether the invoice is due; write ${kind.advice}, or rename the column to ignore it`,
+    );
+  };
+}
+
+/** Symbols stay, so that a check mark does not count as an empty cell. */
+function normalized(text: string): string {
+  return text
+    .normalize('NFKC')
+    .toLowerCase()
+    .replace(/[\s_*:"().,/-]/g, '');
+}
