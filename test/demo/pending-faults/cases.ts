@@ -7,6 +7,7 @@ import { Invoice } from '../../../apps/demo-billing/src/billing/invoice.entity.j
 import { Checkout } from '../../../apps/demo-billing/src/checkout/checkout.entity.js';
 import type { PendingPayment } from '../../../apps/demo-billing/src/pending-payments/pending-payment.js';
 import type { MockProvider } from '../../../apps/demo-billing/src/provider/mock-provider.js';
+import { seededRandom } from '../../support/seed.js';
 import type { Replica } from './replica-process.js';
 import type { Command } from './replica.js';
 
@@ -27,7 +28,8 @@ const AGE_MS = 20 * 60_000;
 
 export interface World {
   readonly db: EntityManager;
-  readonly provider: MockProvider;
+  /** The second takes the payouts to French accounts. */
+  readonly providers: readonly MockProvider[];
   /** It meets no fault. */
   readonly survivor: Replica;
 }
@@ -52,9 +54,10 @@ export class Case {
     return { call: `${scenario.flow}.${scenario.action}`, args: [this.#payments[0]?.reference] };
   }
 
-  /** Much time passes, and the survivor settles what it finds. Then the customer retries, tries anew, or voids. */
+  /** Much time passes, and the survivor settles what it finds, maybe an unknown status. Then the customer retries, tries anew, or voids. */
   async interfere(random: () => number): Promise<void> {
     const { survivor } = this.world;
+    if (random() < 0.3) this.#replaceState('open', 'in_review');
     for (const { id } of await this.#age()) await survivor.run(`${this.scenario.flow}.settle`, id);
     const choice = random();
     if (choice < 0.2 && this.scenario.flow === 'checkouts') await survivor.run('invoices.void', this.id);
@@ -75,6 +78,10 @@ export class Case {
     return true;
   }
 
+  async isBooked(): Promise<boolean> {
+    return (await this.#rows()).every(({ status }) => status !== 'PENDING');
+  }
+
   /** What is wrong and not listed, and how many conflicts are listed. */
   async judge(): Promise<{ wrong: string[]; conflicts: number }> {
     const [rows, payments] = [await this.#rows(), this.#payments];
@@ -87,6 +94,13 @@ export class Case {
       if (sent.length > 1) wrong.push('sent twice');
       if (hasMoved && status !== 'SUCCEEDED' && problem !== 'conflict')
         wrong.push('neither booked nor listed');
+      if (
+        status !== 'SUCCEEDED' &&
+        status !== 'NOT_RECEIVED' &&
+        !sent.some(({ state }) => state === 'failed')
+      )
+        wrong.push('released without a failure');
+      if (problem === 'unknown-status' || problem === 'overdue') wrong.push(`still listed as ${problem}`);
       if (!hasMoved && status === 'SUCCEEDED') wrong.push('booked without money');
     }
     const booked = rows.filter(({ status }) => status === 'SUCCEEDED').length;
@@ -117,11 +131,18 @@ export class Case {
 
   #request(requestId: string): Command {
     if (this.scenario.flow === 'checkouts') return { call: 'checkouts.open', args: [this.id, requestId] };
-    return { call: 'payouts.start', args: [{ subjectId: this.id, requestId, iban: 'DE00', cents: CENTS }] };
+    const iban = seededRandom(`${this.id} ${requestId}`)() < 0.5 ? 'DE00' : 'FR00';
+    return { call: 'payouts.start', args: [{ subjectId: this.id, requestId, iban, cents: CENTS }] };
   }
 
   #finishAtProvider(state: 'paid' | 'failed'): void {
-    for (const payment of this.#payments) this.world.provider.finish(payment, state);
+    this.#replaceState('in_review', 'open');
+    for (const provider of this.world.providers)
+      for (const payment of this.#paymentsAt(provider)) provider.finish(payment, state);
+  }
+
+  #replaceState(from: string, state: string): void {
+    for (const payment of this.#payments) if (payment.state === from) Object.assign(payment, { state });
   }
 
   /** Makes the rows old and due. It skips those that a held transaction has locked. */
@@ -144,6 +165,10 @@ export class Case {
   }
 
   get #payments() {
-    return this.world.provider.payments.filter(({ description }) => description.endsWith(` ${this.id}`));
+    return this.world.providers.flatMap((provider) => this.#paymentsAt(provider));
+  }
+
+  #paymentsAt({ payments }: MockProvider) {
+    return payments.filter(({ description }) => description.endsWith(` ${this.id}`));
   }
 }

@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { SCHEMA } from '../../../apps/demo-billing/src/database/schema.js';
-import { MockProvider } from '../../../apps/demo-billing/src/provider/mock-provider.js';
+import { MockProvider, type MockOptions } from '../../../apps/demo-billing/src/provider/mock-provider.js';
 import { databases } from '../../support/databases.js';
 import { eventually } from '../../support/eventually.js';
 import { seededRandom } from '../../support/seed.js';
@@ -20,16 +20,19 @@ const TTL_MS = 3_000;
 /** Each may hold a connection. */
 const BATCH = 36;
 const SLOW_MS = 900_000;
+/** Indexes into `SCENARIOS`. */
+const [PAID_CHECKOUT, PAID_PAYOUT, FAILED_PAYOUT] = [1, 5, 6];
 
 const cleanups: (() => unknown)[] = [];
 afterEach(async () => {
   for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
 });
 
-async function start(isGuarded: boolean) {
+async function startWorld(env: Record<string, string>, options: MockOptions = {}) {
   const [database, redis] = [await databases.postgres.start(), await startRedis()];
-  const provider = await MockProvider.start({ webhookOf: () => 'missing' });
-  cleanups.push(() => Promise.all([database.stop(), redis.stop(), provider.close()]));
+  const startProvider = () => MockProvider.start({ webhookOf: () => 'missing', ...options });
+  const [provider, secondBank] = [await startProvider(), await startProvider()];
+  cleanups.push(() => Promise.all([database.stop(), redis.stop(), provider.close(), secondBank.close()]));
   const { manager: db } = await database.connect({ ...SCHEMA, migrationsRun: true });
   const replica = () => {
     const started = new Replica({
@@ -37,16 +40,16 @@ async function start(isGuarded: boolean) {
         DATABASE_URL: database.place,
         LOCK_STORE: redis.url,
         LOCK_TTL_MS: String(TTL_MS),
-        GUARD: String(isGuarded),
+        SECOND_BANK_URL: secondBank.url,
+        ...env,
       },
       ...{ GATEWAY_URL: provider.url, GATEWAY_TIMEOUT_MS: '60000', PUBLIC_URL: provider.url },
     });
     cleanups.push(() => started.kill());
     return started;
   };
-  const world: World = { db, provider, survivor: replica() };
+  const world: World = { db, providers: [provider, secondBank], survivor: replica() };
   await world.survivor.ready;
-  let victim = replica();
   let made = 0;
   const prepare = async (scenario: number, name: string) => {
     const each = new Case(
@@ -56,6 +59,12 @@ async function start(isGuarded: boolean) {
     );
     return { each, command: await each.prepare() };
   };
+  return { world, replica, prepare };
+}
+
+async function start(isGuarded: boolean) {
+  const { world, replica, prepare } = await startWorld({ GUARD: String(isGuarded) });
+  let victim = replica();
 
   /** Runs a scenario without faults, and returns its statements and provider calls. */
   const callsOf = (scenario: number) =>
@@ -123,8 +132,24 @@ async function start(isGuarded: boolean) {
 
   await warmUp();
 
+  /** Freezes the victim for good in many bookings, each at another statement. */
+  async function freeze(): Promise<Case[]> {
+    const points = (await pointsFor('pause')).filter(
+      ({ scenario }) => scenario === PAID_PAYOUT || scenario === FAILED_PAYOUT,
+    );
+    const prepared = await Promise.all(
+      points.map(({ scenario, when, at }) => prepare(scenario, `frozen ${when} ${at}`)),
+    );
+    for (const [i, { command }] of prepared.entries()) {
+      const { struck, outcome } = victim.send({ ...command, fault: { ...points[i]!, how: 'hold' } });
+      await Promise.race([struck, outcome, sleep(TTL_MS, undefined, { ref: false })]);
+    }
+    victim.pause();
+    return prepared.map(({ each }) => each);
+  }
+
   /** Strikes each point, lets the poller finish, and returns what is wrong. */
-  return async function run(trouble: Trouble, isChosen = (_: Point) => true) {
+  async function run(trouble: Trouble, isChosen = (_: Point) => true) {
     const order = seededRandom(trouble);
     const queue = (await pointsFor(trouble))
       .filter(isChosen)
@@ -155,14 +180,16 @@ async function start(isGuarded: boolean) {
       `${trouble}: ${total} points, ${cases.length} cases, ${conflicts} listed conflicts, ${wrong.length} wrong\n`,
     );
     return { wrong, conflicts, unreached: queue };
-  };
+  }
+
+  return { world, prepare, run, freeze, killVictim: () => victim.kill() };
 }
 
 describeWithServers(['postgres', 'redis'], 'checkouts and payouts with a fault at each call', () => {
   it(
     'move money at most once, book or list each movement, and end each reservation',
     async () => {
-      const run = await start(true);
+      const { run } = await start(true);
       for (const trouble of ['error', 'pause', 'emptied Redis', 'kill'] as const) {
         expect({ trouble, ...(await run(trouble)) }).toMatchObject({ trouble, wrong: [], unreached: [] });
       }
@@ -171,9 +198,61 @@ describeWithServers(['postgres', 'redis'], 'checkouts and payouts with a fault a
   );
 
   it(
-    'go wrong in silence without the guard',
+    'are booked beside those that a frozen replica holds, and those once it is gone',
     async () => {
-      const run = await start(false);
+      const { world, prepare, freeze, killVictim } = await start(true);
+      const pollUntilBooked = (cases: Case[]) =>
+        eventually(async () => {
+          void world.survivor.run('poller.poll');
+          await sleep(1_000);
+          expect(await Promise.all(cases.map((each) => each.isBooked()))).not.toContain(false);
+        });
+      const frozen = await freeze();
+      const others: Case[] = [];
+      for (const scenario of [PAID_CHECKOUT, PAID_PAYOUT, FAILED_PAYOUT])
+        others.push((await prepare(scenario, 'other')).each);
+      await pollUntilBooked(others);
+      expect(await Promise.all(frozen.map((each) => each.isBooked()))).toContain(false);
+      await killVictim();
+      await pollUntilBooked(frozen);
+      const verdicts = await Promise.all([...frozen, ...others].map((each) => each.judge()));
+      expect(verdicts.flatMap(({ wrong }) => wrong)).toEqual([]);
+    },
+    SLOW_MS,
+  );
+
+  it(
+    "stay below Stripe's rate limit on two replicas after an outage, so that no customer gets a 429",
+    async () => {
+      const times: number[] = [];
+      const rejected: unknown[] = [];
+      let phase: 'outage' | 'limited' = 'outage';
+      const isOverLimit: MockOptions['isOverLimit'] = ({ method }) => {
+        if (phase === 'outage') return method === 'GET';
+        const now = performance.now();
+        times.push(now);
+        return times.filter((time) => time > now - 1_000).length > 25 && rejected.push(method) > 0;
+      };
+      const { world, replica, prepare } = await startWorld({ GUARD: 'true', CRON: 'true' }, { isOverLimit });
+      await replica().ready;
+      const backlog: Case[] = [];
+      for (let i = 0; i < 60; i++) backlog.push((await prepare(PAID_CHECKOUT, 'backlog')).each);
+      await world.db.query(`UPDATE demo_billing_checkout SET "checkAtMs" = 0`);
+      phase = 'limited';
+      await eventually(async () => {
+        await prepare(PAID_CHECKOUT, 'customer');
+        await sleep(500);
+        expect(await Promise.all(backlog.map((each) => each.isBooked()))).not.toContain(false);
+      }, SLOW_MS / 4);
+      expect(rejected).toEqual([]);
+    },
+    SLOW_MS,
+  );
+
+  it(
+    'go wrong in silence without the guard and the row lock',
+    async () => {
+      const { run } = await start(false);
       const { wrong } = await run('pause', ({ scenario }) => 'result' in SCENARIOS[scenario]!);
       expect(wrong).toContainEqual(expect.stringContaining('cents after'));
     },

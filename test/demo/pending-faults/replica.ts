@@ -3,13 +3,16 @@ import 'reflect-metadata';
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
+import { Injectable } from '@nestjs/common';
 import { ConfigModule } from '@nestjs/config';
 import { NestFactory } from '@nestjs/core';
+import { ScheduleModule } from '@nestjs/schedule';
 import { TypeOrmModule } from '@nestjs/typeorm';
 import { DistributedLockModule } from 'nestjs-distributed-lock';
 import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
 
+import type { Payout } from '../../../apps/demo-billing/src/bank/payout.entity.js';
 import { Payouts } from '../../../apps/demo-billing/src/bank/payouts.js';
 import { InvoicesService } from '../../../apps/demo-billing/src/billing/invoices.service.js';
 import { CheckoutModule } from '../../../apps/demo-billing/src/checkout/checkout.module.js';
@@ -20,6 +23,7 @@ import {
   PendingPayments,
   PendingPaymentsModule,
 } from '../../../apps/demo-billing/src/pending-payments/pending-payments.module.js';
+import { ProviderClient } from '../../../apps/demo-billing/src/provider/provider-client.js';
 import { ProviderModule } from '../../../apps/demo-billing/src/provider/provider.module.js';
 
 export interface Command {
@@ -34,7 +38,7 @@ export interface Outcome {
   readonly error?: string;
 }
 
-const { DATABASE_URL, LOCK_STORE, LOCK_TTL_MS, GUARD } = process.env;
+const { DATABASE_URL, LOCK_STORE, LOCK_TTL_MS, GUARD, SECOND_BANK_URL, CRON } = process.env;
 const running = new AsyncLocalStorage<{ id: number; calls: string[] } & Command>();
 const held: (() => void)[] = [];
 
@@ -55,6 +59,9 @@ async function struck<T>(name: string, call: () => Promise<T>): Promise<T> {
 const { query } = pg.Client.prototype as { query: (...args: unknown[]) => Promise<unknown> };
 Object.assign(pg.Client.prototype, {
   query(this: pg.Client, ...args: [string | { text: string; submit?: unknown }, ...unknown[]]) {
+    // The module's first write locks the payment's row, which also stops a stale booking.
+    if (GUARD !== 'true' && typeof args[0] === 'string' && args[0].includes('SET "fingerprint"'))
+      args[0] += ' AND false';
     const [first] = args;
     const returnsPromise = typeof args.at(-1) !== 'function' && (typeof first === 'string' || !first.submit);
     const send = () => query.apply(this, args);
@@ -65,6 +72,23 @@ Object.assign(pg.Client.prototype, {
 });
 const send = fetch;
 globalThis.fetch = (url, init) => struck(`provider ${init?.method ?? 'GET'}`, () => send(url, init));
+
+/** One flow for two banks, as the manual advises. Each bank knows only its own transfers. */
+@Injectable()
+class TwoBankPayouts extends Payouts {
+  protected override send(row: Payout) {
+    return this.#bankOf(row).send(row);
+  }
+
+  protected override find(row: Payout) {
+    return this.#bankOf(row).find(row);
+  }
+
+  #bankOf({ iban }: Payout): TwoBankPayouts {
+    const config = { ...appConfig(), ...(iban.startsWith('FR') && { gatewayUrl: SECOND_BANK_URL }) };
+    return new Payouts(new ProviderClient(config, undefined as never)) as TwoBankPayouts;
+  }
+}
 
 const isGuarded = GUARD === 'true';
 const app = await NestFactory.createApplicationContext(
@@ -85,14 +109,15 @@ const app = await NestFactory.createApplicationContext(
       CheckoutModule,
       ProviderModule,
       PendingPaymentsModule,
+      ...(CRON ? [ScheduleModule.forRoot()] : []),
     ],
-    providers: [Payouts],
+    providers: [TwoBankPayouts],
   },
   { logger: ['fatal'], abortOnError: false },
 );
 const services = {
   checkouts: Checkouts,
-  payouts: Payouts,
+  payouts: TwoBankPayouts,
   invoices: InvoicesService,
   poller: PendingPayments,
 };
