@@ -59,11 +59,11 @@ async function startWorld(env: Record<string, string>, options: MockOptions = {}
     );
     return { each, command: await each.prepare() };
   };
-  return { world, replica, prepare };
+  return { world, redis, replica, prepare };
 }
 
 async function start(isGuarded: boolean) {
-  const { world, replica, prepare } = await startWorld({ GUARD: String(isGuarded) });
+  const { world, redis, replica, prepare } = await startWorld({ GUARD: String(isGuarded) });
   let victim = replica();
 
   /** Runs a scenario without faults, and returns its statements and provider calls. */
