@@ -94,8 +94,8 @@ function loadAll(blocks: readonly CodeBlock[], others: readonly CodeBlock[] = []
     const { outputText } = ts.transpileModule(code, { compilerOptions: LOADED });
     // The tests that documents show are not run here.
     // eslint-disable-next-line @typescript-eslint/no-implied-eval -- the code is that of our own documents
-    const run = new Function('require', 'exports', 'it', 'beforeAll', 'afterEach', outputText);
-    run((other: string) => load(path, other), exported, ignore, ignore, ignore);
+    const run = new Function('require', 'exports', 'it', 'beforeAll', 'beforeEach', 'afterEach', outputText);
+    run((other: string) => load(path, other), exported, ignore, ignore, ignore, ignore);
     return exported;
   };
   for (const block of blocks)

@@ -215,7 +215,7 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
         const module = project.read('src/app.module.ts');
         try {
           project.change(module.name, /^.*LockTypeOrmModule\.forRoot\(\),.*\n/m, '');
-          project.change(module.name, /strict: '0\.6',/, ''); // it would reject the lock
+          project.change(module.name, /strict: '[\d.]+',/, ''); // it would reject the lock
           expect(() => project.test('stale-write')).toThrow(
             /expected 1 to be \+?0|Expected: 0\s+Received: 1/,
           );
