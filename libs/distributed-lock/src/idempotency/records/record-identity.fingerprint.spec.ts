@@ -3,7 +3,8 @@ import { createHash } from 'node:crypto';
 import { hasCode } from '../../core/index.js';
 import type { ResultClasses } from '../serialization/typed-json.js';
 import { sameRequest } from '../store/idempotency-store.js';
-import { asFingerprint, canonicalJson, fingerprintOf, fingerprintOfRequest } from './record-identity.js';
+import { toTypedJson } from '../serialization/typed-json.js';
+import { asFingerprint, fingerprintOf, fingerprintOfRequest } from './record-identity.js';
 
 class PayInvoice {
   constructor(
@@ -63,6 +64,8 @@ class PayLater extends PayInvoice {
 }
 
 describe('canonical JSON', () => {
+  const canonicalJson = (value: unknown) => toTypedJson(value, { toCompare: true });
+
   it('is that of RFC 8785: numbers, strings and the order of properties', () => {
     const example = JSON.parse(
       '{"numbers":[333333333.33333329,1E30,4.50,2e-3,0.000000000000000000000000001],' +

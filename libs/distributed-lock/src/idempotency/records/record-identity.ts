@@ -9,8 +9,7 @@ import {
   type KeySpace,
   type LabelledKey,
 } from '../../core/index.js';
-import { writeJson } from '../serialization/fold-tree.js';
-import { isUndefined, markedJson, UnstorableError, type ResultClasses } from '../serialization/typed-json.js';
+import { toTypedJson, UnstorableError, type ResultClasses } from '../serialization/typed-json.js';
 import { IdempotencyKeyInvalidError } from '../outcomes/idempotency-errors.js';
 
 /** The identity of an idempotent call. A second call with the same identity gets the result of the first. */
@@ -170,7 +169,7 @@ export function fingerprintOf(
   { classes }: { readonly classes?: ResultClasses | undefined } = {},
 ): string {
   try {
-    const json = canonicalJson(markedJson(data, { ...(classes && { classes }), toCompare: true }));
+    const json = toTypedJson(data, { classes, toCompare: true });
     if (json.length > MAX_ARGUMENTS_LENGTH) warnOnce('ARGUMENTS_TOO_LARGE', { limit: MAX_ARGUMENTS_LENGTH });
     return OF_DATA + sha256(json);
   } catch (error) {
@@ -204,13 +203,4 @@ export function asFingerprint(given: string): string {
 /** Whether this library has computed the fingerprint, in this version or another. */
 export function isVersionedFingerprint(fingerprint: string): boolean {
   return /^\d:[\w-]{43}$/.test(fingerprint);
-}
-
-/** JSON after RFC 8785: properties sorted by UTF-16 units, numbers as ECMAScript writes them, no spaces. */
-export function canonicalJson(json: unknown): string {
-  return writeJson(json, (object) =>
-    Object.keys(object)
-      .filter((key) => !isUndefined(object[key]))
-      .sort(),
-  );
 }

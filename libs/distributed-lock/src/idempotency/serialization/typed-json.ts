@@ -5,7 +5,8 @@ import { warnOnce, types } from '../../core/index.js';
 import { adviceFor, classNameOf, consistsOfProperties } from '../result-classes/advice.js';
 import { hasPrivateFields, mayHideState } from '../result-classes/hidden-state.js';
 import type { ClassFinder } from '../result-classes/known-class.js';
-import { Branch, foldTree, writeJson } from './fold-tree.js';
+import { Branch, foldTree } from './fold-tree.js';
+import { arrayText, ObjectLayout, stringText } from './json-text.js';
 
 /**
  * The classes whose instances can be stored. Each entry's name is written into the records.
@@ -45,9 +46,10 @@ export type Json = null | boolean | number | string | readonly Json[] | { readon
 const MARK = '$';
 /** JSON text without this substring contains no marked value. */
 const MARKED = JSON.stringify(MARK);
+const UNDEFINED = `{${MARKED}:"undefined"}`;
 
 export interface MarkingOptions {
-  readonly classes?: ResultClasses;
+  readonly classes?: ResultClasses | undefined;
   /** The classes that need no registration. With them, the value may also have cycles. */
   readonly known?: ClassFinder | undefined;
   /** Called with the names of classes that are not registered. Their instances will come back as plain objects. */
@@ -60,8 +62,9 @@ export interface MarkingOptions {
   /** Throws at the first unregistered instance, without advice. */
   readonly failFast?: boolean;
   /**
-   * The value will only be compared. So an instance of any class is accepted, unless it may have hidden state: two
-   * different instances would then look the same.
+   * The value will only be compared. The text is then canonical as in RFC 8785, with sorted keys, and omits undefined
+   * properties. An instance of any class is accepted, unless it may have hidden state: two different instances would
+   * then look the same.
    */
   readonly toCompare?: boolean;
   /** The most characters that the text may have. The rest of a longer value is not read. Default: as many as a string can hold. */
@@ -78,14 +81,12 @@ export interface MarkingOptions {
  * @throws {RangeError} the text would be longer than `maxLength`
  */
 export function toTypedJson(value: unknown, options: MarkingOptions = {}): string {
-  let marking = new Marking(options, options.known && new Set());
-  let json = marking.mark(value);
-  if (marking.repeated.size > 0) {
+  const writer = new Writer(options, options.known !== undefined);
+  let text = writer.write(value);
+  if (writer.repeated) {
     // Earlier releases cannot read references, so a value that they can read repeats its shared parts instead.
-    marking = new Marking(options, undefined, marking.needsReferences ? marking.repeated : undefined);
-    json = marking.mark(value);
+    text = new Writer(options, false, writer.needsReferences ? writer.repeated : undefined).write(value);
   }
-  const text = marking.depth <= NATIVE_DEPTH ? JSON.stringify(json) : writeJson(json);
   requireLength(text.length, options);
   return text;
 }
@@ -93,21 +94,7 @@ export function toTypedJson(value: unknown, options: MarkingOptions = {}): strin
 /** @throws {UnstorableError} the text contains a class that is not registered, or something that only a newer version knows */
 export function fromTypedJson(text: string, classes: ResultClasses = {}, known?: ClassFinder): unknown {
   const json = JSON.parse(text) as Json;
-  return text.includes(MARKED) ? new Unmarking(classes, known).unmark(json) : json;
-}
-
-/**
- * As {@link toTypedJson}, but returns the JSON value instead of its text.
- *
- * @throws {UnstorableError} as {@link toTypedJson}
- */
-export function markedJson(value: unknown, options: MarkingOptions = {}): Json {
-  return new Marking(options).mark(value);
-}
-
-/** True if this is the typed JSON of `undefined`. */
-export function isUndefined(json: unknown): boolean {
-  return typeof json === 'object' && json !== null && (json as Record<string, unknown>)[MARK] === 'undefined';
+  return text.includes(MARKED) ? new Reader(classes, known).read(json) : json;
 }
 
 /** The value cannot be stored or revived. The message names the part and the reason. */
@@ -115,8 +102,6 @@ export class UnstorableError extends TypeError {
   override readonly name = 'UnstorableError';
 }
 
-/** `JSON.stringify()` is faster than {@link writeJson}, but recursive. It is safe up to this depth. */
-const NATIVE_DEPTH = 100;
 const WARNING_DEPTH = 1_000;
 /** Stops an infinite value, such as a `toJSON()` that returns a new instance of its own class. */
 const MAX_DEPTH = 50_000;
@@ -135,166 +120,197 @@ function requireLength(length: number, { maxLength = MAX_LENGTH, limitedBy }: Ma
   throw new RangeError(`It has more than ${limit} characters as JSON${option}.`);
 }
 
-type Marked = Json | Branch<unknown, Json>;
+/** The text of a value, or an object whose parts have to be written first. */
+type Written = string | Branch<unknown, string>;
 
-/** An object whose parts are being marked. */
-interface Enclosing {
-  /** The results of the parts that are done. Their number is the index of the current part. */
-  readonly results: readonly Json[];
-  /** The name of each part, or `'index'` for an array. Undefined if messages do not name the parts. */
-  readonly names: readonly string[] | 'index' | undefined;
+/** How the texts of an object's parts are joined: as named properties, as an array, or there is only one. */
+type Form = ObjectLayout | 'array' | 'single';
+
+/** An object that the writer has entered. */
+interface Visit {
+  readonly value: object;
+  /** The object that contains this one. */
+  readonly parent: Visit | undefined;
+  readonly depth: number;
+  readonly form: Form;
+  /** The start of the marked value around the joined parts: see {@link tagOf}. */
+  readonly tag: string | undefined;
+  /** The texts of the parts that are done. Their number is the index of the current part. */
+  readonly texts: readonly string[];
+  /** Set if the object is written once, and referenced from then on. */
+  readonly id: number | undefined;
+  /** True while its parts are being written. If the object occurs again during that time, it contains itself. */
+  isOpen: boolean;
+  /** See {@link LENGTH_TO_REUSE}. */
+  reusableText: string | undefined;
 }
 
-class Marking {
-  /** The deepest nesting seen so far. */
-  depth = 0;
-  /** The objects that occur more than once. If there are any, the result is incomplete, and a second pass is needed. */
-  readonly repeated = new Set<object>();
+/** Writes the text of one value, in one walk. */
+class Writer {
+  /** The objects that occur more than once. If there are any, the text is incomplete, and a second pass is needed. */
+  repeated: Set<object> | undefined;
   /** The value has a cycle, or an instance of a known class. */
   needsReferences = false;
   /** The text has at least this many characters so far. */
   #length = 0;
-  #finished: Map<object, { readonly json: Json; readonly length: number }> | undefined;
+  #nextId = 0;
+  /** The innermost open object. */
+  #current: Visit | undefined;
+  readonly #visits = new Map<object, Visit>();
+  /** The latest layout for each first key. */
+  readonly #layouts = new Map<string | undefined, ObjectLayout>();
   /** The instances that are written as what `store` returns. */
   #stored: Set<object> | undefined;
-  readonly #ids = new Map<object, number>();
   /** One instance of each class that has to be registered, by prototype. */
-  readonly #missing = new Map<unknown, object>();
+  #missing: Map<unknown, object> | undefined;
   #firstMissing: string | undefined;
-  /** The objects that contain the current value, outermost first. If one of them is the value, it contains itself. */
-  readonly #enclosing = new Map<object, Enclosing>();
   readonly #classes: readonly (readonly [name: string, rule: ResultClass])[];
+  readonly #maxLength: number;
+  readonly #isCanonical: boolean;
 
   /**
-   * @param seen makes this a first pass, which visits each object once and finds the repeated ones
+   * @param findsRepeats makes this a first pass, which visits each object once and collects the repeated ones
    * @param shared the objects that are written once, and referenced from then on
    */
   constructor(
     private readonly options: MarkingOptions,
-    private readonly seen?: Set<object>,
+    private readonly findsRepeats = false,
     private readonly shared?: ReadonlySet<object>,
   ) {
-    this.#classes = Object.entries(options.classes ?? {});
+    this.#classes = options.classes ? Object.entries(options.classes) : [];
+    this.#maxLength = Math.min(options.maxLength ?? MAX_LENGTH, MAX_LENGTH);
+    this.#isCanonical = options.toCompare === true;
   }
 
-  mark(value: unknown): Json {
-    const json = foldTree<unknown, Json>(value, (part) => this.#visit(part));
-    if (this.#firstMissing)
+  write(value: unknown): string {
+    const text = foldTree<unknown, string>(value, (part) => this.#visit(part));
+    if (this.#missing)
       throw new UnstorableError(`${this.#firstMissing} ${adviceFor([...this.#missing.values()])}`);
-    return json;
+    return text;
   }
 
   #count(characters: number): void {
-    requireLength((this.#length += characters), this.options);
+    this.#length += characters;
+    if (this.#length > this.#maxLength) requireLength(this.#length, this.options);
   }
 
-  #visit(value: unknown): Marked {
+  #visit(value: unknown): Written {
     this.#count(typeof value === 'string' ? value.length + 2 : 1);
-    switch (typeof value) {
-      case 'string':
-      case 'boolean':
-        return value;
-      case 'undefined':
-        return { [MARK]: 'undefined' };
-      case 'number':
-        return Number.isFinite(value) && !Object.is(value, -0)
-          ? value
-          : marked('number', specialNumber(value));
-      case 'bigint':
-        return marked('bigint', String(value));
-      case 'object':
-        return value === null ? null : this.#object(value);
-      default:
-        throw this.#unstorable(`a ${typeof value}`);
-    }
+    if (typeof value === 'string') return stringText(value);
+    if (typeof value === 'object') return value === null ? 'null' : this.#object(value);
+    if (typeof value === 'number') return numberText(value);
+    if (typeof value === 'boolean') return String(value);
+    if (typeof value === 'bigint') return marked('bigint', `"${value}"`);
+    if (value === undefined) return UNDEFINED;
+    throw this.#unstorable(`a ${typeof value}`);
   }
 
-  #object(value: object): Marked {
-    if (this.seen?.has(value)) {
-      this.repeated.add(value);
-      this.needsReferences ||= this.#enclosing.has(value);
-      return null;
-    }
-    const id = this.#ids.get(value);
-    if (this.#enclosing.has(value) && (id === undefined || this.#isMadeFromItsParts(value)))
-      throw this.#unstorable('a part of itself');
-    if (id !== undefined) return marked('ref', id);
-    const finished = this.#finished?.get(value);
-    if (finished) {
-      this.#count(finished.length);
-      this.depth = Infinity; // It may be nested deeper here than where it was read.
-      return finished.json;
-    }
-    const registered = this.#classOf(value);
+  #object(value: object): Written {
+    const earlier = this.#visits.get(value);
+    const repeat = earlier && this.#repeat(earlier);
+    if (repeat) return repeat;
+    const prototype: unknown = Object.getPrototypeOf(value);
+    const registered = this.#classOf(prototype);
     if (registered && (registered[1].store || !this.options.toCompare))
       return this.#instance(value, ...registered);
-    if (Array.isArray(value)) return this.#branch(value, value, (items) => items, 'index');
-    if (types.isDate(value)) return marked('date', Number.isNaN(value.getTime()) ? null : value.getTime());
-    if (types.isMap(value)) return this.#branch(value, [...value], (entries) => marked('map', entries));
-    if (types.isSet(value)) return this.#branch(value, [...value], (items) => marked('set', items));
+    if (Array.isArray(value)) return this.#open(value, value, 'array');
+    if (prototype === Object.prototype) return this.#plain(value); // The most common case skips the native checks below.
+    if (types.isDate(value)) return marked('date', JSON.stringify(value.getTime()));
+    if (types.isMap(value)) return this.#open(value, [...value], 'array', tagOf('map'));
+    if (types.isSet(value)) return this.#open(value, [...value], 'array', tagOf('set'));
     if (ArrayBuffer.isView(value) || types.isAnyArrayBuffer(value)) this.#count(value.byteLength);
     return bytesOf(value) ?? (isPlainObject(value) ? this.#plain(value) : this.#unregistered(value));
   }
 
-  /** `revive` creates the instance from its finished parts, so a part must not refer back to the instance. */
-  #isMadeFromItsParts(value: object): boolean {
-    return this.#stored?.has(value) === true || this.#classOf(value)?.[1].revive !== undefined;
+  /** The text of an object that has occurred before. Undefined if it has to be written again. */
+  #repeat({ value, id, isOpen, reusableText }: Visit): string | undefined {
+    if (this.findsRepeats) {
+      (this.repeated ??= new Set()).add(value);
+      this.needsReferences ||= isOpen;
+      return 'null';
+    }
+    if (isOpen && (id === undefined || this.#isMadeFromItsParts(value)))
+      throw this.#unstorable('a part of itself');
+    if (id !== undefined) return marked('ref', String(id));
+    if (reusableText) this.#count(reusableText.length - 1); // `#visit` has counted one character.
+    return reusableText;
   }
 
-  /** Marks `parts` as the contents of `value`, and then joins them. */
-  #branch(
-    value: object,
-    parts: readonly unknown[],
-    join: (parts: Json[]) => Json,
-    names?: Enclosing['names'],
-  ): Marked {
-    const depth = this.#enclosing.size + 1;
+  /** `revive` creates the instance from its finished parts, so a part must not refer back to the instance. */
+  #isMadeFromItsParts(value: object): boolean {
+    const registered = this.#classOf(Object.getPrototypeOf(value));
+    return this.#stored?.has(value) === true || registered?.[1].revive !== undefined;
+  }
+
+  /** Enters `value`. The walk then writes its `parts`, and passes their texts to `#close`. */
+  #open(value: object, parts: readonly unknown[], form: Form, tag?: string): Written {
+    const parent = this.#current;
+    const depth = (parent?.depth ?? 0) + 1;
     if (depth === WARNING_DEPTH + 1) warnOnce('VALUE_TOO_DEEP', { depth: WARNING_DEPTH, limit: MAX_DEPTH });
     if (depth > MAX_DEPTH) throw new UnstorableError(`it is nested deeper than ${MAX_DEPTH} levels.`);
-    this.depth = Math.max(this.depth, depth);
-    this.seen?.add(value);
-    const id = this.shared?.has(value) ? this.#ids.size : undefined;
-    if (id !== undefined) this.#ids.set(value, id);
-    const lengthBefore = this.#length;
-    if (typeof names === 'object') this.#count(names.reduce((sum, name) => sum + name.length, 0));
-    const branch = new Branch<unknown, Json>(parts, (results) => {
-      this.#enclosing.delete(value);
-      const json = join(results);
-      if (id !== undefined) return { [MARK]: 'shared', id, v: json };
-      if (this.#length > LENGTH_TO_REUSE && !this.seen)
-        (this.#finished ??= new Map()).set(value, { json, length: this.#length - lengthBefore });
-      return json;
-    });
-    this.#enclosing.set(value, { results: branch.results, names });
+    if (typeof form === 'object') this.#count(form.keysLength);
+    const id = this.shared?.has(value) ? this.#nextId++ : undefined;
+    const branch = new Branch(parts, this.#close);
+    const texts = branch.results;
+    this.#current = { value, parent, depth, form, tag, texts, id, isOpen: true, reusableText: undefined };
+    this.#visits.set(value, this.#current);
     return branch;
   }
 
-  #plain(value: object, wrap: (json: Json) => Json = (json) => json): Marked {
-    const keys = Object.keys(value);
-    const join = (values: Json[]): Json => {
-      const json = objectOf(keys, values);
-      return wrap(Object.hasOwn(json, MARK) ? marked('object', json) : json);
-    };
-    return this.#branch(value, Object.values(value), join, keys);
+  /** Leaves the innermost open object, and returns its text. */
+  readonly #close = (texts: string[]): string => {
+    const visit = this.#current as Visit;
+    const { form, tag, id } = visit;
+    this.#current = visit.parent;
+    visit.isOpen = false;
+    let text = texts[0] as string;
+    if (form === 'array') text = arrayText(texts);
+    else if (form !== 'single') text = this.#propertiesText(form, texts);
+    if (tag) text = this.#isCanonical && text === UNDEFINED ? `${tag}}` : `${tag},"v":${text}}`;
+    if (id !== undefined) return `${tagOf('shared')},"id":${id},"v":${text}}`;
+    if (this.#length > LENGTH_TO_REUSE) visit.reusableText = text;
+    return text;
+  };
+
+  #propertiesText(layout: ObjectLayout, texts: readonly string[]): string {
+    const text = layout.textOf(texts, this.#isCanonical ? UNDEFINED : undefined);
+    const mark = layout.keys.indexOf(MARK);
+    if (mark < 0) return text;
+    // Stored fingerprints omit the contents of an object with `$: 'undefined'`, as if it were an undefined property.
+    return this.#isCanonical && texts[mark] === '"undefined"'
+      ? `${tagOf('object')}}`
+      : marked('object', text);
   }
 
-  #classOf(value: object): readonly [name: string, rule: ResultClass] | undefined {
-    return this.#classes.find(([, { type }]) => isExactly(value, type));
+  #plain(value: object, tag?: string): Written {
+    const keys = Object.keys(value);
+    let layout = this.#layouts.get(keys[0]);
+    if (!layout?.hasKeys(keys)) {
+      layout = new ObjectLayout(keys, this.#isCanonical);
+      this.#layouts.set(keys[0], layout);
+    }
+    const parts = keys.map((key) => (value as Readonly<Record<string, unknown>>)[key]);
+    return this.#open(value, parts, layout, tag);
+  }
+
+  /** The registered class with exactly this prototype. A subclass has to be registered itself. */
+  #classOf(prototype: unknown): readonly [name: string, rule: ResultClass] | undefined {
+    return this.#classes.find((entry) => entry[1].type.prototype === prototype);
   }
 
   #instance(
     value: object,
     name: string,
     { store }: { readonly store?: ((instance: object) => unknown) | undefined },
-  ): Marked {
-    const wrap = (v: Json): Json => ({ [MARK]: 'class', name, v });
-    if (!store) return this.#plain(value, wrap);
+  ): Written {
+    const tag = `${tagOf('class')},"name":${stringText(name)}`;
+    if (!store) return this.#plain(value, tag);
     (this.#stored ??= new Set()).add(value);
-    return this.#branch(value, [store(value)], ([v]) => wrap(v as Json));
+    return this.#open(value, [store(value)], 'single', tag);
   }
 
-  #unregistered(value: object): Marked {
-    const isMissing = this.#missing.has(Object.getPrototypeOf(value));
+  #unregistered(value: object): Written {
+    const isMissing = this.#missing?.has(Object.getPrototypeOf(value));
     const known = isMissing ? undefined : this.options.known?.classOf(value);
     if (known) {
       this.needsReferences = true;
@@ -304,8 +320,7 @@ class Marking {
     const name = classNameOf(value);
     if (isDeferredValue(value)) throw this.#unstorable(`a ${name}`);
     if (this.options.toReturn) return this.#noteMissing(value, name);
-    if (typeof toJSON === 'function')
-      return this.#branch(value, [toJSON.call(value)], ([json]) => json as Json);
+    if (typeof toJSON === 'function') return this.#open(value, [toJSON.call(value)], 'single');
     if (isLong(value)) return this.#plain(value);
     if (Object.keys(value).length === 0) throw this.#unstorable(`a ${name}, which shows no properties`);
     if (this.options.toCompare) this.#requireWhole(value, name);
@@ -314,16 +329,16 @@ class Marking {
   }
 
   /** Continues into the instance, so that one warning names all the classes to register. */
-  #noteMissing(value: object, name: string): Marked {
+  #noteMissing(value: object, name: string): Written {
     if (this.options.failFast) throw this.#unstorable(`a ${name}`);
     this.#firstMissing ??= this.#unstorable(`a ${name}, which would come back as a plain object`).message;
-    this.#missing.set(Object.getPrototypeOf(value), value);
-    return consistsOfProperties(value) ? this.#plain(value) : null;
+    (this.#missing ??= new Map()).set(Object.getPrototypeOf(value), value);
+    return consistsOfProperties(value) ? this.#plain(value) : 'null';
   }
 
   /** Rejects an instance whose properties may not be all of its data. */
   #requireWhole(value: object, name: string): void {
-    const registered = this.#classOf(value);
+    const registered = this.#classOf(Object.getPrototypeOf(value));
     if (!registered && mayHideState(value))
       throw this.#unstorable(`a ${name}, whose methods or getters may know more than its properties show`);
     if (registered && hasPrivateFields(registered[1].type))
@@ -331,10 +346,13 @@ class Marking {
   }
 
   #unstorable(what: string): UnstorableError {
-    const path = [...this.#enclosing.values()].flatMap(({ results: { length: index }, names }) =>
-      names === 'index' ? String(index) : (names?.[index] ?? []),
-    );
-    const where = path.length === 0 ? 'it' : `"${path.join('.')}"`;
+    const path: string[] = [];
+    for (let visit = this.#current; visit; visit = visit.parent) {
+      const { form, tag, texts } = visit;
+      if (typeof form === 'object') path.push(form.keys[texts.length] as string);
+      else if (form === 'array' && !tag) path.push(String(texts.length));
+    }
+    const where = path.length === 0 ? 'it' : `"${path.reverse().join('.')}"`;
     return new UnstorableError(
       `${where} is ${what}, and cannot be ${this.options.toCompare ? 'compared' : 'stored'}.`,
     );
@@ -344,7 +362,7 @@ class Marking {
 /** Whether an equal value can be revived from its typed JSON, with these classes only. */
 export function isReturnable(value: unknown, classes: ResultClasses): boolean {
   try {
-    new Marking({ classes, toReturn: true, failFast: true }).mark(value);
+    toTypedJson(value, { classes, toReturn: true, failFast: true });
     return true;
   } catch {
     return false; // The reason does not matter to the caller.
@@ -368,12 +386,18 @@ function isDeferredValue(value: object): boolean {
   );
 }
 
-function marked(kind: string, v: Json): Json {
-  return { [MARK]: kind, v };
+/** The start of a marked value, before its other properties. */
+function tagOf(kind: string): string {
+  return `{${MARKED}:${stringText(kind)}`;
 }
 
-function specialNumber(value: number): string {
-  return Object.is(value, -0) ? '-0' : String(value);
+function marked(kind: string, text: string): string {
+  return `${tagOf(kind)},"v":${text}}`;
+}
+
+function numberText(value: number): string {
+  if (Object.is(value, -0)) return marked('number', '"-0"');
+  return Number.isFinite(value) ? String(value) : marked('number', `"${value}"`);
 }
 
 /** True for an object literal or an object without a prototype, also from another realm. False for a class instance. */
@@ -382,16 +406,13 @@ export function isPlainObject(value: object): boolean {
   return prototype === null || prototype === Object.prototype || Object.getPrototypeOf(prototype) === null;
 }
 
-function isExactly(value: object, type: ResultClass['type']): boolean {
-  return Object.getPrototypeOf(value) === (type as { readonly prototype: unknown }).prototype;
-}
-
-function bytesOf(value: object): Json | undefined {
-  if (Buffer.isBuffer(value)) return marked('Buffer', value.toString('base64'));
-  if (types.isAnyArrayBuffer(value)) return marked('ArrayBuffer', Buffer.from(value).toString('base64'));
+function bytesOf(value: object): string | undefined {
+  const encoded = (kind: string, bytes: Buffer): string => marked(kind, `"${bytes.toString('base64')}"`);
+  if (Buffer.isBuffer(value)) return encoded('Buffer', value);
+  if (types.isAnyArrayBuffer(value)) return encoded('ArrayBuffer', Buffer.from(value));
   if (!types.isTypedArray(value) && !(value instanceof DataView)) return undefined;
   const { buffer, byteOffset, byteLength, constructor: type } = value;
-  return marked(type.name, Buffer.from(buffer, byteOffset, byteLength).toString('base64'));
+  return encoded(type.name, Buffer.from(buffer, byteOffset, byteLength));
 }
 
 function objectOf<Value>(keys: readonly string[], values: readonly Value[]): Record<string, Value> {
@@ -403,7 +424,8 @@ type JsonObject = { readonly [key: string]: Json };
 /** Called with a shared object before its properties are revived, so that they can refer back to it. */
 type OnCreate = ((created: unknown) => void) | undefined;
 
-class Unmarking {
+/** Revives one value from its parsed text. */
+class Reader {
   readonly #shared = new Map<Json | undefined, unknown>();
   readonly #instances: object[] = [];
 
@@ -412,7 +434,7 @@ class Unmarking {
     private readonly known: ClassFinder | undefined,
   ) {}
 
-  unmark(root: Json): unknown {
+  read(root: Json): unknown {
     const value = foldTree<Json, unknown>(root, (json) => this.#visit(json));
     for (const instance of this.#instances) this.known?.noteReplayed?.(instance);
     return value;

@@ -1,0 +1,80 @@
+// Compares the serializer with that of release 0.6. Replicas of both share records, so each byte has to be the same.
+import { join } from 'node:path';
+
+import * as present from '../../libs/distributed-lock/src/idempotency/index.js';
+import { seededRandom } from '../support/seed.js';
+import { calls, CLASSES, Entity, nested, randomValue } from './random-values.js';
+import { sourcesOf } from './releases.js';
+
+type Serializer = typeof present;
+
+const VALUES = Number(process.env.PROGRAMS ?? 3_000);
+const classes = CLASSES;
+const entity = { name: 'entity:Entity', create: () => new Entity() };
+const known = {
+  classOf: (value: object) => (value instanceof Entity ? entity : undefined),
+  named: () => entity,
+};
+const onPlain = (name: string) => void calls.push(`plain ${name}`);
+
+const USES: Record<string, (serializer: Serializer, value: unknown) => unknown> = {
+  fingerprint: ({ fingerprintOf }, value) => fingerprintOf(value),
+  'fingerprint with classes': ({ fingerprintOf }, value) => fingerprintOf(value, { classes }),
+  result: ({ toTypedJson }, value) => toTypedJson(value, { classes, known, toReturn: true }),
+  'result within a limit': ({ toTypedJson }, value) =>
+    toTypedJson(value, { classes, known, toReturn: true, maxLength: 150, limitedBy: 'maxResultBytes' }),
+  error: ({ toTypedJson }, value) => toTypedJson(value, { classes, onPlain }),
+  'input of a step': ({ toTypedJson }, value) => toTypedJson(value, { known }),
+  'is returnable': ({ isReturnable }, value) => isReturnable(value, classes),
+  'replay, stored again': ({ fromTypedJson, toTypedJson }, value) =>
+    toTypedJson(fromTypedJson(toTypedJson(value, { classes, known }), classes, known), { classes, known }),
+};
+
+function outcomeOf(use: () => unknown) {
+  calls.length = 0;
+  try {
+    return { returned: use(), calls: calls.join() };
+  } catch (error) {
+    return { threw: String(error), calls: calls.join() };
+  }
+}
+
+describe('the serializer, beside that of release 0.6', () => {
+  let released: Serializer;
+  beforeAll(async () => {
+    released = await import(join(sourcesOf('0.6'), 'libs/distributed-lock/src/idempotency/index.ts'));
+  });
+
+  function compare(name: string, value: unknown, label: string) {
+    const [actual, expected] = [present, released].map((one) => outcomeOf(() => USES[name]!(one, value)));
+    expect({ label, ...actual }).toEqual({ label, ...expected });
+    return expected!;
+  }
+
+  it.each(Object.keys(USES))('has the same text, errors and calls of user code: %s', (name) => {
+    const random = seededRandom(name);
+    let rejected = 0;
+    for (let i = 0; i < VALUES; i += 1)
+      if (!compare(name, randomValue(random), `value ${i}`).returned) rejected += 1;
+    expect(rejected / VALUES).toBeGreaterThan(0.02);
+    expect(rejected / VALUES).toBeLessThan(0.8);
+  });
+
+  it.each([
+    [1_001, true],
+    [50_000, true],
+    [50_001, false],
+  ])('treats a depth of %d alike', (depth, isAccepted) => {
+    const accepted = ['fingerprint', 'result'].map(
+      (name) => 'returned' in compare(name, nested(1, depth), name),
+    );
+    expect(accepted).toEqual([isAccepted, isAccepted]);
+  });
+
+  it('escapes each UTF-16 code unit alike, in a key and in a value', () => {
+    const units = Array.from({ length: 0x10000 }, (_, unit) => String.fromCharCode(unit));
+    const value = Object.fromEntries(units.map((unit) => [unit, unit]));
+    for (const name of ['fingerprint', 'result'])
+      expect(compare(name, value, name)).toHaveProperty('returned');
+  });
+});
