@@ -4,6 +4,7 @@ import { redisIdempotencyStore, type RedisClient } from 'nestjs-distributed-lock
 
 import { describeWithServers } from '../../support/servers/index.js';
 import {
+  assertDone,
   claimOn,
   done,
   freed,
@@ -11,6 +12,7 @@ import {
   newId,
   TIMEOUT_MS,
   settle,
+  stateOf,
   take,
 } from '../../support/record-steps.js';
 import { commandsSent, useStoreOnServer } from './store-on-server.js';
@@ -49,7 +51,8 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     const sent = await commandsDuring(async () => void responses.push(...(await together())));
     expect(responses.slice(0, 100)).toEqual(expected.slice(0, 100));
     expect(responses.slice(100)).toEqual(['stored', ...Array<string>(29).fill('IDEMPOTENCY_IN_PROGRESS')]);
-    expect(sent).toHaveLength(1 + 5 + 99); // the first claim does not wait for the others, and the completions come one by one
+    // Six commands for the claims. The completions follow as these respond, in at most one more command.
+    expect(sent.length).toBeLessThanOrEqual(6 + 7);
     expect(await commandsDuring(together)).toHaveLength(5);
   });
 
@@ -69,6 +72,53 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     expect(sent.length).toBeLessThanOrEqual(2);
     expect(await store.read(own.id, TIMEOUT_MS)).toBeNull();
     expect(await store.read(other.id, TIMEOUT_MS)).toMatchObject({ state: 'running' });
+  });
+
+  it('completes the other records of a batch if one holds foreign data, is damaged or has another owner', async () => {
+    const claims = Array.from({ length: 8 }, () => claimOn(newId()));
+    for (const claim of claims) await take(store, claim);
+    await raw.set(`idempotency:${claims[2]!.id}`, 'foreign');
+    await raw.hset(`idempotency:${claims[4]!.id}`, 'attempt', 'not a number');
+    claims[6] = { ...claims[6]!, ownerId: `${claims[6]!.ownerId} and more` };
+    const replies = await Promise.all(
+      claims.map((claim, i) => settle(store, claim, done(`result ${i}`)).catch(String)),
+    );
+    expect(replies).toEqual([
+      'settled',
+      'settled',
+      expect.stringContaining('it holds a value of another type'),
+      'settled',
+      expect.stringContaining('arithmetic'),
+      'settled',
+      'refused',
+      'settled',
+    ]);
+    for (const i of [0, 1, 3, 5, 7]) await assertDone(store, claims[i]!.id, `result ${i}`);
+    expect(await stateOf(store, claims[6].id)).toBe('running');
+  });
+
+  it('batches completions within 64 KB, and sends a larger one alone', async () => {
+    const commands: { records: number; bytes: number }[] = [];
+    const counted =
+      (command: 'eval' | 'evalsha') =>
+      (script: string, keys: number, ...more: string[]) => {
+        commands.push({ records: keys, bytes: Buffer.byteLength(more.slice(keys).join('')) });
+        return raw[command](script, keys, ...more);
+      };
+    const client: RedisClient = {
+      eval: counted('eval'),
+      evalsha: counted('evalsha'),
+      info: () => raw.info(),
+    };
+    const own = redisIdempotencyStore({ client });
+    const bodies = [1, 10_000, 10_000, 10_000, 100_000, 1, 1].map((length, i) => i + '€'.repeat(length));
+    const claims = bodies.map(() => claimOn(newId()));
+    for (const claim of claims) await take(store, claim);
+    await Promise.all(claims.map((claim, i) => settle(own, claim, done(bodies[i]!))));
+    expect(commands.map(({ records }) => records)).toEqual([1, 2, 1, 1, 2]); // the first does not wait for the others
+    expect(commands.filter(({ bytes }) => bytes > 64 * 1024)).toMatchObject([{ records: 1 }]);
+    for (const [i, { id }] of claims.entries()) await assertDone(store, id, bodies[i]!);
+    await own.close();
   });
 
   it('serves the other claims of a batch if one key holds foreign data', async () => {
@@ -97,7 +147,7 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
       Promise.all(['a', 'b', 'c'].map((key, i) => calls.runOnce(key, {}, () => i)));
     expect(await runs()).toEqual([0, 1, 2]);
     expect(await runs()).toEqual([0, 1, 2]);
-    expect(keyCounts.filter((keys) => keys > 1)).toEqual([2]); // the first goes alone in any case
+    expect(keyCounts.filter((keys) => keys > 1)).toEqual([2, 2]); // once for claims, and once for completions
   });
 
   it('never writes a key without a TTL, and stores one hash for each record beside the generation', async () => {

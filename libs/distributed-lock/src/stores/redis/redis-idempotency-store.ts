@@ -202,7 +202,7 @@ const RENEW = script(`${PRELUDE}
  * ARGV: owner, ending, attempts not to count (1 or 0), retention in ms, result body, and `how` unless it is the
  * default. Returns `settled` or `refused`.
  */
-const SETTLE = script(`${PRELUDE}
+const SETTLE = script(`
   local found = redis.call('HMGET', KEYS[1], 'state', 'owner', 'attempt', 'takenOver')
   if found[2] ~= ARGV[1] then return 'refused' end
   if found[1] == 'done' and ARGV[2] == 'done' then return 'settled' end
@@ -239,13 +239,24 @@ const SETTLE = script(`${PRELUDE}
   return 'settled'
 `);
 
-/** KEYS: records whose work did not start. ARGV: owner and retention in ms for each. A key of another type has no owner. */
-const UNDO = script(`
+/**
+ * Runs {@link SETTLE} for each record in KEYS. ARGV has three entries for each: its ending, uncounted attempts, retention
+ * and owner, separated by spaces; the result body; and `how`, which is empty for the default.
+ *
+ * Returns `settled`, `refused` or `failed` for each. An error of one record does not stop the others.
+ */
+const SETTLE_ALL = script(`
   local function settle(KEYS, ARGV) ${SETTLE.text} end
   local replies = {}
   for i, key in ipairs(KEYS) do
-    local found = redis.pcall('HMGET', key, 'owner')
-    replies[i] = found[1] == ARGV[2 * i - 1] and settle({ key }, { found[1], 'freed', '1', ARGV[2 * i] }) or 'refused'
+    local ending, uncounted, keepMs, owner = string.match(ARGV[3 * i - 2], '^(%S+) (%S+) (%S+) (.*)$')
+    local how = ARGV[3 * i] ~= '' and ARGV[3 * i] or nil
+    local ok, reply = pcall(settle, { key }, { owner, ending, uncounted, keepMs, ARGV[3 * i - 1], how })
+    -- A claim that is undone may never have succeeded. A key of another type has no owner.
+    if not ok and ending == 'freed' and uncounted == '1' and redis.pcall('HMGET', key, 'owner').err then
+      ok, reply = true, 'refused'
+    end
+    replies[i] = ok and reply or 'failed'
   end
   return replies
 `);
@@ -292,7 +303,7 @@ class RedisIdempotencyStore implements PairableStore {
   readonly #scripts: ScriptRunner;
   readonly #losses: LossDetector;
   readonly #claims: ScriptBatches;
-  readonly #undos: ScriptBatches;
+  readonly #settlements: ScriptBatches;
   readonly #pairs = new WeakMap<LockStore, PairedStores>();
 
   constructor(
@@ -308,8 +319,8 @@ class RedisIdempotencyStore implements PairableStore {
       (keys, args, timeoutMs) => this.#losses.run(CLAIM, keys, args, timeoutMs),
       link.isCluster,
     );
-    this.#undos = new ScriptBatches(
-      (keys, args, timeoutMs) => this.#scripts.run(UNDO, keys, args, timeoutMs),
+    this.#settlements = new ScriptBatches(
+      (keys, args, timeoutMs) => this.#scripts.run(SETTLE_ALL, keys, args, timeoutMs),
       link.isCluster,
     );
   }
@@ -357,24 +368,22 @@ class RedisIdempotencyStore implements PairableStore {
     return reply === 'renewed' ? 'renewed' : 'lost';
   }
 
-  async settle(
+  settle(
     id: string,
     ownerId: string,
     ending: RecordEnding | FinalAnswer,
     timeoutMs: number,
   ): Promise<'settled' | 'refused'> {
-    if (ending.kind === 'freed' && !ending.countsAttempt)
-      return this.#undos.submit(this.#key(id), [ownerId, wholeMs(ending.keepMs)], timeoutMs, readSettlement);
     const uncounted = flag('countsAttempt' in ending && !ending.countsAttempt);
     const keepMs = 'keepMs' in ending ? wholeMs(ending.keepMs) : '0';
     const result = 'result' in ending ? textsOf(ending.result) : [];
-    const reply = await this.#run(
-      SETTLE,
-      id,
-      [ownerId, ending.kind, uncounted, keepMs, ...result],
-      timeoutMs,
-    );
-    return readSettlement(reply);
+    const args = [`${ending.kind} ${uncounted} ${keepMs} ${ownerId}`, result[0] ?? '', result[1] ?? ''];
+    return this.#settlements.submit(this.#key(id), args, timeoutMs, (reply) => {
+      if (reply !== 'failed') return readSettlement(reply);
+      // Sent alone, it gets the server's own error. The client may act on that: it may reconnect after READONLY.
+      const alone = [ownerId, ending.kind, uncounted, keepMs, ...result];
+      return this.#run(SETTLE, id, alone, timeoutMs).then(readSettlement);
+    });
   }
 
   async resolve(

@@ -131,6 +131,11 @@ interface ScriptRequest {
  * too.
  */
 const MAX_BATCH_SIZE = 32;
+/**
+ * The limit for the arguments of one batch. A larger request is sent alone. So a large result neither delays the
+ * responses of small ones in its command, nor makes that command too large for a server or a proxy.
+ */
+const MAX_BATCH_BYTES = 64 * 1024;
 /** After this many consecutive commands with a single request, the load counts as low. */
 const LOW_LOAD_STREAK = 16;
 
@@ -169,7 +174,7 @@ export class ScriptBatches {
     key: string,
     args: readonly string[],
     timeoutMs: number,
-    read: (response: unknown, key: string) => A,
+    read: (response: unknown, key: string) => A | Promise<A>,
   ): Promise<A> {
     return new Promise<A>((resolve, reject) => {
       const settle = resolve as (response: unknown) => void;
@@ -187,8 +192,7 @@ export class ScriptBatches {
     const commands = this.singleKey ? requests.length : Math.ceil(requests.length / this.maxBatchSize);
     const batchSize = Math.ceil(requests.length / commands);
     this.#singles = batchSize === 1 ? this.#singles + 1 : 0;
-    for (let i = 0; i < requests.length; i += batchSize)
-      void this.#sendBatch(requests.slice(i, i + batchSize));
+    for (const batch of splitIntoBatches(requests, batchSize)) void this.#sendBatch(batch);
   }
 
   async #sendBatch(requests: readonly ScriptRequest[]): Promise<void> {
@@ -217,6 +221,25 @@ export class ScriptBatches {
       }
     }
   }
+}
+
+/** Keeps the order. Each batch has at most `batchSize` requests and {@link MAX_BATCH_BYTES}, or a single request. */
+function splitIntoBatches(requests: ScriptRequest[], batchSize: number): ScriptRequest[][] {
+  if (requests.length === 1) return [requests];
+  const batches: ScriptRequest[][] = [];
+  let batchBytes = 0;
+  for (const request of requests) {
+    const bytes = request.args.reduce((sum, arg) => sum + Buffer.byteLength(arg), 0);
+    const batch = batches.at(-1);
+    if (batch && batch.length < batchSize && batchBytes + bytes <= MAX_BATCH_BYTES) {
+      batch.push(request);
+      batchBytes += bytes;
+    } else {
+      batches.push([request]);
+      batchBytes = bytes;
+    }
+  }
+  return batches;
 }
 
 function settleRequest({ key, read, resolve, reject }: ScriptRequest, response: unknown): void {
