@@ -281,10 +281,10 @@ export const MISTAKES: readonly Mistake[] = [
   // Payments
   {
     rule: 'a claim of a payment is not freed before its work has ended',
-    file: 'idempotency/attempts/claimed-work.ts',
-    instead: 'return await this.#runAround(work);',
+    file: 'idempotency/attempts/claim-run-settle.ts',
+    instead: 'value = await procedure.proceed(this);',
     write: `await this.call.leases.endRecord(this.call, this.record.ownerId, notDone(this.call, this.record, NOT_BEGUN));
-      return await this.#runAround(work);`,
+      value = await procedure.proceed(this);`,
   },
   {
     rule: 'a claim of a payment is renewed while its work runs',
@@ -325,14 +325,14 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'an owner that has lost a payment returns the result of its successor',
-    file: 'idempotency/attempts/claimed-work.ts',
+    file: 'idempotency/attempts/claim-run-settle.ts',
     instead:
       "if (settlement === 'refused') return this.#replayRecorded(() => this.record.lossError({ value }));",
     write: '',
   },
   {
     rule: 'an owner that loses a payment does not report it as failed',
-    file: 'idempotency/attempts/claimed-work.ts',
+    file: 'idempotency/attempts/record-endings.ts',
     instead: "const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };",
     write: "const CRASHED = { kind: 'freed', countsAttempt: true, keepMs: 86_400_000 };",
     among: { payments: 1, onCrash: 'rerun', faults: { 'machine-stops': 0.1 } },
@@ -374,8 +374,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a busy inner lock does not make started work "not started"',
     file: 'core/context/outcomes.ts',
-    instead: 'throw errorOfStartedWork(error);',
-    write: 'throw error;',
+    instead: 'return errorOfStartedWork(error);',
+    write: 'return error;',
     among: DEPLOYMENT,
   },
   {
@@ -500,7 +500,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'crashes before the first step lock out no card',
-    file: 'idempotency/attempts/claimed-work.ts',
+    file: 'idempotency/attempts/claim-run-settle.ts',
     instead: ' && !steps?.isRecoverable',
     write: '',
     among: billing('keys', { 'machine-stops': 0.2 }),

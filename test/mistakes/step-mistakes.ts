@@ -103,7 +103,7 @@ export const STEP_MISTAKES = [
   },
   {
     name: 'the recovery of a step runs under another key',
-    file: 'idempotency/idempotency-service.ts',
+    file: 'idempotency/attempts/claim-run-settle.ts',
     instead: 'recovery.id !== call.identity.id',
     write: 'false',
     test: 'runs nothing, and says so',

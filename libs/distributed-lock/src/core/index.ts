@@ -232,7 +232,12 @@ export { currentRequest, runInRequest, type RequestScope } from './context/reque
 export { currentExecution, Execution } from './context/execution.js';
 export { currentJob, Lifecycle, shuttingDown } from './context/lifecycle.js';
 export { startsWithOneCall } from './context/delegation.js';
-export { Body, errorOfStartedWork, isCoveredByRecord, markOutcomeUnknown } from './context/outcomes.js';
+export {
+  errorOfIdempotentWork,
+  errorOfStartedWork,
+  isCoveredByRecord,
+  markOutcomeUnknown,
+} from './context/outcomes.js';
 export { namedTenant } from './keys/scope.js';
 export { probeLock, tryEachMember } from './store/probe.js';
 export { openStore } from './store/open-store.js';

@@ -1,5 +1,5 @@
-// The public `IdempotencyService`, which applications and `@Idempotent` call. claims/claim-loop.ts lists the steps of
-// a call, and what a retry gets after a crash.
+// The public `IdempotencyService`, which applications and `@Idempotent` call. attempts/claim-run-settle.ts has the
+// steps of a call, and claims/claim-loop.ts says what a retry gets after a crash.
 //
 // Terms in this folder:
 //
@@ -12,8 +12,6 @@
 
 import {
   currentExecution,
-  didNotRun,
-  Execution,
   hasCode,
   KeySpace,
   Lifecycle,
@@ -34,20 +32,19 @@ import {
   type Warning,
   commandTimeoutMs,
 } from '../core/index.js';
-import { ClaimedWork } from './attempts/claimed-work.js';
-import { Claiming, retryClaim } from './claims/claiming.js';
-import { encodeResult, replay } from './attempts/results.js';
+import { claimRunAndSettle } from './attempts/claim-run-settle.js';
+import { retryClaim } from './claims/claiming.js';
+import { encodeResult } from './attempts/results.js';
 import { keyedByTick, warnIfOfEarlierTick } from './attempts/scheduled-calls.js';
-import { TransactionWithClaim } from './attempts/transaction-with-claim.js';
 import { LocalCall, LocalCalls } from './claims/local-calls.js';
-import { RecordLeases, type OwnedRecord, type RunOnceCall } from './claims/owned-record.js';
+import { RecordLeases, type RunOnceCall } from './claims/owned-record.js';
 import { withExistingRecord } from './claims/legacy-records.js';
-import type { StepsHook } from './claims/claimed-attempt.js';
+import type { Procedure, StepsHook } from './claims/claimed-attempt.js';
 import type { StepOutcome } from './journal/transitions.js';
 import { Journals } from './journal/journals.js';
 import { checkSetup, setupMistakes } from './journal/setup-mistakes.js';
 import { PURGE_PERIOD_RULE, Purges, type Purgeable, type PurgeOptions } from './purging.js';
-import { claimUnconfirmed, notAdmitted } from './outcomes/idempotency-errors.js';
+import { notAdmitted } from './outcomes/idempotency-errors.js';
 import {
   IdempotencyListeners,
   STORE_SUBJECT,
@@ -259,10 +256,18 @@ export class IdempotencyService {
    * @throws {IdempotencyLeaseLostError} another attempt took over while `work` ran, and has no result yet
    * @throws {StoreUnavailableError} the store did not respond; `work` did not run
    */
-  async runOnce<T>(
+  runOnce<T>(key: string | IdempotentCall, options: RunOnceOptions<T>, work: IdempotentWork<T>): Promise<T> {
+    const around = options?.around; // Missing options must reject the promise, and not throw here.
+    return this.runProcedure(key, options, {
+      proceed: (claim) => (around ? around(() => claim.run(work)) : claim.run(work)),
+    });
+  }
+
+  /** @internal As {@link runOnce}, for `@Idempotent`. It knows its work only when the decorators below it have run. */
+  async runProcedure<T>(
     key: string | IdempotentCall,
     options: RunOnceOptions<T>,
-    work: IdempotentWork<T>,
+    procedure: Procedure<T>,
   ): Promise<T> {
     const given = readCallOptions(options);
     const delay = this.#lifecycle.delay(given.signal);
@@ -270,7 +275,7 @@ export class IdempotencyService {
     const call = this.#callOf(key, given);
     const onError = currentExecution()?.beginNestedCall();
     const startedAtMs = this.#clock.monotonicMs();
-    const claimAndRun = (): Promise<T> => this.#claimAndRun(call, work);
+    const claimAndRun = (): Promise<T> => claimRunAndSettle(call, procedure);
     const run = (): Promise<T> =>
       this.#fences?.barOpenTransactions?.(call.identity.key, claimAndRun) ?? claimAndRun();
     const untrack = this.#lifecycle.track();
@@ -437,29 +442,6 @@ export class IdempotencyService {
     if (this.#store.purgesItself && this.#purgePlan) this.purgeEvery(...this.#purgePlan);
   }
 
-  async #claimAndRun<T>(call: RunOnceCall<T>, work: IdempotentWork<T>): Promise<T> {
-    if (call.identity.former) return this.#claimAndRun(await withExistingRecord(call), work);
-    const recovery = call.options.steps?.recovery;
-    if (recovery && recovery.id !== call.identity.id)
-      throw new LockConfigInvalidError(
-        `The stored arguments of "${recovery.call.key}" now give the key "${call.identity.key}", so nothing ran. Restore the key ` +
-          'of the method until the call is finished.',
-      );
-    const earlierEndings = this.#leases.earlierEndings(call.identity.id);
-    if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
-    const { transactions } = call.store;
-    if (transactions && call.options.transactional?.claim === 'inside')
-      return execute(call, () => new TransactionWithClaim(call, transactions).run(work));
-    const claiming = new Claiming(call);
-    const first = await claiming.sendOnce();
-    const outcome = first?.kind === 'done' ? first : await claiming.sendUntilDecided(first);
-    if (outcome.kind === 'owned')
-      return execute(call, () => new ClaimedWork(call, outcome.record).run(work), outcome.record);
-    this.#leases.noteDone(call);
-    call.emit({ type: 'replayed', waitedMs: claiming.waitedMs });
-    return replay(call, outcome.result);
-  }
-
   #callOf<T>(key: string | IdempotentCall, options: RunOnceOptions<T> = {}): RunOnceCall<T> {
     const resolved = resolveOptions(options, this.#defaults, this.#store);
     const run = currentExecution()?.scheduledRun;
@@ -535,24 +517,4 @@ function savedOutcome(
 
 function viewOf({ result, fingerprint: _, ...record }: StoredRecord): RecordView {
   return { ...record, outcome: result?.outcome ?? null, resultBytes: Buffer.byteLength(result?.body ?? '') };
-}
-
-/**
- * Runs `onCrash`, the lock of `around` and the body in one `Execution`, so that a shutdown treats them as one admitted
- * call.
- */
-async function execute<T>(call: RunOnceCall<T>, run: () => Promise<T>, record?: OwnedRecord): Promise<T> {
-  const lease = { clock: call.clock, ttlMs: call.options.leaseMs };
-  const execution = new Execution(call.graceOver, ({ reason }) => record?.lose(reason), lease);
-  execution.recordId = call.identity.id;
-  try {
-    const value = await execution.enter(run);
-    call.lifecycle.noteEffects('idempotent');
-    return value;
-  } catch (error) {
-    if (!didNotRun(error)) call.lifecycle.noteEffects('idempotent');
-    throw error;
-  } finally {
-    execution.end();
-  }
 }

@@ -66,6 +66,8 @@ export {
   type ResultClass,
   type ResultClasses,
 } from './serialization/typed-json.js';
+export { AttemptBody } from './claims/attempt-body.js';
+export type { Claim, Procedure } from './claims/claimed-attempt.js';
 export { withRespelledIds } from './records/id-spellings.js';
 export {
   attemptForAccessor,

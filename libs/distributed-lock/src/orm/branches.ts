@@ -1,7 +1,8 @@
 // Tracks the work of `@Transactional()` calls in the async context. When one branch of a `Promise.all()` fails, the
 // others still run after the rollback. Under a lock or in an idempotent call, their writes must not commit.
 
-import { AsyncContext, Body, contextChain, contextLeases, OutsideTransactionError } from '../core/index.js';
+import { AsyncContext, contextChain, contextLeases, OutsideTransactionError } from '../core/index.js';
+import { AttemptBody } from '../idempotency/index.js';
 import type { TransactionScope } from './transaction-scope.js';
 
 /** The work of a transaction or a savepoint. */
@@ -78,5 +79,5 @@ function isGuarded(work: Work<unknown>): boolean {
 }
 
 function isProtected(): boolean {
-  return contextLeases().length > 0 || contextChain.parts.some((part) => part instanceof Body);
+  return contextLeases().length > 0 || contextChain.parts.some((part) => part instanceof AttemptBody);
 }

@@ -42,6 +42,8 @@ export class Execution {
   scheduledRun: ScheduledRun | undefined;
   /** The record of the innermost idempotent call that this work is part of. */
   recordId: string | undefined;
+  /** True if a write of this work may have been committed without a response, or its work may still run. See `markOutcomeUnknown()`. */
+  hasUnknownEffect = false;
   readonly #ownsJob: boolean;
   #running = 0;
   #wasCutShort = false;

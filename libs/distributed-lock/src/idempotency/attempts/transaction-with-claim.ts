@@ -1,5 +1,5 @@
 // Runs a call with `transactional: { claim: 'inside' }`: one transaction claims the record, runs the work, and
-// completes the record. `IdempotencyService` calls it. claim-loop.ts lists the steps.
+// completes the record. claim-run-settle.ts calls it. claim-loop.ts lists the steps.
 
 import {
   Backoff,
@@ -11,7 +11,8 @@ import {
   withinTime,
   type LossReason,
 } from '../../core/index.js';
-import { ClaimedAttempt } from '../claims/claimed-attempt.js';
+import { AttemptBody } from '../claims/attempt-body.js';
+import { ClaimedAttempt, type Claim, type Procedure } from '../claims/claimed-attempt.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
 import {
   claimUnconfirmed,
@@ -30,7 +31,14 @@ import {
   type StoredResult,
 } from '../store/idempotency-store.js';
 import { claimUntilDecided } from '../claims/claim-loop.js';
-import { abandoned, crashVerdict, doneWith, failedWith, runBody, reportFailure } from './claimed-work.js';
+import {
+  abandoned,
+  crashVerdict,
+  doneWith,
+  failedWith,
+  reportFailure,
+  UNCOUNTED_LAPSE,
+} from './record-endings.js';
 import {
   requireClaimResponse,
   CLAIM_BACKOFF,
@@ -42,36 +50,42 @@ import {
 import { matchesRequest, sendClaim } from '../claims/record-matching.js';
 import { replay } from './results.js';
 
+type RunWork<T> = (attempt: ClaimedAttempt) => Promise<T>;
+
 /**
  * A crash rolls back the claim too, so the record needs no lease. Other connections cannot see it before the commit.
  */
-export class TransactionWithClaim<T> {
+export class TransactionWithClaim<T> implements Claim<T> {
   /** The attempt of the latest transaction. Undefined until its claim is granted. */
   #attempt: UnleasedAttempt<T> | undefined;
+  /** The latest run of the work. The promise settles after its commit or rollback. */
   #running: Promise<T> | undefined;
-  /** Set once the transaction is committed. A later failure in `around` is ignored. */
+  /** Set once the transaction is committed. A later failure of the procedure is ignored. */
   #committed: { readonly value: T } | undefined;
   readonly #startedAtMs: number;
 
-  constructor(
-    private readonly call: RunOnceCall<T>,
-    private readonly transactions: RecordTransactions,
-  ) {
+  constructor(private readonly call: RunOnceCall<T>) {
     this.#startedAtMs = call.clock.monotonicMs();
   }
 
-  /** Reads the record first, since a replay needs neither `around` nor a transaction. */
-  async run(work: IdempotentWork<T>): Promise<T> {
+  /** Reads the record first, since a replay needs neither a lock nor a transaction. */
+  async runAndSettle(procedure: Procedure<T>): Promise<T> {
     const earlier = await this.#readRecord();
     if (earlier && isOtherRequest(earlier, this.call)) throw keyReused(this.call);
     if (earlier?.result) return this.#replay(earlier.result);
     try {
-      const value = await this.call.options.runAround(() => (this.#running = this.#runAndCommit(work)));
-      return this.#running ? await this.#running : value; // `around` may have dropped the error of the work.
+      const value = await procedure.proceed(this);
+      if (this.#running) return await this.#running; // The procedure may have dropped the error of the work.
+      return procedure.onSkipped ? procedure.onSkipped(value) : value;
     } catch (error) {
       if (!this.#committed) throw error;
       return this.#committed.value;
     }
+  }
+
+  run(work: IdempotentWork<T>, beginsWithOneCall?: boolean): Promise<T> {
+    const runWork: RunWork<T> = (attempt) => AttemptBody.run(this.call, attempt, work, beginsWithOneCall);
+    return (this.#running = this.#transactUntilDecided(runWork));
   }
 
   async #readRecord(): Promise<StoredRecord | null> {
@@ -83,33 +97,29 @@ export class TransactionWithClaim<T> {
     }
   }
 
-  async #runAndCommit(work: IdempotentWork<T>): Promise<T> {
-    const value = await this.#transactUntilDecided(work);
+  /** The record of a concurrent transaction cannot be read before its commit. So this polls by repeating the claim. */
+  async #transactUntilDecided(work: RunWork<T>): Promise<T> {
+    const { call } = this;
+    const { waitMs } = call.options;
+    const backoff = new Backoff(CLAIM_BACKOFF);
+    const decision = await claimUntilDecided(call, await this.#transact(work), {
+      claim: () => this.#transact(work),
+      waitForOwner: () => pausedBefore(this.#startedAtMs + waitMs, backoff.nextMs(), call),
+      waitedMs: () => Math.min(waitMs, this.#elapsedMs),
+    });
+    const value = decision.kind === 'done' ? await this.#replay(decision.result) : this.#committedValue();
     this.#committed = { value };
     return value;
   }
 
-  /** The record of a concurrent transaction cannot be read before its commit. So this polls by repeating the claim. */
-  async #transactUntilDecided(work: IdempotentWork<T>): Promise<T> {
-    const { call } = this;
-    const { waitMs } = call.options;
-    const backoff = new Backoff(CLAIM_BACKOFF);
-    return claimUntilDecided<T>(call, await this.#transact(work), {
-      claim: () => this.#transact(work),
-      waitForOwner: () => pausedBefore(this.#startedAtMs + waitMs, backoff.nextMs(), call),
-      waitedMs: () => Math.min(waitMs, this.#elapsedMs),
-      outcomeOf: (decision) =>
-        decision.kind === 'done' ? this.#replay(decision.result) : this.#committedValue(),
-    });
-  }
-
-  async #transact(work: IdempotentWork<T>): Promise<ClaimAnswer> {
+  async #transact(work: RunWork<T>): Promise<ClaimAnswer> {
     const { call } = this;
     const claim = claimBy(newOwnerId(), call);
+    const transactions = call.store.transactions as RecordTransactions; // checked with the options
     this.#attempt = undefined;
     try {
       const response = await sendClaim(call, claim, commandTimeoutMs(call.options.leaseMs), (one) =>
-        this.transactions.claimWithin(one, call.options.transactional?.isolation, (claimed, manager) => {
+        transactions.claimWithin(one, call.options.transactional?.isolation, (claimed, manager) => {
           this.#attempt = new UnleasedAttempt(call, claim.ownerId, claimed, manager);
           emitClaimed(call, claimed);
           return this.#attempt.run(work);
@@ -204,14 +214,14 @@ class UnleasedAttempt<T> extends ClaimedAttempt {
     this.#terminated.abort(leaseLost(this.call, this.attempt, { reason }));
   }
 
-  async run(work: IdempotentWork<T>): Promise<RecordEnding> {
+  async run(work: RunWork<T>): Promise<RecordEnding> {
     const verdict = await crashVerdict(this.call, this);
     if (verdict === 'reject') {
       this.rejected = true;
       return abandoned(this.call);
     }
     this.#hasBegun = verdict === 'rerun';
-    this.value = verdict === 'rerun' ? await runBody(this.call, this, work) : verdict.completed;
+    this.value = verdict === 'rerun' ? await work(this) : verdict.completed;
     const ending = await doneWith(this.call, this.value);
     this.mayBeCommitted = true;
     return ending;
@@ -219,7 +229,7 @@ class UnleasedAttempt<T> extends ClaimedAttempt {
 
   /** If the work has not started, the `onCrash` hook has failed. The next retry calls it again. */
   async endingAfter(error: unknown): Promise<RecordEnding> {
-    return this.#hasBegun ? failedWith(this.call, error, this) : { kind: 'lapsed', countsAttempt: false };
+    return this.#hasBegun ? failedWith(this.call, error, this) : UNCOUNTED_LAPSE;
   }
 }
 

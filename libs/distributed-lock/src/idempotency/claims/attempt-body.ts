@@ -1,12 +1,120 @@
-// The running work of an idempotent call, as the async context shows it.
+// Runs the work of one attempt, and is its entry in the async context. It decides whether an error that leaves the work
+// may still report `not-started`. See docs/adr/0026-one-life-cycle.md.
 
-import { Body } from '../../core/index.js';
-import type { Attempt } from '../options/idempotency-options.js';
-import type { AttemptSteps } from './claimed-attempt.js';
+import {
+  didNotRun,
+  errorOfIdempotentWork,
+  Execution,
+  hasCode,
+  isLockError,
+  nextSequenceNumber,
+  startsWithOneCall,
+  warn,
+  WarnOnce,
+} from '../../core/index.js';
+import type { IdempotentWork } from '../options/idempotency-options.js';
+import { leaseLost, notAdmitted } from '../outcomes/idempotency-errors.js';
+import { UndoneError } from '../outcomes/undone-error.js';
+import type { AttemptSteps, ClaimedAttempt } from './claimed-attempt.js';
+import type { RunOnceCall } from './owned-record.js';
 
-export class AttemptBody extends Body {
-  attempt: Attempt | undefined;
-  steps: AttemptSteps | undefined;
+/** The labels that have had their warning. Their number is limited, because labels may come from data. */
+const warnedOfSource = new WarnOnce(100);
+
+/** The running work. It passes `not-started` on only if it has had no effect. Otherwise the outcome becomes `unknown`. */
+export class AttemptBody extends Execution {
+  /** True if a nested call failed after the grace period. The result is then incomplete, even if the work caught the error. */
+  #wasInterrupted = false;
+  /** The sequence number at the work's first `await`. */
+  #yieldedAt = Infinity;
+  #nestedCalls = 0;
+  /** The errors of the nested calls that did not start. */
+  #rejections: unknown[] | undefined;
+  /** The error of a nested call that the work made before its first `await`. */
+  #errorOfImmediateCall: unknown;
+
+  /**
+   * Runs `work` in a new body.
+   *
+   * @param beginsWithOneCall whether the user's source begins with one call and nothing else. Default: read from `work`
+   * @throws {ShuttingDownError} the grace period of a shutdown is over; `work` did not run
+   */
+  static run<T>(
+    call: RunOnceCall,
+    attempt: ClaimedAttempt,
+    work: IdempotentWork<T>,
+    beginsWithOneCall: boolean | undefined,
+  ): Promise<T> {
+    if (call.graceOver.aborted) return Promise.reject(notAdmitted(call));
+    return new AttemptBody(call, attempt).#runWork(work, beginsWithOneCall);
+  }
+
+  private constructor(
+    private readonly call: RunOnceCall,
+    readonly attempt: ClaimedAttempt,
+  ) {
+    super(call.graceOver, ({ reason }) => attempt.lose(reason));
+  }
+
+  get steps(): AttemptSteps | undefined {
+    return this.attempt.steps;
+  }
+
   /** True for a method with `recover`. */
-  isRecoverable = false;
+  get isRecoverable(): boolean {
+    return this.call.options.steps?.isRecoverable ?? false;
+  }
+
+  async #runWork<T>(work: IdempotentWork<T>, beginsWithOneCall: boolean | undefined): Promise<T> {
+    const { call, attempt, steps } = this;
+    let value: T;
+    try {
+      const result = this.run(() => (steps ? steps.around(() => work(attempt)) : work(attempt)));
+      this.#yieldedAt = nextSequenceNumber();
+      value = await result;
+    } catch (error) {
+      if (error instanceof UndoneError) throw error.cause;
+      const showsOneCall = (): boolean =>
+        beginsWithOneCall ?? startsWithOneCall(Function.prototype.toString.call(work));
+      throw this.#hadNoEffect(error, showsOneCall) ? error : errorOfIdempotentWork(error);
+    } finally {
+      this.end();
+      attempt.hasUnknownEffect ||= this.hasUnknownEffect;
+    }
+    if (this.#wasInterrupted) throw leaseLost(call, attempt.attempt, { reason: 'session-ended', value });
+    return value;
+  }
+
+  override beginNestedCall(): (error: unknown) => void {
+    this.#nestedCalls += 1;
+    const isImmediate = this.#yieldedAt === Infinity;
+    return (error) => {
+      if (isImmediate) this.#errorOfImmediateCall = error;
+      if (didNotRun(error)) (this.#rejections ??= []).push(error);
+      this.#wasInterrupted ||= this.isCutShort;
+    };
+  }
+
+  #hadNoEffect(error: unknown, sourceShowsOneCall: () => boolean): boolean {
+    const { options, strict, identity } = this.call;
+    const onlyDelegates = options.onlyDelegates ?? (strict.has('OUTCOME_FROM_SOURCE') ? false : undefined);
+    if (!isLockError(error) || !didNotRun(error) || onlyDelegates === false) return false;
+    const rejections = this.#rejections ?? [];
+    // A nested call that has run, or is still pending, is an effect.
+    if (rejections.length < this.#nestedCalls) return false;
+    const wasImmediate =
+      this.#nestedCalls === 0
+        ? error.predates?.(this.#yieldedAt) // a decorator rejected the arguments before it called a service
+        : this.#nestedCalls === 1 && error === this.#errorOfImmediateCall;
+    // Any other error comes from a call that was not counted, as behind a queue. Further calls may have run there.
+    if (onlyDelegates)
+      return (
+        wasImmediate ||
+        rejections.includes(error) ||
+        hasCode(error, 'LOCK_KEY_INVALID', 'IDEMPOTENCY_KEY_INVALID')
+      );
+    if (!wasImmediate || !sourceShowsOneCall()) return false;
+    if (warnedOfSource.isFirst(identity.label)) warn('OUTCOME_FROM_SOURCE', { call: identity.label });
+    return true;
+  }
 }

@@ -7,7 +7,7 @@
 //    ../store/idempotency-store.ts.
 // 2. Correct the response if the request has several fingerprints (record-matching.ts).
 // 3. Act on the response:
-//    - `claimed`: this call owns the record, and runs the work (claimed-work.ts).
+//    - `claimed`: this call owns the record, and runs the work (claim-run-settle.ts).
 //    - `done`: replay the stored result.
 //    - `mismatch`: the key was used for another request. Throw `IDEMPOTENCY_KEY_REUSED`.
 //    - `abandoned`: an attempt crashed, and may not be repeated. Throw `IDEMPOTENCY_OUTCOME_UNKNOWN`.
@@ -37,17 +37,17 @@ import type { RunOnceCall } from './owned-record.js';
 import { inProgress, keyReused, outcomeUnknown } from '../outcomes/idempotency-errors.js';
 import type { ClaimAnswer } from '../store/idempotency-store.js';
 
-type Decision = Extract<ClaimAnswer, { readonly kind: 'claimed' | 'done' }>;
+/** `claimed`: this call must run the work. `done`: another call has completed it. */
+export type Decision = Extract<ClaimAnswer, { readonly kind: 'claimed' | 'done' }>;
 
 /** What differs between a claim with a lease and a claim inside a transaction. */
-interface ClaimStrategy<Outcome> {
+interface ClaimStrategy {
   /** Steps 1 and 2. */
   claim(): Promise<ClaimAnswer>;
   /** Resolves with false if the call may not wait any longer. */
   waitForOwner(): Promise<boolean>;
   /** The wait that `IdempotencyInProgressError` reports. */
   waitedMs(): number;
-  outcomeOf(decision: Decision): Outcome | Promise<Outcome>;
 }
 
 /**
@@ -56,16 +56,16 @@ interface ClaimStrategy<Outcome> {
  * @param first the response to the first claim
  * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError | StoreUnavailableError}
  */
-export async function claimUntilDecided<Outcome>(
+export async function claimUntilDecided(
   call: RunOnceCall,
   first: ClaimAnswer,
-  strategy: ClaimStrategy<Outcome>,
-): Promise<Outcome> {
+  strategy: ClaimStrategy,
+): Promise<Decision> {
   for (let response = first; ; response = await strategy.claim()) {
     switch (response.kind) {
       case 'claimed':
       case 'done':
-        return strategy.outcomeOf(response);
+        return response;
       case 'mismatch':
         throw keyReused(call);
       case 'abandoned':

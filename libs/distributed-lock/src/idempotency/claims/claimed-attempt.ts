@@ -1,13 +1,33 @@
 // The base of the `Attempt` that the work receives after a granted claim. `OwnedRecord` adds a lease, and
 // `UnleasedAttempt` a transaction.
 
-import { LockConfigInvalidError, warnDeprecated } from '../../core/index.js';
-import type { Attempt } from '../options/idempotency-options.js';
+import { LockConfigInvalidError, warnDeprecated, type LossReason } from '../../core/index.js';
+import type { Attempt, IdempotentWork } from '../options/idempotency-options.js';
 import type { Claimed, RecordOwner } from '../store/idempotency-store.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
+/** The right to run the work of a call, which its {@link Procedure} gets. */
+export interface Claim<T> {
+  /**
+   * Runs the work as an attempt. A retry decorator may call it again.
+   *
+   * @param beginsWithOneCall whether the user's source begins with one call and nothing else. Default: read from `work`
+   */
+  run(work: IdempotentWork<T>, beginsWithOneCall?: boolean): Promise<T>;
+}
+
+/** What a call does between the claim and the settlement of its record. `runOnce()` and `@Idempotent` each have one. */
+export interface Procedure<T> {
+  /** Does what surrounds the work, such as taking a lock, and calls `claim.run()`. It may skip the work, or drop its error. */
+  proceed(claim: Claim<T>): Promise<T> | T;
+  /** Converts the result of `proceed()` if the work has not begun. That result is returned, and not stored. */
+  onSkipped?(value: T): T;
+}
+
 /** The members of an attempt that belong to its steps. */
 export interface AttemptSteps extends Pick<Attempt, 'resumed' | 'step' | 'transaction'> {
+  /** Runs the work, and waits for the steps and transactions that it has not awaited. */
+  around<T>(work: () => Promise<T> | T): Promise<T>;
   /** @param table returns the table that a statement of the work writes, if any */
   noteWrite(table: () => string | undefined): void;
 }
@@ -25,6 +45,8 @@ export abstract class ClaimedAttempt implements Attempt, RecordOwner {
   abstract readonly manager: unknown;
   /** Undefined if the work cannot have steps. */
   steps: AttemptSteps | undefined;
+  /** True if a COMMIT of the work got no response, so its writes may or may not be stored. */
+  hasUnknownEffect = false;
 
   constructor(
     { id, key }: RecordIdentity,
@@ -39,6 +61,9 @@ export abstract class ClaimedAttempt implements Attempt, RecordOwner {
   }
 
   abstract assertOwned(): void;
+
+  /** Gives up the record, because the work was terminated. */
+  abstract lose(reason: LossReason): void;
 
   get resumed(): boolean {
     return this.steps?.resumed ?? false;

@@ -1,5 +1,5 @@
 // Claims the record of a call with a lease, before the work starts, and waits for a concurrent attempt.
-// `IdempotencyService` calls it. claim-loop.ts lists the steps.
+// claim-run-settle.ts calls it. claim-loop.ts lists the steps.
 
 import {
   Backoff,
@@ -23,15 +23,9 @@ import {
   type Claimed,
   type RecordClaim,
   type StoredRecord,
-  type StoredResult,
 } from '../store/idempotency-store.js';
-import { claimUntilDecided } from './claim-loop.js';
+import { claimUntilDecided, type Decision } from './claim-loop.js';
 import { sendClaim } from './record-matching.js';
-
-/** `owned`: this call must run the work. `done`: another call has completed it. */
-export type ClaimOutcome =
-  | { readonly kind: 'owned'; readonly record: OwnedRecord }
-  | { readonly kind: 'done'; readonly result: StoredResult };
 
 export class Claiming {
   readonly #startedAtMs: number;
@@ -50,7 +44,7 @@ export class Claiming {
   }
 
   /**
-   * Queues one claim. The response is not validated yet.
+   * Queues one claim. Pass its response to {@link decide}.
    *
    * Not async: with AsyncLocalStorage in use, every promise costs time, and a replay needs only this one.
    *
@@ -79,23 +73,26 @@ export class Claiming {
   }
 
   /**
-   * Repeats the claim while another attempt is running, for up to `waitMs`.
+   * Returns the first response if it decides the call. While another attempt is running, this repeats the claim for up to
+   * `waitMs`, and returns a promise.
    *
-   * @param first the response to the first claim
    * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError | StoreUnavailableError}
    */
-  sendUntilDecided(first: ClaimAnswer | undefined): Promise<ClaimOutcome> {
+  decide(response: ClaimAnswer | undefined): Decision | Promise<Decision> {
     const { call } = this;
-    return claimUntilDecided<ClaimOutcome>(call, this.#checked(first), {
+    const first = this.#checked(response);
+    if (first.kind === 'claimed' || first.kind === 'done') return first;
+    return claimUntilDecided(call, first, {
       claim: async () => this.#checked(await this.sendOnce()),
       waitForOwner: () => endsWithin(call, call.options.waitMs - this.waitedMs),
       waitedMs: () => this.waitedMs,
-      outcomeOf: (decision) => {
-        if (decision.kind === 'done') return decision;
-        emitClaimed(call, decision);
-        return { kind: 'owned', record: new OwnedRecord(call, this.#ownerId, decision, this.#sentAt) };
-      },
     });
+  }
+
+  /** Starts the lease on the record that the latest claim was granted. */
+  own(claimed: Claimed): OwnedRecord {
+    emitClaimed(this.call, claimed);
+    return new OwnedRecord(this.call, this.#ownerId, claimed, this.#sentAt);
   }
 
   #checked(response: ClaimAnswer | undefined): ClaimAnswer {
@@ -173,10 +170,11 @@ export function emitClaimed({ emit, local }: RunOnceCall, claimed: Claimed): voi
   emit({ type: 'claimed', attempt, fence, takenOver, ...(changedRequest && { changedRequest }) });
 }
 
+const RESPONSE_KINDS = ['claimed', 'running', 'done', 'abandoned', 'mismatch'];
+
 /** @throws {TypeError} the response violates the `IdempotencyStore` interface, which counts as no response */
 export function requireClaimResponse(response: ClaimAnswer | undefined): ClaimAnswer {
-  const kinds = ['claimed', 'running', 'done', 'abandoned', 'mismatch'];
-  if (!response || !kinds.includes(response.kind))
+  if (!response || !RESPONSE_KINDS.includes(response.kind))
     throw new TypeError('The store returned an invalid response to the claim.');
   if (response.kind !== 'claimed') return response;
   if (Number.isSafeInteger(response.fence) && Number.isSafeInteger(response.attempt)) return response;

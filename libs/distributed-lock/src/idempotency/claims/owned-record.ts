@@ -61,6 +61,8 @@ export interface RunOnceCall<T = unknown> {
 export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwner {
   /** Set when the transaction of the work has begun. */
   manager: unknown;
+  /** True if the record is settled after the call has returned, when an enclosing transaction ends. */
+  isDeferred = false;
   readonly #lease: LeaseMonitor;
   /** Created when `signal` is first read, which is rare. */
   #lost: AbortController | undefined;

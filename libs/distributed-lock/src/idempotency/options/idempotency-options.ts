@@ -95,7 +95,7 @@ type NoInferring<T> = [T][T extends unknown ? 0 : never];
 export interface RunOnceOptions<T> extends IdempotencyDefaults {
   /** @internal Set by `@Idempotent`. A method without `@CurrentAttempt()` cannot have steps. */
   readonly steps?: MethodWithSteps | 'forbidden' | undefined;
-  /** @internal The lock that `around` acquires. */
+  /** @internal The lock that the call acquires after its claim, if the two can share their round trips. */
   readonly pairedLock?: PairedLock | undefined;
   /**
    * Identifies the payload: `fingerprintOf(data)`, or any string. A retry with a different fingerprint is
@@ -248,8 +248,6 @@ export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
   readonly steps: MethodWithSteps | undefined;
   /** How long the store retains a record without a result after its lease has expired. */
   readonly keepMs: number;
-  /** The option `around`, or a function that only calls the work. */
-  runAround(work: () => Promise<T>): Promise<T>;
 }
 
 const DAY_MS = 24 * 60 * 60 * 1_000;
@@ -338,12 +336,7 @@ export function resolveOptions<T>(
     pairedLock: options.pairedLock,
     allowsSteps: options.steps !== 'forbidden' && !options.transactional,
     steps: options.steps === 'forbidden' ? undefined : options.steps,
-    runAround: options.around ?? withNothingAround,
   };
-}
-
-function withNothingAround<T>(work: () => Promise<T>): Promise<T> {
-  return work();
 }
 
 /** The defaults of an application, and those of the library where it has none. */

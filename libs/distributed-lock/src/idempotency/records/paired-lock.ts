@@ -25,10 +25,10 @@ export interface PendingCompletion extends RecordCompletion {
  * No user code may run between the record and the lock. See docs/adr/0035-record-and-lock-share-their-round-trips.md.
  */
 export class PairedLock {
-  /** Set while the work may complete its record with the release. */
+  /** Encodes the result, so that one command stores it and releases the lock. Undefined before the work, and after `cancel()`. */
   prepareCompletion: ((value: unknown) => Promise<PendingCompletion> | undefined) | undefined;
   #hasSentClaim = false;
-  /** The timeout of the record's commands. Its lease outlasts a pause of the renewals that is this long. */
+  /** The timeout of the record's commands. Renewals may pause for this long without the record's lease expiring. */
   #recordTimeoutMs = 0;
   #cancelAcquisition: (() => void) | undefined;
   #lease: Lease | undefined;
@@ -86,7 +86,7 @@ export class PairedLock {
     });
   }
 
-  /** Releases a grant that no call has adopted. A release that is still to come no longer touches the record. */
+  /** Releases the lock if it was acquired with the claim and never used. A later release no longer completes the record. */
   cancel(): void {
     this.#cancelAcquisition?.();
     if (this.#lease) this.#lease.hold.releaseCommand = undefined;
@@ -94,7 +94,7 @@ export class PairedLock {
   }
 }
 
-/** A separate claim can return before the paired one of an earlier call. It must not take that call's grant, and so run first. */
+/** Makes a call with a separate claim wait for an earlier call with a paired one. Otherwise it could take that call's lock, and run first. */
 async function inOrder(response: ClaimAnswer, earlierCall: Promise<void> | undefined): Promise<ClaimAnswer> {
   if (response.kind === 'claimed') await earlierCall;
   return response;

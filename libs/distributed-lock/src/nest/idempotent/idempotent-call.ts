@@ -1,26 +1,20 @@
-// Runs the claim stage of an `@Idempotent` method, by passing the call to `IdempotencyService.runOnce()`. The decorator
+// Runs the claim stage of an `@Idempotent` method, by passing the call to `IdempotencyService`. The decorator
 // in idempotent.ts creates one `IdempotentMethodCall` for each call.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { isObservable, lastValueFrom } from 'rxjs';
 
-import {
-  Body,
-  currentExecution,
-  isLockError,
-  LockConfigInvalidError,
-  WarnOnce,
-  warn,
-  type LockError,
-} from '../../core/index.js';
+import { isLockError, LockConfigInvalidError, WarnOnce, warn, type LockError } from '../../core/index.js';
 import {
   isRetryableBusyLock,
   knownClassesOf,
   ON_CRASH_RULE,
   type Attempt,
+  type Claim,
   type FinalErrors,
   type PairedLock,
+  type Procedure,
   type RunOnceOptions,
 } from '../../idempotency/index.js';
 import { markRetryWithSameKey } from '../errors/lock-problem.js';
@@ -33,6 +27,7 @@ import { splitExchange, type HttpExchange } from '../requests/http-request.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 import { UnparsedBody } from '../requests/unparsed-body.js';
 import { objectTypesOf } from '../transports/graphql.js';
+import type { IncomingCall } from '../transports/transport.js';
 import { pairedLockOf } from './adjacent-lock.js';
 import { CallIdentity } from './call-identity.js';
 import { finalErrorsOfRoute } from './http-failure.js';
@@ -46,18 +41,22 @@ type Options = RunOnceOptions<unknown>;
  * How long a request retries its claim after a dropped store connection, although it does not wait for a duplicate.
  */
 const REQUEST_RETRY_MS = 1_000;
+/** How long a retry waits if the work is done and its response has not been stored yet. */
+const MAX_PENDING_WAIT_MS = 2_000;
+const POLL_INTERVAL_MS = 50;
 
 /**
  * One call of an `@Idempotent` method: finds its key, claims the record, and either runs the method or replays the
  * stored result.
  */
-export class IdempotentMethodCall {
+export class IdempotentMethodCall implements Procedure<unknown> {
   readonly #args: readonly unknown[];
   readonly #exchange: HttpExchange | undefined;
-  /** Set when the call has reached the method, with every lock held. */
-  #runMethod: (attempt: Attempt) => unknown = () => undefined;
-  /** A lock stayed busy, and its `onBusy` has supplied the result. */
-  #wasSkipped = false;
+  #pairedLock: PairedLock | undefined;
+  /** Set for an HTTP request. */
+  #recorder: ResponseRecorder | undefined;
+  /** Set if the result needs a conversion before it is stored, as on gRPC. */
+  #toStorable: IncomingCall['toStorable'];
   /** Set if the request has a body that is missing from its fingerprint. */
   #unparsedBody: UnparsedBody | undefined;
 
@@ -84,73 +83,87 @@ export class IdempotentMethodCall {
       inspection && (await inspection),
     );
     if (isBoundToCredentials) warnOfUnnamedCaller(method);
-    const pairedLock = pairedLockOf(this.call, this.#args, locksFor(method, self), app.service);
+    const locks = locksFor(method, self);
+    this.#pairedLock = pairedLockOf(this.call, this.#args, locks, app.service);
+    this.#toStorable = identity.handled?.toStorable;
+    const recorder = (this.#recorder =
+      this.#exchange &&
+      new ResponseRecorder(this.#exchange.response, method, app.finalResults, {
+        reader: readerOf(method, app, this.#exchange.request),
+        takesResponse: this.#args.includes(this.#exchange.response),
+        late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locks)),
+      }));
     // Uses Object.assign(), because V8 is several times slower at a spread with further properties after it.
-    const optionsWith = (classes: Options['classes'], finalErrors: FinalErrors): Options =>
-      Object.assign<Options, object, Options>({}, method.options, {
-        classes,
-        finalErrors,
-        steps: steps ?? 'forbidden',
-        waitMs: steps?.recovery ? 0 : (method.options.waitMs ?? (failsFast ? 0 : undefined)),
-        minRetryMs: failsFast && method.options.waitMs === undefined ? REQUEST_RETRY_MS : 0,
-        fingerprint,
-        equivalentFingerprints,
-        comparesAllVersions: this.#exchange && mayHaveUploads(method, this.#exchange.request, this.#args),
-        around: (work) => this.#proceed(work, pairedLock),
-        pairedLock,
-      });
-    if (!this.#exchange) {
-      const finalErrors = withRejectedStreams(method.options.finalErrors);
-      const classes = isGraphQlMethod(method)
-        ? objectTypesOf(app, method.options.classes)
-        : method.options.classes;
-      const toStorable = identity.handled?.toStorable;
-      return app.service.runOnce<unknown>(call, optionsWith(classes, finalErrors), (attempt) =>
-        toStorable ? this.#work(attempt).then(toStorable) : this.#work(attempt),
-      );
-    }
-    const { request, response } = this.#exchange;
-    const recorder = new ResponseRecorder(response, method, app.finalResults, {
-      reader: readerOf(method, app, request),
-      takesResponse: this.#args.includes(response),
-      late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locksFor(method, self))),
+    const options = Object.assign<Options, object, Options>({}, method.options, {
+      classes: recorder ? recorder.classes : classesOf(method, app),
+      finalErrors: withRejectedStreams(
+        recorder ? finalErrorsOfRoute(method, recorder.finalErrors) : method.options.finalErrors,
+      ),
+      steps: steps ?? 'forbidden',
+      waitMs: steps?.recovery ? 0 : (method.options.waitMs ?? (failsFast ? 0 : undefined)),
+      minRetryMs: failsFast && method.options.waitMs === undefined ? REQUEST_RETRY_MS : 0,
+      fingerprint,
+      equivalentFingerprints,
+      comparesAllVersions: this.#exchange && mayHaveUploads(method, this.#exchange.request, this.#args),
+      pairedLock: this.#pairedLock,
     });
-    const { classes } = recorder;
-    const finalErrors = withRejectedStreams(finalErrorsOfRoute(method, recorder.finalErrors));
-    const runOnce = (): Promise<unknown> =>
-      app.service.runOnce<unknown>(call, optionsWith(classes, finalErrors), (attempt) => {
-        const handle = (): Promise<unknown> => recorder.record(attempt, this.#work(attempt));
-        return this.#unparsedBody ? this.#unparsedBody.withheldFrom(handle) : handle();
-      });
+    if (!recorder) return app.service.runProcedure(call, options, this);
     let result: unknown;
     try {
-      result = await pollWhilePending(runOnce, recorder);
+      for (let waitedMs = 0; ; waitedMs += POLL_INTERVAL_MS) {
+        result = await app.service.runProcedure(call, options, this);
+        if (!recorder.isPending(result) || waitedMs >= MAX_PENDING_WAIT_MS) break;
+        await sleep(POLL_INTERVAL_MS);
+      }
     } catch (error) {
       if (!isUnkeyed && rerunsAfterCrash(method) && isRetryableBusyLock(error))
         inviteRetry(method, error as LockError);
       throw error;
     }
-    return this.#wasSkipped ? result : recorder.respond(result);
+    return result instanceof Fallback ? result.value : recorder.respond(result);
   }
 
-  /** Runs the stages after the claim, such as a lock. `work` runs when they reach the method body. */
-  #proceed(work: () => Promise<unknown>, pairedLock: PairedLock | undefined): Promise<unknown> {
-    this.#wasSkipped = true;
-    const guardedWork = guardsRetries(this.call) ? untilOutcomeIsUnknown(work) : work;
-    const runBody: BodyRunner['runBody'] = (runMethod) => {
-      this.#wasSkipped = false;
-      this.#runMethod = runMethod;
-      this.#unparsedBody?.requireUnread(); // it may have arrived while the call waited
-      return guardedWork();
+  /** Runs the stages after the claim, such as a lock. The last of them passes the method's body. */
+  proceed(granted: Claim<unknown>): unknown {
+    const claim = guardsRetries(this.call) ? untilOutcomeIsUnknown(granted) : granted;
+    const unparsed = this.#unparsedBody;
+    const runBody: BodyRunner['runBody'] = (body) => {
+      unparsed?.requireUnread(); // it may have arrived while the call waited
+      const work = (attempt: Attempt): Promise<unknown> => this.#resultToStore(body, attempt);
+      return claim.run(
+        unparsed ? (attempt) => unparsed.withheldFrom(() => work(attempt)) : work,
+        this.call.method.startsWithOneCall,
+      );
     };
-    return Promise.resolve(this.call.proceed(this.#args, { runBody, pairedLock }));
+    return this.call.proceed(this.#args, { runBody, pairedLock: this.#pairedLock });
   }
 
-  async #work(attempt: Attempt): Promise<unknown> {
-    const body = currentExecution();
-    if (body instanceof Body) body.startsWithOneCall = () => this.call.method.startsWithOneCall;
-    return oneValueOf(await this.#runMethod(attempt), this.call.method.label, this.#exchange !== undefined);
+  onSkipped(value: unknown): unknown {
+    return this.#recorder ? new Fallback(value) : value;
   }
+
+  /** Runs the method's body, and returns what the record stores for its result. */
+  async #resultToStore(body: (attempt: Attempt) => unknown, attempt: Attempt): Promise<unknown> {
+    const recorder = this.#recorder;
+    recorder?.begin(attempt);
+    let value = await body(attempt);
+    // Over HTTP an Observable becomes its last value, because that is what Nest sends.
+    if (recorder && isObservable(value)) value = await lastValueFrom(value, { defaultValue: undefined });
+    else rejectStream(value, this.call.method.label);
+    if (recorder) return recorder.record(value);
+    return this.#toStorable ? this.#toStorable(value) : value;
+  }
+}
+
+/** The result of a request whose handler did not run, such as that of `onBusy`. It is neither stored nor marked as a replay. */
+class Fallback {
+  constructor(readonly value: unknown) {}
+}
+
+/** The classes that the result of a method may contain, if it is no HTTP route. */
+function classesOf(method: IdempotentMethod, app: AppIdempotency): Options['classes'] {
+  const { classes } = method.options;
+  return isGraphQlMethod(method) ? objectTypesOf(app, classes) : classes;
 }
 
 /**
@@ -165,17 +178,19 @@ function rerunsAfterCrash({ options }: IdempotentMethod): boolean {
   return (options.onCrash ?? ON_CRASH_RULE.default) === 'rerun';
 }
 
-/** Once `work` has failed with an unknown outcome, further calls get that error instead of running it. */
-function untilOutcomeIsUnknown(work: () => Promise<unknown>): () => Promise<unknown> {
+/** Once the work has failed with an unknown outcome, further runs get that error instead of running it. */
+function untilOutcomeIsUnknown(claim: Claim<unknown>): Claim<unknown> {
   let unknown: Error | undefined;
-  return async () => {
-    if (unknown) throw unknown;
-    try {
-      return await work();
-    } catch (error) {
-      if (isLockError(error) && error.outcome === 'unknown') unknown = error;
-      throw error;
-    }
+  return {
+    async run(...args) {
+      if (unknown) throw unknown;
+      try {
+        return await claim.run(...args);
+      } catch (error) {
+        if (isLockError(error) && error.outcome === 'unknown') unknown = error;
+        throw error;
+      }
+    },
   };
 }
 
@@ -211,21 +226,6 @@ function warnOfUnnamedCaller(method: IdempotentMethod): void {
   warn('CALLER_UNIDENTIFIED', { method: method.label });
 }
 
-/** How long a retry waits if the work is done and its response has not been stored yet. */
-const MAX_PENDING_WAIT_MS = 2_000;
-const POLL_INTERVAL_MS = 50;
-
-async function pollWhilePending(
-  runOnce: () => Promise<unknown>,
-  recorder: ResponseRecorder,
-): Promise<unknown> {
-  for (let waitedMs = 0; ; waitedMs += POLL_INTERVAL_MS) {
-    const result = await runOnce();
-    if (!recorder.isPending(result) || waitedMs >= MAX_PENDING_WAIT_MS) return result;
-    await sleep(POLL_INTERVAL_MS);
-  }
-}
-
 function idempotencyFor(method: IdempotentMethod, self: unknown): AppIdempotency {
   const app = idempotencyOf(locksFor(method, self));
   if (app) return app;
@@ -241,18 +241,15 @@ export function notConfigured({ label }: IdempotentMethod): LockConfigInvalidErr
 }
 
 /**
- * Returns the method's result, unless that is a stream. A stream does its work only when it is read, so the record
- * would be completed before the work has run.
- *
- * Over HTTP an Observable becomes its last value, because that is what Nest sends. Files and streams of bytes are allowed.
+ * Rejects a result that is a stream. It does its work only when it is read, so the record would be completed before the
+ * work has run. Files and streams of bytes are allowed.
  *
  * @throws {StreamRejectedError} says what to return instead; the method has run
  */
-function oneValueOf(value: unknown, label: string, isHttp: boolean): unknown {
-  if (typeof value !== 'object' || value === null) return value;
-  if (isHttp && isObservable(value)) return lastValueFrom(value, { defaultValue: undefined });
+function rejectStream(value: unknown, label: string): void {
+  if (typeof value !== 'object' || value === null) return;
   const isOfBytes = 'pipe' in value || 'getReader' in value;
-  if (!isObservable(value) && (!(Symbol.asyncIterator in value) || isOfBytes)) return value;
+  if (!isObservable(value) && (!(Symbol.asyncIterator in value) || isOfBytes)) return;
   throw new StreamRejectedError(
     `@Idempotent on ${label}: it returned a stream, which cannot be stored and replayed. The method has run, what it ` +
       'returned was dropped, and it does not run again for this key. Return one value, e.g. await lastValueFrom(…).',

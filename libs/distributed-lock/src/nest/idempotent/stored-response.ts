@@ -135,10 +135,18 @@ export class ResponseRecorder {
     return { ...this.method.options.classes, ...OWN_CLASSES };
   }
 
-  /** Step 1. Waits for the handler, and returns the value to store in the record. */
-  async record(attempt: Attempt, handler: Promise<unknown>): Promise<unknown> {
+  /** Call it before the handler runs. */
+  begin(attempt: Attempt): void {
     this.#attempt = attempt;
-    const { value: returned, content, failure } = await readAhead(await handler, this.#maxBytes);
+  }
+
+  /** Step 1. Returns the value to store for the handler's result, or a promise of it if that is a file or a stream. */
+  record(value: unknown): unknown {
+    if (!(value instanceof StreamableFile || value instanceof Readable)) return this.#recordRead({ value });
+    return readAhead(value, this.#maxBytes).then((read) => this.#recordRead(read));
+  }
+
+  #recordRead({ value: returned, content, failure }: ReadAhead): unknown {
     const stored = failure
       ? new UnstoredResult(`reading it failed: ${failure.message}.`)
       : this.#storedFormOf(returned, content);

@@ -1,39 +1,100 @@
-// Runs the work of a call that has claimed its record, and stores the outcome in the record. `IdempotencyService` calls
-// it after a granted claim; transaction-with-claim.ts shares the functions at the end.
+// One idempotent call from its claim to its settlement. `IdempotencyService` calls it for each admitted call.
+//
+// 1. Claim the record. If it is done, replay its result. ../claims/claim-loop.ts has the details.
+// 2. If an earlier attempt crashed, let the journal or `onCrash` decide whether the work runs again.
+// 3. Run the call's `Procedure`, which takes the locks and runs the work.
+// 4. Settle the record: store the result, or the ending that record-endings.ts chooses for the failure.
 
 import {
   didNotRun,
   errorOfStartedWork,
+  Execution,
   hasCode,
-  startsWithOneCall,
+  LockConfigInvalidError,
   warnOnce,
-  type LockError,
-  type LossReason,
   type OuterTransaction,
 } from '../../core/index.js';
-import type { SettleOutcome, OwnedRecord, RunOnceCall } from '../claims/owned-record.js';
 import { AttemptBody } from '../claims/attempt-body.js';
-import { commitUnconfirmed, leaseLost, notAdmitted, outcomeUnknown } from '../outcomes/idempotency-errors.js';
-import type {
-  Attempt,
-  CrashVerdict,
-  IdempotentWork,
-  TransactionalOptions,
-} from '../options/idempotency-options.js';
-import { FREED_AFTER_TAKEOVER, type RecordEnding, type StoredResult } from '../store/idempotency-store.js';
-import type { PendingCompletion } from '../records/paired-lock.js';
-import type { RecordCompletion } from '../store/paired-stores.js';
-import { noteBusyLock } from '../outcomes/busy-locks.js';
-import { UndoneError } from '../outcomes/undone-error.js';
-import { Steps } from '../steps/steps.js';
-import { readRecord } from '../claims/claiming.js';
+import type { Claim, Procedure } from '../claims/claimed-attempt.js';
+import { Claiming, readRecord } from '../claims/claiming.js';
+import { withExistingRecord } from '../claims/legacy-records.js';
+import type { SettleOutcome, OwnedRecord, RunOnceCall } from '../claims/owned-record.js';
 import { matchesRequest } from '../claims/record-matching.js';
-import { encodeResult, replay } from './results.js';
+import type { CrashVerdict, IdempotentWork, TransactionalOptions } from '../options/idempotency-options.js';
+import { claimUnconfirmed, commitUnconfirmed, outcomeUnknown } from '../outcomes/idempotency-errors.js';
+import type { PendingCompletion } from '../records/paired-lock.js';
+import { Steps } from '../steps/steps.js';
+import { FREED_AFTER_TAKEOVER, type RecordEnding, type StoredResult } from '../store/idempotency-store.js';
+import {
+  abandoned,
+  CRASHED,
+  crashVerdict,
+  doneWith,
+  failedWith,
+  NO_EFFECT,
+  NOT_BEGUN,
+  notDone,
+  reportFailure,
+  UNCOUNTED_LAPSE,
+  UNKNOWN_OUTCOME,
+} from './record-endings.js';
+import { replay } from './results.js';
+import { TransactionWithClaim } from './transaction-with-claim.js';
 
-export class ClaimedWork<T> {
+export async function claimRunAndSettle<T>(given: RunOnceCall<T>, procedure: Procedure<T>): Promise<T> {
+  const call = given.identity.former ? await withExistingRecord(given) : given;
+  const { identity, options, leases, lifecycle } = call;
+  requireKeyOfRecovery(call);
+  const earlierEndings = leases.earlierEndings(identity.id);
+  if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
+
+  // With `claim: 'inside'`, the transaction of the work claims the record, so there is none to own yet.
+  let record: OwnedRecord | undefined;
+  if (options.transactional?.claim !== 'inside') {
+    const claiming = new Claiming(call);
+    const deciding = claiming.decide(await claiming.sendOnce());
+    const decision = deciding instanceof Promise ? await deciding : deciding;
+    if (decision.kind === 'done') {
+      leases.noteDone(call);
+      call.emit({ type: 'replayed', waitedMs: claiming.waitedMs });
+      return replay(call, decision.result);
+    }
+    record = claiming.own(decision);
+  }
+
+  // `onCrash`, the locks and the work share one `Execution`, so that a shutdown treats them as one admitted call.
+  const lease = { clock: call.clock, ttlMs: options.leaseMs };
+  const execution = new Execution(call.graceOver, ({ reason }) => record?.lose(reason), lease);
+  execution.recordId = identity.id;
+  try {
+    const value = await execution.enter(() =>
+      (record ? new ClaimedWork(call, record) : new TransactionWithClaim(call)).runAndSettle(procedure),
+    );
+    lifecycle.noteEffects('idempotent');
+    return value;
+  } catch (error) {
+    if (!didNotRun(error)) lifecycle.noteEffects('idempotent');
+    throw error;
+  } finally {
+    if (!record?.isDeferred) record?.stop();
+    execution.end();
+  }
+}
+
+/** @throws {LockConfigInvalidError} the call is a recovery, and would claim another record than the unfinished one */
+function requireKeyOfRecovery(call: RunOnceCall): void {
+  const recovery = call.options.steps?.recovery;
+  if (recovery && recovery.id !== call.identity.id)
+    throw new LockConfigInvalidError(
+      `The stored arguments of "${recovery.call.key}" now give the key "${call.identity.key}", so nothing ran. Restore the key ` +
+        'of the method until the call is finished.',
+    );
+}
+
+/** Steps 2 to 4, for a call that owns its record under a lease. */
+class ClaimedWork<T> implements Claim<T> {
+  /** True once the work may have had an effect. */
   #hasBegun = false;
-  /** True if the record is settled later, when an enclosing transaction ends. */
-  #isDeferred = false;
   /** Set when the body has returned inside its transaction. From then on, the transaction may have been committed. */
   #mayBeCommitted = false;
   #committed: { readonly value: T } | undefined;
@@ -55,22 +116,24 @@ export class ClaimedWork<T> {
     call.onSteps?.(this.#steps);
   }
 
-  async run(work: IdempotentWork<T>): Promise<T> {
+  runAndSettle(procedure: Procedure<T>): Promise<T> {
+    const followsAttempt = this.record.takenOver || this.call.options.steps?.recovery;
+    return followsAttempt ? this.#takeOver(procedure) : this.#proceedAndSettle(procedure);
+  }
+
+  /** Step 2. If the journal has steps of this call, it continues without asking `onCrash`. */
+  async #takeOver(procedure: Procedure<T>): Promise<T> {
+    let isContinued = false;
     try {
-      const mayContinue = this.record.takenOver || this.call.options.steps?.recovery;
-      let isContinued = false;
-      try {
-        if (mayContinue && this.#steps) isContinued = await this.#steps.progress.load();
-      } catch (error) {
-        return await this.#fail(error);
-      }
-      const verdict = this.record.takenOver && !isContinued ? await this.#verdict() : 'rerun';
-      if (verdict === 'reject') return await this.#abandon();
-      if (verdict !== 'rerun') return await this.#complete(verdict.completed);
-      return await this.#runAround(work);
-    } finally {
-      if (!this.#isDeferred) this.record.stop();
+      if (this.#steps) isContinued = await this.#steps.progress.load();
+    } catch (error) {
+      return this.#fail(error);
     }
+    const verdict = this.record.takenOver && !isContinued ? await this.#verdict() : 'rerun';
+    if (verdict === 'rerun') return this.#proceedAndSettle(procedure);
+    if (verdict !== 'reject') return this.#complete(verdict.completed);
+    await this.record.end(abandoned(this.call));
+    throw outcomeUnknown(this.call);
   }
 
   /** If the `onCrash` hook fails, the outcome stays unknown, and the next retry calls the hook again. */
@@ -83,24 +146,19 @@ export class ClaimedWork<T> {
     try {
       return await crashVerdict(this.call, this.record);
     } catch (error) {
-      await this.#endFailed({ kind: 'lapsed', countsAttempt: false }, error);
+      await this.#endFailed(UNCOUNTED_LAPSE, error);
       throw error;
     }
   }
 
-  async #abandon(): Promise<never> {
-    await this.record.end(abandoned(this.call));
-    throw outcomeUnknown(this.call);
-  }
-
-  /** Runs the work inside the option `around`, which may skip the work, drop its error, or fail when the work is done. */
-  async #runAround(work: IdempotentWork<T>): Promise<T> {
+  /** Steps 3 and 4. The procedure may skip the work, drop its error, or fail when the work is done. */
+  async #proceedAndSettle(procedure: Procedure<T>): Promise<T> {
     const { pairedLock } = this.call.options;
     if (pairedLock) pairedLock.prepareCompletion = (result) => this.#prepareCompletion(result as T);
     let value: T;
     try {
-      value = await this.call.options.runAround(() => this.#runWork(work));
-      if (this.#transaction) await this.#transaction; // It may have failed, and `around` may have dropped the error.
+      value = await procedure.proceed(this);
+      if (this.#transaction) await this.#transaction; // It may have failed, and the procedure may have dropped the error.
       if (this.#hasBegun) this.#steps?.requireComplete();
     } catch (error) {
       if (!this.#committed) return this.#fail(this.#hasBegun ? errorOfStartedWork(error) : error);
@@ -111,19 +169,20 @@ export class ClaimedWork<T> {
     if (this.#hasBegun) return this.#complete(value!);
     await this.#steps?.failed(new Error('The method was skipped, as by onBusy.'));
     await this.record.end(notDone(this.call, this.record, NOT_BEGUN));
-    return value!;
+    return procedure.onSkipped ? procedure.onSkipped(value!) : value!;
   }
 
-  async #runWork(work: IdempotentWork<T>): Promise<T> {
+  async run(work: IdempotentWork<T>, beginsWithOneCall?: boolean): Promise<T> {
     const { transactional } = this.call.options;
-    if (!this.#hasBegun) this.record.assertOwned(); // `around` may have waited for a lock until the record was lost.
+    if (!this.#hasBegun) this.record.assertOwned(); // The procedure may have waited for a lock until the record was lost.
     if (this.#committed) return this.#committed.value;
     if (this.#steps) this.#steps.progress.source ??= this.call.options.steps?.describe();
     const hadBegun = this.#hasBegun;
     this.#hasBegun = true;
+    const runWork = (): Promise<T> => AttemptBody.run(this.call, this.record, work, beginsWithOneCall);
     try {
-      if (!transactional) return await runBody(this.call, this.record, work, this.#steps);
-      return await (this.#transaction = this.#runInTransaction(transactional, work));
+      if (!transactional) return await runWork();
+      return await (this.#transaction = this.#runInTransaction(transactional, runWork));
     } catch (error) {
       if (didNotRun(error) && !this.#mayBeCommitted) this.#hasBegun = hadBegun;
       throw error;
@@ -131,14 +190,14 @@ export class ClaimedWork<T> {
   }
 
   /** The last statement of the transaction completes the record. */
-  async #runInTransaction({ isolation }: TransactionalOptions, work: IdempotentWork<T>): Promise<T> {
+  async #runInTransaction({ isolation }: TransactionalOptions, runWork: () => Promise<T>): Promise<T> {
     const { transactions } = this.call.store;
     if (!transactions) throw new TypeError('the store has no transactions'); // checked with the options
     if (!transactions.renewable(isolation)) this.record.stopRenewing();
     let value!: T;
     const settlement = await transactions.settleWithin(this.record, isolation, async (manager) => {
       this.record.manager = manager;
-      value = await runBody(this.call, this.record, work);
+      value = await runWork();
       const ending = await doneWith(this.call, value);
       this.#mayBeCommitted = true;
       return ending;
@@ -178,7 +237,7 @@ export class ClaimedWork<T> {
     const { call, record } = this;
     const done = doneWith(call, value);
     const untrack = call.lifecycle.track();
-    this.#isDeferred = true;
+    record.isDeferred = true;
     outer.defer({
       beforeCommit: () => record.assertOwned(),
       settle: async (outcome) => {
@@ -226,18 +285,13 @@ export class ClaimedWork<T> {
   async #endingAfter(error: unknown): Promise<RecordEnding> {
     const { call, record } = this;
     const progress = this.#steps?.progress;
-    if (progress?.isUnfinished) return hasCode(error, ...UNKNOWN_OUTCOME) ? CRASHED : UNFINISHED;
+    if (progress?.isUnfinished) return hasCode(error, ...UNKNOWN_OUTCOME) ? CRASHED : UNCOUNTED_LAPSE;
     if (!this.#hasBegun) return notDone(call, record, NOT_BEGUN);
-    if (this.#steps?.isUndone && !withUnknownEffect.has(record))
-      return notDone(call, { takenOver: false }, NOT_BEGUN);
+    if (this.#steps?.isUndone && !record.hasUnknownEffect) return notDone(call, NO_EFFECT, NOT_BEGUN);
     // The journal shows that no step has had an effect, so the record can be freed even if an earlier attempt crashed.
     // The attempt is not counted, so that declined payments do not use up the `maxAttempts` of a later call with this key.
     if (progress?.journal.isUsed) {
-      const ending = await failedWith(
-        call,
-        error,
-        withUnknownEffect.has(record) ? record : { takenOver: false },
-      );
+      const ending = await failedWith(call, error, record.hasUnknownEffect ? record : NO_EFFECT);
       return ending.kind === 'freed' ? { ...ending, countsAttempt: false } : ending;
     }
     const ending = await failedWith(call, error, record);
@@ -285,128 +339,4 @@ export class ClaimedWork<T> {
     const record = await readRecord(this.call).catch(() => null); // If the read fails, the result is unknown.
     return record && matchesRequest(this.call, record.fingerprint) ? record.result : null;
   }
-}
-
-/** Attempts in which a COMMIT got no response, so their writes may or may not be stored. */
-const withUnknownEffect = new WeakSet<TakenOver>();
-
-/** Runs the user's function under the shared rules for outcomes, termination and shutdown. */
-export async function runBody<T>(
-  call: RunOnceCall<T>,
-  attempt: Attempt & { lose(reason: LossReason): void },
-  work: IdempotentWork<T>,
-  steps?: Steps,
-): Promise<T> {
-  if (call.graceOver.aborted) throw notAdmitted(call);
-  const body = new AttemptBody(call.graceOver, ({ reason }) => attempt.lose(reason));
-  body.label = call.identity.label;
-  body.onlyDelegates =
-    call.options.onlyDelegates ?? (call.strict.has('OUTCOME_FROM_SOURCE') ? false : undefined);
-  body.startsWithOneCall = () => startsWithOneCall(Function.prototype.toString.call(work));
-  body.attempt = attempt;
-  body.steps = steps;
-  body.isRecoverable = call.options.steps?.isRecoverable ?? false;
-  let value: T;
-  try {
-    value = await body.run(() => (steps ? steps.around(() => work(attempt)) : work(attempt)));
-  } catch (error) {
-    throw error instanceof UndoneError ? error.cause : error;
-  } finally {
-    if (body.hasUnknownEffect) withUnknownEffect.add(attempt);
-  }
-  if (body.wasInterrupted) throw leaseLost(call, attempt.attempt, { reason: 'session-ended', value });
-  return value;
-}
-
-/** Calls the `onCrash` function if there is one and this attempt follows a crash. In all other cases the work runs. */
-export async function crashVerdict<T>(
-  { options: { onCrash } }: RunOnceCall<T>,
-  attempt: Attempt,
-): Promise<CrashVerdict<T>> {
-  return attempt.takenOver && typeof onCrash === 'function' ? onCrash(attempt) : 'rerun';
-}
-
-/** The record's ending for work that has returned `value`. */
-export async function doneWith<T>(call: RunOnceCall<T>, value: T): Promise<RecordCompletion['ending']> {
-  const { result, omittedBecause } = await encodeResult(call.identity.id, 'value', value, call);
-  if (result.outcome === 'omitted') call.emit({ type: 'result-omitted', cause: omittedBecause });
-  return { kind: 'done', result, keepMs: call.options.retentionMs };
-}
-
-type TakenOver = Pick<Attempt, 'takenOver'>;
-
-/** After these errors a newer owner may be running the same work, so the outcome of this attempt is unknown. */
-const UNKNOWN_OUTCOME = ['LEASE_LOST', 'LEASE_UNCERTAIN', 'FENCED_OUT', 'IDEMPOTENCY_LEASE_LOST'] as const;
-
-/** The record's ending for work that has started and thrown `error`. */
-export async function failedWith<T>(
-  call: RunOnceCall<T>,
-  error: unknown,
-  attempt: TakenOver,
-): Promise<RecordEnding> {
-  if (hasCode(error, ...UNKNOWN_OUTCOME) || withUnknownEffect.has(attempt)) return CRASHED;
-  const description = call.options.finalErrors?.describe(error);
-  // After an error with an unknown outcome, such as a busy nested lock, the record lapses and `onCrash` decides on the
-  // retry. The attempt is not counted, or contention would use up `maxAttempts`.
-  if (description === undefined && (error as Partial<LockError> | undefined)?.outcome === 'unknown')
-    return { kind: 'lapsed', countsAttempt: false };
-  if (description === undefined) return notDone(call, attempt, { countsAttempt: true });
-  const { result } = await encodeResult(call.identity.id, 'error', description, call);
-  if (result.outcome === 'omitted') return notDone(call, attempt, { countsAttempt: true });
-  return { kind: 'done', result, keepMs: call.options.retentionMs };
-}
-
-const NOT_BEGUN = { countsAttempt: false };
-const UNFINISHED: RecordEnding = { kind: 'lapsed', countsAttempt: false };
-const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };
-
-/**
- * The ending that lets the next call run the work.
- *
- * If an earlier attempt crashed, the record stays lapsed, because the outcome of that attempt is still unknown. Only
- * crashes then count as attempts. Otherwise an outage of a payment provider would use up `maxAttempts`.
- */
-function notDone<T>(
-  { options }: RunOnceCall<T>,
-  { takenOver }: TakenOver,
-  { countsAttempt }: { readonly countsAttempt: boolean },
-): RecordEnding {
-  return takenOver
-    ? { kind: 'lapsed', countsAttempt: false }
-    : { kind: 'freed', countsAttempt, keepMs: options.retentionMs };
-}
-
-/** The ending that blocks all further attempts until an operator has resolved the record. */
-export function abandoned<T>({ options }: RunOnceCall<T>): RecordEnding {
-  return { kind: 'abandoned', keepMs: options.unknownRetentionMs };
-}
-
-/**
- * Emits the event of a failed attempt. If it failed on a busy lock, this also notes whether a retry is routine.
- *
- * @param hasStepOrCommit true if a step has begun, or the transaction of the call may have been committed
- */
-export function reportFailure<T>(
-  call: RunOnceCall<T>,
-  attempt: Pick<Attempt, 'attempt' | 'takenOver'>,
-  ending: RecordEnding,
-  cause: unknown,
-  hasStepOrCommit: boolean,
-): void {
-  noteBusyLock(
-    cause,
-    !hasStepOrCommit && !withUnknownEffect.has(attempt) && retryRuns(call, attempt, ending),
-  );
-  if (ending.kind !== 'abandoned')
-    call.emit({ type: 'failed', attempt: attempt.attempt, ending: ending.kind, cause });
-}
-
-/** Whether the next call with this key runs the work, without asking an `onCrash` function or an operator. */
-function retryRuns<T>(
-  { options }: RunOnceCall<T>,
-  { attempt }: Pick<Attempt, 'attempt'>,
-  ending: RecordEnding,
-): boolean {
-  if (ending.kind !== 'lapsed') return ending.kind === 'freed';
-  return options.onCrash === 'rerun' && !ending.countsAttempt && attempt <= options.maxAttempts;
 }
