@@ -7,7 +7,7 @@ import { elsewhere } from '../../support/owners.js';
 
 /** Runs `work` where no read of the caller is visible, and leaves none of its own behind. */
 export const apart = <T>(work: () => Promise<T>) =>
-  new Promise<T>((done) => elsewhere(() => setImmediate(() => done(work()))));
+  new Promise<T>((done) => elsewhere(() => setImmediate(() => done(Promise.resolve().then(work)))));
 
 /** Runs `work` as the handler of a real HTTP request. */
 export async function inRequest<T>(work: () => Promise<T>): Promise<T> {
