@@ -172,7 +172,11 @@ const MISSING_LOCKS: Case[] = [
     mistake: 'holds a permit',
     advice: 'Lock this key without permits',
     run: (scene, isFixed) =>
-      scene.locks.withLock(`bill:${scene.id}`, isFixed ? {} : { permits: 2 }, () => addFee(scene)),
+      isFixed
+        ? scene.locked(() => addFee(scene))
+        : scene.locks.withLock(`bill:${scene.id}`, { permits: 2 }, () =>
+            scene.bills.update(scene.id, { due: 105 }),
+          ),
     bill: WITH_FEE,
   },
   {

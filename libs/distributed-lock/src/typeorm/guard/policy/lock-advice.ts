@@ -15,6 +15,7 @@ interface UnlockedWrite {
   readonly path?: string;
   readonly key?: string | null;
   readonly isBulk?: boolean;
+  readonly namedKeys?: readonly string[] | undefined;
 }
 
 /** For an upsert whose row has a generated key, so that the caller cannot know which lock to take. */
@@ -34,14 +35,14 @@ const NEW_ROW_ADVICE = ' If you have just inserted the row, do both writes in on
  * @param ofProcess all leases of this process. If the row's lock is among them, a queue has probably lost its context
  */
 export function missingLockAdvice(
-  { entity, key, path, isBulk }: UnlockedWrite,
+  { entity, key, path, isBulk, namedKeys }: UnlockedWrite,
   ofProcess: readonly Lease[] = [],
 ): string {
   const held = leasesAround().filter(({ over }) => !over);
   const isOfEntity = (lease: Lease): boolean => matchKey(entity.template, lease.key) !== null;
   if (held.some((lease) => lease.hold.permits !== undefined && isOfEntity(lease)))
     return 'There is a permit, but others may have one at the same time. Lock this key without permits.';
-  const hasKey = (lease: Lease): boolean => lease.key === key;
+  const hasKey = (lease: Lease): boolean => lease.key === key || namedKeys?.includes(lease.key) === true;
   if (!held.some(hasKey) && ofProcess.some(hasKey))
     return `Another call of this process holds it. ${KEEP_CONTEXT_ADVICE} Otherwise add @Locked.`;
   if (isBulk) return BULK_ADVICE;

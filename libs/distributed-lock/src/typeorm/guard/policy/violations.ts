@@ -26,6 +26,8 @@ export interface AttemptedWrite {
   readonly key?: string | null;
   /** True if the statement selects its rows by other columns than those of the lock key. */
   readonly isBulk?: boolean;
+  /** The lock keys of the rows that the criteria name, if they determine them. */
+  readonly namedKeys?: readonly string[] | undefined;
 }
 
 /**

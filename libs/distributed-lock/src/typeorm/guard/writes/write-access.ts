@@ -114,7 +114,8 @@ export class WriteAccess {
     const keys = keysOf(entity, rows);
     const held = (keys && writeTokens.forKeys(entity, keys)) ?? writeTokens.forEntity(entity);
     if (held.length + newRows.length === 0) {
-      violations.withoutToken({ ...write, isBulk: !rows && !mentionsKey(entity, statement) });
+      const isBulk = !rows && !mentionsKey(entity, statement);
+      violations.withoutToken({ ...write, isBulk, namedKeys: keys });
       statement.exempt = true;
       return null;
     }
