@@ -99,3 +99,18 @@ it('a decline in one branch ends the call, although a slower branch has a reserv
   stage.delayMs = 1_000;
   expect([await run(pay), await reasons()]).toEqual(['card_declined', []]);
 });
+
+it('a branch whose replay has failed does not stop the call for the work behind it', async () => {
+  const { run, charge, write, sleep, database, ledger } = timedCall({ strict: '0.7' });
+  const read = failing();
+  const pay = (attempt: Attempt) =>
+    JOINS['Promise.allSettled()']([
+      write(attempt, 'reserve').then(() => charge(attempt)),
+      sleep(100)
+        .then(read)
+        .then(() => write(attempt, 'note')),
+    ]);
+  await run(pay);
+  jest.spyOn(database, 'claimWithin').mockRejectedValueOnce(new Error('connection terminated'));
+  expect([await run(pay), await run(pay), ledger]).toEqual([UNFINISHED, 'ok', ['reserve', 'note']]);
+});

@@ -126,6 +126,7 @@ export function compile(program: Program, world: World, stage: Stage) {
     } catch (error) {
       if (program.bookingFails === 'never' || !(program.undoesAnyError || error instanceof SoldOut))
         throw error;
+      if (world.faultRate > 0) world.faultRate = 0.25; // Few programs get here, so more of them must meet a fault.
       await step('void', { amount: -PRICE });
       await release();
       throw new UndoneError(new Error(`booking failed ${program.bookingFails}`));

@@ -72,7 +72,7 @@ export class PathCheck {
    * Warns if the run has passed over a done step or a committed transaction.
    *
    * @throws {IdempotencyOutcomeUnknownError} under `strict`, in place of the warning
-   * @throws {IdempotencyUnfinishedError} under `strict`, the first time that a call with branches passes over this work
+   * @throws {IdempotencyUnfinishedError} under `strict`, if a fault may be the cause
    */
   check(run: Run): void {
     const passed = this.#hasReported ? undefined : this.#passedOver(run);
@@ -80,6 +80,11 @@ export class PathCheck {
     const { progress } = this;
     const { key, label } = progress.call.identity;
     const what = passed.step === undefined ? 'a committed transaction' : `its done step "${passed.step}"`;
+    if (this.#stopsCalls && this.#hasFault(run))
+      throw unfinished(
+        progress.call,
+        `a step or a transaction has failed before this attempt reached ${what}`,
+      );
     const [saved, passedOver] = [progress.journal.call, passed.step ?? ''];
     // A branch may have failed at a read, which `Promise.allSettled()` hides. Then the next rerun gets past that.
     if (this.#stopsCalls && (run.hasBranches || saved?.hasBranches) && saved?.passedOver !== passedOver) {
@@ -121,6 +126,14 @@ export class PathCheck {
     for (const [name, { state }] of this.progress.journal.steps)
       if (state === 'unknown' && !run.reached.step.has(name)) return false;
     return !this.#stopsCalls || !this.hasPassedOver(run);
+  }
+
+  /** True if an error with an unknown outcome may have ended a branch before its earlier work. */
+  #hasFault({ reached, used }: Run): boolean {
+    const { steps } = this.progress.journal;
+    const hasFailed = (name: string): boolean =>
+      !used.step.has(name) && steps.get(name)?.state !== 'refused' && steps.has(name);
+    return this.transactions.inDoubt(used.transaction) !== undefined || [...reached.step].some(hasFailed);
   }
 
   get #stopsCalls(): boolean {
