@@ -20,6 +20,7 @@ interface Incoming {
 interface Release {
   readonly inModule?: IdempotencyModuleOptions['caller'];
   readonly onRoute?: IdempotencyModuleOptions['caller'];
+  readonly findLegacyRecords?: boolean;
 }
 
 const byMerchant = ({ merchant }: Incoming) => merchant?.id;
@@ -35,7 +36,7 @@ beforeEach(() => {
 });
 afterEach(() => apps.close());
 
-async function deploy({ inModule, onRoute }: Release, strict?: '0.6') {
+async function deploy({ inModule, onRoute, findLegacyRecords }: Release, strict?: '0.6') {
   @Injectable()
   class Cards {
     @Idempotent()
@@ -60,7 +61,7 @@ async function deploy({ inModule, onRoute }: Release, strict?: '0.6') {
       return this.cards.charge(order);
     }
   }
-  const root = apps.root({ strict, idempotency: { store, caller: inModule } });
+  const root = apps.root({ strict, idempotency: { store, caller: inModule, findLegacyRecords } });
   const app = await apps.boot(
     { imports: [root], controllers: [Payments], providers: [Cards] },
     undefined,
@@ -139,6 +140,35 @@ describe('a retry after caller was set', () => {
 
     expect(await (await deploy({ inModule: byMerchant }))(headers, { path: '/service', body })).toBe(1);
   });
+});
+
+describe('findLegacyRecords', () => {
+  const calls = [
+    { path: '/', body: { amount: 5 } },
+    { path: '/service', body: { merchant: 'ann' } },
+  ];
+
+  it.each(calls)('reads before the claim of $path by default, and not if it is false', async (call) => {
+    const read = jest.spyOn(store, 'read');
+    const byDefault = await deploy({ inModule: byMerchant });
+    const without = await deploy({ inModule: byMerchant, findLegacyRecords: false });
+
+    expect([await without(ann, call), await without(ann, call)]).toEqual([1, 1]);
+    expect(read).not.toHaveBeenCalled();
+    // Both settings use the same current record, so they can run side by side.
+    expect(await byDefault(ann, call)).toBe(1);
+    expect(read).toHaveBeenCalled();
+  });
+
+  it.each(calls)(
+    'runs $path again if it is false, and the record is from before caller was set',
+    async (call) => {
+      const before = await deploy({});
+      const after = await deploy({ inModule: byMerchant, findLegacyRecords: false });
+
+      expect([await before(ann, call), await after(ann, call)]).toEqual([1, 2]);
+    },
+  );
 });
 
 describe('with caller set', () => {

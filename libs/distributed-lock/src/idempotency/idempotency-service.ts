@@ -38,7 +38,7 @@ import { encodeResult } from './attempts/results.js';
 import { keyedByTick, warnIfOfEarlierTick } from './attempts/scheduled-calls.js';
 import { LocalCall, LocalCalls } from './claims/local-calls.js';
 import { RecordLeases, type RunOnceCall } from './claims/owned-record.js';
-import { withExistingRecord } from './claims/legacy-records.js';
+import { legacyIdentitiesOf, withExistingRecord } from './claims/legacy-records.js';
 import type { Procedure, StepsHook } from './claims/claimed-attempt.js';
 import type { StepOutcome } from './journal/transitions.js';
 import { Journals } from './journal/journals.js';
@@ -77,6 +77,11 @@ export interface IdempotencyServiceOptions extends KeySpaceOptions {
   readonly strict?: StrictVersion | false | undefined;
   readonly defaults?: IdempotencyDefaults;
   readonly encryption?: ResultEncryption;
+  /**
+   * `false` stops looking for records of earlier releases, and from before `caller` was set. That saves some calls a
+   * round trip, but a retry of such a record runs again. Default true.
+   */
+  readonly findLegacyRecords?: boolean;
   readonly clock?: Clock;
   /** Default: the fences of {@link locks}. Pass `locks.fences` instead of `locks` to keep the two shutdowns apart. */
   readonly fences?: Partial<Pick<Fences, 'barOpenTransactions' | 'outerTransaction' | 'requireOutside'>>;
@@ -204,6 +209,11 @@ export class IdempotencyService {
   /** @internal */
   get store(): IdempotencyStore {
     return this.#store;
+  }
+
+  /** @internal The option `findLegacyRecords`, or its default. */
+  get findsLegacyRecords(): boolean {
+    return this.options.findLegacyRecords !== false;
   }
 
   /** @internal For `audit`: what the boot reports if a method has steps. */
@@ -451,6 +461,7 @@ export class IdempotencyService {
     const identity = identify(keyed, this.#keys);
     const call: RunOnceCall<T> = {
       identity,
+      legacyIdentities: this.findsLegacyRecords ? legacyIdentitiesOf(keyed, identity, this.#keys) : undefined,
       options: outwaitsLease ? { ...resolved, waitMs: resolved.waitMs + resolved.leaseMs } : resolved,
       store: this.#store,
       strict: this.#strict,

@@ -133,6 +133,7 @@ export const MODULE_RULES = {
     encryption: 'any',
     caller: ['anybody'],
     enterTenant: 'function',
+    findLegacyRecords: valueRule('flag', true),
     onEvent: 'function',
     purgeEveryMs: PURGE_PERIOD_RULE,
   } satisfies OptionRules<IdempotencyModuleOptions>,

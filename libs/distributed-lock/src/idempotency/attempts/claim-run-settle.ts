@@ -42,7 +42,7 @@ import { replay } from './results.js';
 import { TransactionWithClaim } from './transaction-with-claim.js';
 
 export async function claimRunAndSettle<T>(given: RunOnceCall<T>, procedure: Procedure<T>): Promise<T> {
-  const call = given.identity.former ? await withExistingRecord(given) : given;
+  const call = given.legacyIdentities ? await withExistingRecord(given) : given;
   const { identity, options, leases, lifecycle } = call;
   requireKeyOfRecovery(call);
   const earlierEndings = leases.earlierEndings(identity.id);

@@ -1,29 +1,58 @@
-// Finds and compares the records that versions 0.1 and 0.2 stored, for `IdempotencyService` and record-matching.ts. The
-// Nest layer has a file of the same name, which computes the keys and fingerprints that those versions gave a decorated
-// call.
+// Finds a call's legacy record: one that an earlier release stored under another id, or that was stored before the
+// application set `caller`. The option `findLegacyRecords: false` turns these look-ups off.
+//
+// The Nest layer has a file of the same name, which computes the former keys of a decorated call. The last two functions
+// here compare fingerprints of 0.1 for record-matching.ts. They stay on, because current records have that version too.
 
-import { commandTimeoutMs } from '../../core/index.js';
+import { commandTimeoutMs, exactKey, type KeySpace } from '../../core/index.js';
 import type { RunOnceCall } from './owned-record.js';
 import { claimUnconfirmed } from '../outcomes/idempotency-errors.js';
 import type { StoredRecord } from '../store/idempotency-store.js';
 import {
   fingerprintOfRequest,
+  identityOf,
   isVersionedFingerprint,
   NO_FINGERPRINT,
   OF_DATA,
+  type IdempotentCall,
   type RecordIdentity,
 } from '../records/record-identity.js';
 
+/** The other records that may hold this call, in the order in which they count. Undefined if there are none, as for most calls. */
+export function legacyIdentitiesOf(
+  call: string | IdempotentCall,
+  { id, tenant, operation, caller, needsFingerprint }: RecordIdentity,
+  keys: KeySpace,
+): readonly RecordIdentity[] | undefined {
+  const given: IdempotentCall = typeof call === 'string' ? { key: call } : call;
+  const { formerKey, formerOperation = operation, formerlyShared: shared, withoutCaller } = given;
+  const labelled = exactKey(given.key);
+  const qualified = keys.within(tenant, labelled.key);
+  const verbatim = keys.withinVerbatim(tenant, formerKey ? exactKey(formerKey).key : labelled.key);
+  const formerCaller = shared ? shared.caller : caller;
+  const isMoved = verbatim !== qualified || formerOperation !== operation || formerCaller !== caller;
+  if (!isMoved && !withoutCaller) return undefined;
+  const legacy: RecordIdentity[] = [...new Set(isMoved ? [qualified, verbatim] : [])].map((one) => ({
+    shared,
+    needsFingerprint,
+    ...identityOf(labelled, one, tenant, formerOperation, formerCaller),
+  }));
+  if (withoutCaller) {
+    const key = keys.within(tenant, exactKey(withoutCaller.key).key);
+    legacy.unshift({ withoutCaller, ...identityOf(labelled, key, tenant, operation, withoutCaller.caller) });
+  }
+  return legacy.filter((one) => one.id !== id);
+}
+
 /**
- * Redirects the call to the record id that it had in a released version, or before `caller` was set, unless the current id has a
- * record.
+ * Redirects the call to its legacy record, unless the current id has a record. That costs one round trip.
  *
  * @throws {StoreUnavailableError}
  */
 export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOnceCall<T>> {
-  const { former, ...current } = call.identity;
-  if (!former) return call;
-  const identities = [current, ...former];
+  const { identity: current, legacyIdentities } = call;
+  if (!legacyIdentities) return call;
+  const identities = [current, ...legacyIdentities];
   const timeoutMs = commandTimeoutMs(call.options.leaseMs);
   const readAll = (): Promise<(StoredRecord | null)[]> =>
     Promise.all(identities.map(({ id }) => call.store.read(id, timeoutMs)));
@@ -39,7 +68,7 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
     const redirected = (identity.shared ? withSharedRecord : withFormerRecord)(call, identity, record);
     if (redirected) return redirected;
   }
-  return { ...call, identity: current };
+  return call;
 }
 
 /**
@@ -79,6 +108,7 @@ function withSharedRecord<T>(
   };
 }
 
+/** Whether version 0.1 may have stored this fingerprint. Current fingerprints of arguments look the same. */
 export function mayBeFrom01(fingerprint: string): boolean {
   return fingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(fingerprint);
 }

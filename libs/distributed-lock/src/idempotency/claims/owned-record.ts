@@ -33,6 +33,8 @@ import type { LocalCall } from './local-calls.js';
 /** One call of `runOnce()`, with everything that its steps need. */
 export interface RunOnceCall<T = unknown> {
   readonly identity: RecordIdentity;
+  /** Other records to read before the claim. See legacy-records.ts. */
+  readonly legacyIdentities: readonly RecordIdentity[] | undefined;
   readonly options: ResolvedOptions<T>;
   readonly store: IdempotencyStore;
   readonly encryption: ResultEncryption | undefined;

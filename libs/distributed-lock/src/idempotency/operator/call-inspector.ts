@@ -12,6 +12,7 @@ import {
   type CommandFlags,
   type KeySpace,
 } from '../../core/index.js';
+import { legacyIdentitiesOf } from '../claims/legacy-records.js';
 import { encodeResult } from '../attempts/results.js';
 import type { IdempotencyListeners } from '../outcomes/idempotency-events.js';
 import type { IdempotencyDefaults } from '../options/idempotency-options.js';
@@ -211,8 +212,9 @@ export class CallInspector {
     const byId = RECORD_ID.test(typed) ? await this.show({ id: typed, key: keyOfId }) : null;
     if (byId) return [byId];
     const identities = storedKeysFor(typed).flatMap((key) => {
-      const identity = identify({ key, operation, caller, tenant }, this.dependencies.keys);
-      return [identity, ...(identity.former ?? [])];
+      const call = { key, operation, caller, tenant };
+      const identity = identify(call, this.dependencies.keys);
+      return [identity, ...(legacyIdentitiesOf(call, identity, this.dependencies.keys) ?? [])];
     });
     const found = await Promise.all(identities.map((identity) => this.show(identity, true)));
     return found.filter((call) => call !== null);

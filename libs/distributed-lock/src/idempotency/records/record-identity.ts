@@ -70,8 +70,6 @@ export interface RecordIdentity {
   readonly tenant: string | null | undefined;
   readonly operation: string | undefined;
   readonly caller: string | undefined;
-  /** Other records that may hold this call: those of released versions, and that from before `caller` was set. */
-  readonly former?: readonly RecordIdentity[];
   readonly needsFingerprint?: boolean | undefined;
   /** Set on a former record. */
   readonly shared?: FormerlyShared | undefined;
@@ -89,37 +87,16 @@ const MAX_ARGUMENTS_LENGTH = 10_000_000;
  */
 export function identify(call: string | IdempotentCall, keys: KeySpace): RecordIdentity {
   const given: IdempotentCall = typeof call === 'string' ? { key: call } : call;
-  const {
-    operation,
-    caller,
-    formerKey,
-    formerOperation = operation,
-    needsFingerprint,
-    withoutCaller,
-  } = given;
+  const { operation, caller, needsFingerprint } = given;
   const labelled = exactKey(given.key);
   const tenant = keys.tenantOf(labelled.key, namedTenant(given));
   const qualified = keys.within(tenant, labelled.key);
   // The spread comes last: V8 makes a new hidden class for each object that gets a property after a leading spread.
-  const identity = { needsFingerprint, ...identityOf(labelled, qualified, tenant, operation, caller) };
-  const verbatim = keys.withinVerbatim(tenant, formerKey ? exactKey(formerKey).key : labelled.key);
-  const shared = given.formerlyShared;
-  const formerCaller = shared ? shared.caller : caller;
-  const isMoved = verbatim !== qualified || formerOperation !== operation || formerCaller !== caller;
-  if (!isMoved && !withoutCaller) return identity;
-  const former: RecordIdentity[] = [...new Set(isMoved ? [qualified, verbatim] : [])].map((one) => ({
-    ...identityOf(labelled, one, tenant, formerOperation, formerCaller),
-    shared,
-    needsFingerprint,
-  }));
-  if (withoutCaller) {
-    const key = keys.within(tenant, exactKey(withoutCaller.key).key);
-    former.unshift({ withoutCaller, ...identityOf(labelled, key, tenant, operation, withoutCaller.caller) });
-  }
-  return { ...identity, former: former.filter(({ id }) => id !== identity.id) };
+  return { needsFingerprint, ...identityOf(labelled, qualified, tenant, operation, caller) };
 }
 
-function identityOf(
+/** @param qualified the key with its namespace and tenant */
+export function identityOf(
   { key, template }: LabelledKey,
   qualified: string,
   tenant: string | null | undefined,

@@ -12,13 +12,7 @@ import {
   isInRecoverableCall,
   type IdempotentCall,
 } from '../../idempotency/index.js';
-import {
-  argumentsIdentifyUser,
-  fingerprintIn01,
-  formerAddress,
-  keyIn01,
-  type CallFacts,
-} from './legacy-records.js';
+import { argumentsIdentifyUser, fingerprintIn01, LegacyAddresses, type CallFacts } from './legacy-records.js';
 import { isContextOfNest, isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
 import { TokenHeader } from '../locked/accept-fencing-token.js';
 import { standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
@@ -152,8 +146,8 @@ export class CallIdentity {
         tenant,
         caller: this.#declaredCaller(args),
         key,
-        formerKey: keyIn01(method, args, key),
         operation,
+        ...this.#legacy?.ofBusinessKey(key),
       },
       fingerprint: current(this.#data),
       equivalentFingerprints: () => this.#equivalents(current),
@@ -196,14 +190,13 @@ export class CallIdentity {
       return fingerprint && !credentials ? fingerprint : boundTo(credentials, fingerprint);
     };
     const call = {
-      ...(!this.#expectsClientKey && formerAddress(this.#facts, caller, key)),
-      withoutCaller: this.#clientKeyWithoutCaller(request, caller, key, (user) =>
-        user === undefined ? ofUnidentified() : fingerprint,
-      ),
       tenant: method.options.tenant,
       caller,
       key,
       operation: this.#operation,
+      ...this.#legacy?.ofClientKey(caller, key, (user) =>
+        user === undefined ? ofUnidentified() : fingerprint,
+      ),
     };
     const isUnidentified = caller === undefined && !isForAnybody;
     return {
@@ -221,24 +214,6 @@ export class CallIdentity {
     return this.#declaredCaller([request]) ?? requireSender(method, this.app, request);
   }
 
-  /**
-   * The record of this request before `caller` was set, if that was another one. A record under the user's id is not used once a
-   * function names the callers, because that id may now be the name of somebody else.
-   */
-  #clientKeyWithoutCaller(
-    request: CallerRequest,
-    caller: string | undefined,
-    key: string,
-    fingerprintFor: (user: string | undefined) => string | undefined,
-  ): IdempotentCall['withoutCaller'] {
-    const user = this.#isHttpOrGraphQl ? userIdOf(request) : anyUserIdOf(request);
-    if ((user === undefined) === (caller === undefined)) return undefined;
-    if (this.#isHttpOrGraphQl && request.user && user === undefined) return undefined; // such a request was rejected
-    // Routes and a method's own function reject a sender that they cannot identify. Other handlers accept it.
-    const isStillInUse = caller !== undefined && !this.#isHttpOrGraphQl && !this.method.options.caller;
-    return { caller: user, key, fingerprint: ifComparable(() => fingerprintFor(user)), isStillInUse };
-  }
-
   #byArguments(): RecordAddress {
     const { options, label } = this.method;
     if (!options.caller && isInRecoverableCall())
@@ -249,11 +224,14 @@ export class CallIdentity {
     const sender = this.#sender();
     const caller = this.#declaredCaller(this.args) ?? sender;
     const key = this.#keyOfArguments(sender === undefined ? this.args : this.#withUserId(this.args));
-    const former = formerAddress(this.#facts, caller, key);
-    const call = { ...former, tenant: options.tenant, caller, key, operation: this.#operation };
-    if (options.caller) return { call };
-    if (caller !== undefined)
-      return { call: { ...call, withoutCaller: this.#argumentsWithoutCaller(caller) } };
+    const call = {
+      tenant: options.tenant,
+      caller,
+      key,
+      operation: this.#operation,
+      ...this.#legacy?.ofArguments(caller, key),
+    };
+    if (options.caller || caller !== undefined) return { call };
     const request = this.#incoming?.request;
     if (!request) return { call, fingerprint: OF_JOB };
     const credentials = request.user ? credentialsOf(request) : null;
@@ -268,19 +246,9 @@ export class CallIdentity {
     };
   }
 
-  /**
-   * The record of this call before the module's `caller` was set. Anonymous requests share that record, so it is used only if the
-   * credentials or the arguments identify the sender.
-   */
-  #argumentsWithoutCaller(caller: string): IdempotentCall['withoutCaller'] {
-    const request = this.#incoming?.request;
-    if (!request || anyUserIdOf(request) !== undefined) return undefined;
-    if (!request.user && !argumentsIdentifyUser(this.#facts, caller)) return undefined;
-    const fingerprint = ifComparable(() =>
-      fingerprintOfRequest(request.user ? credentialsOf(request) : null),
-    );
-    const key = ifComparable(() => this.#keyOfArguments(this.args));
-    return key && fingerprint ? { caller: undefined, key, fingerprint, isStillInUse: true } : undefined;
+  /** Undefined under `findLegacyRecords: false`. */
+  get #legacy(): LegacyAddresses | undefined {
+    return this.app.service.findsLegacyRecords ? new LegacyAddresses(this.#facts) : undefined;
   }
 
   get #facts(): CallFacts {
@@ -288,7 +256,9 @@ export class CallIdentity {
     return {
       method,
       args,
-      user: this.#incoming?.request.user,
+      request: this.#incoming?.request,
+      isHttpOrGraphQl: this.#isHttpOrGraphQl,
+      expectsClientKey: this.#expectsClientKey,
       hasClientKey: this.#clientKey !== undefined,
       ownArguments: () => this.#ownArguments(args),
       keyOfArguments: () => this.#keyOfArguments(args),

@@ -1,31 +1,104 @@
-// Computes the keys and fingerprints that versions 0.1 and 0.2 gave a call of an `@Idempotent` method, so that a retry
-// finds a record from before an upgrade. call-identity.ts calls it, and idempotency/claims/legacy-records.ts
-// reads those records.
+// Computes the keys and fingerprints that a call of an `@Idempotent` method had in earlier releases, or before `caller`
+// was set, so that a retry finds its record. call-identity.ts calls it, and idempotency/claims/legacy-records.ts reads
+// those records.
 
 import type { KeyInput } from '../../core/index.js';
-import { fingerprintOf, type IdempotentCall, type ResultClasses } from '../../idempotency/index.js';
+import {
+  fingerprintOf,
+  fingerprintOfRequest,
+  type IdempotentCall,
+  type ResultClasses,
+} from '../../idempotency/index.js';
 import { isContextOfNest } from '../framework/nest-internals.js';
 import { TokenHeader } from '../locked/accept-fencing-token.js';
+import { anyUserIdOf, credentialsOf, userIdOf } from '../requests/callers.js';
 import { ifComparable, type CallData } from '../requests/equivalent-calls.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
+import type { CallerRequest } from '../transports/transport.js';
 
 /** What `CallIdentity` has determined about a call under the current rules. */
 export interface CallFacts {
   readonly method: IdempotentMethod;
   readonly args: readonly unknown[];
-  readonly user: unknown;
+  readonly request: CallerRequest | undefined;
+  readonly isHttpOrGraphQl: boolean;
+  /** False for a message handler that uses its payload as the key if none is sent. */
+  readonly expectsClientKey: boolean;
   readonly hasClientKey: boolean;
   /** The arguments without what Nest or this library has added. */
   ownArguments(): readonly unknown[];
   keyOfArguments(): string;
 }
 
-/** Where versions up to 0.2 stored a call without a business key: by its arguments, without its user, and ignoring a message's headers. */
-export function formerAddress(
-  facts: CallFacts,
+type LegacyAddress = Pick<
+  IdempotentCall,
+  'formerKey' | 'formerOperation' | 'formerlyShared' | 'withoutCaller'
+>;
+
+/** Where one call may have been stored before, for each kind of key. The results are added to its `IdempotentCall`. */
+export class LegacyAddresses {
+  constructor(private readonly facts: CallFacts) {}
+
+  ofBusinessKey(key: KeyInput): LegacyAddress {
+    return { formerKey: keyIn01(this.facts.method, this.facts.args, key) };
+  }
+
+  /** @param fingerprintFor returns the fingerprint of this request if `user` is its caller */
+  ofClientKey(
+    caller: string | undefined,
+    key: string,
+    fingerprintFor: (user: string | undefined) => string | undefined,
+  ): LegacyAddress {
+    const { facts } = this;
+    return {
+      withoutCaller: clientKeyWithoutCaller(facts, caller, key, fingerprintFor),
+      ...(!facts.expectsClientKey && addressUpTo02(facts, caller, key)),
+    };
+  }
+
+  ofArguments(caller: string | undefined, key: string): LegacyAddress {
+    const { facts } = this;
+    const hasCallerOfModule = caller !== undefined && !facts.method.options.caller;
+    return {
+      withoutCaller: hasCallerOfModule ? argumentsWithoutCaller(facts, caller) : undefined,
+      ...addressUpTo02(facts, caller, key),
+    };
+  }
+}
+
+/**
+ * The record of this request before `caller` was set, if that was another one. A record under the user's id is not used once a
+ * function names the callers, because that id may now be the name of somebody else.
+ */
+function clientKeyWithoutCaller(
+  { method, request = {}, isHttpOrGraphQl }: CallFacts,
   caller: string | undefined,
   key: string,
-): Partial<IdempotentCall> | undefined {
+  fingerprintFor: (user: string | undefined) => string | undefined,
+): IdempotentCall['withoutCaller'] {
+  const user = isHttpOrGraphQl ? userIdOf(request) : anyUserIdOf(request);
+  if ((user === undefined) === (caller === undefined)) return undefined;
+  if (isHttpOrGraphQl && request.user && user === undefined) return undefined; // such a request was rejected
+  // Routes and a method's own function reject a sender that they cannot identify. Other handlers accept it.
+  const isStillInUse = caller !== undefined && !isHttpOrGraphQl && !method.options.caller;
+  return { caller: user, key, fingerprint: ifComparable(() => fingerprintFor(user)), isStillInUse };
+}
+
+/**
+ * The record of this call before the module's `caller` was set. Anonymous requests share that record, so it is used only if the
+ * credentials or the arguments identify the sender.
+ */
+function argumentsWithoutCaller(facts: CallFacts, caller: string): IdempotentCall['withoutCaller'] {
+  const { request } = facts;
+  if (!request || anyUserIdOf(request) !== undefined) return undefined;
+  if (!request.user && !argumentsIdentifyUser(facts, caller)) return undefined;
+  const fingerprint = ifComparable(() => fingerprintOfRequest(request.user ? credentialsOf(request) : null));
+  const key = ifComparable(() => facts.keyOfArguments());
+  return key && fingerprint ? { caller: undefined, key, fingerprint, isStillInUse: true } : undefined;
+}
+
+/** Where versions up to 0.2 stored a call without a business key: by its arguments, without its user, and ignoring a message's headers. */
+function addressUpTo02(facts: CallFacts, caller: string | undefined, key: string): LegacyAddress | undefined {
   const { method, args } = facts;
   const isPerUser = caller !== undefined && !method.options.caller;
   const isMoved = isPerUser || facts.hasClientKey;
@@ -45,7 +118,8 @@ export function formerAddress(
  * stored no user.
  */
 export function argumentsIdentifyUser(facts: CallFacts, sender: string | undefined): boolean {
-  const { method, user } = facts;
+  const { method } = facts;
+  const user = facts.request?.user;
   if (method.options.fingerprint !== undefined) return false;
   const fieldsOf = (one: unknown): [string, unknown][] =>
     typeof one === 'object' && one && !ArrayBuffer.isView(one) ? Object.entries(one) : [];
@@ -63,11 +137,7 @@ export function argumentsIdentifyUser(facts: CallFacts, sender: string | undefin
  * The key that version 0.1 built from the arguments, if it may differ from the current one. 0.1 normalized no ids, and
  * hashed message contexts.
  */
-export function keyIn01(
-  method: IdempotentMethod,
-  args: readonly unknown[],
-  key: KeyInput,
-): KeyInput | undefined {
+function keyIn01(method: IdempotentMethod, args: readonly unknown[], key: KeyInput): KeyInput | undefined {
   if (method.keyOf) {
     const mayBeNormalized = typeof key === 'object' && /[%-]/.test(key.key);
     return mayBeNormalized ? ifComparable(() => method.keyOf?.(args, 'verbatim')) : undefined;

@@ -190,6 +190,11 @@ export interface IdempotencyModuleOptions {
    * and return its result.
    */
   readonly enterTenant?: (tenant: string, run: () => unknown) => unknown;
+  /**
+   * `false` stops looking for records of earlier releases, and from before `caller` was set. That saves some calls a
+   * round trip, but a retry of such a record runs again. Default true.
+   */
+  readonly findLegacyRecords?: boolean;
   /** Receives idempotency events, as `LockEvents` does. Errors that it throws are ignored. */
   readonly onEvent?: IdempotencyListener;
   /**
@@ -275,12 +280,13 @@ export async function openIdempotency(
 export function provideIdempotency(
   locks: LockService,
   { namespace, tenant, scope, clock }: IdempotencySetting,
-  { store, defaults, encryption, caller, enterTenant, onEvent }: IdempotencyModuleOptions,
+  { store, defaults, encryption, caller, enterTenant, findLegacyRecords, onEvent }: IdempotencyModuleOptions,
 ): IdempotencyService {
   const storage = { store: storeOf(store), defaults, encryption, clock };
   const service = new IdempotencyService({
     ...storage,
     locks,
+    findLegacyRecords,
     onEvent,
     namespace,
     tenant,
