@@ -30,7 +30,7 @@ import { clientKeyOf } from '../requests/client-key.js';
 import { equivalentFingerprints, ifComparable, type CallData } from '../requests/equivalent-calls.js';
 import { fingerprintOfHttpRequest, type FileHashes } from '../requests/http-payload.js';
 import { routeOf, type HttpExchange } from '../requests/http-request.js';
-import type { IdempotentMethod } from '../requests/idempotent-method.js';
+import { oncePerMethod, type IdempotentMethod } from '../requests/idempotent-method.js';
 import { incomingHttpCall } from '../transports/http.js';
 import { currentExecutionContext } from '../transports/request-context.js';
 import { transportOf } from '../transports/select-transport.js';
@@ -50,6 +50,8 @@ export interface RecordAddress {
  * that of request fingerprints, so a job matches the records of all requests.
  */
 const OF_JOB = fingerprintOf(null);
+
+const isRouteOrResolver = oncePerMethod((method) => isHttpHandler(method) || isGraphQlMethod(method));
 
 /**
  * Identifies one call of an `@Idempotent` method, by one of three kinds of key:
@@ -85,7 +87,7 @@ export class CallIdentity {
         ? transportOf(context)?.read(context)
         : requestAmong(args);
     this.handled = exchange || (context && isHandlerOf(context, method, self)) ? this.#incoming : undefined;
-    this.#isHttpOrGraphQl = isHttpHandler(method) || isGraphQlMethod(method);
+    this.#isHttpOrGraphQl = isRouteOrResolver(method);
     this.#isDirectTestCall =
       !exchange && !context && (app.allowsDirectCalls === true || standaloneLocks() !== undefined);
     this.#data = { args, request: exchange?.request };

@@ -3,6 +3,7 @@
 // It replaces `write` and `end` of Node's own response, for one request. All output passes through these: results and
 // exceptions after all interceptors, serializers and filters, and also redirects, views and streams.
 
+import { isUtf8 } from 'node:buffer';
 import { brotliDecompressSync, gunzipSync, inflateSync } from 'node:zlib';
 import type { HttpResponse } from '../requests/http-request.js';
 import { DEFAULT_REPLAY_HEADERS } from './replay-headers.js';
@@ -39,29 +40,38 @@ type Head = Omit<CapturedResponse, 'body'>;
 
 /** The current values of the headers in `names`, without those that are not set. */
 export function storedHeadersOf(response: HttpResponse, names: readonly string[]): Headers {
-  const set = names.map((name) => [name, response.getHeader(name)] as const);
-  return Object.fromEntries(set.filter(([, value]) => value !== undefined));
+  const all = response.getHeaders?.(); // One call is cheaper than one for each name.
+  const stored: Record<string, unknown> = {};
+  for (const name of names) {
+    const value = all ? all[name.toLowerCase()] : response.getHeader(name);
+    if (value !== undefined) stored[name] = value;
+  }
+  return stored;
 }
 
 /**
  * Calls `store` with the response, and holds back the last chunk until `store` has settled. So a client that has
  * received the whole response gets the same one on a retry.
  *
- * @param store receives undefined if the body has more than `maxBytes`
+ * @param store receives undefined if the body has more than `maxBytes`. If it has nothing to store, it returns
+ * undefined, and the response ends at once
  */
 export function holdUntilStored(
   response: HttpResponse,
   headerNames: readonly string[],
   maxBytes: number,
-  store: (sent: CapturedResponse | undefined) => Promise<void>,
+  store: (sent: CapturedResponse | undefined) => Promise<void> | undefined,
 ): void {
   const node = nodeResponseOf(response);
-  const [write, end] = [node.write.bind(node), node.end.bind(node)];
-  const body = new Body(maxBytes);
+  const { write, end } = node;
+  const body = new WrittenBody(maxBytes);
+  /** While it is `storing`, the response has ended for all other code, so further output is dropped. */
+  let state: 'open' | 'storing' | 'sent' = 'open';
   let head: Head | undefined;
   /** The latest chunk. It is sent when the next one arrives. */
   let held: WriteArgs | undefined;
   node.write = (...piece) => {
+    if (state !== 'open') return state === 'storing' || write.apply(node, piece);
     head ??= headOf(response, headerNames);
     // Sends the head although the first chunk is held back. If the source fails from now on, no other response may
     // follow.
@@ -69,22 +79,25 @@ export function holdUntilStored(
     const before = held;
     held = withoutCallback(piece);
     body.add(piece);
-    return before ? write(...before) : true;
+    return before ? write.apply(node, before) : true;
   };
   node.end = (...last) => {
+    if (state !== 'open') return state === 'storing' ? node : end.apply(node, last);
+    state = 'storing';
     body.add(last);
-    node.write = () => true; // To all other code, the response has ended.
-    node.end = () => node;
-    const restoreHead = rememberHead(node);
+    const { whole } = body;
+    const storing = store(
+      whole && capturedResponse(response, head ?? headOf(response, headerNames), whole, maxBytes),
+    );
+    const restoreHead = storing && rememberHead(node);
     const flush = (): void => {
-      Object.assign(node, { write, end });
-      restoreHead();
-      if (held) write(...held);
-      end(...last);
+      state = 'sent';
+      restoreHead?.();
+      if (held) write.apply(node, held);
+      end.apply(node, last);
     };
-    const sent =
-      body.whole && capturedResponse(response, head ?? headOf(response, headerNames), body.whole, maxBytes);
-    void store(sent).then(flush, flush);
+    if (storing) void storing.then(flush, flush);
+    else flush();
     return node;
   };
 }
@@ -118,17 +131,19 @@ function capturedResponse(
   sent: Buffer,
   maxBytes: number,
 ): CapturedResponse {
-  const { 'Content-Encoding': encoding, ...others } = headers;
-  const decode = response.raw && DECODERS[String(encoding)];
+  const decode = response.raw && DECODERS[String(headers['Content-Encoding'])];
   try {
-    if (decode) return { status, headers: others, body: textOf(decode(sent, { maxOutputLength: maxBytes })) };
+    if (decode) {
+      const { 'Content-Encoding': _, ...others } = headers;
+      return { status, headers: others, body: textOf(decode(sent, { maxOutputLength: maxBytes })) };
+    }
   } catch {
     // The body is not compressed, although its header says so, e.g. in a response to HEAD. It is stored as it is.
   }
   // A response to HEAD has a length and no body.
-  const length = response.getHeader('Content-Length');
-  const ofHead = sent.length === 0 && Number(length) > 0 && { 'Content-Length': length };
-  return { status, headers: { ...headers, ...ofHead }, body: textOf(sent) };
+  const length = sent.length === 0 ? response.getHeader('Content-Length') : 0;
+  const all = Number(length) > 0 ? { ...headers, 'Content-Length': length } : headers;
+  return { status, headers: all, body: textOf(sent) };
 }
 
 /**
@@ -177,8 +192,7 @@ export function sendInstead(response: HttpResponse, replacement: CapturedRespons
 }
 
 function textOf(body: Buffer): Buffer | string {
-  const text = body.toString();
-  return Buffer.from(text).equals(body) ? text : body;
+  return isUtf8(body) ? body.toString() : body;
 }
 
 function nodeResponseOf(response: HttpResponse): NodeResponse {
@@ -193,7 +207,7 @@ function withoutCallback(piece: WriteArgs): WriteArgs {
 }
 
 /** Everything that was written, unless it is more than `maxBytes`. */
-class Body {
+class WrittenBody {
   #chunks: Buffer[] = [];
   #bytes = 0;
 
@@ -212,7 +226,8 @@ class Body {
   }
 
   get whole(): Buffer | undefined {
-    return this.#bytes > this.maxBytes ? undefined : Buffer.concat(this.#chunks);
+    if (this.#bytes > this.maxBytes) return undefined;
+    return this.#chunks.length === 1 ? this.#chunks[0] : Buffer.concat(this.#chunks);
   }
 }
 
@@ -223,8 +238,8 @@ interface NodeResponse {
   readonly headersSent: boolean;
   statusCode: number;
   writeHead(status: number): unknown;
-  write(...piece: WriteArgs): boolean;
-  end(...piece: WriteArgs): unknown;
+  write: (...piece: WriteArgs) => boolean;
+  end: (...piece: WriteArgs) => unknown;
   getHeaders(): Headers;
   setHeader(name: string, value: unknown): unknown;
   removeHeader(name: string): unknown;

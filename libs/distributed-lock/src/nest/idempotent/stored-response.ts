@@ -132,7 +132,8 @@ export class ResponseRecorder {
   }
 
   get classes(): ResultClasses {
-    return { ...this.method.options.classes, ...OWN_CLASSES };
+    const { classes } = this.method.options;
+    return classes ? { ...classes, ...OWN_CLASSES } : OWN_CLASSES;
   }
 
   /** Call it before the handler runs. */
@@ -277,20 +278,23 @@ export class ResponseRecorder {
     return value instanceof PendingBody ? this.#lateResponse(head, returned) : { ...head, value };
   }
 
-  /** Calls `put` with the outgoing response, and ends the response when `put` has settled. */
+  /** Calls `put` with the outgoing response, and ends the response when `put` has settled. It returns undefined if it stores nothing. */
   #holdUntilStored(
     own: { readonly status: number },
-    put: (sent?: CapturedResponse) => Promise<void>,
-    onLaterFailure: () => Promise<void> = put,
+    put: (sent?: CapturedResponse) => Promise<void> | undefined,
+    onLaterFailure: () => Promise<void> | undefined = put,
   ): void {
     if (isSent(this.response)) return;
-    holdUntilStored(this.response, this.#headerNames, this.#maxBytes, async (sent) => {
+    const onError = (error: unknown): undefined => void this.#warnOfFailedPut(error);
+    holdUntilStored(this.response, this.#headerNames, this.#maxBytes, (sent) => {
       // An interceptor or a serializer has failed after the handler. That error is not stored, because a retry may
       // succeed.
       const failedLater = sent && sent.status >= 400 && sent.status !== own.status;
-      await (failedLater ? onLaterFailure() : put(sent)).catch((error: unknown) =>
-        this.#warnOfFailedPut(error),
-      );
+      try {
+        return (failedLater ? onLaterFailure() : put(sent))?.catch(onError);
+      } catch (error) {
+        return onError(error);
+      }
     });
   }
 
@@ -302,17 +306,17 @@ export class ResponseRecorder {
     warn('RESULT_NOT_STORED', { method: this.method.label, subject: 'response', reason: why });
   }
 
-  async #putResponse(result: StoredResponse, sent?: CapturedResponse): Promise<void> {
-    if (!this.#attempt || (sent && addsNothing(sent, result))) return;
+  #putResponse(result: StoredResponse, sent?: CapturedResponse): Promise<void> | undefined {
+    if (!this.#attempt || (sent && addsNothing(sent, result))) return undefined;
     // Under a shared business key, interceptors may change the response for each user. So the handler's result stays in
     // the record, and a replay runs through the interceptors again.
-    if (isSharedByAllCallers(this.method) && !(result.value instanceof PendingBody)) return;
+    if (isSharedByAllCallers(this.method) && !(result.value instanceof PendingBody)) return undefined;
     if (sent && this.reader !== undefined)
       return this.results.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);
-    if (!(result.value instanceof PendingBody)) return;
+    if (!(result.value instanceof PendingBody)) return undefined;
     const why = sent ? UNKNOWN_READER : this.#tooLarge;
     this.#warnOfOmitted(why);
-    await this.results.put(this.#attempt, 'value', new UnstoredResult(why));
+    return this.results.put(this.#attempt, 'value', new UnstoredResult(why));
   }
 
   async #putFailure(failure: HttpFailure, sent?: CapturedResponse): Promise<void> {

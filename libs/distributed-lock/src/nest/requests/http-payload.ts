@@ -9,7 +9,7 @@ import { fingerprintOf, fingerprintOfRequest } from '../../idempotency/index.js'
 import { hasInterceptors, hasScopedProviders } from '../framework/nest-internals.js';
 import { userIdOf } from './callers.js';
 import type { HttpRequest } from './http-request.js';
-import type { IdempotentMethod } from './idempotent-method.js';
+import { oncePerMethod, type IdempotentMethod } from './idempotent-method.js';
 
 /** A file of multer. It has a buffer, or a destination and a path, or was sent to other storage. */
 interface UploadedFile {
@@ -42,6 +42,9 @@ export function inspectUploads(request: HttpRequest, label: string): Promise<Fil
   return stored.length === 0 ? undefined : hashStoredFiles(stored, label);
 }
 
+const isIntercepted = oncePerMethod(hasInterceptors);
+
+/** Whether the handler can get at the request itself, and so at its files. */
 function isReachable(
   { nestParameters }: IdempotentMethod,
   request: HttpRequest,
@@ -60,7 +63,7 @@ export function mayHaveUploads(
   args: readonly unknown[],
 ): boolean {
   if (method.keyOf || method.options.fingerprint !== undefined) return false;
-  if (method.nestParameters.takesFiles || hasInterceptors(method)) return true;
+  if (method.nestParameters.takesFiles || isIntercepted(method)) return true;
   return isMultipart(request) || isReachable(method, request, args);
 }
 
@@ -105,6 +108,7 @@ export function fingerprintOfHttpRequest(
 
 /** With `@fastify/multipart`, `file` is a method. It stays in the list, because stored fingerprints have an empty entry for it. */
 function filesOf({ file, files }: HttpRequest): readonly UploadedFile[] {
+  if (!file && !files) return [];
   return [file, ...Object.values<unknown>({ ...files }).flat()].filter(Boolean) as UploadedFile[];
 }
 

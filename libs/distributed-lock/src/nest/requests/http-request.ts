@@ -34,6 +34,8 @@ export interface HttpResponse {
   status(code: number): unknown;
   header(name: string, value: unknown): unknown;
   getHeader(name: string): unknown;
+  /** Its names are lowercase. A mock in a unit test may have no such method. */
+  getHeaders?(): Readonly<Record<string, unknown>>;
   removeHeader(name: string): unknown;
   send(body?: unknown): unknown;
 }

@@ -91,6 +91,17 @@ export interface IdempotentMethod extends DecoratedMethod {
   readonly startsWithOneCall: boolean;
 }
 
+/** Caches a fact that is read from a method's metadata. Call the result only at run time, when all decorators have been applied. */
+export function oncePerMethod(
+  read: (method: IdempotentMethod) => boolean,
+): (method: IdempotentMethod) => boolean {
+  const known = new WeakMap<IdempotentMethod, boolean>();
+  return (method) => {
+    if (!known.has(method)) known.set(method, read(method));
+    return known.get(method) === true;
+  };
+}
+
 export function isIdempotent(method: DecoratedMethod): method is IdempotentMethod {
   return method.decorator === '@Idempotent';
 }

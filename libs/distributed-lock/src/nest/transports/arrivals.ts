@@ -7,19 +7,22 @@ import type { ExecutionContext } from '@nestjs/common';
 
 import { systemClock } from '../../core/index.js';
 
+/** A property of the request costs less than an entry in a `WeakMap`, and every request of the process gets one. */
+const ARRIVED_AT_MS = Symbol('arrivedAtMs');
+
 interface HttpRequest {
+  [ARRIVED_AT_MS]?: number;
   /** Fastify's request wraps that of Node. */
-  readonly raw?: object;
+  readonly raw?: HttpRequest;
 }
 
-const arrivalsMs = new WeakMap<object, number>();
 let isWatching = false;
 
 export function watchArrivals(): void {
   if (isWatching) return;
   isWatching = true;
   subscribe('http.server.request.start', (message) => {
-    arrivalsMs.set((message as { readonly request: object }).request, systemClock.monotonicMs());
+    (message as { readonly request: HttpRequest }).request[ARRIVED_AT_MS] = systemClock.monotonicMs();
   });
 }
 
@@ -29,5 +32,5 @@ export function arrivalMsOf(host: ExecutionContext): number {
     host.getType<string>() === 'graphql'
       ? host.getArgByIndex<{ readonly req?: HttpRequest } | undefined>(2)?.req
       : host.getArgByIndex<HttpRequest | undefined>(0);
-  return (request && arrivalsMs.get(request.raw ?? request)) || systemClock.monotonicMs();
+  return (request?.raw ?? request)?.[ARRIVED_AT_MS] ?? systemClock.monotonicMs();
 }
