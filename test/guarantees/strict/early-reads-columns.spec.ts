@@ -133,12 +133,12 @@ describeOnDatabases(['postgres', 'mariadb', 'sqlite'], 'the comparison of an ear
     ])('knows the foreign key of a card with %s', async (_, hasClerk, outcome) => {
       const clerks = owner.repository(Clerk);
       const [gone, mine, theirs] = await clerks.save([{ deletedAt: new Date() }, {}, {}]);
-      const { id, manager, locked, other } = await issue({ clerk: hasClerk ? (gone as Clerk) : null });
+      const { id, manager, locked, other } = await issue({ clerk: hasClerk ? gone : null });
       const { clerk } = await manager.findOneOrFail(GiftCard, { where: { id }, relations: { clerk: true } });
       if (!hasClerk) await other({ clerk: theirs });
 
       expect(clerk).toBeNull();
-      expect(await locked(() => manager.update(GiftCard, id, { clerk: mine as Clerk }))).toBe(outcome);
+      expect(await locked(() => manager.update(GiftCard, id, { clerk: mine }))).toBe(outcome);
     });
 
     const onlyInNewestSet = strict === '0.7' ? 'UNFENCED_WRITE' : 'written';
