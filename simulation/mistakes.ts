@@ -388,7 +388,7 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a run that a shutdown cut short is not done',
     file: 'core/scheduling/ticks.ts',
-    instead: 'if (isShutDown || (failure && leases.some(({ state }) => !isLive(state)))) {',
+    instead: 'if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort) {',
     write: 'if (false) {',
     among: { ...DEPLOYMENT, latencyMs: 40 },
   },

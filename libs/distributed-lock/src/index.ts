@@ -126,6 +126,7 @@ export {
   Leading,
   ScheduledJobs,
   type ScheduledJobOptions,
+  type JobStatus,
   LockContext,
   Locked,
   LockEvents,

@@ -160,11 +160,22 @@ export { Waiters } from './store/subscribers.js';
 export {
   isTick,
   findUnfinishedTicks,
+  repeatTick,
+  requireRepeatable,
   runOncePerTick,
+  skipCurrentTick,
   TickQueue,
   type HeldTick,
   type Tick,
 } from './scheduling/ticks.js';
+export { TickMarkers } from './scheduling/tick-markers.js';
+export {
+  claimCatchUp,
+  readRecentTicks,
+  recordMissedTicks,
+  reportMissedTicks,
+  type TickStatus,
+} from './scheduling/tick-history.js';
 export { ConcurrencyLimit, TurnQueue } from './runtime/concurrency-limit.js';
 export { markUnsent, wasUnsent } from './store/unsent.js';
 export {

@@ -35,7 +35,7 @@ import {
 import { claimRunAndSettle } from './attempts/claim-run-settle.js';
 import { retryClaim } from './claims/claiming.js';
 import { encodeResult } from './attempts/results.js';
-import { keyedByTick, warnIfOfEarlierTick } from './attempts/scheduled-calls.js';
+import { keyedByTick, requireRetainedRecord, warnIfOfEarlierTick } from './attempts/scheduled-calls.js';
 import { LocalCall, LocalCalls } from './claims/local-calls.js';
 import { RecordLeases, type RunOnceCall } from './claims/owned-record.js';
 import { legacyIdentitiesOf, withExistingRecord } from './claims/legacy-records.js';
@@ -459,6 +459,7 @@ export class IdempotencyService {
     const outwaitsLease = options.waitMs === undefined && run !== undefined;
     const keyed = options.perTick ? keyedByTick(key, run, resolved.steps?.recovery?.call.key) : key;
     const identity = identify(keyed, this.#keys);
+    if (options.perTick && run) requireRetainedRecord(run, this.#clock, identity.key, resolved.retentionMs);
     const call: RunOnceCall<T> = {
       identity,
       legacyIdentities: this.findsLegacyRecords ? legacyIdentitiesOf(keyed, identity, this.#keys) : undefined,

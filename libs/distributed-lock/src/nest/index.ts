@@ -1,5 +1,6 @@
 export { AUDIT, type LockAudit } from './diagnostics/audit.js';
 export { DecoratedProviders, type KnownLock } from './boot/providers.js';
+export type { JobStatus } from './boot/job-list.js';
 export { ScheduledJobs, type ScheduledJobOptions } from './boot/scheduled-jobs.js';
 export {
   AcceptFencingToken,

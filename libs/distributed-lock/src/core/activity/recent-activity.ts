@@ -3,6 +3,7 @@
 
 import type { Clock } from '../runtime/clock.js';
 import type { LockEvent } from '../events/events.js';
+import { isTick } from '../keys/tick-keys.js';
 import { recordName, type ReportedRecord, type SettledCall, type UnknownOutcome } from './call-activity.js';
 
 /** A rejected stale write. */
@@ -158,8 +159,9 @@ export class ActivityLog {
     }
   }
 
+  /** Standbys wait for each tick by design, so that is not contention. */
   noteWait(key: string, waitedMs: number): void {
-    if (waitedMs >= SHORTEST_WAIT_MS) this.#count(this.#waits, key, waitedMs);
+    if (waitedMs >= SHORTEST_WAIT_MS && !isTick(key)) this.#count(this.#waits, key, waitedMs);
   }
 
   /** A call that did not wait is not counted as a timeout. */
@@ -343,7 +345,10 @@ export function mergeActivity(reported: readonly RecentActivity[]): RecentActivi
     taken: newest(reported.flatMap(({ taken }) => taken)),
     refused: joined(reported.map(({ refused }) => refused)),
     repeats: joined(reported.map(({ repeats }) => repeats)),
-    waits: joined(reported.map(({ waits }) => waits)),
+    // Earlier releases also report the waits for ticks.
+    waits: joined(
+      reported.map(({ waits }) => ({ ...waits, sums: waits.sums.filter(([key]) => !isTick(key)) })),
+    ),
     timeouts: joined(reported.map(({ timeouts }) => timeouts)),
     unguarded: joined(reported.map(({ unguarded }) => unguarded)),
     violations: joined(reported.flatMap(({ violations }) => violations ?? [])),

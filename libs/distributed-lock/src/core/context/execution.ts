@@ -18,6 +18,8 @@ interface OwnLease {
 /** One run of a schedule. */
 export interface ScheduledRun {
   readonly plannedAt: Date;
+  /** `repeat` if the tick has failed or was missed, and the application runs it again. */
+  readonly origin?: string | undefined;
 }
 
 /** An entry of the async context that belongs to an execution: the execution itself, or a lease. */

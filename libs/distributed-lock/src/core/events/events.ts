@@ -74,11 +74,13 @@ export type LockEventDetails =
       /** Set if the server ended it at this idle limit. Behind a pooler, `pid` is the pooler's number. */
       readonly idleLimitMs?: number;
     }
-  /** This replica has given up on a scheduled run. The key is the name of the job. */
+  /** This replica has given up on a scheduled run, or has found that no replica was up for it. The key is the name of the job. */
   | {
       readonly type: 'tick-missed';
       readonly plannedAt: Date;
-      readonly reason: 'not-started' | 'backlog' | 'expired' | 'recovery-limit';
+      readonly reason: 'not-started' | 'backlog' | 'expired' | 'recovery-limit' | 'no-replica';
+      /** With `no-replica`: the earlier ticks that were missed too, newest first. */
+      readonly earlier?: readonly Date[];
       readonly cause?: unknown;
     }
   /** A shutdown or a lost lease has ended a scheduled run here. It is not done, so another replica repeats it. */

@@ -1,9 +1,11 @@
-// Stores whether a tick of a scheduled job is due, done or being recovered. ticks.ts reads and writes these markers.
+// Stores whether a tick of a scheduled job is expected, due or done, and its result. ticks.ts and tick-history.ts read and
+// write these markers.
 
 import type { LockLocation } from '../activity/lock-views.js';
 import { labelledKey, type LabelledKey } from '../keys/keys.js';
 import type { LockService } from '../locks/lock-service.js';
-import { LockConfigInvalidError } from '../errors/errors.js';
+import { isLockError, LockConfigInvalidError, StoreUnavailableError } from '../errors/errors.js';
+import { DEFAULT_STORE } from '../options/options.js';
 import { newOwnerId } from '../runtime/platform.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
 import type { LockStore } from '../store/store.js';
@@ -17,30 +19,57 @@ export interface Tick extends LockLocation {
   readonly sharesFormerName?: boolean;
   /** The planned time, not the start time, so that clocks may differ. */
   readonly plannedAt: Date;
-  /** How long the markers last, in milliseconds. */
+  /** How long the markers `due` and `done` last, in milliseconds. */
   readonly rememberMs: number;
+  /** How long after the planned time the store knows that the tick was expected, and its result. Default `rememberMs`. */
+  readonly historyMs?: number;
+  /** How long after the planned time a running replica may still start the tick, as when its clock is behind. */
+  readonly startsWithinMs?: number;
+  /** Identifies the cron expression and its time zone. */
+  readonly scheduleId?: string | undefined;
+  /** The following tick of a cron job. It is marked as expected when this one is marked as due. */
+  readonly next?: Tick | undefined;
   readonly ttlMs?: number | undefined;
   /**
    * `timer`: the tick is marked as due, so that a replica that starts later can run it. `recovery`: it was found by
-   * that marker.
+   * that marker. `repeat`: it has failed or was missed, and the application runs it again.
    */
-  readonly origin?: 'timer' | 'recovery' | undefined;
+  readonly origin?: 'timer' | 'recovery' | 'repeat' | undefined;
 }
+
+/**
+ * - `running`: it runs, or waits for its turn or for a takeover.
+ * - `done`: it has succeeded.
+ * - `failed`: it has thrown.
+ * - `missed`: no replica has completed it.
+ * - `ended`: it is over, and no result is recorded, as after `onBusy: 'skip'`.
+ * - `unknown`: the store has no record of it, or no longer.
+ */
+export type TickState = 'running' | 'done' | 'failed' | 'missed' | 'ended' | 'unknown';
+
+export type TickResult = 'succeeded' | 'failed';
 
 /**
  * `split`: the `done` marker of a shared former name was written only for version 0.2, and each job has its own `done`
  * marker.
  */
-type Marker = 'due' | 'done' | 'split' | `recovery ${number}`;
+type Marker =
+  | 'due'
+  | 'done'
+  | 'split'
+  | 'missed'
+  | 'caught up'
+  | TickResult
+  | `recovery ${number}`
+  | `expected ${string}`;
 
+/** A late run may start only in the first half of the markers' lifetime. The rest allows for clock skew. */
+export const LATE_SHARE = 0.5;
+/** After this share of the markers' lifetime, a missing marker may have expired. */
+const RELIABLE_SHARE = 0.9;
 /** A job that crashes its process must not crash every process that starts after it. */
 const MAX_RECOVERIES = 5;
 const DEFAULT_TIMEOUT_MS = 5_000;
-
-/** True for the key of a tick's lock. */
-export function isTick(key: string): boolean {
-  return / @ \d{4,}-\d\d-\d\dT[\d:.]+Z$/.test(key);
-}
 
 /** The stored state of a tick. A marker is a key that is acquired and left to expire, so every lock store can hold it. */
 export class TickMarkers {
@@ -48,6 +77,8 @@ export class TickMarkers {
   readonly lockKeys: readonly LabelledKey[];
   /** `rememberMs`, within the limits of the store. */
   readonly retentionMs: number;
+  /** `historyMs` of the tick, within the limits of the store. */
+  readonly historyMs: number;
   readonly #store: LockStore;
   readonly #key: string;
   readonly #formerKey: string | undefined;
@@ -58,7 +89,7 @@ export class TickMarkers {
     private readonly locks: LockService,
     private readonly tick: Tick,
   ) {
-    const { name, formerName = name, plannedAt, tenant, rememberMs, ttlMs } = tick;
+    const { name, formerName = name, plannedAt, tenant, rememberMs, historyMs = rememberMs, ttlMs } = tick;
     const store = (this.#store = locks.storeNamed(tick.store));
     if (!store.look)
       throw new LockConfigInvalidError(
@@ -72,8 +103,22 @@ export class TickMarkers {
       string,
       string?,
     ];
-    this.retentionMs = Math.max(store.minTtlMs, Math.min(rememberMs, store.maxTtlMs ?? Infinity));
+    this.retentionMs = this.#storable(rememberMs);
+    this.historyMs = this.#storable(historyMs);
     this.#timeoutMs = ttlMs === undefined ? DEFAULT_TIMEOUT_MS : commandTimeoutMs(ttlMs);
+  }
+
+  get ageMs(): number {
+    return this.locks.clock.wallMs() - this.tick.plannedAt.getTime();
+  }
+
+  /** Whether `due` and `done` cannot have expired yet, so that their absence proves something. */
+  get areRetained(): boolean {
+    return this.ageMs <= this.retentionMs * RELIABLE_SHARE;
+  }
+
+  get mayStartLate(): boolean {
+    return this.ageMs <= this.retentionMs * LATE_SHARE;
   }
 
   isLocked(): Promise<boolean> {
@@ -84,8 +129,56 @@ export class TickMarkers {
     return this.#has(this.#key, 'due');
   }
 
-  markDue(): Promise<void> {
-    return this.#set(this.#key, 'due');
+  async markDue(): Promise<void> {
+    await this.#set(this.#key, 'due');
+    const { next } = this.tick;
+    // Without this marker, a missed tick is only unknown. That must not stop the run.
+    if (next) await new TickMarkers(this.locks, next).#markExpected().catch(() => undefined);
+  }
+
+  /** Whether a replica with this schedule ran the previous tick, and the store has kept its data since. */
+  wasExpected(): Promise<boolean> {
+    return this.#has(this.#key, `expected ${this.tick.scheduleId}`);
+  }
+
+  async wasStarted(): Promise<boolean> {
+    return (await this.isDue()) || (await this.state()) !== 'open';
+  }
+
+  /** Whether the tick was found to be missed, even if it has run since. */
+  async wasMissed(): Promise<boolean> {
+    return (await this.#has(this.#key, 'caught up')) || this.#has(this.#key, 'missed');
+  }
+
+  /** Records that no replica was up. Returns false if that was already recorded. */
+  markMissed(): Promise<boolean> {
+    return this.#set(this.#key, 'missed', this.historyMs);
+  }
+
+  /** Records that this replica could not run the tick. Another one still may, so the marker expires before its `done` would. */
+  async markAbandoned(): Promise<void> {
+    await this.#set(this.#key, 'missed', this.retentionMs * LATE_SHARE);
+  }
+
+  /** `due` is written last, so that a replica that sees it also sees that it comes from a catch-up. */
+  async markCaughtUp(): Promise<void> {
+    await this.#set(this.#key, 'caught up');
+    await this.markDue();
+  }
+
+  async currentState(): Promise<TickState> {
+    if (!(await this.isLocked())) return this.recordedState();
+    return (await this.#has(this.#key, 'succeeded')) ? 'done' : 'running';
+  }
+
+  /** The state by the markers alone. `succeeded` overrides the others, and outlasts them because it is written last. */
+  async recordedState(): Promise<TickState> {
+    if (await this.#has(this.#key, 'succeeded')) return 'done';
+    if (await this.#has(this.#key, 'failed')) return 'failed';
+    if ((await this.state()) !== 'open') return 'ended';
+    if (await this.#has(this.#key, 'missed')) return 'missed';
+    if (!(await this.isDue()) || !this.areRetained) return 'unknown';
+    return this.mayStartLate ? 'running' : 'missed';
   }
 
   /** `done-as-renamed`: the tick is done under this job's name, but a method with another name has run it. */
@@ -97,12 +190,14 @@ export class TickMarkers {
     return former === undefined || isFormerDone ? 'done' : 'done-as-renamed';
   }
 
-  async markDone(): Promise<void> {
+  /** The result is written last. Otherwise a crash could leave `failed` on a tick that an older replica then completes. */
+  async markDone(result: TickResult | undefined): Promise<void> {
     if (this.#formerKey !== undefined) {
       if (this.tick.sharesFormerName) await this.#set(this.#formerKey, 'split');
       await this.#set(this.#formerKey, 'done');
     }
     await this.#set(this.#key, 'done');
+    if (result) await this.#set(this.#key, result, this.historyMs);
   }
 
   /** Counts one more recovery of the tick, whose lock must be held. Returns false if the limit has been reached. */
@@ -115,20 +210,41 @@ export class TickMarkers {
     return false;
   }
 
+  /** Only a future tick is marked. A past one may have run before the store lost its data. */
+  async #markExpected(): Promise<void> {
+    const untilMs = -this.ageMs;
+    if (untilMs > 0) await this.#set(this.#key, `expected ${this.tick.scheduleId}`, untilMs + this.historyMs);
+  }
+
+  #storable(ms: number): number {
+    const { minTtlMs, maxTtlMs = Infinity, maxMarkerMs = Infinity } = this.#store;
+    return Math.max(minTtlMs, Math.min(Math.ceil(ms), maxTtlMs, maxMarkerMs));
+  }
+
   #has(key: string, marker?: Marker): Promise<boolean> {
     return withinTime(this.locks.clock, this.#timeoutMs, async () =>
       Boolean(await this.#store.look?.(marker ? `${key} ${marker}` : key, this.#timeoutMs)),
-    );
+    ).catch((cause: unknown) => {
+      if (isLockError(cause)) throw cause;
+      const { name, store = DEFAULT_STORE } = this.tick;
+      throw new StoreUnavailableError(`Could not read the ticks of "${name}": ${String(cause)}`, {
+        store,
+        cause,
+      });
+    });
   }
 
-  #set(key: string, marker: Marker): Promise<void> {
+  /** Returns false if the marker already existed. */
+  #set(key: string, marker: Marker, lifetimeMs = this.retentionMs): Promise<boolean> {
+    const ttlMs = this.#storable(lifetimeMs);
     const store = this.#store;
     const owner = { key: `${key} ${marker}`, ownerId: newOwnerId() };
     return withinTime(this.locks.clock, this.#timeoutMs, async () => {
-      const { kind } = await store.tryAcquire({ ...owner, ttlMs: this.retentionMs }, this.#timeoutMs);
+      const { kind } = await store.tryAcquire({ ...owner, ttlMs }, this.#timeoutMs);
       // Some stores hold a session lock for each owner. A marker needs none.
       if (kind === 'granted' && store.keepsReleasedKeys)
-        await store.release({ ...owner, keepForMs: this.retentionMs }, this.#timeoutMs);
+        await store.release({ ...owner, keepForMs: ttlMs }, this.#timeoutMs);
+      return kind === 'granted';
     });
   }
 }

@@ -2,6 +2,7 @@ import { ManualClock } from '../../../test/lock-bench.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { LockService } from '../locks/lock-service.js';
 import { StoreUnavailableError } from '../errors/errors.js';
+import { TickMarkers } from './tick-markers.js';
 import { findUnfinishedTicks, runOncePerTick, TickQueue, type Tick } from './ticks.js';
 
 const DAY_MS = 86_400_000;
@@ -121,6 +122,7 @@ describe('a run is reported as missed', () => {
     store.close = () => Promise.resolve();
     const work = jest.fn(() => new Promise(() => undefined));
     const missed = [];
+    await new TickMarkers(process(), tickAt(1)).markDue();
     for (const locks of Array.from({ length: 6 }, process)) {
       missed.push(missedOn(locks));
       void runOncePerTick(locks, { ...tickAt(1), origin: 'recovery' }, work);

@@ -4,17 +4,19 @@
 // Every replica has the same schedule. The tick's lock admits one of them, and the others stand by to take over.
 // Markers record that the tick is due, and that it is done. See docs/adr/0023-scheduled-ticks-and-leader-terms.md.
 
+import { currentExecution } from '../context/execution.js';
 import type { Lease } from '../leases/lease.js';
 import { isLive } from '../renewal/lease-monitor.js';
 import type { LockService } from '../locks/lock-service.js';
 import { DEFAULT_STORE } from '../options/options.js';
 import { Backoff, type BackoffPolicy } from '../runtime/backoff.js';
-import { didNotRun, hasCode } from '../errors/errors.js';
+import { didNotRun, hasCode, LockConfigInvalidError } from '../errors/errors.js';
 import type { LockEventDetails } from '../events/events.js';
 import { pause } from '../runtime/wait.js';
-import { TickMarkers, type Tick } from './tick-markers.js';
+import { LATE_SHARE, TickMarkers, type Tick, type TickState } from './tick-markers.js';
 
-export { isTick, type Tick } from './tick-markers.js';
+export { isTick } from '../keys/tick-keys.js';
+export type { Tick } from './tick-markers.js';
 
 /** What the work of a tick needs in order to make several attempts. */
 export interface HeldTick {
@@ -39,12 +41,10 @@ const RUN_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 10_000 };
 const MAX_QUEUED = 100;
 /** The longest that a run waits for the previous one in its process, which may hang if it has `maxHoldMs: Infinity`. */
 const MAX_TURN_MS = 3_600_000;
-/** A late run may start only in the first half of the markers' lifetime. The rest allows for clock skew. */
-const LATE_SHARE = 0.5;
-/** After this share of the markers' lifetime, `done` may have expired before `due`. */
-const RELIABLE_SHARE = 0.9;
-/** Recovery stops searching after this many ticks that are done, or for which no replica was running. */
-const MAX_PASSED = 10;
+/** A search through past ticks stops after this many that need no action. */
+export const MAX_PASSED = 10;
+
+const skippedTicks = new WeakSet<object>();
 
 /**
  * Runs `work` once for the tick, across all replicas. Resolves when the tick is done, missed, or left to other replicas.
@@ -64,6 +64,35 @@ export async function runOncePerTick(
   await new TickRun(locks, tick, work).run(turn);
 }
 
+/**
+ * Runs a failed or missed tick again, in this process. It resolves only if the run has succeeded.
+ *
+ * @throws the error of the run, or the reason why it did not start
+ */
+export function repeatTick(locks: LockService, tick: Tick, work: Work): Promise<void> {
+  return new TickRun(locks, tick, work).repeat();
+}
+
+/** @throws {LockConfigInvalidError} the tick has neither failed nor been missed */
+export function requireRepeatable({ name, plannedAt }: Tick, state: TickState): void {
+  if (state === 'failed' || state === 'missed') return;
+  const reason = {
+    running: 'is still running, or waiting to run',
+    done: 'has succeeded',
+    ended: 'has ended without a recorded result',
+    unknown: 'is not recorded, or its markers have expired',
+  }[state];
+  throw new LockConfigInvalidError(
+    `The tick of "${name}" planned for ${plannedAt.toISOString()} ${reason}. Only a failed or missed tick can be repeated, so nothing ran.`,
+  );
+}
+
+/** Notes that `onBusy` has dropped the current run, so that it is not recorded as a success. */
+export function skipCurrentTick(): void {
+  const tick = currentExecution()?.scheduledRun;
+  if (tick) skippedTicks.add(tick);
+}
+
 /** Runs the ticks of one job in order. Without it, late ticks poll the store so often that renewals are delayed. */
 export class TickQueue {
   #length = 0;
@@ -71,7 +100,7 @@ export class TickQueue {
   #lastEnded: AbortSignal | undefined;
 
   async run(locks: LockService, tick: Tick, work: Work): Promise<void> {
-    if (this.#length >= MAX_QUEUED) return reportMissed(locks, tick, 'backlog');
+    if (this.#length >= MAX_QUEUED) return abandon(locks, tick, 'backlog');
     const previous = this.#length > 0 ? this.#lastEnded : undefined;
     const ended = new AbortController();
     this.#lastEnded = ended.signal;
@@ -101,10 +130,9 @@ export async function findUnfinishedTicks<T extends Tick>(
   let passed = 0;
   for (const tick of past) {
     const markers = new TickMarkers(locks, tick);
-    const ageShare = (locks.clock.wallMs() - tick.plannedAt.getTime()) / markers.retentionMs;
-    if (ageShare > RELIABLE_SHARE || passed >= MAX_PASSED || unfinished.length >= MAX_QUEUED) break;
+    if (!markers.areRetained || passed >= MAX_PASSED || unfinished.length >= MAX_QUEUED) break;
     if (!(await markers.isDue()) || (await markers.state()) !== 'open') passed += 1;
-    else if (ageShare <= LATE_SHARE) unfinished.unshift(tick);
+    else if (markers.mayStartLate) unfinished.unshift(tick);
     else if (!(await markers.isLocked())) reportMissed(locks, tick, 'expired');
   }
   return unfinished;
@@ -139,21 +167,26 @@ class TickRun {
       const notStarted = await this.#attempt(isMarked);
       if (!notStarted || this.#closing.aborted) return;
       if (!isTransient(notStarted.error) || locks.clock.monotonicMs() >= this.#retryUntilMs)
-        return reportMissed(locks, tick, 'not-started', notStarted.error);
+        return abandon(locks, tick, 'not-started', notStarted.error);
       await pause(locks.clock, { timeoutMs: backoff.nextMs(), signals: [this.#closing] });
     }
   }
 
+  async repeat(): Promise<void> {
+    const notStarted = await this.#attempt(true);
+    if (notStarted) throw notStarted.error;
+  }
+
   /** Returns the failure if the work did not start. The locks are released between attempts, so that a healthier replica can try. */
   async #attempt(isMarked: boolean): Promise<Failure | undefined> {
-    const { store, tenant, ttlMs } = this.tick;
+    const { store, tenant, ttlMs, origin } = this.tick;
+    // A standby waits as long as the tick runs. The caller of a repeat waits for the default `waitMs`.
+    const wait = origin === 'repeat' ? {} : { waitMs: Infinity };
     const leases: Lease[] = [];
     try {
       try {
         for (const key of this.#markers.lockKeys)
-          leases.push(
-            await this.locks.acquire(key, { store, tenant, ttlMs, waitMs: Infinity, maxHoldMs: Infinity }),
-          );
+          leases.push(await this.locks.acquire(key, { store, tenant, ttlMs, ...wait, maxHoldMs: Infinity }));
         if (!(await this.#isToRun(leases))) return undefined;
         if (!isMarked) await this.#retryCommand(leases, () => this.#markers.markDue());
         for (const lease of leases) lease.assertHeld();
@@ -168,13 +201,20 @@ class TickRun {
 
   async #isToRun(leases: readonly Lease[]): Promise<boolean> {
     const { locks, tick } = this;
+    if (tick.origin === 'repeat') {
+      requireRepeatable(tick, await this.#markers.recordedState());
+      return true;
+    }
     const state = await this.#retryCommand(leases, () => this.#markers.state());
-    if (state === 'done-as-renamed') report(locks, tick, { type: 'tick-shared', plannedAt: tick.plannedAt });
+    if (state === 'done-as-renamed')
+      reportTick(locks, tick, { type: 'tick-shared', plannedAt: tick.plannedAt });
     if (state !== 'open' || this.#closing.aborted) return false;
     if (!this.#isUncountedRecovery) return true;
+    // If `due` has vanished since it was found, the store has lost its data, and perhaps `done` with it.
+    if (!(await this.#retryCommand(leases, () => this.#markers.isDue()))) return false;
     const mayRun = await this.#retryCommand(leases, () => this.#markers.countRecovery());
     this.#isUncountedRecovery = false;
-    if (!mayRun) reportMissed(locks, tick, 'recovery-limit');
+    if (!mayRun) await abandon(locks, tick, 'recovery-limit');
     return mayRun;
   }
 
@@ -193,11 +233,23 @@ class TickRun {
     };
     const failure = await failureOf(execution.run(() => this.work(held)));
     if (failure && !isShutDownBy(failure.error) && didNotRun(failure.error)) return failure;
+    const isSkipped = !failure && skippedTicks.has(tick);
+    const isRepeat = tick.origin === 'repeat';
+    if (isRepeat && isSkipped)
+      return {
+        error: new LockConfigInvalidError(
+          `"${tick.name}" is busy, so its onBusy has dropped the repeat. Try again later.`,
+        ),
+      };
     if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort) {
-      report(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: failure?.error });
+      // No replica takes over a repeat. The tick stays failed or missed.
+      if (isRepeat)
+        throw failure ? failure.error : new Error(`A shutdown has interrupted the repeat of "${tick.name}".`);
+      reportTick(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: failure?.error });
       return undefined;
     }
-    const unmarked = await failureOf(this.#retryCommand(leases, () => this.#markers.markDone()));
+    const result = failure ? 'failed' : isSkipped ? undefined : 'succeeded';
+    const unmarked = await failureOf(this.#retryCommand(leases, () => this.#markers.markDone(result)));
     const first = failure ?? unmarked;
     if (first) throw first.error;
     return undefined;
@@ -245,11 +297,17 @@ function isTransient(error: unknown): boolean {
 
 type MissReason = Extract<LockEventDetails, { type: 'tick-missed' }>['reason'];
 
-function reportMissed(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): void {
-  report(locks, tick, { type: 'tick-missed', plannedAt: tick.plannedAt, reason, cause });
+/** Gives up on a tick in this process. The marker lets an operator repeat it at once. */
+async function abandon(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): Promise<void> {
+  reportMissed(locks, tick, reason, cause);
+  await failureOf(new TickMarkers(locks, tick).markAbandoned()); // the store may be why the tick could not start
 }
 
-function report(
+function reportMissed(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): void {
+  reportTick(locks, tick, { type: 'tick-missed', plannedAt: tick.plannedAt, reason, cause });
+}
+
+export function reportTick(
   locks: LockService,
   { name, store = DEFAULT_STORE, tenant }: Tick,
   details: LockEventDetails,

@@ -34,6 +34,8 @@ export interface LockStore {
   readonly minTtlMs: number;
   /** The longest ttl. Absent where there is no limit. */
   readonly maxTtlMs?: number;
+  /** @internal Limits the lifetime of the markers of scheduled jobs, if a long ttl has a cost in this store. */
+  readonly maxMarkerMs?: number;
   /** False if a key cannot stay taken after its session has ended. `minHoldMs` is then rejected. */
   readonly keepsReleasedKeys: boolean;
   /**

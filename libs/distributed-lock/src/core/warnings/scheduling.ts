@@ -79,13 +79,19 @@ export const SCHEDULING_WARNINGS = {
     title: 'A scheduled run was missed',
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `The run of "${job}" planned for ${plannedAt} was missed. ${reason}`,
-    fix: 'Run the job by hand if its work is still needed.',
+    fix: 'If its work is still needed, repeat it in the dashboard, or with ScheduledJobs.repeat().',
     level: 'error',
   },
   RUN_RECOVERY_FAILED: {
     title: 'Unfinished scheduled runs could not be looked up',
     message: ({ reason }: Values<'reason'>) => `Could not look for unfinished scheduled runs: ${reason}.`,
     fix: 'Check the store. The next boot looks again.',
+  },
+  RUN_REPEAT_REQUESTED: {
+    title: 'An operator asked the dashboard to repeat a scheduled run',
+    message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
+      `A repeat of "${job}" planned for ${plannedAt} was requested: ${reason}`,
+    fix: '',
   },
   RUN_REPLAYED: {
     title: 'A scheduled run got the result of an earlier one',

@@ -11,6 +11,8 @@ import type { IdempotentCall } from '../records/record-identity.js';
  * of that tick.
  */
 const CLOCK_SKEW_MS = 100;
+/** A record counts as possibly expired this much earlier, or a tenth of its retention, because clocks differ. */
+const MAX_SKEW_MARGIN_MS = 60_000;
 
 /**
  * The call with the planned time of its tick appended to the key, as in `fee:42@2026-03-02T06:00:00.000Z`.
@@ -47,7 +49,26 @@ export function keyedByTick(
   };
 }
 
-/** The labels of the calls that each run has checked. One read for each is enough, however many keys it has. */
+/**
+ * Rejects a call of a repeated tick if the record of its first run may have expired. It could otherwise run twice.
+ *
+ * @throws {IdempotencyKeyInvalidError}
+ */
+export function requireRetainedRecord(
+  run: ScheduledRun,
+  clock: Clock,
+  key: string,
+  retentionMs: number,
+): void {
+  const marginMs = Math.min(MAX_SKEW_MARGIN_MS, retentionMs / 10);
+  if (run.origin !== 'repeat' || clock.wallMs() - run.plannedAt.getTime() < retentionMs - marginMs) return;
+  throw new IdempotencyKeyInvalidError(
+    `"${key}" belongs to a tick that is about as old as its retentionMs of ${retentionMs} ms, or older. It may have run already, and ` +
+      'its record may have expired. The work did not start. Check its effect by hand.',
+  );
+}
+
+/** For each run, the methods whose replay was checked. A method is checked once, even if it is called with many keys. */
 const checked = new WeakMap<ScheduledRun, Set<string>>();
 
 interface Replay {

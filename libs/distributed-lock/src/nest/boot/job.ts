@@ -1,11 +1,18 @@
-// Turns the calls of a cron or interval timer into ticks, each of which runs on one replica. schedules.ts creates a
-// `Job` for a decorated method, and scheduled-jobs.ts for a dynamic job.
+// Turns the calls of a cron or interval timer into ticks, each of which runs on one replica, and finds the job's past
+// ticks. schedules.ts creates a `Job` for a decorated method, and scheduled-jobs.ts for a dynamic job.
 
 import {
+  claimCatchUp,
   findUnfinishedTicks,
   LockConfigInvalidError,
+  readRecentTicks,
+  recordMissedTicks,
+  repeatTick,
+  reportMissedTicks,
+  requireRepeatable,
   runOncePerTick,
   systemClock,
+  TickMarkers,
   TickQueue,
   type HeldTick,
   type LockService,
@@ -13,7 +20,16 @@ import {
 } from '../../core/index.js';
 import type { ScheduledFunction } from '../framework/nest-internals.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
-import { currentRun, currentSlot, pastRuns, rememberMsOf, type CronTime } from './planned-runs.js';
+import {
+  currentRun,
+  currentSlot,
+  pastRuns,
+  pastSlots,
+  runAfter,
+  scheduleIdOf,
+  timesOf,
+  type CronTime,
+} from './planned-runs.js';
 
 /** The public members of a `CronJob` of the package `cron`. */
 export interface CronJob {
@@ -22,7 +38,11 @@ export interface CronJob {
   lastDate(): Date | null;
 }
 
-export type JobIdentity = Omit<Tick, 'plannedAt' | 'rememberMs' | 'origin'>;
+export type JobIdentity = Pick<
+  Tick,
+  'name' | 'formerName' | 'sharesFormerName' | 'store' | 'tenant' | 'ttlMs'
+>;
+type PlannedTick = Tick & PlannedRun;
 type Args = readonly unknown[];
 
 /** What differs between a decorated method and a dynamic job. */
@@ -31,6 +51,9 @@ interface JobDefinition {
   readonly everyMs: number | undefined;
   /** Whether a run waits for the previous run of this process. If not, it tries the job's lock, and `onBusy` applies. */
   readonly queues: boolean;
+  readonly catchUpMs: number | undefined;
+  /** The names that the application has given the job, from the most common one to the most specific one. */
+  names(): readonly string[];
   identify(planned: PlannedRun, args: Args): JobIdentity;
   runDirectly(args: Args): Promise<void>;
   /** @param tickOf returns the tick for the arguments that have reached `@Locked`, in the current tenant */
@@ -45,6 +68,8 @@ export interface JobTick {
   readonly run: (work: (held: HeldTick) => Promise<unknown>) => Promise<void>;
 }
 
+/** `cron` passes one argument to its callbacks. */
+const TIMER_ARGS: Args = [undefined];
 const JOB = Symbol.for('nestjs-distributed-lock/job');
 
 /** One scheduled job. Its timer calls {@link onTick}. */
@@ -60,7 +85,7 @@ export class Job {
 
   constructor(
     private readonly locks: LockService,
-    private readonly definition: JobDefinition,
+    readonly definition: JobDefinition,
   ) {
     const fire = this.#fire.bind(this);
     const onTick: ScheduledFunction = function (...args) {
@@ -69,15 +94,69 @@ export class Job {
     this.onTick = Object.assign(onTick, { [JOB]: this });
   }
 
-  /** Runs the ticks that other replicas left unfinished before this one started. */
+  /** Runs the ticks that other replicas left unfinished before this one started, and deals with those that none started. */
   async recover({ cronTime }: CronJob): Promise<void> {
-    const unfinished = await findUnfinishedTicks(this.locks, this.#pastTicks(cronTime));
-    // `cron` passes one argument to its callbacks.
-    await Promise.all(unfinished.map((planned) => this.#run(planned, [undefined], 'recovery')));
+    if (cronTime.realDate) return;
+    const { locks } = this;
+    const { catchUpMs } = this.definition;
+    const past = this.#pastTicks(cronTime);
+    const run = (planned: PlannedRun): Promise<void> => this.#run(planned, TIMER_ARGS, 'recovery');
+    const catchUp = async (): Promise<void> => {
+      const tick =
+        catchUpMs === undefined
+          ? undefined
+          : await claimCatchUp(locks, past, catchUpMs, this.#nextTick(cronTime, []));
+      await Promise.all([tick && run(tick), reportMissedTicks(locks, past)]);
+    };
+    const unfinished = await findUnfinishedTicks(locks, past());
+    await Promise.all([...unfinished.map(run), catchUp()]);
   }
 
-  *#pastTicks(cronTime: CronTime): Iterable<Tick & PlannedRun> {
-    for (const planned of pastRuns(cronTime, systemClock.wallMs())) yield this.#tickOf(planned, []);
+  /** @param cronTime undefined for an interval */
+  recentTicks(cronTime: CronTime | undefined): ReturnType<typeof readRecentTicks> {
+    return readRecentTicks(this.locks, this.#pastTicks(cronTime));
+  }
+
+  /** Runs a failed or missed tick through the same decorators as a timer does. Rejects unless it succeeds. */
+  async repeat(planned: PlannedRun, cronTime: CronTime | undefined): Promise<void> {
+    const { locks } = this;
+    await recordMissedTicks(locks, this.#pastTicks(cronTime));
+    // The check that counts is made under the tick's lock. This one keeps a rejection from retries and monitors.
+    const tick = this.#tickOf(planned, TIMER_ARGS);
+    requireRepeatable(tick, await new TickMarkers(locks, tick).currentState());
+    // The result is taken from the tick, because the scheduler and other decorators may swallow the error.
+    const runs: Promise<void>[] = [];
+    await this.#compete(planned, TIMER_ARGS, { origin: 'repeat' }, (one, work) => {
+      const run = repeatTick(locks, one, work);
+      runs.push(run);
+      return run;
+    });
+    if (runs.length === 0)
+      throw new LockConfigInvalidError(
+        `"${tick.name}" was not repeated: a decorator above @Locked did not pass the call on.`,
+      );
+    await Promise.all(runs);
+  }
+
+  #pastTicks(cronTime: CronTime | undefined): () => Iterable<PlannedTick> {
+    const nowMs = systemClock.wallMs();
+    const { everyMs = 0 } = this.definition;
+    const scheduleId = cronTime && !cronTime.realDate ? scheduleIdOf(cronTime) : undefined;
+    const tickOf = (planned: PlannedRun): PlannedTick => ({ ...this.#tickOf(planned, []), scheduleId });
+    return function* () {
+      if (!cronTime) for (const slot of pastSlots(everyMs, nowMs)) yield tickOf(slot);
+      else if (!cronTime.realDate) for (const run of pastRuns(cronTime, nowMs)) yield tickOf(run);
+      else if (currentRun(cronTime, nowMs).plannedAt.getTime() <= nowMs)
+        yield tickOf(currentRun(cronTime, nowMs));
+    };
+  }
+
+  #nextTick(cronTime: CronTime, args: Args): Tick | undefined {
+    if (cronTime.realDate) return undefined;
+    return {
+      ...this.#tickOf(runAfter(cronTime, systemClock.wallMs()), args),
+      scheduleId: scheduleIdOf(cronTime),
+    };
   }
 
   async #fire(timer: unknown, args: Args): Promise<void> {
@@ -85,7 +164,7 @@ export class Job {
     if (everyMs !== undefined) return this.#run(currentSlot(everyMs, systemClock.wallMs()), args, undefined);
     const job = requireCronJob(timer);
     if (!this.#isFiredByTimer(job)) return this.definition.runDirectly(args);
-    return this.#run(currentRun(job.cronTime, systemClock.wallMs()), args, 'timer');
+    return this.#run(currentRun(job.cronTime, systemClock.wallMs()), args, 'timer', job.cronTime);
   }
 
   /**
@@ -99,20 +178,41 @@ export class Job {
     return true;
   }
 
-  #run(planned: PlannedRun, args: Args, origin: Tick['origin']): Promise<void> {
+  #run(planned: PlannedRun, args: Args, origin: Tick['origin'], cronTime?: CronTime): Promise<void> {
     const { locks, definition } = this;
-    return definition.runPlanned(planned, args, (given) => {
-      const tick = { ...this.#tickOf(planned, given), origin };
+    return this.#compete(planned, args, { origin, cronTime }, (tick, work) =>
+      definition.queues ? this.#queue.run(locks, tick, work) : runOncePerTick(locks, tick, work),
+    );
+  }
+
+  /** Calls the job. `run` is called with its tick once the call has reached our lock. */
+  #compete(
+    { plannedAt, everyMs }: PlannedRun,
+    args: Args,
+    { origin, cronTime }: { origin: Tick['origin']; cronTime?: CronTime | undefined },
+    run: (tick: Tick, work: (held: HeldTick) => Promise<unknown>) => Promise<void>,
+  ): Promise<void> {
+    const planned = { plannedAt, everyMs };
+    return this.definition.runPlanned(planned, args, (given) => {
+      const tick = {
+        ...this.#tickOf(planned, given),
+        origin,
+        next: cronTime && this.#nextTick(cronTime, given),
+      };
       return {
-        id: locks.qualify(`${tick.name} @ ${tick.plannedAt.toISOString()}`, tick.tenant),
-        run: (work) =>
-          definition.queues ? this.#queue.run(locks, tick, work) : runOncePerTick(locks, tick, work),
+        id: this.locks.qualify(`${tick.name} @ ${plannedAt.toISOString()}`, tick.tenant),
+        run: (work) => run(tick, work),
       };
     });
   }
 
-  #tickOf(planned: PlannedRun, args: Args): Tick & PlannedRun {
-    return { ...planned, ...this.definition.identify(planned, args), rememberMs: rememberMsOf(planned) };
+  #tickOf(planned: PlannedRun, args: Args): PlannedTick {
+    const { definition } = this;
+    return {
+      ...planned,
+      ...definition.identify(planned, args),
+      ...timesOf(planned, definition.everyMs !== undefined),
+    };
   }
 }
 

@@ -1,6 +1,9 @@
 // Computes the planned times of cron and interval jobs, so that all replicas identify a tick by the same time. `Job`
 // calls it.
 
+import { createHash } from 'node:crypto';
+
+import type { Tick } from '../../core/index.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
 
 /** The public members of a `CronTime` of the package `cron`. */
@@ -15,12 +18,14 @@ export interface CronTime {
 /** A luxon date in the time zone of the job. */
 interface CronDate {
   readonly offset: number;
+  readonly zoneName: string | null;
   toMillis(): number;
   plus(milliseconds: number): CronDate;
   toUTC(offset: number): CronDate;
 }
 
 const SECOND_MS = 1_000;
+const MINUTE_MS = 60_000;
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
 /** More than the longest gap of a schedule, that between two leap days. */
@@ -35,29 +40,34 @@ export function currentRun(cronTime: CronTime, nowMs: number): PlannedRun {
   // When clocks go back, `cron` confuses the two occurrences of a local time. A fixed offset has only one.
   if (now.plus(-2 * HOUR_MS).offset > now.plus(2 * HOUR_MS).offset)
     found.push(lastDateMs(cronTime, now.toUTC(now.offset), HOUR_MS));
-  const plannedMs = Math.max(...found);
+  const plannedMs = withoutRepeatedHour(cronTime, at(next, Math.max(...found)));
   return { plannedAt: new Date(plannedMs), everyMs: next.toMillis() - plannedMs };
 }
 
-/**
- * Yields the earlier runs, newest first. It may stop at a gap between runs that is longer than any tick marker is
- * stored.
- */
+/** The first run of a recurring schedule after `ms`. */
+export function runAfter(cronTime: CronTime, ms: number): PlannedRun {
+  const date = cronTime.getNextDateFrom(at(cronTime.sendAt(), ms));
+  const plannedMs = date.toMillis();
+  return { plannedAt: new Date(plannedMs), everyMs: cronTime.getNextDateFrom(date).toMillis() - plannedMs };
+}
+
+/** Yields the runs of a recurring schedule up to `nowMs`, newest first. */
 export function* pastRuns(cronTime: CronTime, nowMs: number): Iterable<PlannedRun> {
   if (cronTime.realDate) return;
   const next = cronTime.sendAt();
   const after = (ms: number): number => cronTime.getNextDateFrom(at(next, ms)).toMillis();
-  let followingMs = next.toMillis();
+  let followingMs = after(nowMs);
   let everyMs = after(followingMs) - followingMs;
   for (;;) {
     // Most schedules are regular, and checking a guess is cheaper than searching.
     const guessMs = followingMs - everyMs;
     const isRegular = everyMs > 0 && after(guessMs - SECOND_MS) === guessMs && after(guessMs) === followingMs;
-    const plannedMs = isRegular
+    const foundMs = isRegular
       ? guessMs
-      : lastDateMs(cronTime, at(next, Math.min(nowMs, followingMs - 1)), 2 * DAY_MS);
-    if (plannedMs === -Infinity) return;
-    everyMs = followingMs - plannedMs;
+      : lastDateMs(cronTime, at(next, Math.min(nowMs, followingMs - 1)), MAX_GAP_MS);
+    if (foundMs === -Infinity) return;
+    const plannedMs = withoutRepeatedHour(cronTime, at(next, foundMs));
+    everyMs = (isRegular && plannedMs === guessMs ? followingMs : after(plannedMs)) - plannedMs;
     if (plannedMs <= nowMs) yield { plannedAt: new Date(plannedMs), everyMs };
     followingMs = plannedMs;
   }
@@ -71,9 +81,48 @@ export function currentSlot(everyMs: number, nowMs: number): PlannedRun {
   return { plannedAt: new Date(Math.floor(nowMs / everyMs) * everyMs), everyMs };
 }
 
-/** How long the store retains the marker of a run: 100 periods, but at least ten minutes and at most a day. */
-export function rememberMsOf({ everyMs }: PlannedRun): number {
-  return Math.min(DAY_MS, Math.max(HOUR_MS / 6, 100 * everyMs));
+/** Yields the slots of an interval up to `nowMs`, newest first. */
+export function* pastSlots(everyMs: number, nowMs: number): Iterable<PlannedRun> {
+  for (let ms = nowMs; ms >= 0; ms -= everyMs) yield currentSlot(everyMs, ms);
+}
+
+/** How long the store retains the markers of a run, and how late its timers may be. */
+export function timesOf(
+  { everyMs }: PlannedRun,
+  isInterval: boolean,
+): Pick<Tick, 'rememberMs' | 'historyMs' | 'startsWithinMs'> {
+  const hundredPeriodsMs = Math.max(10 * MINUTE_MS, 100 * everyMs);
+  const skewMs = Math.min(MINUTE_MS, Math.max(10 * SECOND_MS, everyMs));
+  return {
+    rememberMs: Math.min(DAY_MS, hundredPeriodsMs),
+    historyMs: everyMs + Math.min(7 * DAY_MS, hundredPeriodsMs),
+    // The timer of an interval fires at any time within its slot.
+    startsWithinMs: skewMs + (isInterval ? everyMs : 0),
+  };
+}
+
+/** The expression and time zone of a recurring schedule, as in `0 6 * * * Europe/Berlin`. */
+export function scheduleTextOf(cronTime: CronTime): string {
+  return `${String(cronTime.source)} ${cronTime.sendAt().zoneName}`;
+}
+
+export function scheduleIdOf(cronTime: CronTime): string {
+  return createHash('sha256').update(scheduleTextOf(cronTime)).digest('hex').slice(0, 12);
+}
+
+/**
+ * When clocks go back, an hour occurs twice. A running timer fires a daily job only in the first, but `cron` also finds
+ * the second if it searches from there. For such a date, this returns the time of the run that it would duplicate.
+ */
+function withoutRepeatedHour(cronTime: CronTime, date: CronDate): number {
+  const dateMs = date.toMillis();
+  if (date.plus(-HOUR_MS).offset <= date.offset) return dateMs;
+  const stepMs = 15 * MINUTE_MS;
+  let beforeChange = at(date, Math.floor(dateMs / stepMs) * stepMs - SECOND_MS);
+  while (beforeChange.offset === date.offset) beforeChange = beforeChange.plus(-stepMs);
+  const firstMs = lastDateMs(cronTime, beforeChange, 2 * HOUR_MS);
+  const isSkipped = firstMs > -Infinity && cronTime.getNextDateFrom(at(date, firstMs)).toMillis() > dateMs;
+  return isSkipped ? firstMs : dateMs;
 }
 
 /** Returns `ms`, rounded down to a second, as a date in the time zone of `date`. */

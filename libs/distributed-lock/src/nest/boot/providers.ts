@@ -44,7 +44,7 @@ import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { wrapFieldResolvers } from '../transports/field-resolvers.js';
 import { registerObjectTypes } from '../transports/graphql.js';
 import { wrapHandlers } from '../transports/request-context.js';
-import { oncePerTick } from './schedules.js';
+import { oncePerTick, requireCronForCatchUp } from './schedules.js';
 import { transactionLibrariesOf } from './transaction-libraries.js';
 import { unarmedJobs } from './unarmed-jobs.js';
 
@@ -102,6 +102,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     for (const owner of this.#checked) checkTransactional(owner, this.locks);
     assignStoredNames(providersOf(this.modules));
     requireSamePermits(this.lockedMethods);
+    requireCronForCatchUp(this.lockedMethods);
     this.strict.checkOptions();
     this.strict.checkSilently(...this.#missedPlaceholders()); // checkOwner() has warned of them
     this.strict.check(...this.#idempotentMistakes());

@@ -1,5 +1,5 @@
-// Defines `ScheduledJobs`, which applications inject to run dynamic jobs once per tick. It also starts the recovery of
-// unfinished ticks for all cron jobs, and logs tick events.
+// Defines `ScheduledJobs`, which applications inject to list jobs, repeat ticks, and run dynamic jobs once per tick. It also
+// starts the recovery of unfinished and missed ticks for all cron jobs, and logs tick events.
 
 import { Inject, Injectable, type OnApplicationBootstrap } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
@@ -16,6 +16,7 @@ import {
   NumberRule,
   readOptions,
   runOutside,
+  skipCurrentTick,
   type LockEvent,
   type LockOptions,
   type LockTimeoutError,
@@ -26,6 +27,8 @@ import {
 import { withCode } from '../errors/error-log.js';
 import { logger } from '../framework/loggers.js';
 import { activeCronJobs } from '../framework/nest-internals.js';
+import { CATCH_UP_RULE } from '../locked/locked-call.js';
+import { addIntervalJob, JobList, type JobStatus } from './job-list.js';
 import { Job, type CronJob } from './job.js';
 import { DecoratedProviders } from './providers.js';
 import { warnOfDynamicJob } from './schedules.js';
@@ -36,6 +39,8 @@ export interface ScheduledJobOptions extends Pick<LockOptions, 'store' | 'tenant
   readonly onBusy?: 'skip';
   /** The period in milliseconds, if the callback is for `setInterval()`. Default: it is for a `CronJob`. */
   readonly everyMs?: number;
+  /** As the option of `@Locked`. The `CronJob` must be started, and in the `SchedulerRegistry`. */
+  readonly catchUpMs?: number;
 }
 
 const RULES = {
@@ -44,6 +49,7 @@ const RULES = {
   ttlMs: LOCK_RULES.ttlMs,
   maxHoldMs: LOCK_RULES.maxHoldMs,
   onBusy: 'any',
+  catchUpMs: CATCH_UP_RULE,
   everyMs: new NumberRule('everyMs', { type: 'duration', default: undefined, atLeast: 1 }),
 } satisfies OptionRules<ScheduledJobOptions>;
 
@@ -52,7 +58,8 @@ const RECOVERY_DELAY_MS = 1_000;
 const MAX_RECOVERY_DELAY_MS = 600_000;
 
 /**
- * Runs jobs that are created at run time once per tick across all replicas, as `@Cron` with `@Locked` does. Inject it.
+ * Lists the scheduled jobs, and repeats their failed or missed ticks. It also runs jobs that are created at run time once
+ * per tick across all replicas, as `@Cron` with `@Locked` does. Inject it.
  *
  * @example
  * const onTickOf = (jobs: ScheduledJobs) => jobs.oncePerTick('report', (plannedAt) => console.log(plannedAt));
@@ -61,6 +68,7 @@ const MAX_RECOVERY_DELAY_MS = 600_000;
 export class ScheduledJobs implements OnApplicationBootstrap {
   private readonly recovery: Recovery;
   private readonly sharedNames: SharedNames;
+  private readonly jobs: JobList;
 
   constructor(
     @Inject(LockService) private readonly locks: LockService,
@@ -72,6 +80,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
       warnOfDynamicJob(callback, providers.lockedMethods),
     );
     this.sharedNames = new SharedNames(this.locks);
+    this.jobs = new JobList(this.locks, modules);
     locks.events.subscribeToRare(logTick);
   }
 
@@ -79,6 +88,27 @@ export class ScheduledJobs implements OnApplicationBootstrap {
   onApplicationBootstrap(): void {
     this.recovery.isBootstrapped = true;
     this.recovery.plan();
+  }
+
+  /**
+   * Returns the jobs of this application, sorted by name. Their ticks are read from the store, so all replicas agree.
+   *
+   * @throws {StoreUnavailableError} the store did not respond
+   */
+  list(): Promise<JobStatus[]> {
+    return this.jobs.list();
+  }
+
+  /**
+   * Runs a failed or missed tick again, in this process, and resolves when it has succeeded. Its completed `perTick` calls are
+   * replayed.
+   *
+   * @param name the name of the `@Cron`, the key of its `@Locked`, `Class.method`, or the name given to {@link oncePerTick}
+   * @throws the error of the job
+   * @throws {LockConfigInvalidError} there is no such job, or the tick is not recorded as failed or missed. Nothing ran
+   */
+  repeat(name: string, plannedAt: Date): Promise<void> {
+    return runOutside(() => this.jobs.repeat(name, plannedAt));
   }
 
   /**
@@ -93,21 +123,25 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     options: ScheduledJobOptions = {},
   ): () => Promise<void> {
     const { locks } = this;
-    const { onBusy, everyMs, ...lock } = readOptions('oncePerTick()', options, RULES);
+    const { onBusy, everyMs, catchUpMs, ...lock } = readOptions('oncePerTick()', options, RULES);
     const key = `${labelledKey(name).key} (job)`;
     locks.checkOptions(lock);
     if (everyMs !== undefined) RULES.everyMs.check(everyMs);
+    if (catchUpMs !== undefined) CATCH_UP_RULE.check(catchUpMs);
+    if (catchUpMs !== undefined && everyMs !== undefined)
+      throw new LockConfigInvalidError('catchUpMs works only for a CronJob. Remove it, or remove everyMs.');
     if (typeof work !== 'function')
       throw new LockConfigInvalidError('oncePerTick() needs a function as its second argument.');
     if (onBusy !== undefined && onBusy !== 'skip')
       throw new LockConfigInvalidError(`onBusy of a job is ${String(onBusy)}. Write 'skip', or omit it.`);
-    const run = async (plannedAt: Date): Promise<void> => {
+    const run = async (plannedAt: Date, onSkip?: () => void): Promise<void> => {
       const wait = { waitMs: onBusy ? 0 : Infinity, signal: locks.lifecycle.closing };
       await locks
         .withLock(key, { ...lock, ...wait }, () => work(plannedAt))
         .catch((error: unknown) => {
           if (!isLockError(error) || error.code !== 'LOCK_TIMEOUT' || error.key !== key) throw error;
           const { retryAfterMs } = error as LockTimeoutError;
+          onSkip?.();
           locks.events.emit({
             type: 'skipped',
             ...labelledKey(key),
@@ -122,8 +156,10 @@ export class ScheduledJobs implements OnApplicationBootstrap {
         isLockError(error) ? logger.error(withCode(error), error.stack) : logger.error(error),
       );
     this.recovery.plan();
-    return new Job(locks, {
+    const job = new Job(locks, {
       everyMs,
+      catchUpMs,
+      names: () => (lock.tenant ? [name, `${name} (${lock.tenant})`] : [name]),
       queues: onBusy === undefined,
       identify: () => ({ name: key, store: lock.store, tenant: lock.tenant, ttlMs: lock.ttlMs }),
       runDirectly: () => logged(() => run(new Date(locks.clock.wallMs()))),
@@ -131,9 +167,11 @@ export class ScheduledJobs implements OnApplicationBootstrap {
         logged(async () => {
           const tick = tickOf(args);
           this.sharedNames.check(name, `${lock.store ?? DEFAULT_STORE} ${tick.id}`, run, everyMs);
-          await tick.run(() => run(plannedAt));
+          await tick.run(() => run(plannedAt, skipCurrentTick));
         }),
-    }).onTick;
+    });
+    addIntervalJob(locks, job);
+    return job.onTick;
   }
 }
 
@@ -161,7 +199,7 @@ class SharedNames {
   }
 }
 
-/** Looks once for unfinished ticks of each started cron job. */
+/** Looks once for unfinished and missed ticks of each started cron job. */
 class Recovery {
   isBootstrapped = false;
   #isPlanned = false;
@@ -208,6 +246,7 @@ const WHY_MISSED = {
   'not-started': 'It could not start on this replica.',
   backlog: 'Too many earlier runs are waiting: the job takes longer than its period, or its lock is busy.',
   expired: 'No replica finished it, and it is now too old to start.',
+  'no-replica': 'No replica was up.',
   'recovery-limit': 'Several replicas in a row stopped before they finished it.',
 } as const;
 
@@ -215,7 +254,13 @@ function logTick(event: LockEvent): void {
   if (!('plannedAt' in event)) return;
   const run = { job: event.key, plannedAt: event.plannedAt.toISOString() };
   const cause = 'cause' in event && event.cause instanceof Error ? ` ${event.cause.message}` : '';
-  if (event.type === 'tick-missed') warn('RUN_MISSED', { ...run, reason: WHY_MISSED[event.reason] + cause });
+  const earlier = ('earlier' in event && event.earlier) || [];
+  const more =
+    earlier.length > 0
+      ? ` ${earlier.length} more were missed, from ${earlier.at(-1)?.toISOString()} on.`
+      : '';
+  if (event.type === 'tick-missed')
+    warn('RUN_MISSED', { ...run, reason: WHY_MISSED[event.reason] + cause + more });
   else if (event.type === 'tick-interrupted') warn('RUN_INTERRUPTED', { ...run, reason: cause });
   else warn('RUN_SHARED', run);
 }

@@ -1,7 +1,14 @@
 // Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick, and warns of jobs that only seem to.
 // providers.ts installs it at boot. For the names of ticks, see docs/adr/0027-stored-identities.md.
 
-import { isLockError, labelledKey, type LockService, warn, warningOf } from '../../core/index.js';
+import {
+  isLockError,
+  labelledKey,
+  LockConfigInvalidError,
+  type LockService,
+  warn,
+  warningOf,
+} from '../../core/index.js';
 import { fieldOf, nodesIn, pathOf } from '../diagnostics/method-syntax.js';
 import { withCode } from '../errors/error-log.js';
 import { copyMetadata } from '../framework/copy-metadata.js';
@@ -10,6 +17,7 @@ import { unlessItThrows } from '../framework/unless-it-throws.js';
 import {
   intervalMsOf,
   isTimeoutJob,
+  scheduleNameOf,
   scheduleOf,
   sharesSchedule,
   type ScheduledFunction,
@@ -23,6 +31,7 @@ import { ScheduledCall, type PlannedRun } from '../methods/scheduled-call.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { Job, type JobIdentity } from './job.js';
+import { addIntervalJob } from './job-list.js';
 import { WrappedRun } from './tick-attempts.js';
 import { markArmed } from './unarmed-jobs.js';
 
@@ -60,11 +69,21 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
   all.push(declared);
   markArmed(instance, name);
   const scheduled = toCallback(asOuterCall(target));
-  return new Job(locks, {
+  const job = new Job(locks, {
     everyMs: intervalMsOf(method),
+    catchUpMs: decoratedMethodsOf(place.owner, place.name)
+      .filter(isLocked)
+      .findLast((one) => one.catchUpMs)?.catchUpMs,
+    names: () => {
+      const key = method.templates.map(({ text }) => text).join(' ');
+      return [scheduleNameOf(place), key, storedNameOf(method, instance)].filter(
+        (one): one is string => !!one,
+      );
+    },
     queues: method.onBusy === 'throw' || (method.options.waitMs ?? Infinity) === Infinity,
     identify: (planned, args) => identityOf(declared, all, planned, args),
-    runDirectly: (args) => scheduled(...args),
+    runDirectly: (args) =>
+      scheduled(...withDate(method, { plannedAt: new Date(locks.clock.wallMs()) }, args)),
     async runPlanned(planned, args, tickOf) {
       const run = new WrappedRun(locks.clock);
       const call = new ScheduledCall(
@@ -80,7 +99,21 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
       if (!call.hasArrived) warn('JOB_ARGUMENTS_DROPPED', { method: method.label });
       await run.ended().catch((error: unknown) => logger.error(isLockError(error) ? withCode(error) : error));
     },
-  }).onTick;
+  });
+  addIntervalJob(locks, job);
+  return job.onTick;
+}
+
+/** @throws {LockConfigInvalidError} a method has `catchUpMs` and no `@Cron` */
+export function requireCronForCatchUp(methods: readonly LockedMethod[]): void {
+  for (const method of methods)
+    if (
+      method.catchUpMs !== undefined &&
+      (scheduleOf(method) === undefined || intervalMsOf(method) !== undefined)
+    )
+      throw new LockConfigInvalidError(
+        `${method.label} has catchUpMs, which works only with @Cron. Add @Cron, or remove the option.`,
+      );
 }
 
 /**
@@ -136,7 +169,7 @@ function identityOf(
  */
 function withDate(
   { owner, name }: LockedMethod,
-  { plannedAt }: PlannedRun,
+  { plannedAt }: Pick<PlannedRun, 'plannedAt'>,
   args: readonly unknown[],
 ): readonly unknown[] {
   const types = Reflect.getMetadata('design:paramtypes', owner, name) as

@@ -196,9 +196,12 @@ export function intervalMsOf(place: Place): number | undefined {
 export function scheduleOf(place: Place): string | undefined {
   const cron = metadataAt(place, CRON_OPTIONS) as { readonly cronTime?: string | Date } | undefined;
   const time = cron?.cronTime?.valueOf() ?? intervalMsOf(place);
-  return time === undefined
-    ? undefined
-    : ((metadataAt(place, SCHEDULER_NAME) as string | undefined) ?? String(time));
+  return time === undefined ? undefined : (scheduleNameOf(place) ?? String(time));
+}
+
+/** The name given to a `@Cron()` or `@Interval()`. */
+export function scheduleNameOf(place: Place): string | undefined {
+  return metadataAt(place, SCHEDULER_NAME) as string | undefined;
 }
 
 /** Whether both methods have their schedule from the same `@Cron()` or `@Interval()`. */
@@ -238,13 +241,26 @@ function explorersOf(modules: ModulesContainer): NestProvider[] {
   });
 }
 
-interface SchedulerRegistry {
+interface RegisteredCronJob {
   /** `running` became `isActive` in version 4 of `cron`. */
-  getCronJobs(): Map<string, { isActive?: boolean; running?: boolean; _callbacks?: object[] }>;
+  readonly isActive?: boolean;
+  readonly running?: boolean;
+  readonly _callbacks?: object[];
+}
+
+interface SchedulerRegistry {
+  getCronJobs(): Map<string, RegisteredCronJob>;
 }
 
 /** The callbacks of the started jobs in the `SchedulerRegistry`. Undefined if the application has none. */
 export function activeCronJobs(modules: ModulesContainer): [callback: object, job: object][] | undefined {
+  return cronJobsOf(modules)?.filter(([, job]) => job.isActive ?? job.running);
+}
+
+/** As {@link activeCronJobs}, including the jobs that are stopped or disabled. */
+export function cronJobsOf(
+  modules: ModulesContainer,
+): [callback: object, job: RegisteredCronJob][] | undefined {
   const registries = providersOf(modules).filter(({ metatype }) => {
     const prototype = metatype?.prototype as object | undefined;
     return prototype && 'getCronJobs' in prototype && 'doesExist' in prototype;
@@ -252,8 +268,7 @@ export function activeCronJobs(modules: ModulesContainer): [callback: object, jo
   if (registries.length === 0) return undefined;
   return registries
     .flatMap(({ instance }) => [...(instance as SchedulerRegistry).getCronJobs().values()])
-    .filter((job) => job.isActive ?? job.running)
-    .flatMap((job) => (job._callbacks ?? []).map((callback): [object, object] => [callback, job]));
+    .flatMap((job) => (job._callbacks ?? []).map((callback): [object, RegisteredCronJob] => [callback, job]));
 }
 
 /** What a timer of `@nestjs/schedule` calls. `this` is the `CronJob`, or the timer of an interval. */

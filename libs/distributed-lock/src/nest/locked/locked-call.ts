@@ -11,7 +11,9 @@ import {
   Lease,
   LockConfigInvalidError,
   namedTenant,
+  NumberRule,
   parseKeyTemplate,
+  skipCurrentTick,
   valueRule,
   type KeysInput,
   type KeyTemplate,
@@ -37,6 +39,11 @@ export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOp
    * set `waitMs`.
    */
   readonly onBusy?: Busy;
+  /**
+   * For a `@Cron` method: at boot, run the latest tick for which no replica was up, if it is at most this old. At most 12
+   * hours. Default: such a tick is only reported.
+   */
+  readonly catchUpMs?: number;
   /**
    * Reads the caller's lease for a reentrant call where `@CurrentLease()` cannot, as on a command bus:
    * `(command) => command.lease`.
@@ -74,6 +81,7 @@ export interface LockedMethod extends DecoratedMethod {
   readonly kind: ResultKind;
   readonly options: LockOptions;
   readonly onBusy: OnBusy;
+  readonly catchUpMs: number | undefined;
   /** Positions of `@CurrentLease()`. */
   readonly leaseParameters: readonly number[];
   readonly leaseOf: LeaseSource | undefined;
@@ -87,12 +95,21 @@ export function isLocked(method: DecoratedMethod): method is LockedMethod {
 
 export const ON_BUSY_RULE = valueRule(['throw', 'skip'], 'throw');
 
+export const CATCH_UP_RULE = new NumberRule('catchUpMs', {
+  type: 'duration',
+  default: undefined,
+  atLeast: 1,
+  atMost: 12 * 3_600_000,
+  advice: 'After 12 hours, the store may no longer know that a tick has run.',
+});
+
 /** @throws {LockConfigInvalidError} the template does not fit the method, or the method cannot be locked */
 export function lockedMethod(
   decorated: DecoratedMethod,
   keys: KeysSource,
-  { onBusy = ON_BUSY_RULE.default, returns, lease, ...given }: LockedOptions,
+  { onBusy = ON_BUSY_RULE.default, returns, lease, catchUpMs, ...given }: LockedOptions,
 ): LockedMethod {
+  if (catchUpMs !== undefined) CATCH_UP_RULE.named(`catchUpMs of ${decorated.label}`).check(catchUpMs);
   const options = 'scope' in given ? { ...given, tenant: namedTenant(given) } : given;
   const source = readMethodSource(decorated);
   return {
@@ -102,6 +119,7 @@ export function lockedMethod(
     kind: returns ?? resultKindOf(decorated, source),
     options: onBusy === 'skip' ? { waitMs: 0, ...options } : options,
     onBusy,
+    catchUpMs,
     leaseParameters: positionsOf(decorated.owner, decorated.name, '@CurrentLease'),
     leaseOf: lease,
   };
@@ -152,6 +170,7 @@ export async function underLock<T>(
   } catch (error) {
     // If this lock was acquired, the timeout comes from another lock that the method tried to acquire.
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
+    if (isTick && method.onBusy !== 'throw') skipCurrentTick();
     return resultOf(busyResult(method, args, locks, keys, error as BusyLock));
   }
 }

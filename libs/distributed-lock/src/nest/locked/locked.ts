@@ -6,6 +6,7 @@ import type { KeysSource } from '../methods/method-key.js';
 import type { DecoratedMethod, Method } from '../methods/method-source.js';
 import { decoratedMethodsOf, wrapMethod } from '../methods/wrap-method.js';
 import {
+  CATCH_UP_RULE,
   isLocked,
   lockedMethod,
   lockedPromise,
@@ -78,6 +79,7 @@ export function Locked<K extends KeysSource, Busy extends OnBusy>(
 const RULES: OptionRules<LockedOptions> = {
   ...LOCK_RULES,
   onBusy: ON_BUSY_RULE,
+  catchUpMs: CATCH_UP_RULE,
   lease: 'function',
   returns: ['promise', 'observable', 'async-iterable'],
 };

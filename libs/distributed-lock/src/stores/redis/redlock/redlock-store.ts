@@ -73,6 +73,8 @@ export function redlockStore(given: RedlockStoreOptions): LockStore {
 class RedlockStore implements LockStore {
   readonly kind = 'redlock';
   readonly minTtlMs = MIN_TTL_MS;
+  /** One day. A server that has lost its data waits for the longest ttl ever used before it votes again. */
+  readonly maxMarkerMs = 86_400_000;
   readonly keepsReleasedKeys = true;
   /** Reports are sent to every server, and one response is enough. */
   readonly board: ProcessRegistry;

@@ -1,0 +1,140 @@
+// Reads the past ticks of a job: which were missed, and how the others ended. `Job` (nest/boot/job.ts) calls it at
+// boot, and for `ScheduledJobs.list()`. The proofs are in docs/adr/0023-scheduled-ticks-and-leader-terms.md.
+
+import type { LockService } from '../locks/lock-service.js';
+import { Wait } from '../runtime/wait.js';
+import { TickMarkers, type Tick, type TickState } from './tick-markers.js';
+import { MAX_PASSED, reportTick } from './ticks.js';
+
+/** Lists the earlier ticks of one job, newest first. Each call starts at the same tick. */
+type PastTicks<T extends Tick = Tick> = () => Iterable<T>;
+
+/** A tick of a scheduled job, and what the store knows of it. */
+export interface TickStatus {
+  readonly plannedAt: Date;
+  readonly state: TickState;
+}
+
+/** Limits the reads of one search for missed ticks. */
+const MAX_SEARCHED = 200;
+
+/**
+ * The ticks that no replica has started, newest first. A slower replica may still start the newest ones.
+ *
+ * A tick without markers may also lie before a first deploy, a change of the schedule, or the loss of the store's data.
+ * So it counts only if it, or an earlier tick, is marked as expected. That marker is read last: if it is still there,
+ * the store had lost nothing when the others were read.
+ */
+async function findUnstartedTicks<T extends Tick>(locks: LockService, past: PastTicks<T>): Promise<T[]> {
+  const proven: T[] = [];
+  const unproven: T[] = [];
+  let [searched, passed] = [0, 0];
+  for (const tick of past()) {
+    const markers = new TickMarkers(locks, tick);
+    if ((searched += 1) > MAX_SEARCHED || markers.ageMs > markers.historyMs) break;
+    if (passed < MAX_PASSED && markers.areRetained) {
+      if (await markers.wasStarted()) passed += 1;
+      else if (markers.areRetained) unproven.push(tick);
+    } else if (unproven.length === 0) break;
+    if (unproven.length > 0 && (await markers.wasExpected())) proven.push(...unproven.splice(0));
+  }
+  return proven;
+}
+
+/**
+ * Marks the latest tick for which no replica was up as due, if it is at most `catchUpMs` old. The caller recovers it like
+ * any unfinished tick.
+ *
+ * @param next the job's next tick, which is marked as expected
+ */
+export async function claimCatchUp<T extends Tick>(
+  locks: LockService,
+  past: PastTicks<T>,
+  catchUpMs: number,
+  next: Tick | undefined,
+): Promise<T | undefined> {
+  const [latest] = await findUnstartedTicks(locks, past);
+  if (!latest) return undefined;
+  for (const newer of past()) {
+    if (newer.plannedAt <= latest.plannedAt) break;
+    // Another replica has dealt with a later missed tick, and several missed ticks give one run.
+    if (await new TickMarkers(locks, newer).wasMissed()) return undefined;
+  }
+  const markers = new TickMarkers(locks, { ...latest, next });
+  if (markers.ageMs > catchUpMs || !markers.mayStartLate) return undefined;
+  await markers.markCaughtUp();
+  return latest;
+}
+
+/** Records and reports the ticks for which no replica was up. It first waits until a slower replica would have started them. */
+export async function reportMissedTicks(locks: LockService, past: PastTicks): Promise<void> {
+  const waitMs = await recordMissedTicks(locks, past);
+  if (waitMs === 0) return;
+  const { closing } = locks.lifecycle;
+  await new Promise((resolve) =>
+    new Wait(locks.clock, { timeoutMs: waitMs, signals: [closing] }, resolve).unref(),
+  );
+  if (!closing.aborted) await recordMissedTicks(locks, past);
+}
+
+/**
+ * Records the missed ticks, and reports in one event those that no other replica has recorded.
+ *
+ * @returns the milliseconds after which the remaining unstarted ticks count as missed, or 0 if there are none
+ */
+export async function recordMissedTicks(locks: LockService, past: PastTicks): Promise<number> {
+  // Judged before the reads: a tick that becomes overdue during them may have started after its own read.
+  const nowMs = locks.clock.wallMs();
+  const recorded: Tick[] = [];
+  let waitMs = 0;
+  try {
+    for (const tick of await findUnstartedTicks(locks, past)) {
+      if (overdueAtMs(tick) > nowMs) waitMs = Math.max(waitMs, overdueAtMs(tick) - nowMs + 1_000);
+      else if (await new TickMarkers(locks, tick).markMissed()) recorded.push(tick);
+    }
+  } finally {
+    const [latest, ...earlier] = recorded;
+    if (latest)
+      reportTick(locks, latest, {
+        type: 'tick-missed',
+        plannedAt: latest.plannedAt,
+        reason: 'no-replica',
+        earlier: earlier.map(({ plannedAt }) => plannedAt),
+      });
+  }
+  return waitMs;
+}
+
+/** The last tick of a job, and the recent ones that have not succeeded. It writes nothing. */
+export async function readRecentTicks(
+  locks: LockService,
+  past: PastTicks,
+): Promise<{ lastTick: TickStatus | null; unsuccessfulTicks: TickStatus[] }> {
+  const nowMs = locks.clock.wallMs();
+  const unsuccessfulTicks: TickStatus[] = [];
+  let lastTick: TickStatus | null = null;
+  let unstarted: number[] | undefined;
+  let searched = 0;
+  for (const tick of past()) {
+    if ((searched += 1) > MAX_SEARCHED || unsuccessfulTicks.length >= MAX_PASSED) break;
+    const { plannedAt } = tick;
+    const markers = new TickMarkers(locks, tick);
+    let state = await markers.currentState();
+    if (state === 'unknown' && overdueAtMs(tick) > nowMs) continue;
+    if (state === 'unknown') {
+      unstarted ??= (await findUnstartedTicks(locks, past)).map((one) => one.plannedAt.getTime());
+      if (unstarted.includes(plannedAt.getTime())) state = 'missed';
+    }
+    lastTick ??= { plannedAt, state };
+    if (state === 'running') continue;
+    if (state === 'done' || state === 'ended' || (state === 'unknown' && !(await markers.wasExpected())))
+      break;
+    unsuccessfulTicks.push({ plannedAt, state });
+  }
+  return { lastTick, unsuccessfulTicks };
+}
+
+/** When every running replica has started the tick. */
+function overdueAtMs({ plannedAt, startsWithinMs = 0 }: Tick): number {
+  return plannedAt.getTime() + startsWithinMs;
+}
