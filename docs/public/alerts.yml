@@ -105,6 +105,14 @@ groups:
           summary: A call with steps has been unfinished for {{ $value | humanizeDuration }}.
           description: A customer may be charged without a booking. Open the dashboard, or run "npx nestjs-distributed-lock calls".
 
+      - alert: JobNotSucceeding
+        expr: max by (scheduled_job) (distributed_lock_ticks_since_success) > 0
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: The job "{{ $labels.scheduled_job }}" failed or was missed, and has not succeeded for an hour since.
+          description: Read its error in the log, and repeat the tick in the dashboard.
+
       - alert: IdempotencyRecordsLost
         expr: >-
           sum by (store) (

@@ -114,6 +114,18 @@ export function settle(id: string, change: CallChange): Promise<ChangeReport | E
   });
 }
 
+export function repeatTick(
+  name: string,
+  plannedAt: string,
+  reason: string,
+): Promise<{ readonly state: string } | Error> {
+  return request('repeat', 'The application did not respond. Check whether the job is running.', {
+    method: 'POST',
+    headers: { 'content-type': 'application/json' },
+    body: JSON.stringify({ name, plannedAt, reason }),
+  });
+}
+
 /** Never rejects. The application's guards and filters may respond with any body, so the status decides. */
 async function request<Result>(
   path: string,

@@ -18,6 +18,7 @@ import {
   storeName,
   usualTime,
 } from './format.js';
+import { isRepeatable } from './jobs.js';
 import { remainingSeconds, state } from './state.js';
 import { Time } from './widgets.js';
 
@@ -85,7 +86,7 @@ function currentStatus(): Status {
     if (ofCalls) return ofCalls;
     if (view.worst) return stuck(view, view.worst);
     if (view.recordsLostAgoMs !== undefined && !view.contended) return RECORDS_LOST;
-    return view.contended ? contended(view, view.contended) : healthy(view);
+    return view.contended ? contended(view, view.contended) : (unsuccessfulJob(view) ?? healthy(view));
   }
   return {
     id: 'unavailable',
@@ -99,6 +100,24 @@ function currentStatus(): Status {
       view.ageMs > 0 && asOf,
       'Work that holds a lock is signalled to stop when its lease expires. ',
       'New work that needs a lock is rejected before it starts.',
+    ],
+  };
+}
+
+function unsuccessfulJob({ jobs }: DashboardView): Status | undefined {
+  const [job, ...others] = jobs?.list.filter(({ lastTick }) => isRepeatable(lastTick)) ?? [];
+  if (!job) return undefined;
+  return {
+    id: `job ${job.name}`,
+    tone: 'look',
+    title: [
+      'The last run of ',
+      <b>{job.name}</b>,
+      job.lastTick?.state === 'failed' ? ' has failed.' : ' was missed.',
+    ],
+    text: [
+      'No replica repeats it by itself. ',
+      others.length > 0 && `${plural(others.length, 'other job')} did not succeed either.`,
     ],
   };
 }

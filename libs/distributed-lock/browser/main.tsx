@@ -12,6 +12,7 @@ import { Detail } from './detail.js';
 import { callHash, classes, storeName } from './format.js';
 import { Header } from './header.js';
 import { Headline } from './headline.js';
+import { Jobs } from './jobs.js';
 import { LockTable } from './lock-table.js';
 import { watchUrl, handleKey, keepRowFocus } from './navigation.js';
 import { ReleaseDialog } from './release-dialog.js';
@@ -30,6 +31,7 @@ function Dashboard(): JSX.Element {
           <div>
             <Search />
             {view?.calls && <Calls calls={view.calls} />}
+            {view && <Jobs view={view} />}
             <section class={classes({ locks: true, stale: isOutdated() })} aria-label="Held locks">
               <Toolbar />
               {view?.only && (

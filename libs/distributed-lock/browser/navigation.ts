@@ -68,7 +68,7 @@ export function watchUrl(): void {
 }
 
 export function handleKey(event: KeyboardEvent): void {
-  if (state.releasing || state.settling || event.ctrlKey || event.metaKey || event.altKey) return;
+  if (document.querySelector('dialog[open]') || event.ctrlKey || event.metaKey || event.altKey) return;
   const { key } = event;
   const target = event.target as HTMLElement;
   const field = searchField();

@@ -1,4 +1,5 @@
-// A scheduled job. Every replica has the schedule, and one of them writes the report.
+// A scheduled job. Every replica has the schedule, and one of them writes the report. If all are down at
+// midnight, the first one that boots before 06:00 writes it. The dashboard shows the job, and can repeat a failed run.
 import { Injectable } from '@nestjs/common';
 import { Cron, CronExpression } from '@nestjs/schedule';
 import { InjectRepository } from '@nestjs/typeorm';
@@ -18,7 +19,7 @@ export class NightlyReport {
   ) {}
 
   @Cron(envText('REPORT_CRON') ?? CronExpression.EVERY_DAY_AT_MIDNIGHT)
-  @Locked('nightly report')
+  @Locked('nightly report', { catchUpMs: 6 * 3_600_000 })
   async write(night: Date): Promise<void> {
     const cents = (await this.accounts.find()).reduce((sum, account) => sum + account.cents, 0);
     await this.reports.save({ night: night.toISOString(), cents, writtenBy: this.locks.name });

@@ -6,7 +6,7 @@ import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
 import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot, warn } from '../core/index.js';
-import { idempotencyOf } from '../nest/index.js';
+import { idempotencyOf, ScheduledJobs, type JobStatus } from '../nest/index.js';
 import { CallWatch, NO_CALLS, type CallsSnapshot } from './call-watch.js';
 import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 
@@ -24,9 +24,13 @@ export interface Snapshot extends ClusterSnapshot {
   readonly ageMs: number;
   /** Absent if the application has no idempotency store. */
   readonly calls?: CallsSnapshot | undefined;
+  /** Absent until the scheduled jobs have been read. `isOutdated` is true if the latest read has failed. */
+  readonly jobs?: { readonly list: readonly JobStatus[]; readonly isOutdated: boolean } | undefined;
 }
 
 const POLL_INTERVAL_MS = 1_000;
+/** Jobs are read less often, because each costs several commands. */
+const JOBS_INTERVAL_MS = 3_000;
 /** The store counts as unavailable after this time without a response. */
 const RESPONSE_TIMEOUT_MS = 2_000;
 /** A key that is never locked. Looking it up tests whether the store responds. */
@@ -40,6 +44,9 @@ export class LockFeed {
   #last: { readonly snapshot: ClusterSnapshot & Pick<Snapshot, 'only'>; readonly atMs: number } | undefined;
   #unavailableSinceMs: number | undefined;
   #calls: CallWatch | undefined;
+  #jobs: Snapshot['jobs'];
+  /** When the jobs are to be read again. Infinity during a read. */
+  #jobsDueAtMs = 0;
   readonly #warned = new WarnOnce();
 
   /**
@@ -47,11 +54,14 @@ export class LockFeed {
    * query.
    */
   readonly snapshots: Observable<Snapshot> = defer(() => {
-    this.#last = undefined;
+    this.#last = this.#jobs = undefined;
     this.calls?.restart();
     return timer(0, POLL_INTERVAL_MS);
   }).pipe(
-    exhaustMap(async () => this.#withCalls(await this.#read())),
+    exhaustMap(async () => {
+      void this.#readJobs();
+      return { ...(await this.#withCalls(await this.#read())), jobs: this.#jobs };
+    }),
     takeUntil(this.#closed),
     share({
       connector: () => new ReplaySubject(1),
@@ -63,6 +73,7 @@ export class LockFeed {
   constructor(
     @Inject(LockService) private readonly locks: LockService,
     @Inject(DASHBOARD_OPTIONS) private readonly options: DashboardSettings,
+    @Inject(ScheduledJobs) readonly scheduledJobs: ScheduledJobs,
   ) {}
 
   /** Undefined if the application has no idempotency store. */
@@ -76,6 +87,16 @@ export class LockFeed {
     this.#closed.next();
   }
 
+  /** Snapshots do not wait for this read, so that many jobs cannot delay the locks. */
+  async #readJobs(): Promise<void> {
+    const { clock } = this.locks;
+    if (clock.monotonicMs() < this.#jobsDueAtMs) return;
+    this.#jobsDueAtMs = Infinity;
+    const list = await this.scheduledJobs.list().catch(() => undefined);
+    this.#jobs = { list: list ?? this.#jobs?.list ?? [], isOutdated: !list };
+    this.#jobsDueAtMs = clock.monotonicMs() + JOBS_INTERVAL_MS;
+  }
+
   /** The records may be on another server than the locks, so they have a timeout of their own. */
   async #withCalls(snapshot: Snapshot): Promise<Snapshot> {
     const watch = this.calls;
@@ -83,7 +104,7 @@ export class LockFeed {
     const unavailable = { ...NO_CALLS, isUnavailable: true };
     const read = withinTime(this.locks.clock, RESPONSE_TIMEOUT_MS, () => watch.read(snapshot.past));
     const calls = await read.catch(() => unavailable);
-    if (snapshot.awayMs !== null) watch.restart(); // The same outage may have failed its look for steps.
+    if (snapshot.awayMs !== null) watch.restart(); // The outage may also have failed the check for calls with steps.
     return { ...snapshot, calls };
   }
 

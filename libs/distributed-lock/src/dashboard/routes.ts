@@ -1,4 +1,4 @@
-// The dashboard's HTTP routes: its assets, the event stream, lookups, force-release and the settling of calls. `LockDashboardModule` derives
+// The dashboard's HTTP routes: its assets, the event stream, lookups, and the operator's actions. `LockDashboardModule` derives
 // its controller from this class, and the code in `browser/` calls the routes.
 
 import type { ServerResponse } from 'node:http';
@@ -8,6 +8,7 @@ import { timer } from 'rxjs';
 import { map, takeUntil } from 'rxjs/operators';
 
 import {
+  didNotRun,
   findHeld,
   hasCode,
   isLockError,
@@ -47,6 +48,8 @@ const CONTENT_SECURITY_POLICY =
   "form-action 'none'; frame-ancestors 'self'";
 /** The stream ends after this time. The browser then reconnects, so the guards authorize it again. */
 const MAX_STREAM_MS = 600_000;
+/** A repeat that takes longer continues after its response, because a proxy may time the request out. */
+const REPEAT_RESPONSE_MS = 5_000;
 
 /** The routes write their responses directly, so that the application's interceptors cannot change them. */
 export class DashboardRoutes {
@@ -186,6 +189,37 @@ export class DashboardRoutes {
         confirmed: body['confirmed'] === true,
       }),
     );
+  }
+
+  @Post('repeat')
+  async repeat(
+    @Req() { headers }: HttpRequest,
+    @Body() given: unknown,
+    @Res() response: HttpResponse,
+  ): Promise<void> {
+    if (!this.#mayChange(headers))
+      return sendJson(response, 403, { error: 'This page only reads. Nothing ran.' });
+    const body = (given ?? {}) as Readonly<Record<string, unknown>>;
+    const [job, plannedAt, reason] = [body['name'], body['plannedAt'], body['reason']].map(textOf);
+    if (!job || !plannedAt || !reason?.trim())
+      return sendJson(response, 400, { error: 'The job, the tick or the reason is missing. Nothing ran.' });
+    warn('RUN_REPEAT_REQUESTED', { job, plannedAt, reason: reason.trim() });
+    const repeated = this.feed.scheduledJobs.repeat(job, new Date(plannedAt));
+    const [status, result] = await new Promise<[number, object]>((resolve) => {
+      const timer = this.locks.clock.schedule(REPEAT_RESPONSE_MS, () => resolve([202, { state: 'running' }]));
+      void repeated
+        .then(
+          () => resolve([200, { state: 'done' }]),
+          (error: unknown) =>
+            resolve(
+              isLockError(error) && didNotRun(error)
+                ? [409, { error: error.message }]
+                : [500, { error: `${job} has failed: ${String(error)}` }],
+            ),
+        )
+        .finally(() => timer.cancel());
+    });
+    sendJson(response, status, result);
   }
 
   #mayChange(headers: HttpRequest['headers']): boolean {

@@ -68,7 +68,7 @@ export interface ShownStaleWrite extends StaleWrite {
 export interface DashboardView
   extends
     Omit<RecentActivity, 'lateWrites' | 'timeouts' | 'failedRetries'>,
-    Pick<Snapshot, 'only' | 'answerMs' | 'awayMs' | 'ageMs' | 'unlisted' | 'calls'>,
+    Pick<Snapshot, 'only' | 'answerMs' | 'awayMs' | 'ageMs' | 'unlisted' | 'calls' | 'jobs'>,
     Pick<About, 'namespace' | 'flags' | 'mayRelease' | 'store'> {
   readonly lateWrites: readonly ShownStaleWrite[];
   /** The number of locks that match the search, by filter. */
@@ -107,7 +107,7 @@ const COLUMNS = {
 export interface About {
   /** The application's namespace. Empty if it has none. */
   readonly namespace: string;
-  /** Those with which the command line finds the stores. */
+  /** The flags that the command line needs to find the stores. */
   readonly flags: CommandFlags;
   readonly mayRelease: boolean;
   /** The kind of store. */
@@ -148,7 +148,18 @@ export function readQuery(given: Readonly<Record<string, unknown>>): DashboardQu
 }
 
 export function viewOf(
-  { held, waiting, unlisted, past: activity, only, answerMs, awayMs, ageMs, calls: unfinished }: Snapshot,
+  {
+    held,
+    waiting,
+    unlisted,
+    past: activity,
+    only,
+    answerMs,
+    awayMs,
+    ageMs,
+    calls: unfinished,
+    jobs,
+  }: Snapshot,
   query: DashboardQuery,
   { nameOf, guardsOf, methodsOf, ...about }: About,
 ): DashboardView {
@@ -179,7 +190,7 @@ export function viewOf(
     return { ...row, guards: guardsOf(lock), methods: methodsOf(lock), calls: callsFor(lock), others };
   };
   return {
-    ...{ ...about, ...recent, only, answerMs, awayMs, ageMs, unlisted, calls: unfinished },
+    ...{ ...about, ...recent, only, answerMs, awayMs, ageMs, unlisted, calls: unfinished, jobs },
     lateWrites: recent.lateWrites.map((write) => ({
       ...write,
       takenOverAfterMs: TIMESTAMP_TOKEN_STORES.test(about.store) ? msBetweenTokens(write) : null,

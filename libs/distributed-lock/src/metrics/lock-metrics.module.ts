@@ -4,7 +4,8 @@
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
 import { readOptions, isTick, LeaderElection, LockConfigInvalidError, LockService } from '../core/index.js';
-import { DecoratedProviders, idempotencyOf, LockEvents } from '../nest/index.js';
+import { DecoratedProviders, idempotencyOf, LockEvents, ScheduledJobs } from '../nest/index.js';
+import { jobStatesOf } from './job-states.js';
 import { globalMeter, openTelemetry, type OpenTelemetryMeter } from './open-telemetry.js';
 import { overdueCallsOf } from './overdue-calls.js';
 import { prometheus, type PrometheusRegistry } from './prometheus.js';
@@ -53,18 +54,20 @@ export class LockMetricsModule implements OnApplicationShutdown {
     });
     const recorder = {
       provide: RECORDER,
-      inject: [LockService, LockEvents, DecoratedProviders, LeaderElection],
+      inject: [LockService, LockEvents, DecoratedProviders, LeaderElection, ScheduledJobs],
       useFactory: async (
         locks: LockService,
         events: LockEvents,
         { knownLocks }: DecoratedProviders,
         elections: LeaderElection,
+        scheduledJobs: ScheduledJobs,
       ) => {
         const idempotency = idempotencyOf(locks)?.service;
         const overdueCalls = idempotency
           ? overdueCallsOf(idempotency, locks.clock)
           : () => Promise.resolve([]);
-        const state = (): LockState => ({ ...stateOf(locks, elections), overdueCalls });
+        const jobs = jobStatesOf(scheduledJobs, locks.clock);
+        const state = (): LockState => ({ ...stateOf(locks, elections), overdueCalls, jobs });
         const made = new SignalRecorder(await backendFor(options), state, knownLocks, options.tenants);
         events.subscribe((event) => made.record(event));
         const { tracer } = options;
@@ -80,7 +83,7 @@ export class LockMetricsModule implements OnApplicationShutdown {
   }
 }
 
-function stateOf(locks: LockService, { roles }: LeaderElection): Omit<LockState, 'overdueCalls'> {
+function stateOf(locks: LockService, { roles }: LeaderElection): Omit<LockState, 'overdueCalls' | 'jobs'> {
   const { held, waiting } = locks.overview();
   const isOrdinary = ({ key }: { readonly key: string }): boolean =>
     !isTick(key) && !roles.some(({ role }) => role === key);

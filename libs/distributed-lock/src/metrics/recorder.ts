@@ -183,7 +183,7 @@ export function joined({ joined: how, labels: names }: StateSignal, readings: Re
   return [...values.values()];
 }
 
-const KEY_LABELS: ReadonlySet<string> = new Set(['template', 'held_template', 'role']);
+const KEY_LABELS: ReadonlySet<string> = new Set(['template', 'held_template', 'role', 'scheduled_job']);
 const MAX_LABEL_VALUES = 200;
 const OTHER = 'other';
 

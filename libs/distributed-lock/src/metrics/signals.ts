@@ -3,7 +3,7 @@
 
 import type { LeaderStatus, LockOverview } from '../core/index.js';
 import type { OverdueCalls } from '../idempotency/index.js';
-import type { ApplicationEvent } from '../nest/index.js';
+import type { ApplicationEvent, JobStatus } from '../nest/index.js';
 
 export type Labels = Readonly<Record<string, string>>;
 
@@ -26,6 +26,8 @@ export interface LockState extends LockOverview {
   readonly roles: readonly LeaderStatus[];
   /** Asks the idempotency store. Empty if the application has no steps. */
   readonly overdueCalls: () => Promise<readonly (OverdueCalls & { readonly store: string })[]>;
+  /** Asks the lock store. */
+  readonly jobs: () => Promise<readonly JobStatus[]>;
 }
 
 /** What one event adds to a signal. `store` and `template` come from the event itself. */
@@ -52,7 +54,7 @@ export interface EventSignal extends Described {
 /** A gauge of the current state. It is computed whenever the metrics are collected. */
 export interface StateSignal extends Described {
   readonly kind: 'gauge';
-  /** One reading for each lock, for each group of waiting calls, for each role, or for the idempotency store. */
+  /** One reading for each lock, for each group of waiting calls, for each role or job, or for the idempotency store. */
   readonly now: (state: LockState) => Readings | Promise<Readings>;
   /** How readings with the same labels are aggregated. */
   readonly joined: 'sum' | 'max';
@@ -167,8 +169,22 @@ export const SIGNALS: readonly Signal[] = [
     name: 'distributed_lock.ticks_missed',
     kind: 'counter',
     labels: [...LOCK, 'reason'],
-    help: 'Scheduled runs that this replica gave up on. The template is the name of the job.',
-    from: { 'tick-missed': ({ reason }) => once({ reason }) },
+    help: 'Scheduled runs that this replica gave up on, or found that no replica was up for. The template is the name of the job.',
+    from: {
+      'tick-missed': ({ reason, earlier = [] }) => ({ value: 1 + earlier.length, labels: { reason } }),
+    },
+  },
+  {
+    name: 'distributed_lock.ticks_since_success',
+    kind: 'gauge',
+    labels: ['scheduled_job'],
+    help: 'Ticks of a job that failed, were missed or left no record since its last success, up to 10. Each replica reports the same number.',
+    joined: 'max',
+    now: async ({ jobs }) =>
+      (await jobs()).map(({ name, unsuccessfulTicks }) => ({
+        value: unsuccessfulTicks.length,
+        labels: { scheduled_job: name },
+      })),
   },
   {
     name: 'distributed_lock.leases_lost',
