@@ -61,6 +61,7 @@ export {
 export type { Fence, Fences, TokenCheck, TokenOrigin } from './acquisition/fence.js';
 export { escapePattern } from './keys/escape-pattern.js';
 export { Opening } from './runtime/opening.js';
+export { TransientMap, TransientSet } from './runtime/transient-collections.js';
 export { globalSlot } from './runtime/global-slots.js';
 export { contextWasKept, isContextKept, KEEP_CONTEXT_ADVICE, keepContext } from './context/keep-context.js';
 export { KeySpace, type KeySpaceOptions } from './keys/key-space.js';

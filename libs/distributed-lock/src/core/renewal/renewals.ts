@@ -4,6 +4,7 @@
 import { runOutside } from '../context/async-context.js';
 import { readInstant, type Clock, type Instant, type Timer } from '../runtime/clock.js';
 import { deadlinesOf } from '../runtime/deadlines.js';
+import { TransientSet } from '../runtime/transient-collections.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
 import type { LockClaim, LockStore, RenewalAnswer } from '../store/store.js';
 import { requireRenewalResponses } from '../store/store-responses.js';
@@ -31,7 +32,7 @@ const TOGETHER_SHARE = 1 / 15;
 /** Renews each lease after a third of its TTL, many in one command. A lease never has two renewals in flight. */
 export class Renewals {
   /** Leases without a renewal in flight. */
-  readonly #idle = new Set<Renewable>();
+  readonly #idle = new TransientSet<Renewable>();
   /** Leases with a renewal in flight, each with a promise for its end. */
   readonly #inFlight = new Map<Renewable, Promise<void>>();
   /** Aborts the wait for responses, and its timers, once all leases with a renewal in flight have been removed. */

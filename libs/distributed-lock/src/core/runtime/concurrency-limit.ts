@@ -3,6 +3,7 @@
 
 import type { Clock, Timer } from './clock.js';
 import { nextTurn } from './platform.js';
+import { TransientSet } from './transient-collections.js';
 import {
   ResponseTimeoutError,
   Wait,
@@ -18,7 +19,7 @@ import {
 export class TurnQueue {
   #taken = 0;
   /** Created on first contention. */
-  #waiting: Set<Wait> | undefined;
+  #waiting: TransientSet<Wait> | undefined;
 
   constructor(private readonly turns = 1) {}
 
@@ -36,7 +37,7 @@ export class TurnQueue {
   /** Waits for a turn. Only `woken` means that the caller got one. */
   take(clock: Clock, limit: WaitLimit): Promise<WaitEnd> {
     if (this.tryTake()) return Promise.resolve('woken');
-    const waiting = (this.#waiting ??= new Set());
+    const waiting = (this.#waiting ??= new TransientSet());
     return new Promise((resolve) => {
       const wait = new Wait(clock, limit, (end) => {
         if (end !== 'woken') queueMicrotask(() => waiting.delete(wait));
@@ -48,10 +49,7 @@ export class TurnQueue {
 
   /** Hands the turn directly to the longest waiter, so no caller can jump the queue. */
   pass(): void {
-    for (const next of this.#waiting ?? []) {
-      this.#waiting?.delete(next);
-      if (next.wake()) return;
-    }
+    while (this.#waiting?.size) if (this.#waiting.shift()?.wake()) return;
     this.#taken -= 1;
   }
 }

@@ -3,6 +3,7 @@
 
 import { type Clock, MAX_NODE_DELAY_MS, systemClock, type Timer } from './clock.js';
 import { AsyncResource } from './platform.js';
+import { TransientSet } from './transient-collections.js';
 
 export type Scheduler = Pick<Clock, 'schedule'>;
 
@@ -56,7 +57,7 @@ class Deadline extends AsyncResource implements Timer {
  * with nothing due.
  */
 class SharedTimer {
-  readonly #deadlines = new Set<Deadline>();
+  readonly #deadlines = new TransientSet<Deadline>();
   /** The timer outlives the call that arms it, and must not keep its async context. */
   readonly #outsideCalls = new AsyncResource('Deadlines').emitDestroy();
   #timeout: NodeJS.Timeout | undefined;

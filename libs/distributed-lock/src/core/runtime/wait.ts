@@ -4,6 +4,7 @@
 import { systemClock, type Clock, type Timer } from './clock.js';
 import { deadlinesOf, type Scheduler } from './deadlines.js';
 import { nextTurn } from './platform.js';
+import { TransientSet } from './transient-collections.js';
 
 const NO_SIGNALS: readonly AbortSignal[] = [];
 
@@ -191,7 +192,7 @@ export class Wait {
 }
 
 /** Which waits end when a signal aborts. */
-const waiting = new WeakMap<AbortSignal, Set<Wait>>();
+const waiting = new WeakMap<AbortSignal, TransientSet<Wait>>();
 
 /**
  * Registers `wait` with `signal`. Thousands of waits may share one signal, so they share one listener. An `AbortSignal`
@@ -200,7 +201,7 @@ const waiting = new WeakMap<AbortSignal, Set<Wait>>();
 function endWith(signal: AbortSignal, wait: Wait): void {
   const known = waiting.get(signal);
   if (known) return void known.add(wait);
-  waiting.set(signal, new Set([wait]));
+  waiting.set(signal, new TransientSet<Wait>().add(wait));
   signal.addEventListener('abort', endAll, { once: true });
 }
 
@@ -215,7 +216,7 @@ function leave(signal: AbortSignal, wait: Wait): void {
 function endAll(this: AbortSignal): void {
   const all = waiting.get(this);
   waiting.delete(this);
-  if (all) endNext(all.values());
+  if (all) endNext(all[Symbol.iterator]());
 }
 
 /** Ends a thousand waits per event-loop iteration, so that other work can run in between. */

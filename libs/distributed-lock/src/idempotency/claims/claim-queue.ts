@@ -3,6 +3,7 @@
 import {
   ConcurrencyLimit,
   ResponseTimeoutError,
+  TransientMap,
   withinTime,
   type Clock,
   type CommandOptions,
@@ -15,7 +16,7 @@ import {
 export class ClaimQueue {
   readonly #limit: ConcurrencyLimit | undefined;
   /** The last command of each record. Duplicates wait for it, so that one hot or blocked key occupies one slot. */
-  readonly #lastByRecord = new Map<string, Promise<unknown>>();
+  readonly #lastByRecord = new TransientMap<Promise<unknown>>();
 
   /** @param claimsAtOnce undefined: each command is sent at once */
   constructor(

@@ -1,11 +1,11 @@
 // Tracks the unfinished idempotent calls of this process by record, for `IdempotencyService`. A waiting duplicate is
 // woken when the owner finishes, so it does not depend on a timer.
 
-import { Wait, type Clock, type WaitEnd, type WaitLimit } from '../../core/index.js';
+import { TransientMap, Wait, type Clock, type WaitEnd, type WaitLimit } from '../../core/index.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
 export class LocalCalls {
-  readonly #byRecord = new Map<string, Set<LocalCall>>();
+  readonly #byRecord = new TransientMap<Set<LocalCall>>();
 
   get keys(): readonly string[] {
     return [...this.#byRecord.values()].flatMap((calls) => [...calls].map(({ identity }) => identity.key));

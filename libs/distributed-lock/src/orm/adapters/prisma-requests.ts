@@ -6,7 +6,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-import { contextChain, OutsideTransactionError } from '../../core/index.js';
+import { contextChain, OutsideTransactionError, TransientMap } from '../../core/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, wrongClient } from '../adapter.js';
 
 /** Prisma's handle of an interactive transaction. A nested one has a new handle with the same id. */
@@ -64,7 +64,7 @@ const byClient = new WeakMap<object, PrismaRequests>();
 const extended = new AsyncLocalStorage<Request | undefined>();
 
 export class PrismaRequests {
-  readonly #open = new Map<string, Guard>();
+  readonly #open = new TransientMap<Guard>();
   /** An entry outlasts its transaction, so that the guard also rejects late operations. */
   readonly #guards = new WeakMap<object, Guard>();
 

@@ -1,6 +1,7 @@
 // Opens a `SqlPool` on `pg`, with prepared statements where the connection supports them. `sqlDatabase()` and the
 // TypeORM integration call it.
 
+import { TransientSet } from '../../core/index.js';
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
 import { QUERY_TIMEOUT_MS, type ServerConnection, supervise } from '../server-connection.js';
 import { driverCode } from '../transient.js';
@@ -72,7 +73,7 @@ export function openPostgres(
   pool.on('error', () => undefined); // the pool replaces a broken idle connection
   pool.on('connect', (client) => supervise(client as PgClient));
   for (const listener of onConnect) pool.on('connect', listener);
-  const borrowed = new Set<OwnSession>();
+  const borrowed = new TransientSet<OwnSession>();
   return connected({
     acquire: () => pool.connect().then((client) => new PostgresSession(client, borrowed)),
     close: () => {
@@ -106,7 +107,7 @@ const SET_UP_IF_DIRECT = `
 class PostgresSession implements OwnSession {
   constructor(
     readonly connection: PgClient,
-    private readonly borrowed: Set<OwnSession>,
+    private readonly borrowed: TransientSet<OwnSession>,
   ) {
     borrowed.add(this);
   }

@@ -2,6 +2,8 @@
 
 import { AsyncResource } from 'node:async_hooks';
 
+import { TransientSet } from '../../core/index.js';
+
 /** `isRunning` turns false when the statement has ended. */
 type Check = (isRunning: () => boolean) => Promise<void>;
 
@@ -15,7 +17,7 @@ const TICKS = 4;
 
 /** Repeats a check for each statement that takes about `intervalMs` or longer. Few do, so all share one timer. */
 export class SlowStatements {
-  readonly #running = new Set<Watched>();
+  readonly #running = new TransientSet<Watched>();
   /** The timer outlives the call that starts it, and must not keep its async context. */
   readonly #outsideCalls = new AsyncResource('SlowStatements').emitDestroy();
   #timer: NodeJS.Timeout | undefined;

@@ -5,6 +5,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 
 import type { DataSource } from 'typeorm';
 
+import { TransientSet } from '../../core/index.js';
 import { type ClassifiedSql, driverCode, isTransient, retryTransient } from '../../sql/index.js';
 import { settleStatements, type SqliteHandle } from '../../sql/drivers/index.js';
 
@@ -23,7 +24,7 @@ export class SqliteConnection {
   readonly turns: SingleConnectionTurns;
   readonly #timeoutMs: number;
   /** The statements that were sent and have no response yet. */
-  readonly #inFlight = new Set<Promise<unknown>>();
+  readonly #inFlight = new TransientSet<Promise<unknown>>();
 
   /** Turns off the driver's own busy wait, which would block the event loop and with it every renewal. */
   constructor(dataSource: DataSource) {

@@ -10,6 +10,7 @@ import {
   type LockClaim,
   type KeyWatch,
   type ReleaseRequest,
+  TransientSet,
 } from '../../../core/index.js';
 import {
   messageOf,
@@ -82,7 +83,7 @@ export class RedlockNode {
   readonly #scripts: ScriptRunner;
   readonly #serverKey: string;
   readonly #watch: ReleaseWatch;
-  readonly #inFlight = new Set<Promise<unknown>>();
+  readonly #inFlight = new TransientSet<Promise<unknown>>();
   readonly #missed = new Releases<MissedRelease, void>(systemClock);
   readonly #repeater = {
     release: async ({ request }: MissedRelease, timeoutMs: number): Promise<void> => {

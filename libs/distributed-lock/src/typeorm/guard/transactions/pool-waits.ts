@@ -2,7 +2,7 @@
 
 import type { DataSource, QueryRunner } from 'typeorm';
 
-import { KEEP_CONTEXT_ADVICE, OutsideTransactionError } from '../../../core/index.js';
+import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, TransientSet } from '../../../core/index.js';
 import { MethodLayer, override } from '../../database/index.js';
 import type { Transaction, Transactions } from './transactions.js';
 
@@ -33,7 +33,7 @@ interface Wait {
  * does not wait for it. That looks the same, but resolves itself when the transaction ends.
  */
 export class PoolWaits {
-  readonly #waits = new Set<Wait>();
+  readonly #waits = new TransientSet<Wait>();
   readonly #poolSize: number;
   readonly #hasReplicas: boolean;
   readonly #interceptors = new MethodLayer<QueryRunner>({

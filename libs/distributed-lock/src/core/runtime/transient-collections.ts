@@ -1,0 +1,100 @@
+// A set and a map for long-lived owners whose entries last only as long as a call. Use them in place of `Set` and `Map`
+// wherever every call adds and deletes an entry.
+//
+// When V8 resizes a `Set` or `Map`, the discarded table still points to its entries. If that table is in old space, it
+// keeps them alive until the next full garbage collection. So finished calls are promoted to old space, together with
+// their async context and request. These collections clear the reference to an entry when it is deleted.
+
+/** A node of a circular, doubly linked list. */
+class Link<T> {
+  previous: Link<T> = this;
+  next: Link<T> = this;
+
+  constructor(public member: T | undefined) {}
+}
+
+/** Keeps its members in insertion order. */
+export class TransientSet<T extends object> implements Iterable<T> {
+  /** Has no member. The first link follows it, and the last one precedes it. */
+  readonly #head = new Link<T>(undefined);
+  readonly #links = new WeakMap<T, Link<T>>();
+  #size = 0;
+
+  get size(): number {
+    return this.#size;
+  }
+
+  has(member: T): boolean {
+    return this.#links.has(member);
+  }
+
+  add(member: T): this {
+    if (this.has(member)) return this;
+    const link = new Link(member);
+    link.previous = this.#head.previous;
+    link.next = this.#head;
+    link.previous.next = link.next.previous = link;
+    this.#links.set(member, link);
+    this.#size += 1;
+    return this;
+  }
+
+  delete(member: T): boolean {
+    const link = this.#links.get(member);
+    if (!link) return false;
+    link.previous.next = link.next;
+    link.next.previous = link.previous;
+    link.previous = link.next = link;
+    link.member = undefined;
+    this.#links.delete(member);
+    this.#size -= 1;
+    return true;
+  }
+
+  /** Deletes and returns the oldest member. */
+  shift(): T | undefined {
+    const { member } = this.#head.next;
+    if (member) this.delete(member);
+    return member;
+  }
+
+  /** Skips members that are deleted during the iteration. Unlike a `Set`, it does not visit those that are added during it. */
+  *[Symbol.iterator](): Iterator<T, undefined> {
+    const links: Link<T>[] = [];
+    for (let link = this.#head.next; link !== this.#head; link = link.next) links.push(link);
+    for (const { member } of links) if (member) yield member;
+  }
+}
+
+/** Keeps each value in a box, which it empties on deletion. A discarded table then retains only keys and empty boxes. */
+export class TransientMap<Value extends object> {
+  readonly #boxes = new Map<string, { value: Value | undefined }>();
+
+  get size(): number {
+    return this.#boxes.size;
+  }
+
+  has(key: string): boolean {
+    return this.#boxes.has(key);
+  }
+
+  get(key: string): Value | undefined {
+    return this.#boxes.get(key)?.value;
+  }
+
+  set(key: string, value: Value): void {
+    const box = this.#boxes.get(key);
+    if (box) box.value = value;
+    else this.#boxes.set(key, { value });
+  }
+
+  delete(key: string): boolean {
+    const box = this.#boxes.get(key);
+    if (box) box.value = undefined;
+    return this.#boxes.delete(key);
+  }
+
+  *values(): Iterable<Value> {
+    for (const { value } of this.#boxes.values()) yield value as Value;
+  }
+}
