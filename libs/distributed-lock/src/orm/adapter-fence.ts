@@ -16,6 +16,7 @@ import {
   FENCE_TABLE,
   fenceTableSql,
   type PinOwner,
+  type PoolLoad,
   type ProtectedData,
   StaleSessions,
   staleWriteEvent,
@@ -24,6 +25,7 @@ import {
 import { isBehindPooler, requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
 import { SessionWatch } from '../sql/transaction/index.js';
 import type { Nesting } from './nesting.js';
+import { PoolMeter } from './pool-meter.js';
 import { identify, type TableIdentity } from './same-database.js';
 
 export const BOOT_STEP_MS = 15_000;
@@ -65,6 +67,7 @@ function lockedWith(lease: Lease | undefined): readonly Lease['hold'][] {
 export class AdapterFence extends DatabaseFence {
   readonly staleSessions: StaleSessions;
   readonly sessions: SessionWatch;
+  readonly poolMeter: PoolMeter;
   readonly tracker: TransactionTracker;
   readonly #tenantKeys: TenantKeys;
   readonly #limits: { behindPooler: boolean };
@@ -75,7 +78,10 @@ export class AdapterFence extends DatabaseFence {
     const staleSessions = new StaleSessions(database, limits, locks.events);
     const tenantKeys = new TenantKeys(locks, tenant);
     const entities = templates.map((template) => ({ name: NAME, template }));
-    super({ ...options, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
+    const poolMeter = new PoolMeter();
+    const poolLoad = (): PoolLoad | undefined => poolMeter.load;
+    super({ ...options, poolLoad, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
+    this.poolMeter = poolMeter;
     this.staleSessions = staleSessions;
     this.sessions = new SessionWatch(locks.events);
     this.tracker = {

@@ -223,10 +223,12 @@ export class AdapterTransactions<Tx> {
       this.fence.sessions.watch(scope, connection as WatchedConnection);
     };
     let result!: Promise<T>;
+    const metered = this.fence.poolMeter.request();
     try {
       const onBypass = request.hasRecord ? (operation: string) => this.#warnOfBypass(operation) : undefined;
       const options = { isolation: request.isolation, guard: scope.guard, watch, onBypass };
       await this.adapter.transaction(options, (tx, query) => {
+        metered.begun();
         const open = this.#open(tx, scope, query, !isWatched);
         const inner = this.#innerCalls(open, request);
         result = scope.run(() => body(open));
@@ -242,6 +244,7 @@ export class AdapterTransactions<Tx> {
         scope.fail(error);
       }
     }
+    metered.ended();
     scope.finish();
     await scope.end.settling;
     // The rollback does not wait for the work, but the caller does: it must not release anything that the work still uses.

@@ -29,6 +29,8 @@ export interface LockRequest extends HoldOptions {
   readonly signal: AbortSignal | undefined;
   /** Aborts when the process shuts down and this call may no longer start. */
   readonly closing: AbortSignal;
+  /** True if the call locks other keys too. */
+  readonly isOneOfSeveral?: boolean;
 }
 
 /** The advice in the message of a `LOCK_TIMEOUT`. A function is evaluated when the timeout occurs. */
@@ -46,10 +48,14 @@ const MIN_ATTEMPT_TIMEOUT_MS = 250;
 const SINGLE_ATTEMPT_TIMEOUT_MS = 1_000;
 /** The longest timeout. After it, a new attempt, perhaps on a new connection, is more likely to succeed. */
 const MAX_ATTEMPT_TIMEOUT_MS = 2_000;
+/** The share of `ttlMs` and `maxHoldMs` by which a fence may delay the work. */
+const RAISE_DELAY_SHARE = 0.01;
 
 /** How long one caller waits, and which error it gets in the end. */
 export class AcquirePolicy {
   tries = 0;
+  /** True once the call has had to wait for the key or the store. */
+  hasWaited = false;
 
   constructor(
     private readonly clock: Clock,
@@ -76,6 +82,12 @@ export class AcquirePolicy {
     const budgetMs =
       waitMs === 0 ? SINGLE_ATTEMPT_TIMEOUT_MS : Math.max(this.remainingMs, MIN_ATTEMPT_TIMEOUT_MS);
     return Math.min(budgetMs, ttlMs / 2, MAX_ATTEMPT_TIMEOUT_MS);
+  }
+
+  /** The longest delay of a fence raise that the call's timing allows. Half of the remaining `waitMs` is left for the raise itself. */
+  get raiseDelayMs(): number {
+    const { ttlMs, maxHoldMs } = this.request.timing;
+    return Math.min(this.remainingMs / 2, Math.min(ttlMs, maxHoldMs) * RAISE_DELAY_SHARE);
   }
 
   /** The final error if the last attempt failed or timed out. */

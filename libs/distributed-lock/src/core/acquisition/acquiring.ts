@@ -20,6 +20,7 @@ import { ActivityLog } from '../activity/recent-activity.js';
 import type { CommandFlags } from '../activity/format.js';
 import { Reporter } from '../activity/reporter.js';
 import type { Lifecycle } from '../context/lifecycle.js';
+import { contextLeases } from '../leases/context.js';
 import type { HoldDependencies } from '../leases/hold-options.js';
 import { Hold } from '../leases/lease.js';
 import { Terminations } from '../leases/termination.js';
@@ -28,6 +29,7 @@ import { Renewals } from '../renewal/renewals.js';
 import { permitsDiffer } from '../options/permits.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { ConcurrencyLimit, type EventLoopPacer } from '../runtime/concurrency-limit.js';
+import { TransientMap, TransientSet } from '../runtime/transient-collections.js';
 import {
   endedTooEarly,
   errorOfUnstartedWork,
@@ -62,9 +64,9 @@ const WAIT_ENDED = '';
 /** Acquires the locks of one store, and tracks which of them this process holds or waits for. */
 export class StoreLocks {
   /** The keys that this process holds, is releasing or waits for. */
-  readonly #keys = new Map<string, LocalKey>();
+  readonly #keys = new TransientMap<LocalKey>();
   /** Calls that wait for a busy key. */
-  readonly #waiting = new Set<AcquirePolicy>();
+  readonly #waiting = new TransientSet<AcquirePolicy>();
   /** The recent activity of this store's locks, for the dashboard and the CLI. */
   readonly activity: ActivityLog;
   readonly reporter: Reporter;
@@ -161,7 +163,8 @@ export class StoreLocks {
         if (outcome instanceof Hold) hold = outcome;
         else if (outcome !== 'retry') await this.#pauseAfter(outcome, policy, key, pauses); // step 6
       }
-      if (this.shared.fences.any && request.permits === undefined) await this.#raiseFences(hold, request); // step 7
+      if (this.shared.fences.any && request.permits === undefined)
+        await this.#raiseFences(hold, request, () => this.#raiseDelayMs(policy, key)); // step 7
       hold.assertHeld(); // step 8
       return hold;
     } catch (cause) {
@@ -267,6 +270,7 @@ export class StoreLocks {
   #beginWait(policy: AcquirePolicy, key: LocalKey): void {
     if (this.#waiting.has(policy)) return;
     this.#waiting.add(policy);
+    policy.hasWaited = true;
     if (key.waiters === 0) key.awaitedSinceMs = this.shared.clock.monotonicMs();
     key.waiters += 1;
     this.shared.events.tellOften(policy.request, () => ({ type: 'waiting' }));
@@ -280,10 +284,21 @@ export class StoreLocks {
     this.shared.events.tellOften(policy.request, () => ({ type: 'awaited', awaitedMs }));
   }
 
-  async #raiseFences({ lease }: Hold, request: LockRequest): Promise<void> {
+  /**
+   * How long a fence may delay its raise to share a statement. It is 0 if the delay could hold up other calls: the key
+   * is contended, or the caller has other locks or an open transaction.
+   */
+  #raiseDelayMs(policy: AcquirePolicy, key: LocalKey): number {
+    const isContended = policy.hasWaited || key.waiters > 0;
+    const holdsMore =
+      policy.request.isOneOfSeveral || contextLeases().length > 0 || this.shared.fences.isInTransaction();
+    return isContended || holdsMore ? 0 : policy.raiseDelayMs;
+  }
+
+  async #raiseFences({ lease }: Hold, request: LockRequest, allowedDelayMs?: () => number): Promise<void> {
     const { signal, closing } = request;
     try {
-      await this.shared.fences.raise(lease, signal ? [signal, closing] : [closing]);
+      await this.shared.fences.raise(lease, signal ? [signal, closing] : [closing], allowedDelayMs);
     } finally {
       throwIfAborted(request); // an abort may be why a fence has failed, so its error comes first
     }

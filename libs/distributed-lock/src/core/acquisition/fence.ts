@@ -9,7 +9,7 @@ import type { Clock } from '../runtime/clock.js';
 import { ConcurrencyLimit } from '../runtime/concurrency-limit.js';
 import { warnDeprecated } from '../warnings/deprecation.js';
 import { hasCode, isLockError, StoreUnavailableError } from '../errors/errors.js';
-import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
+import { commandTimeoutMs, type WaitLimit, withinTime } from '../runtime/wait.js';
 import type { LockClaim, LockStore } from '../store/store.js';
 import type { RetainedLocks } from './retained-locks.js';
 import {
@@ -49,6 +49,11 @@ export interface Fence {
   probe?(timeoutMs: number): Promise<void>;
   /** @internal One-time setup before the first {@link raise}, whose timeout is too short for it. Returns undefined once it is done. */
   prepare?(lease: Lease): Promise<void> | undefined;
+  /**
+   * @internal Delays {@link raise} within the limit, so that it can share a statement with other raises. Returns undefined
+   * if there is no reason to wait.
+   */
+  gather?(lease: Lease, limitOf: () => WaitLimit): Promise<void> | undefined;
   /** @internal If present, the work starts even though {@link raise} has failed or timed out. */
   tolerateFailure?(lease: Lease): void;
   /**
@@ -227,14 +232,21 @@ export class Fences {
    * Raises all fences that concern this lock, before its work begins.
    *
    * @param signals abort a call that still waits for the fence's setup or in its queue
+   * @param allowedDelayMs the limit for {@link Fence.gather}
    * @throws {StoreUnavailableError} a fence failed or timed out, so it might not reject a stale write
    */
-  async raise(lease: Lease, signals: readonly AbortSignal[]): Promise<void> {
+  async raise(
+    lease: Lease,
+    signals: readonly AbortSignal[],
+    allowedDelayMs = (): number => 0,
+  ): Promise<void> {
     for (const fence of this.#fences.keys()) {
       if (!(fence.concerns?.(lease) ?? true)) continue;
       try {
         const preparing = fence.prepare?.(lease);
         if (preparing) await withinTime(this.clock, PREPARE_TIMEOUT_MS, () => preparing, { signals });
+        const gathering = fence.gather?.(lease, () => ({ timeoutMs: allowedDelayMs(), signals }));
+        if (gathering) await gathering;
         await this.#raiseInTurn(fence, lease, (timeoutMs) => fence.raise(lease, timeoutMs), signals);
       } catch (cause) {
         if (fence.tolerateFailure && !signals.some(({ aborted }) => aborted)) fence.tolerateFailure(lease);

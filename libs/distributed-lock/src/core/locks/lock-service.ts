@@ -536,7 +536,7 @@ export class LockService {
       await acquireInOrder(
         requests,
         holds,
-        (request) => this.#take(request, options),
+        (request) => this.#take({ ...request, isOneOfSeveral: requests.length > 1 }, options),
         this.#batchTaker(options, holds),
       );
       for (const hold of holds) hold.assertHeld();

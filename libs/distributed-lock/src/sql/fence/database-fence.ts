@@ -17,6 +17,7 @@ import {
   type TokenCheck,
   NumberRule,
   RESET_ADVICE,
+  type WaitLimit,
 } from '../../core/index.js';
 import {
   countdown,
@@ -31,6 +32,7 @@ import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
 import { type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
+import type { ReadPoolLoad } from './raise-gathering.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
 import type { TenantKeys } from './tenant-keys.js';
 import { TokenAcceptance } from './token-acceptance.js';
@@ -70,6 +72,8 @@ interface DatabaseFenceOptions<Entity> {
   readonly tenantKeys: TenantKeys;
   readonly staleSessions: StaleSessions;
   readonly poolSize: number | undefined;
+  /** Reads the application's pool. `poolSize` is the size of our own. */
+  readonly poolLoad: ReadPoolLoad;
   /** The purge stops once this is false. */
   readonly isOpen: () => boolean;
   /** How a migration creates the table, for error messages. */
@@ -103,7 +107,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     this.database = options.database;
     this.own = new OwnConnections(this.database, FENCE_POOL_SIZE_RULE.resolve(options.poolSize));
     this.rows = new FenceRows(this.database, options.isOpen);
-    this.#raises = new FenceRaises(this.database, this.own, this.rows);
+    this.#raises = new FenceRaises(this.database, this.own, this.rows, options.poolLoad);
     this.raisesAtOnce = this.#raises.atOnce;
     this.#acceptance = new TokenAcceptance(this.database.dialect, this.rows);
   }
@@ -125,6 +129,10 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   beforeClaim(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: LockClaim): void {
     if (this.#options.onAcquire && this.#raises.isReachedBy(lock.store) && this.concerns(lock))
       this.#raises.attachTo(claim, lock.store);
+  }
+
+  gather(lease: Lease, limitOf: () => WaitLimit): Promise<void> | undefined {
+    return this.#options.onAcquire ? this.#raises.gather(lease, limitOf) : undefined;
   }
 
   async raise(lease: Lease, timeoutMs: number): Promise<void> {

@@ -1,7 +1,7 @@
 // Raises fences in batches, for `DatabaseFence`. If the lease table is in the same PostgreSQL database, the statement
 // that grants a lease also raises its fence.
 
-import { type LockClaim, type Lease, runOutside } from '../../core/index.js';
+import { type LockClaim, type Lease, runOutside, type WaitLimit } from '../../core/index.js';
 import {
   type BatchCall,
   Batcher,
@@ -17,6 +17,7 @@ import {
 import type { Floor } from './fence-purge.js';
 import type { FenceRows } from './fence-rows.js';
 import { type BatchedRaise, fenceTable, mysqlRaises, postgresRaises } from './fence-table.js';
+import { RaiseGathering, type ReadPoolLoad } from './raise-gathering.js';
 
 /** What is known of a lock store that could raise this fence. `token` is any of its tokens. */
 interface ChainingStore extends Pick<Lease, 'storeId' | 'token'> {
@@ -42,6 +43,7 @@ export class FenceRaises {
   readonly atOnce: number;
   readonly #table: string;
   readonly #batcher: Batcher;
+  readonly #gathering: RaiseGathering;
   readonly #raise: Operation | undefined;
   readonly #raiseAfterGrant: Operation | undefined;
   /** By store id. Concurrent raises share one read, or else each would open a connection. */
@@ -55,7 +57,9 @@ export class FenceRaises {
     database: SqlDatabase,
     private readonly own: OwnConnections,
     private readonly rows: FenceRows,
+    poolLoad: ReadPoolLoad,
   ) {
+    this.#gathering = new RaiseGathering(poolLoad);
     this.#table = fenceTable(database);
     this.#batcher = new Batcher(database.dialect, own);
     this.atOnce = this.#batcher.callsAtOnce;
@@ -86,6 +90,11 @@ export class FenceRaises {
         if (row?.['ok']) this.#raisedWithGrant.set(ownerId, key);
       },
     });
+  }
+
+  /** See {@link RaiseGathering.join}. A fence that was raised with the grant needs no statement, and so does not wait. */
+  gather({ ownerId }: Lease, limitOf: () => WaitLimit): Promise<void> | undefined {
+    return this.#raisedWithGrant.has(ownerId) ? undefined : this.#gathering.join(limitOf);
   }
 
   /**

@@ -11,6 +11,7 @@ export {
   runPinned,
   USUAL_IDLE_LIMIT_MS,
 } from './pinning.js';
+export type { PoolLoad } from './raise-gathering.js';
 export {
   advisoryMarks,
   markedNameSql,

@@ -28,7 +28,7 @@ import {
   type SqlSession,
 } from '../../../sql/index.js';
 import { LOCK_FIRST } from '../../../sql/transaction/index.js';
-import { databaseOf } from '../../database/index.js';
+import { databaseOf, poolLoadOf } from '../../database/index.js';
 import { type FencedEntity } from '../../fence/index.js';
 import { unfenced } from '../calls/call-context.js';
 import { unguarded } from '../connection/driver-query.js';
@@ -74,6 +74,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     super({
       ...options,
       database: databaseOf(options.dataSource),
+      poolLoad: () => poolLoadOf(options.dataSource),
       isOpen: () => options.dataSource.isInitialized,
       creator: 'await createLockTables(runner)',
     });

@@ -1,0 +1,91 @@
+// Delays fence raises while the application's connection pool is saturated, so that they share one statement.
+// `FenceRaises` has one for its database.
+
+import { clearTimeout, setTimeout } from 'node:timers';
+
+import { type Clock, type Timer, Wait, type WaitLimit } from '../../core/index.js';
+
+/** The state of the application's connection pool. */
+export interface PoolLoad {
+  /** The most connections that the pool opens. */
+  readonly size: number;
+  /** The requests that wait for another one to return its connection. */
+  readonly queued: number;
+}
+
+/** Returns undefined if the load is unknown. The pool then counts as not saturated. */
+export type ReadPoolLoad = () => PoolLoad | undefined;
+
+/** The longest delay of a raise. */
+const MAX_DELAY_MS = 40;
+/** A larger group would save little more. */
+const GROUP_SIZE = 16;
+/** How often a waiting group checks whether the pool's queue has emptied. */
+const POLL_MS = 5;
+
+/** The pool runs in real time, even if a test has given the lock service a manual clock. */
+export const REAL_TIMERS: Pick<Clock, 'schedule'> = {
+  schedule(delayMs, run) {
+    const timeout = setTimeout(run, delayMs);
+    return { cancel: () => clearTimeout(timeout) };
+  },
+};
+
+/**
+ * A pool is saturated when it has at least as many queued requests as connections. A new lock owner would only join that
+ * queue, so its raise can wait for others at no cost in throughput.
+ *
+ * The whole group continues when it is full, when the pool's queue is empty, or when one of its calls reaches its limit.
+ */
+export class RaiseGathering {
+  #group: Wait[] = [];
+  #poll: Timer | undefined;
+
+  constructor(
+    private readonly poolLoad: ReadPoolLoad,
+    private readonly timers = REAL_TIMERS,
+  ) {}
+
+  /**
+   * Resolves when the raise should be sent, and never rejects. Undefined if it should be sent at once.
+   *
+   * @param limitOf how long the call may be delayed. It is only called if the pool is saturated
+   */
+  join(limitOf: () => WaitLimit): Promise<void> | undefined {
+    const load = this.poolLoad();
+    if (load && load.queued >= load.size && this.#group.length + 1 < GROUP_SIZE) {
+      const { timeoutMs, signals } = limitOf();
+      if (timeoutMs >= 1 && !signals.some(({ aborted }) => aborted))
+        return this.#wait({ timeoutMs: Math.min(timeoutMs, MAX_DELAY_MS), signals });
+    }
+    this.#releaseGroup(); // this raise costs a statement anyway, which the others can share
+    return undefined;
+  }
+
+  #wait(limit: WaitLimit): Promise<void> {
+    if (this.#group.length === 0) this.#schedulePoll();
+    return new Promise((resolve) => {
+      const onEnd = (): void => {
+        resolve();
+        this.#releaseGroup();
+      };
+      this.#group.push(new Wait(this.timers, limit, onEnd));
+    });
+  }
+
+  #schedulePoll(): void {
+    this.#poll = this.timers.schedule(POLL_MS, () => {
+      if ((this.poolLoad()?.queued ?? 0) > 0) this.#schedulePoll();
+      else this.#releaseGroup();
+    });
+  }
+
+  #releaseGroup(): void {
+    const group = this.#group;
+    if (group.length === 0) return;
+    this.#group = [];
+    this.#poll?.cancel();
+    this.#poll = undefined;
+    for (const wait of group) wait.wake();
+  }
+}

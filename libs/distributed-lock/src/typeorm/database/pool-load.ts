@@ -1,0 +1,46 @@
+// Reads the load of a DataSource's pool of primary connections from its driver, for the fence.
+
+import type { DataSource } from 'typeorm';
+
+import type { PoolLoad } from '../../sql/fence/index.js';
+
+interface PgPool {
+  readonly options?: { readonly max?: number };
+  readonly totalCount: number;
+  readonly idleCount: number;
+  readonly waitingCount: number;
+}
+
+/** mysql2 has no public counters. */
+interface MysqlPool {
+  readonly config?: { readonly connectionLimit?: number };
+  readonly _connectionQueue?: { readonly length: number };
+}
+
+interface DriverPools {
+  /** PostgreSQL. */
+  readonly master?: PgPool;
+  /** MySQL without replication. */
+  readonly pool?: MysqlPool;
+  /** MySQL with replication. */
+  readonly poolCluster?: { readonly _nodes?: { readonly MASTER?: { readonly pool?: MysqlPool } } };
+}
+
+/** Undefined on SQLite, without a connection, and for a pool that lacks these fields. */
+export function poolLoadOf(dataSource: DataSource): PoolLoad | undefined {
+  const { master, pool, poolCluster } = dataSource.driver as DriverPools;
+  return master ? loadOfPg(master) : loadOfMysql(pool ?? poolCluster?._nodes?.MASTER?.pool);
+}
+
+function loadOfPg({ options, totalCount, idleCount, waitingCount }: PgPool): PoolLoad | undefined {
+  const size = options?.max;
+  if (!size) return undefined;
+  // Until the next tick, pg also counts a request as waiting if there is a connection for it.
+  const available = idleCount + size - totalCount;
+  return { size, queued: Math.max(0, waitingCount - available) };
+}
+
+function loadOfMysql(pool: MysqlPool | undefined): PoolLoad | undefined {
+  const size = pool?.config?.connectionLimit;
+  return size ? { size, queued: pool._connectionQueue?.length ?? 0 } : undefined;
+}
