@@ -217,13 +217,22 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
     await expectFault(app.send('/undecorated/1'));
   });
 
-  it('invites no retry that maxAttempts would reject', async () => {
-    await start({ maxAttempts: 1 });
+  it.each([1, 2, 3])('invites a retry after %i ordinary failures, under maxAttempts: 2', async (failures) => {
+    const seen: boolean[] = [];
+    const release = await start({ maxAttempts: 2, onlyDelegates: false }, (invoices, id, attempt) => {
+      seen.push(attempt.takenOver);
+      return invoices.settle(id);
+    });
     app.calls.failWith = new HttpException('failed', 502);
-    await post();
+    for (let sent = 0; sent < failures; sent += 1) expect(await post()).toMatchObject({ status: 502 });
     app.calls.failWith = undefined;
-    await expectFault(post());
-    expect(problemOf(await post())).toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+    for (let sent = 0; sent < 2; sent += 1)
+      expect(await post()).toMatchObject({ status: 503, headers: { 'retry-after': expect.any(String) } });
+    await release();
+    expect(await post()).toMatchObject({ status: 201, text: '{"settled":"1"}' });
+    // The record was never freed, so each retry knows that the attempt before it may have had effects.
+    expect(seen).toEqual([false, true, true]);
+    expect(logged).toEqual({ errors: [], warnings: [] });
   });
 
   it('still lists the call on the dashboard if a retry is rejected', async () => {

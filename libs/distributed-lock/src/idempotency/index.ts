@@ -36,6 +36,7 @@ export {
   claimedFrom,
   nextRecordState,
   sameRequest,
+  uncountedAttempts,
   type ClaimAnswer,
   type Claimed,
   type FinalAnswer,

@@ -37,6 +37,7 @@ import {
   reportFailure,
   UNCOUNTED_LAPSE,
   UNKNOWN_OUTCOME,
+  withRetryAfterBusyLock,
 } from './record-endings.js';
 import { replay } from './results.js';
 import { TransactionWithClaim } from './transaction-with-claim.js';
@@ -302,7 +303,7 @@ class ClaimedWork<T> implements Claim<T> {
       !call.options.transactional
     )
       warnOnce('ERROR_FREES_RECORD', { label: call.identity.label });
-    return ending;
+    return withRetryAfterBusyLock(call, record, ending, error);
   }
 
   async #endFailed(ending: RecordEnding, cause: unknown): Promise<SettleOutcome> {

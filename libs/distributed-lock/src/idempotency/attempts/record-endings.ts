@@ -6,7 +6,7 @@ import type { ClaimedAttempt } from '../claims/claimed-attempt.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
 import type { Attempt, CrashVerdict } from '../options/idempotency-options.js';
 import { noteBusyLock } from '../outcomes/busy-locks.js';
-import type { RecordEnding } from '../store/idempotency-store.js';
+import { uncountedAttempts, type RecordEnding } from '../store/idempotency-store.js';
 import type { RecordCompletion } from '../store/paired-stores.js';
 import { encodeResult } from './results.js';
 
@@ -55,6 +55,24 @@ export async function failedWith<T>(
   const { result } = await encodeResult(call.identity.id, 'error', description, call);
   if (result.outcome === 'omitted') return notDone(call, attempt, { countsAttempt: true });
   return { kind: 'done', result, keepMs: call.options.retentionMs };
+}
+
+/**
+ * Keeps a busy lock from blocking the key. Ordinary failures count as attempts, and if they have used up `maxAttempts`, the
+ * next claim would abandon the lapsed record although nothing has crashed. So the count then starts again.
+ *
+ * @param claimed the claim that `ending` settles. If it is no takeover, all earlier attempts were ordinary failures
+ */
+export function withRetryAfterBusyLock<T>(
+  { options }: RunOnceCall<T>,
+  claimed: Pick<Attempt, 'attempt' | 'takenOver'>,
+  ending: RecordEnding,
+  error: unknown,
+): RecordEnding {
+  const isRoutine =
+    ending === UNCOUNTED_LAPSE && options.onCrash === 'rerun' && hasCode(error, 'LOCK_TIMEOUT');
+  if (!isRoutine || claimed.takenOver || claimed.attempt <= options.maxAttempts) return ending;
+  return { kind: 'lapsed', countsAttempt: false, forgivenAttempts: claimed.attempt - 1 };
 }
 
 export const NOT_BEGUN = { countsAttempt: false };
@@ -106,5 +124,9 @@ function retryRuns<T>(
   ending: RecordEnding,
 ): boolean {
   if (ending.kind !== 'lapsed') return ending.kind === 'freed';
-  return options.onCrash === 'rerun' && !ending.countsAttempt && attempt <= options.maxAttempts;
+  return (
+    options.onCrash === 'rerun' &&
+    !ending.countsAttempt &&
+    attempt - uncountedAttempts(ending) < options.maxAttempts
+  );
 }

@@ -38,6 +38,7 @@ import {
   failedWith,
   reportFailure,
   UNCOUNTED_LAPSE,
+  withRetryAfterBusyLock,
 } from './record-endings.js';
 import {
   requireClaimResponse,
@@ -150,13 +151,16 @@ export class TransactionWithClaim<T> implements Claim<T> {
     const { store, clock, leases, options } = call;
     const { ownerId } = attempt;
     const timeoutMs = commandTimeoutMs(options.leaseMs);
-    const ending = await attempt.endingAfter(error);
+    let ending = await attempt.endingAfter(error);
     let claiming: Promise<ClaimAnswer> | undefined;
     try {
       const claim = claimBy(ownerId, call);
       const response = await withinTime(clock, timeoutMs, () => (claiming = store.claim(claim, timeoutMs)));
       if (response.kind === 'done') return response;
-      if (response.kind === 'claimed') await leases.endRecord(call, ownerId, ending);
+      if (response.kind === 'claimed') {
+        ending = withRetryAfterBusyLock(call, response, ending, error);
+        await leases.endRecord(call, ownerId, ending);
+      }
     } catch (cause) {
       call.emit({ type: 'store-unanswered', step: 'settle', cause });
       void leases.undoClaim(

@@ -18,6 +18,7 @@ import {
   type Timer,
 } from '../../core/index.js';
 import { REMINDER_MS, type SavedCall, type UnfinishedReason } from '../journal/saved-call.js';
+import { isRetryableBusyLock } from '../outcomes/busy-locks.js';
 import { applicationError, errorLine } from '../outcomes/error-line.js';
 import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
 import { describeWait } from './call-advice.js';
@@ -29,8 +30,8 @@ type Subject = Pick<NamedRecord, 'key' | 'label'> & Partial<NamedRecord & SavedC
 
 /** What this process has last logged about a call. */
 type Logged =
-  /** An attempt continues the call, and nothing has been logged. */
-  | { readonly state: 'continued' }
+  /** An attempt continues the call, and nothing has been logged. `busyAttempt` has failed on a busy lock, and was not counted. */
+  | { readonly state: 'continued'; readonly busyAttempt?: number }
   | { readonly state: 'unfinished'; readonly recoveryError?: string }
   | { readonly state: 'waiting'; readonly reason: UnfinishedReason; readonly step: string | undefined };
 
@@ -106,7 +107,8 @@ export class CallLog {
     if (!takenOver && !isRecovery) return void (this.#calls.size > 0 && this.#calls.delete(nameOf(call)));
     const logged = this.#calls.get(nameOf(call));
     // An attempt that leaves its record lapsed with an ordinary error is not counted, and its caller has the error.
-    if (takenOver && attempt > 1 && (logged?.state ?? 'continued') === 'continued')
+    const isNews = !logged || (logged.state === 'continued' && logged.busyAttempt !== attempt);
+    if (takenOver && attempt > 1 && isNews)
       warn('CALL_TAKEN_OVER', { label: call.label, key: readableKey(call.key) });
     if (!logged) this.#set(call, { state: 'continued' });
     else if (isRecovery && logged.state === 'waiting' && logged.reason !== 'step-missed')
@@ -121,10 +123,12 @@ export class CallLog {
       this.#set(call, { state: 'unfinished' });
   }
 
-  #failed(call: Subject, { ending, cause }: Event<'failed'>, isRecovery: boolean): void {
+  #failed(call: Subject, { attempt, ending, cause }: Event<'failed'>, isRecovery: boolean): void {
     if (ending !== 'lapsed') return this.#finished(call, `, and has failed: ${errorLine(cause)}`);
     if (!isLockError(cause)) return;
     const state = this.#calls.get(nameOf(call))?.state ?? 'continued';
+    if (attempt > 1 && state === 'continued' && isRetryableBusyLock(cause))
+      return this.#set(call, { state, busyAttempt: attempt });
     // Only a call with steps fails in this way after its claim, and its alarm has been raised.
     if (hasCode(cause, 'IDEMPOTENCY_OUTCOME_UNKNOWN') && cause.key === call.key) markLogged(cause);
     if (!hasCode(cause, 'IDEMPOTENCY_UNFINISHED')) return;

@@ -149,9 +149,20 @@ export type RecordEnding =
    */
   | { readonly kind: 'freed'; readonly countsAttempt: boolean; readonly keepMs: number }
   /** The outcome is unknown. The next call acts as after a crash, but need not wait for the lease. */
-  | { readonly kind: 'lapsed'; readonly countsAttempt: boolean }
+  | {
+      readonly kind: 'lapsed';
+      readonly countsAttempt: boolean;
+      /** @internal How many earlier attempts no longer count. A store that ignores it reaches `maxAttempts` sooner. */
+      readonly forgivenAttempts?: number;
+    }
   /** The outcome is unknown, and an operator must resolve it. */
   | { readonly kind: 'abandoned'; readonly keepMs: number };
+
+/** How many attempts a store subtracts from its record for an ending, or for the step that the ending makes. */
+export function uncountedAttempts(ending: RecordEnding | FinalAnswer | Step<'free' | 'lapse'>): number {
+  if (!('countsAttempt' in ending) || ending.countsAttempt) return 0;
+  return 1 + (('forgivenAttempts' in ending && ending.forgivenAttempts) || 0);
+}
 
 /**
  * The ending that deletes a record after a takeover, when no attempt had an effect. It abandons the record with no retention,
@@ -284,7 +295,13 @@ export type RecordStep =
   | { readonly type: 'renew'; readonly ownerId: string }
   | { readonly type: 'complete'; readonly ownerId: string; readonly result: StoredResult }
   | { readonly type: 'finalize'; readonly ownerId: string; readonly result: StoredResult }
-  | { readonly type: 'free' | 'lapse'; readonly ownerId: string; readonly countsAttempt: boolean }
+  | {
+      readonly type: 'free' | 'lapse';
+      readonly ownerId: string;
+      readonly countsAttempt: boolean;
+      /** @internal As in {@link RecordEnding}. */
+      readonly forgivenAttempts?: number | undefined;
+    }
   | { readonly type: 'abandon'; readonly ownerId: string }
   | { readonly type: 'resolve'; readonly result: StoredResult };
 
@@ -374,13 +391,9 @@ function afterStepOfOwner(
     case 'lapse':
       // If the previous attempt crashed, its outcome is still unknown, so the record stays lapsed.
       if (step.type === 'free' && !state.takenOver)
-        return { kind: 'absent', attempts: attemptsAfter(state, step), fence: state.fence };
-      return { ...state, kind: 'lapsed', ownerId: null, attempt: attemptsAfter(state, step) };
+        return { kind: 'absent', attempts: state.attempt - uncountedAttempts(step), fence: state.fence };
+      return { ...state, kind: 'lapsed', ownerId: null, attempt: state.attempt - uncountedAttempts(step) };
     case 'abandon':
       return { ...state, kind: 'abandoned', ownerId: null };
   }
-}
-
-function attemptsAfter({ attempt }: Owned, step: { readonly countsAttempt: boolean }): number {
-  return step.countsAttempt ? attempt : attempt - 1;
 }

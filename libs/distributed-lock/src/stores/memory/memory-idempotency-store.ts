@@ -242,7 +242,12 @@ function stepOf(ownerId: string, ending: RecordEnding | FinalAnswer): RecordStep
     case 'freed':
       return { type: 'free', ownerId, countsAttempt: ending.countsAttempt };
     case 'lapsed':
-      return { type: 'lapse', ownerId, countsAttempt: ending.countsAttempt };
+      return {
+        type: 'lapse',
+        ownerId,
+        countsAttempt: ending.countsAttempt,
+        forgivenAttempts: ending.forgivenAttempts,
+      };
     case 'abandoned':
       return { type: 'abandon', ownerId };
   }

@@ -23,6 +23,7 @@ import {
   type RecordRenewal,
   type StoredRecord,
   type StoredResult,
+  uncountedAttempts,
 } from '../../idempotency/index.js';
 import { LossDetector } from './loss-detector.js';
 import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
@@ -199,7 +200,7 @@ const RENEW = script(`${PRELUDE}
 `);
 
 /**
- * ARGV: owner, ending, attempts not to count (1 or 0), retention in ms, result body, and `how` unless it is the
+ * ARGV: owner, ending, how many attempts not to count, retention in ms, result body, and `how` unless it is the
  * default. Returns `settled` or `refused`.
  */
 const SETTLE = script(`
@@ -374,7 +375,7 @@ class RedisIdempotencyStore implements PairableStore {
     ending: RecordEnding | FinalAnswer,
     timeoutMs: number,
   ): Promise<'settled' | 'refused'> {
-    const uncounted = flag('countsAttempt' in ending && !ending.countsAttempt);
+    const uncounted = String(uncountedAttempts(ending));
     const keepMs = 'keepMs' in ending ? wholeMs(ending.keepMs) : '0';
     const result = 'result' in ending ? textsOf(ending.result) : [];
     const args = [`${ending.kind} ${uncounted} ${keepMs} ${ownerId}`, result[0] ?? '', result[1] ?? ''];

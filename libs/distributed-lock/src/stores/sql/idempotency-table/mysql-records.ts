@@ -6,6 +6,7 @@ import {
   type RecordClaim,
   type RecordEnding,
   sameRequest,
+  uncountedAttempts,
 } from '../../../idempotency/index.js';
 import {
   affectedRows,
@@ -319,7 +320,7 @@ function stepFor(found: RecordRow | undefined, claim: RecordClaim): ClaimStep | 
 
 function changesAt(ending: RecordEnding | FinalAnswer): Changes {
   const keepUs = 'keepMs' in ending ? micros(ending.keepMs) : 0;
-  const uncounted = 'countsAttempt' in ending && !ending.countsAttempt ? 1 : 0;
+  const uncounted = uncountedAttempts(ending);
   const unowned = 'owner_id = NULL, leased_until_us = NULL';
   switch (ending.kind) {
     case 'done': {

@@ -7,6 +7,7 @@ import {
   type FinalAnswer,
   type RecordClaim,
   type RecordEnding,
+  uncountedAttempts,
 } from '../../../idempotency/index.js';
 import {
   type BatchRow,
@@ -331,7 +332,7 @@ class RecordSql {
   settle(id: string, ownerId: string, ending: RecordEnding | FinalAnswer): Sql {
     const { now, text, number, after } = this.syntax;
     const keepMs = 'keepMs' in ending ? Math.ceil(ending.keepMs) : 0;
-    const uncounted = 'countsAttempt' in ending && !ending.countsAttempt ? 1 : 0;
+    const uncounted = uncountedAttempts(ending);
     const left = `attempt - ${uncounted}`;
     const change = (set: string, more: unknown[], where = this.#owned): Sql => ({
       sql: this.#change(set, where),
