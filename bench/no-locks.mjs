@@ -7,7 +7,7 @@ import { DataSource, EntitySchema } from 'typeorm';
 import { startPostgres } from './setup/postgres-server.mjs';
 import { startContenders, stop } from './setup/processes.mjs';
 import { startRedis } from './setup/redis-server.mjs';
-import { interleaveSlices, mediansOf, ratioOf, runRound } from './setup/rounds.mjs';
+import { interleave, median, runRound, warmUp, warmUpText } from './setup/rounds.mjs';
 
 const OPERATIONS = {
   'unfenced-save': 'Unfenced read and `save()`',
@@ -19,18 +19,26 @@ const ROWS = 10_000;
 /** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
 export async function measure(effort) {
   const [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
-  const head = ['Operation', 'Unguarded, ms', 'Guarded, ms', 'Ratio'];
+  const head = ['Operation', 'Unguarded, ms', 'Guarded, ms', 'Ratio', 'Warm-up'];
   const result = { block: 'no-locks', title: 'Code that takes no lock', head, rows: [] };
   let contenders = [];
   try {
     contenders = await startContenders(import.meta.filename, ['plain', 'guarded'], postgres.url, redis.port);
     for (const [id, label] of Object.entries(OPERATIONS)) {
-      const samples = await interleaveSlices(contenders, effort, ({ call }, forMs) =>
-        call('cpuMs', id, forMs),
+      const run = ({ call }, forMs) => call('run', id, forMs);
+      const warmUps = await warmUp(contenders, { ...effort, warmUpMs: effort.warmUpMs / 2 }, run);
+      const samples = await interleave(contenders, effort, run);
+      const [plain, guarded] = contenders.map(({ name }) =>
+        median(samples[name].map(({ nodeMs }) => nodeMs)).toFixed(3),
       );
-      const { plain, guarded } = mediansOf(samples);
-      const ratio = ratioOf(samples.guarded, samples.plain);
-      result.rows.push([label, plain.toFixed(3), guarded.toFixed(3), ratio]);
+      const isWarm = warmUps.plain.isWarm && warmUps.guarded.isWarm;
+      result.rows.push([
+        label,
+        plain,
+        guarded,
+        (guarded / plain).toFixed(2),
+        warmUpText({ ...warmUps.guarded, isWarm }),
+      ]);
     }
     for (const { call } of contenders) await call('verify');
   } finally {
@@ -79,7 +87,7 @@ export async function contender(kind, url, redisPort) {
   };
   return {
     /** @param {keyof typeof OPERATIONS} id @param {number} forMs */
-    cpuMs: async (id, forMs) => (await runRound(operations[id], IN_FLIGHT, forMs)).cpuMs,
+    run: (id, forMs) => runRound(operations[id], IN_FLIGHT, forMs),
     async verify() {
       const stored = await notes.sum('saves');
       if (stored !== saves) throw new Error(`${stored} of ${saves} saves were stored.`);

@@ -1,154 +1,192 @@
-// What the README shows, behind HTTP: a locked update, an idempotent route and two payments. Each has a baseline that
-// does the same work without this library.
-import { join } from 'node:path';
+// What the README shows, behind HTTP: routes without a database, a locked update and two payments. Each has a baseline
+// that does the same work without this library.
+import { withDeployments } from './requests/deployment.mjs';
+import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds.mjs';
 
-import { deploy } from './requests/deployment.mjs';
-import { startPostgres } from './setup/postgres-server.mjs';
-import { CPUS, startProcess, stop } from './setup/processes.mjs';
-import { startRedis } from './setup/redis-server.mjs';
-import { figureOf, interleave, median, ratioOf } from './setup/rounds.mjs';
-
-/** @typedef {import('./requests/deployment.mjs').Round} Round */
 /** @typedef {import('./setup/results.mjs').Result} Result */
-/** @typedef {Record<string, Round[]>} Samples By the name of the contender. */
+/** @typedef {import('./setup/rounds.mjs').Effort} Effort */
 /**
  * @typedef {object} Comparison
+ * @property {import('./requests/deployment.mjs').Workload} workload
+ * @property {string} baseline
+ * @property {Record<string, string>} labels by the names of `requests/application.mjs`. Those of this library are bold
+ * @property {Record<string, string>} [readme] the labels of the contenders that the README shows
+ */
+/**
+ * @typedef {object} Table Its comparisons share their applications and servers.
  * @property {string} block
  * @property {string} title
- * @property {string} baseline
- * @property {import('./requests/deployment.mjs').Expected} expected
- * @property {Record<string, string>} labels by the names of `requests/application.mjs`. Those of this library are bold
+ * @property {boolean} hasDatabase
+ * @property {number} warmUpFactor multiplies the time limit of the warm-up. Slow requests need longer to make their code hot
+ * @property {Comparison[]} comparisons
+ */
+/**
+ * @typedef {object} Row One contender in one comparison.
+ * @property {string} label
+ * @property {string | undefined} readme
+ * @property {import('./requests/deployment.mjs').Sample[]} samples
+ * @property {number} rate the median, rounded as the tables show it
+ * @property {number} baselineRate
+ * @property {import('./setup/rounds.mjs').WarmUp} warmUp
  */
 
-/** @type {Comparison[]} */
-const COMPARISONS = [
+/** 2 KB in the request, and again in the response. */
+const lines = 20;
+const baseline = 'plain_routes';
+
+/** @type {Table[]} */
+const TABLES = [
+  {
+    block: 'route',
+    title: 'Routes without a database',
+    hasDatabase: false,
+    warmUpFactor: 1,
+    comparisons: [
+      {
+        workload: { path: 'undecorated', lines },
+        baseline,
+        labels: { routes: '**No decorator**', plain_routes: 'Without this library' },
+      },
+      {
+        workload: { path: 'locked', lines },
+        baseline,
+        labels: { routes: '**`@Locked`**', plain_routes: 'redis-semaphore' },
+        readme: { routes: 'Locked method' },
+      },
+      {
+        workload: { path: 'idempotent', lines, isIdempotent: true },
+        baseline,
+        labels: { routes: '**`@Idempotent`**', plain_routes: 'node-idempotency' },
+        readme: { routes: 'Idempotent route' },
+      },
+      {
+        workload: { path: 'idempotent', lines, isIdempotent: true, isReplay: true },
+        baseline,
+        labels: { routes: '**`@Idempotent`, replay**', plain_routes: 'node-idempotency, replay' },
+        readme: { routes: 'Its replay' },
+      },
+    ],
+  },
   {
     block: 'update',
     title: 'A locked update',
-    baseline: 'plain_update',
-    expected: { writes: true, replays: false },
-    labels: { update: '**`@Locked`, fenced**', plain_update: 'redis-semaphore' },
-  },
-  {
-    block: 'route',
-    title: 'An idempotent route',
-    baseline: 'plain_route',
-    expected: { writes: false, replays: true },
-    labels: { route: '**`@Idempotent`**', plain_route: 'node-idempotency' },
+    hasDatabase: true,
+    warmUpFactor: 1.25,
+    comparisons: [
+      {
+        workload: { path: 'pay', lines: 0 },
+        baseline: 'plain_update',
+        labels: {
+          update: '**`@Locked`, fenced**',
+          prepared_update: '**With `preparedStatements`**',
+          plain_update: 'redis-semaphore',
+        },
+        readme: { update: 'Fenced update' },
+      },
+    ],
   },
   {
     block: 'payments',
     title: 'A payment',
-    baseline: 'plain_pending_row',
-    expected: { writes: true, replays: true },
-    labels: {
-      steps: '**Steps**',
-      steps_in_large_app: '**Steps, 1,000 providers**',
-      pending_row: '**Pending row**',
-      plain_pending_row: 'Hand-made pending row',
-      row_lock: 'Row lock',
-    },
+    hasDatabase: true,
+    warmUpFactor: 3.5,
+    comparisons: [
+      {
+        workload: { path: 'pay', lines: 0, isIdempotent: true },
+        baseline: 'plain_pending_row',
+        labels: {
+          steps: '**Steps**',
+          pending_row: '**Pending row**',
+          plain_pending_row: 'Hand-made pending row',
+          row_lock: 'Row lock',
+        },
+        readme: { steps: 'Payment with steps', pending_row: 'Pending payment' },
+      },
+    ],
   },
 ];
 
-/** The rows of the README: a label, a contender of this library, and its baseline. */
-const SUMMARY = [
-  ['Locked update', 'update', 'plain_update'],
-  ['Idempotent route', 'route', 'plain_route'],
-  ['Payment with steps', 'steps', 'plain_pending_row'],
-  ['Pending payment', 'pending_row', 'plain_pending_row'],
-];
-
-const IN_FLIGHT = 64;
-/** With the usual turn of 2.5 seconds, a contender gets 10,000 requests. */
-const WARM_UP_REQUESTS_PER_MS = 4;
-const MOST_WARM_UP_TURNS = 6;
-
-/** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<Result[]>} */
+/** @param {Effort} effort @returns {Promise<Result[]>} */
 export async function measure(effort) {
-  const [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
-  const program = join(import.meta.dirname, 'requests/clients.mjs');
-  const clients = await startProcess(CPUS?.server ?? null, program, 'clients');
-  try {
-    const samples = {};
-    for (const comparison of COMPARISONS)
-      Object.assign(samples, await compare(comparison, effort, { postgres, redis, clients }));
-    return [...COMPARISONS.map((comparison) => resultOf(comparison, samples)), summaryOf(samples)];
-  } finally {
-    await stop(clients, redis, postgres);
+  const [results, allRows] = [[], []];
+  for (const table of TABLES) {
+    const rows = await measureTable(table, effort);
+    results.push(resultOf(table, rows));
+    allRows.push(...rows);
+    console.log(`Measured after ${Math.round(process.uptime())} s: ${table.title}`);
   }
+  return [...results, summaryOf(allRows)];
+}
+
+/** @param {Table} table @param {Effort} effort @returns {Promise<Row[]>} */
+function measureTable({ hasDatabase, warmUpFactor, comparisons }, effort) {
+  const names = comparisons.flatMap(({ labels }) => Object.keys(labels));
+  // With a database, a client needs a large part of a slice to get its first response. So those rounds are not sliced.
+  const own = { ...effort, warmUpMs: effort.warmUpMs * warmUpFactor, ...(hasDatabase && { slices: 1 }) };
+  return withDeployments(names, { hasDatabase }, async (deployments) => {
+    const rows = [];
+    for (const comparison of comparisons) rows.push(...(await compare(comparison, deployments, own)));
+    return rows;
+  });
 }
 
 /**
- * @param {Comparison} comparison @param {import('./setup/rounds.mjs').Effort} effort
- * @param {import('./requests/deployment.mjs').Shared} shared @returns {Promise<Samples>}
+ * @param {Comparison} comparison @param {Record<string, import('./requests/deployment.mjs').Deployment>} deployments
+ * @param {Effort} effort @returns {Promise<Row[]>}
  */
-async function compare({ labels, expected }, { rounds, roundMs, warmUpMs }, shared) {
-  const deployments = [];
-  try {
-    for (const name of Object.keys(labels)) deployments.push(await deploy(name, expected, shared));
-    for (const deployment of deployments) await warmUp(deployment, warmUpMs);
-    const samples = await interleave(deployments, rounds, ({ run }) => run(IN_FLIGHT, roundMs), 0);
-    for (const { verify } of deployments) await verify();
-    return samples;
-  } finally {
-    await stop(...deployments);
-  }
+async function compare({ workload, baseline, labels, readme }, deployments, effort) {
+  const contenders = Object.keys(labels).map((name) => deployments[name]);
+  const run = (deployment, forMs) => deployment.run(workload, forMs);
+  const warmUps = await warmUp(contenders, effort, run);
+  const samples = await interleave(contenders, effort, run);
+  for (const { verify } of contenders) await verify(workload);
+  const rateOf = (name) => Math.round(median(samples[name].map(({ rate }) => rate)));
+  return Object.entries(labels).map(([name, label]) => ({
+    label,
+    readme: readme?.[name],
+    samples: samples[name],
+    rate: rateOf(name),
+    baselineRate: rateOf(baseline),
+    warmUp: warmUps[name],
+  }));
 }
 
-/**
- * Node optimizes code by how often it has run, so each contender gets the same number of requests. A slow one ends by time.
- *
- * @param {import('./requests/deployment.mjs').Deployment} deployment @param {number} turnMs @returns {Promise<void>}
- */
-async function warmUp({ run }, turnMs) {
-  let left = WARM_UP_REQUESTS_PER_MS * turnMs;
-  for (let turn = 0; left > 0 && turn < MOST_WARM_UP_TURNS; turn += 1)
-    left -= (await run(IN_FLIGHT, turnMs)).sent;
-}
-
-/** @param {Comparison} comparison @param {Samples} samples @returns {Result} */
-function resultOf({ block, title, baseline, expected, labels }, samples) {
-  const contenders = Object.entries(labels);
-  const costs = [
-    ['Node, ms', 'nodeMs', 2],
-    ...(expected.writes
-      ? [
-          ['PostgreSQL, ms', 'postgresMs', 2],
-          ['SQL round trips', 'roundTrips', 1],
-        ]
-      : [['Redis, ms', 'redisMs', 2]]),
-  ];
+/** @param {Table} table @param {Row[]} rows @returns {Result} */
+function resultOf({ block, title, hasDatabase }, rows) {
+  const costs = hasDatabase
+    ? [
+        ['Node, ms', 'nodeMs', 2],
+        ['PostgreSQL, ms', 'postgresMs', 2],
+        ['SQL round trips', 'roundTrips', 1],
+      ]
+    : [
+        ['Node, ms', 'nodeMs', 3],
+        ['Redis, ms', 'redisMs', 3],
+      ];
+  const ratesOf = ({ samples }) => figureOf(samples.map(({ rate }) => rate));
   return {
     block,
     title,
-    head: ['Contender', 'Requests/s', 'Ratio', ...costs.map(([head]) => head)],
-    rows: contenders.map(([name, label]) => [
-      label,
-      figureOf(ratesOf(samples[name])),
-      ratioOf(ratesOf(samples[name]), ratesOf(samples[baseline])).figure.toFixed(2),
-      ...costs.map(([, counter, digits]) =>
-        median(samples[name].map(({ cost }) => cost[counter])).toFixed(digits),
-      ),
+    head: ['Contender', 'Requests/s', 'Ratio', ...costs.map(([head]) => head), 'Warm-up'],
+    rows: rows.map((row) => [
+      row.label,
+      ratesOf(row),
+      (row.rate / row.baselineRate).toFixed(2),
+      ...costs.map(([, counter, digits]) => median(row.samples.map((one) => one[counter])).toFixed(digits)),
+      warmUpText(row.warmUp),
     ]),
-    bars: contenders.map(([name, label]) => [label, figureOf(ratesOf(samples[name]))]),
+    bars: rows.map((row) => [row.label, ratesOf(row)]),
   };
 }
 
-/** @param {Samples} samples @returns {Result} */
-function summaryOf(samples) {
+/** @param {Row[]} rows @returns {Result} */
+function summaryOf(rows) {
   return {
     block: 'cost',
     title: 'For the README',
     head: ['Requests/s', 'This library', 'Baseline'],
-    rows: SUMMARY.map(([label, ...names]) => [
-      label,
-      ...names.map((name) => Math.round(median(ratesOf(samples[name])))),
-    ]),
+    rows: rows
+      .filter(({ readme }) => readme)
+      .map(({ readme, rate, baselineRate }) => [readme, rate, baselineRate]),
   };
-}
-
-/** @param {Round[]} rounds @returns {number[]} */
-function ratesOf(rounds) {
-  return rounds.map(({ rate }) => rate);
 }

@@ -1,4 +1,4 @@
-// npm run bench -- [measurement …] [--rounds N] [--round-ms MS] [--smoke] [--json FILE] [--write]
+// npm run bench -- [measurement …] [--rounds N] [--round-ms MS] [--warm-up-ms MS] [--smoke] [--json FILE] [--write]
 // Runs measurements, prints their tables and writes a results file. Exits with 1 only for a wrong result.
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -11,10 +11,12 @@ import { tableOf } from './report/tables.mjs';
 import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 
-const MEASUREMENTS = ['requests', 'no-locks'];
-/** Node compiles what runs often. A slow machine needs `warmUpMs` until rates no longer rise. */
-const EFFORT = { rounds: 5, roundMs: 1_000, warmUpMs: 2_500 };
-const SMOKE_TEST = { rounds: 2, roundMs: 200, warmUpMs: 50 };
+/** The pages show these, and they run by default. */
+const PUBLISHED = ['requests', 'no-locks'];
+const MEASUREMENTS = [...PUBLISHED, 'payload', 'memory'];
+/** @type {import('./setup/rounds.mjs').Effort} */
+const EFFORT = { rounds: 5, roundMs: 2_000, slices: 4, warmUpMs: 14_000, memoryRequests: 1_000_000 };
+const SMOKE_TEST = { rounds: 2, roundMs: 100, slices: 2, warmUpMs: 15, memoryRequests: 2_000 };
 
 const { options, measurements, effort } = readArguments();
 const node = parseInt(process.versions.node);
@@ -44,7 +46,7 @@ async function print(...paragraphs) {
 
 /** Exits with 2 for a bad argument. */
 function readArguments() {
-  const texts = ['json', 'rounds', 'round-ms'];
+  const texts = ['json', 'rounds', 'round-ms', 'warm-up-ms'];
   try {
     const { values, positionals } = parseArgs({
       allowPositionals: true,
@@ -58,14 +60,18 @@ function readArguments() {
       throw new Error(`There is no measurement "${unknown}"; there are: ${MEASUREMENTS.join(', ')}.`);
     if (values.smoke && values.write)
       throw new Error('The times of a smoke test cannot be published. Omit --smoke or --write.');
-    const { rounds, roundMs, warmUpMs } = values.smoke ? SMOKE_TEST : EFFORT;
+    const measurements = positionals.length > 0 ? positionals : PUBLISHED;
+    if (values.write && !measurements.some((name) => PUBLISHED.includes(name)))
+      throw new Error(`--write needs one of these measurements: ${PUBLISHED.join(', ')}.`);
+    const { rounds, roundMs, warmUpMs, ...fixed } = values.smoke ? SMOKE_TEST : EFFORT;
     return {
       options: values,
-      measurements: positionals.length > 0 ? positionals : MEASUREMENTS,
+      measurements,
       effort: {
         rounds: positiveInteger('rounds', values.rounds ?? rounds),
         roundMs: positiveInteger('round-ms', values['round-ms'] ?? roundMs),
-        warmUpMs,
+        warmUpMs: positiveInteger('warm-up-ms', values['warm-up-ms'] ?? warmUpMs),
+        ...fixed,
       },
     };
   } catch (error) {

@@ -21,7 +21,9 @@ const CHART = 'public/benchmarks.svg';
 export async function writePages({ machine, effort, isSmokeTest, results }, root) {
   if (resolve(root) === ROOT && isSmokeTest)
     throw new Error('The times of a smoke test mean nothing, and cannot be published. Run without --smoke.');
-  const blocks = new Map(results.map((result) => [result.block, tableOf(result)]));
+  const published = results.filter(({ block }) => block);
+  if (published.length === 0) throw new Error('The pages show none of these measurements.');
+  const blocks = new Map(published.map((result) => [result.block, tableOf(result)]));
   blocks.set('machine', `${machine} ${effort.rounds} rounds of ${effort.roundMs} ms.`);
   const charted = results.filter(({ bars }) => bars);
   if (charted.length > 0) blocks.set('chart', writeChart(charted, join(root, 'docs')));

@@ -1,4 +1,4 @@
-// A Nest application on Express with one route, which a contender implements. `deployment.mjs` starts it.
+// A Nest application on Express with the routes of one contender. `deployment.mjs` starts it.
 import 'reflect-metadata';
 
 import { Body, Controller, Headers, Param, Post } from '@nestjs/common';
@@ -10,14 +10,18 @@ import { EntitySchema } from 'typeorm';
 import { decorate } from '../setup/decorate.mjs';
 import { effects } from './work.mjs';
 
-/** @typedef {{ database: string, redis: string }} Urls */
+/** @typedef {{ database?: string, redis: string }} Urls */
+/**
+ * @typedef {object} Route
+ * @property {MethodDecorator[]} [decorators]
+ * @property {(app: import('@nestjs/common').INestApplication) => import('./work.mjs').Handler} handlerOf
+ */
 /**
  * @typedef {object} Contender What it adds to the application.
  * @property {(key: string) => object} [tokenColumn] for the lock with this key template
  * @property {unknown[]} [imports]
  * @property {unknown[]} [providers]
- * @property {MethodDecorator[]} [routeDecorators]
- * @property {(app: import('@nestjs/common').INestApplication) => import('./work.mjs').Handler} handlerOf
+ * @property {Record<string, Route>} routes by path
  */
 
 /** @param {string} name of an export of library.mjs, or else of plain.mjs @param {Urls} urls */
@@ -26,30 +30,28 @@ export async function contender(name, urls) {
   // A baseline does not even load the library.
   const create =
     (await import('./plain.mjs')).CONTENDERS[name] ?? (await import('./library.mjs')).CONTENDERS[name];
-  const { tokenColumn, imports = [], providers, routeDecorators = [], handlerOf } = create(urls);
-  class Routes {
-    async post(id, requestId, body) {
-      return handle(id, requestId, body.card);
+  const { tokenColumn, imports = [], providers, routes } = create(urls);
+  const handlers = {};
+  const controllers = Object.entries(routes).map(([path, { decorators = [] }]) => {
+    class Routes {
+      async post(id, requestId, body) {
+        return handlers[path](id, requestId, body);
+      }
     }
-  }
-  decorate(
-    Routes,
-    'post',
-    [Post('invoices/:id'), ...routeDecorators],
-    [Param('id'), Headers('idempotency-key'), Body()],
-  );
-  Controller()(Routes);
-
-  const typeOrm = TypeOrmModule.forRoot({
-    type: 'postgres',
-    url: urls.database,
-    entities: entitiesWith(tokenColumn),
-    synchronize: true,
-    extra: { idleTimeoutMillis: 0 }, // the pool stays open while the other contenders run
+    decorate(
+      Routes,
+      'post',
+      [Post(`${path}/:id`), ...decorators],
+      [Param('id'), Headers('idempotency-key'), Body()],
+    );
+    Controller()(Routes);
+    return Routes;
   });
-  const root = { module: class Shop {}, imports: [typeOrm, ...imports], controllers: [Routes], providers };
+
+  const typeOrm = urls.database ? [typeOrmModule(urls.database, tokenColumn)] : [];
+  const root = { module: class Shop {}, imports: [...typeOrm, ...imports], controllers, providers };
   const app = await NestFactory.create(root, { logger: ['error'] });
-  const handle = handlerOf(app);
+  for (const [path, { handlerOf }] of Object.entries(routes)) handlers[path] = handlerOf(app);
   const server = await app.listen(0, '127.0.0.1');
   server.keepAliveTimeout = 0;
 
@@ -59,7 +61,22 @@ export async function contender(name, urls) {
       const { user, system } = process.cpuUsage();
       return { nodeMs: (user + system) / 1_000, roundTrips: roundTrips(), effects: effects.count };
     },
+    memory() {
+      globalThis.gc();
+      return process.memoryUsage();
+    },
   };
+}
+
+/** @param {string} url @param {Contender['tokenColumn']} tokenColumn @returns {import('@nestjs/common').DynamicModule} */
+function typeOrmModule(url, tokenColumn) {
+  return TypeOrmModule.forRoot({
+    type: 'postgres',
+    url,
+    entities: entitiesWith(tokenColumn),
+    synchronize: true,
+    extra: { idleTimeoutMillis: 0 }, // the pool stays open while the other contenders run
+  });
 }
 
 /** PostgreSQL ends each response with ReadyForQuery. This also counts the library's own connections. @returns {() => number} */

@@ -1,74 +1,114 @@
-// One contender of `requests.mjs`: its process and its database. It sends them load, and reads what that has cost.
+// The applications of the HTTP measurements: each has its process and its database. This sends them load, and reads what that has cost.
 import { join } from 'node:path';
 
 import pg from 'pg';
 
-import { CPUS, startProcess } from '../setup/processes.mjs';
+import { startPostgres } from '../setup/postgres-server.mjs';
+import { CPUS, startProcess, stop } from '../setup/processes.mjs';
+import { startRedis } from '../setup/redis-server.mjs';
 
 /** @typedef {Awaited<ReturnType<typeof deploy>>} Deployment */
-/** @typedef {{ postgres: object, redis: object, clients: object }} Shared */
-/** @typedef {{ writes: boolean, replays: boolean }} Expected Whether a request pays its invoice, and a retry gets the first response. */
+/** @typedef {{ postgres?: object, redis: object, clients: object }} Shared */
+/**
+ * @typedef {object} Workload
+ * @property {string} path a route of the application
+ * @property {number} lines the order lines in each request. One has about 100 bytes
+ * @property {boolean} [isIdempotent] a retry must get the first response
+ * @property {boolean} [isReplay] each request retries one that an earlier workload has sent to this path
+ */
 /** @typedef {Record<'nodeMs' | 'redisMs' | 'postgresMs' | 'roundTrips' | 'effects', number>} Counters */
-/** @typedef {import('./clients.mjs').Responses & { cost: Counters }} Round `cost` is per request. */
+/** @typedef {import('./clients.mjs').Responses & Counters} Sample The counters are per request. */
 
+const IN_FLIGHT = 64;
 /** More than any round uses. */
 const SPARE_INVOICES = 20_000;
+const REPLAYED_IDS = 1_000;
 
-/** @param {string} name @param {Expected} expected @param {Shared} shared */
-export async function deploy(name, { writes, replays }, { postgres, redis, clients }) {
-  const urls = { database: await postgres.createDatabase(name), redis: `redis://127.0.0.1:${redis.port}` };
-  const application = await startProcess(
-    CPUS?.client ?? null,
-    join(import.meta.dirname, 'application.mjs'),
-    name,
-    urls,
-  );
+/**
+ * Starts new servers and the named applications, and stops them after `use`.
+ *
+ * @template T @param {string[]} names see `application.mjs` @param {{ hasDatabase: boolean }} options
+ * @param {(deployments: Record<string, Deployment>, shared: Shared) => Promise<T>} use @returns {Promise<T>}
+ */
+export async function withDeployments(names, { hasDatabase }, use) {
+  const [shared, deployments] = [{}, {}];
+  try {
+    shared.clients = await startProcess(
+      CPUS?.server ?? null,
+      join(import.meta.dirname, 'clients.mjs'),
+      'clients',
+    );
+    shared.redis = await startRedis();
+    if (hasDatabase) shared.postgres = await startPostgres();
+    for (const name of names) deployments[name] ??= await deploy(name, shared);
+    return await use(deployments, shared);
+  } finally {
+    await stop(...Object.values(deployments), ...Object.values(shared));
+  }
+}
+
+/** @param {string} name @param {Shared} shared */
+async function deploy(name, { postgres, redis, clients }) {
+  const urls = { database: await postgres?.createDatabase(name), redis: `redis://127.0.0.1:${redis.port}` };
+  const program = join(import.meta.dirname, 'application.mjs');
+  const application = await startProcess(CPUS?.client ?? null, program, name, urls);
   const port = await application.call('port');
-  const database = new pg.Client(urls.database);
-  await database.connect();
-  let [sent, created] = [0, 0];
+  const database = postgres && new pg.Client(urls.database);
+  await database?.connect();
+  /** The number of first requests so far, which is also the next id. @type {Record<string, number>} */
+  const sentByPath = {};
+  const sentInAll = () => Object.values(sentByPath).reduce((sum, sent) => sum + sent, 0);
+  let invoices = 0;
 
   const createInvoices = async () => {
-    if (!writes || created >= sent + SPARE_INVOICES) return;
-    const first = created;
-    created = sent + 2 * SPARE_INVOICES;
+    if (!database || invoices >= sentInAll() + SPARE_INVOICES) return;
+    const first = invoices;
+    invoices = sentInAll() + 2 * SPARE_INVOICES;
     await database.query(
-      `INSERT INTO invoice (id) SELECT generate_series(${first}, ${created - 1}); ANALYZE invoice`,
+      `INSERT INTO invoice (id) SELECT generate_series(${first}, ${invoices - 1}); ANALYZE invoice`,
     );
   };
   /** @returns {Promise<Counters>} */
   const counters = async () => ({
     ...(await application.call('counters')),
     redisMs: redis.cpuMs(),
-    postgresMs: postgres.cpuMs(),
+    postgresMs: postgres?.cpuMs() ?? 0,
   });
 
   return {
     name,
-    /** @param {number} inFlight @param {number} forMs @returns {Promise<Round>} */
-    async run(inFlight, forMs) {
+    /** @param {Workload} workload @param {number} forMs @returns {Promise<Sample>} */
+    async run({ path, lines, isReplay }, forMs) {
       await createInvoices();
+      const sent = sentByPath[path] ?? 0;
+      const ids = isReplay ? { firstId: 0, ids: Math.min(sent, REPLAYED_IDS) } : { firstId: sent };
       const before = await counters();
-      const responses = await clients.call('run', { port, firstId: sent, inFlight, forMs });
-      sent += responses.sent;
-      const perRequest = ([counter, after]) => [counter, (after - before[counter]) / responses.sent];
-      return { ...responses, cost: Object.fromEntries(Object.entries(await counters()).map(perRequest)) };
-    },
-    /** Sends one more request, and retries it. Throws unless each request has had its effect once. */
-    async verify() {
-      const id = sent++;
-      const first = await clients.call('post', port, id);
-      if (replays && (await clients.call('post', port, id)) !== first)
-        throw new Error(`${name}: a retry got another response.`);
-      const { rows } = await database.query(
-        `SELECT count(*)::int AS paid FROM invoice WHERE status = 'PAID'`,
+      const responses = await clients.call(
+        'run',
+        { port, path, lines },
+        { ...ids, inFlight: IN_FLIGHT, forMs },
       );
-      const { effects } = await counters();
-      if (effects !== sent || rows[0].paid !== (writes ? sent : 0))
-        throw new Error(
-          `${name}: ${sent} requests had ${effects} effects, and paid ${rows[0].paid} invoices.`,
-        );
+      if (!isReplay) sentByPath[path] = sent + responses.sent;
+      const perRequest = ([counter, after]) => [counter, (after - before[counter]) / responses.sent];
+      return { ...responses, ...Object.fromEntries(Object.entries(await counters()).map(perRequest)) };
     },
-    stop: () => database.end().then(application.stop),
+    /** Sends one more request, and retries it. Throws unless each request has had its effect once. @param {Workload} workload */
+    async verify({ path, lines, isIdempotent }) {
+      const id = sentByPath[path]++;
+      const post = () => clients.call('post', { port, path, lines }, id);
+      const first = await post();
+      if (isIdempotent && (await post()) !== first) throw new Error(`${name}: a retry got another response.`);
+      const [sent, { effects }] = [sentInAll(), await counters()];
+      if (effects !== sent) throw new Error(`${name}: ${sent} requests had ${effects} effects.`);
+      const paid = await database?.query(`SELECT count(*)::int FROM invoice WHERE status = 'PAID'`);
+      if (paid && paid.rows[0].count !== sent)
+        throw new Error(`${name}: ${sent} requests paid ${paid.rows[0].count} invoices.`);
+    },
+    /** After a full garbage collection. @returns {Promise<NodeJS.MemoryUsage>} */
+    memory: () => application.call('memory'),
+    async stop() {
+      await database?.end();
+      application.stop();
+    },
   };
 }

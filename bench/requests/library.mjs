@@ -18,17 +18,34 @@ class CardDeclined extends Error {}
 /** @type {Record<string, (urls: Urls) => Contender>} */
 export const CONTENDERS = {
   update: ({ redis }) => locked(redis, markPaid),
+  prepared_update: ({ redis }) => locked(redis, markPaid, { preparedStatements: true }),
   pending_row: ({ redis }) => locked(redis, payWithPendingRow),
+  steps: (urls) => withSteps(urls, Array.from({ length: OTHER_MODULES }, otherModule)),
 
-  route: ({ redis }) => ({
-    imports: [libraryModule(redis, { caller: 'anybody' })],
-    routeDecorators: [Idempotent()],
-    handlerOf: () => order,
-  }),
-
-  steps: (urls) => withSteps(urls, []),
-  steps_in_large_app: (urls) => withSteps(urls, Array.from({ length: OTHER_MODULES }, otherModule)),
+  routes({ redis }) {
+    class Orders {
+      async place(id, requestId, body) {
+        return order(id, requestId, body);
+      }
+    }
+    decorate(Orders, 'place', [Locked('invoice:<id>')], []);
+    Injectable()(Orders);
+    return {
+      imports: [libraryModule(redis, { caller: 'anybody' })],
+      providers: [Orders],
+      routes: {
+        undecorated: { handlerOf: () => order },
+        locked: { handlerOf: (app) => methodOf(app.get(Orders), 'place') },
+        idempotent: { decorators: [Idempotent()], handlerOf: () => order },
+      },
+    };
+  },
 };
+
+/** @param {object} instance @param {string} name @returns {import('./work.mjs').Handler} */
+function methodOf(instance, name) {
+  return (...request) => instance[name](...request);
+}
 
 /** @param {string} store @param {object} [idempotency] @returns {unknown} */
 function libraryModule(store, idempotency) {
@@ -41,25 +58,25 @@ function libraryModule(store, idempotency) {
   });
 }
 
-/** @param {string} store @param {(database: DataSource, ...request: string[]) => Promise<object>} work @returns {Contender} */
-function locked(store, work) {
+/** @param {string} store @param {import('./work.mjs').DatabaseWork} work @param {object} [guardOptions] @returns {Contender} */
+function locked(store, work, guardOptions) {
   class Invoices {
-    async handle(id, requestId, card) {
-      return work(this.database, id, requestId, card);
+    async handle(id, requestId, body) {
+      return work(this.database, id, requestId, body);
     }
   }
   decorate(Invoices, 'handle', [Locked('invoice:<id>')], []);
-  return fenced(Invoices, [libraryModule(store)]);
+  return fenced(Invoices, [libraryModule(store)], guardOptions);
 }
 
 /** Locks are on Redis, and records in the application's database. @param {Urls} urls @param {unknown[]} others @returns {Contender} */
 function withSteps({ redis, database }, others) {
   class Billing {
-    async handle(id, requestId, card, attempt) {
+    async handle(id, requestId, body, attempt) {
       const input = await attempt.transaction('reserve', async (manager) => ({
         id,
         amount: await reserve(manager, id),
-        card,
+        card: body.card,
       }));
       const charge = await attempt
         .step('charge', input, chargeCard, {
@@ -86,17 +103,16 @@ function withSteps({ redis, database }, others) {
   return fenced(Billing, [libraryModule(redis, { store: database }), ...others]);
 }
 
-/** @param {Function} service has the method `handle` @param {unknown[]} imports @returns {Contender} */
-function fenced(service, imports) {
+/** @param {Function} service has the method `handle` @param {unknown[]} imports @param {object} [guardOptions] @returns {Contender} */
+function fenced(service, imports, guardOptions) {
   Injectable()(service);
+  const handlerOf = (app) =>
+    methodOf(Object.assign(app.get(service), { database: app.get(DataSource) }), 'handle');
   return {
     tokenColumn: lockTokenColumn,
-    imports: [...imports, DistributedLockTypeOrmModule.forRoot()],
+    imports: [...imports, DistributedLockTypeOrmModule.forRoot(guardOptions)],
     providers: [service],
-    handlerOf(app) {
-      const instance = Object.assign(app.get(service), { database: app.get(DataSource) });
-      return (...request) => instance.handle(...request);
-    },
+    routes: { pay: { handlerOf } },
   };
 }
 

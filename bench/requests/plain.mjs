@@ -7,44 +7,49 @@ import { requirePeer } from '../setup/peers.mjs';
 import { chargeCard, markPaid, order, payWithPendingRow } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
+/** @typedef {import('./work.mjs').Handler} Handler */
 
 /** @type {Record<string, (urls: import('./application.mjs').Urls) => Contender>} */
 export const CONTENDERS = {
-  plain_update: ({ redis }) => underMutex(redis, markPaid),
-  plain_pending_row: ({ redis }) => underMutex(redis, payWithPendingRow),
+  plain_update: ({ redis }) => withDatabase((database) => underMutex(redis, markPaid.bind(null, database))),
+  plain_pending_row: ({ redis }) =>
+    withDatabase((database) => underMutex(redis, payWithPendingRow.bind(null, database))),
 
-  plain_route({ redis }) {
+  plain_routes({ redis }) {
     const { NodeIdempotencyInterceptor, NodeIdempotencyModule } = requirePeer('@node-idempotency/nestjs');
     return {
       imports: [
         NodeIdempotencyModule.forRootAsync({ storage: { adapter: 'redis', options: { url: redis } } }),
       ],
-      routeDecorators: [UseInterceptors(NodeIdempotencyInterceptor)],
-      handlerOf: () => order,
+      routes: {
+        undecorated: { handlerOf: () => order },
+        locked: { handlerOf: () => underMutex(redis, order) },
+        idempotent: { decorators: [UseInterceptors(NodeIdempotencyInterceptor)], handlerOf: () => order },
+      },
     };
   },
 
-  row_lock: () => ({
-    handlerOf(app) {
-      const database = app.get(DataSource);
-      return (id, _requestId, card) => database.transaction((manager) => payUnderRowLock(manager, id, card));
-    },
-  }),
+  row_lock: () =>
+    withDatabase(
+      (database) =>
+        (id, _requestId, { card }) =>
+          database.transaction((manager) => payUnderRowLock(manager, id, card)),
+    ),
 };
 
-/** @param {string} url of Redis @param {(database: DataSource, ...request: string[]) => Promise<object>} work @returns {Contender} */
+/** @param {(database: DataSource) => Handler} handlerOf @returns {Contender} */
+function withDatabase(handlerOf) {
+  return { routes: { pay: { handlerOf: (app) => handlerOf(app.get(DataSource)) } } };
+}
+
+/** @param {string} url of Redis @param {Handler} work @returns {Handler} */
 function underMutex(url, work) {
   const { Mutex } = requirePeer('redis-semaphore');
   const redis = new Redis(url);
-  return {
-    handlerOf(app) {
-      const database = app.get(DataSource);
-      return async (id, ...request) => {
-        const mutex = new Mutex(redis, `invoice:${id}`);
-        await mutex.acquire();
-        return work(database, id, ...request).finally(() => mutex.release());
-      };
-    },
+  return async (id, ...request) => {
+    const mutex = new Mutex(redis, `invoice:${id}`);
+    await mutex.acquire();
+    return work(id, ...request).finally(() => mutex.release());
   };
 }
 

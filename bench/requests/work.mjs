@@ -4,7 +4,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { ConflictException } from '@nestjs/common';
 
-/** @typedef {(id: string, requestId: string, card: string) => Promise<object>} Handler */
+/** @typedef {{ card: string, lines: object[] }} Body */
+/** @typedef {(id: string, requestId: string, body: Body) => Promise<object>} Handler */
+/** @typedef {(database: import('typeorm').DataSource, ...request: Parameters<Handler>) => Promise<object>} DatabaseWork */
 
 const PROVIDER_MS = 50;
 const POLL_MS = 5_000;
@@ -20,9 +22,9 @@ export async function markPaid(database, id) {
 }
 
 /** @type {Handler} */
-export async function order(item) {
+export async function order(item, _requestId, { lines }) {
   effects.count += 1;
-  return { id: randomUUID(), item };
+  return { id: randomUUID(), item, lines };
 }
 
 /** The payment provider is a timer. @param {object} _input @param {string} key @returns {Promise<{ id: string }>} */
@@ -44,10 +46,10 @@ export async function reserve(manager, id) {
  * Sends the statements of `PaymentFlow.start()` in the demo, for a provider that responds with the result. The caller
  * holds the lock of the invoice.
  *
- * @param {import('typeorm').DataSource} database @param {string} invoiceId @param {string} requestId @param {string} card
+ * @param {import('typeorm').DataSource} database @param {string} invoiceId @param {string} requestId @param {Body} body
  * @returns {Promise<{ chargeId: string }>}
  */
-export async function payWithPendingRow(database, invoiceId, requestId, card) {
+export async function payWithPendingRow(database, invoiceId, requestId, { card }) {
   const repeated = await database.manager.findOneBy('payment', { invoiceId, requestId });
   if (repeated) return { chargeId: repeated.providerId };
   const id = randomUUID();

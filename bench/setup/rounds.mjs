@@ -1,62 +1,86 @@
 // Interleaved rounds and their statistics, for every measurement. Contenders alternate, so a slow phase of the machine affects all of them.
 
-/** @typedef {{ rounds: number, roundMs: number, warmUpMs: number }} Effort */
+/**
+ * @typedef {object} Effort
+ * @property {number} rounds
+ * @property {number} roundMs
+ * @property {number} slices per round. The speed of a shared machine changes within a second, so contenders should alternate faster
+ * @property {number} warmUpMs the longest warm-up of one contender
+ * @property {number} memoryRequests
+ */
 /** @typedef {{ figure: number, low: number, high: number }} Figure A median with its quartiles. */
+/** @typedef {{ sent: number, nodeMs: number }} Cost The number of calls, and Node's CPU time for each. */
+/** @typedef {{ sent: number, isWarm: boolean }} WarmUp */
 
-/** The speed of a shared machine changes within a second. Contenders that alternate faster than that see the same speed. */
-const SLICES_PER_ROUND = 4;
+const MOST_TURNS = 15;
+/** With fewer, noise often looks like a cost that has stopped falling. */
+const FEWEST_TURNS = 9;
+/** A cost that has fallen by less than this share counts as stable. */
+const TOLERANCE = 0.03;
 
 /**
- * Calls `measureOnce` for each contender in each round. The order reverses after each round, so that a trend favours none.
+ * Runs the contenders in turns. Each stops when its cost no longer falls, or after `warmUpMs`.
  *
- * @template {{ name: string }} Contender @template Sample
- * @param {Contender[]} contenders @param {number} rounds @param {(contender: Contender) => Promise<Sample>} measureOnce @param {number} warmUpMs
- * @returns {Promise<Record<string, Sample[]>>} the samples in the order of the rounds, by name
+ * @template {{ name: string }} Contender
+ * @param {Contender[]} contenders @param {Effort} effort @param {(contender: Contender, forMs: number) => Promise<Cost>} run
+ * @returns {Promise<Record<string, WarmUp>>}
  */
-export async function interleave(contenders, rounds, measureOnce, warmUpMs) {
-  for (const contender of contenders) {
-    const endsAtMs = performance.now() + warmUpMs;
-    while (performance.now() < endsAtMs) await measureOnce(contender);
+export async function warmUp(contenders, { warmUpMs }, run) {
+  const turns = new Map(contenders.map((contender) => [contender, []]));
+  const needsMore = ([, own]) => !hasStoppedFalling(own) && sum(own.map(({ tookMs }) => tookMs)) < warmUpMs;
+  while ([...turns].some(needsMore)) {
+    for (const [contender, own] of [...turns].filter(needsMore)) {
+      const startedAtMs = performance.now();
+      const cost = await run(contender, warmUpMs / MOST_TURNS);
+      own.push({ ...cost, tookMs: performance.now() - startedAtMs });
+    }
   }
-  const samples = Object.fromEntries(contenders.map(({ name }) => [name, []]));
-  for (let round = 0; round < rounds; round += 1) {
-    for (const contender of round % 2 === 0 ? contenders : contenders.toReversed())
-      samples[contender.name].push(await measureOnce(contender));
-  }
-  return samples;
+  const outcomeOf = (own) => ({ sent: sum(own.map(({ sent }) => sent)), isWarm: hasStoppedFalling(own) });
+  return Object.fromEntries([...turns].map(([{ name }, own]) => [name, outcomeOf(own)]));
+}
+
+/** Compares the last third of the turns with the third before it. @param {Cost[]} turns @returns {boolean} */
+function hasStoppedFalling(turns) {
+  if (turns.length < FEWEST_TURNS) return false;
+  const costs = turns.map(({ nodeMs }) => nodeMs);
+  const third = Math.floor(costs.length / 3);
+  return mean(costs.slice(-third)) > (1 - TOLERANCE) * mean(costs.slice(-2 * third, -third));
+}
+
+/** @param {WarmUp} warmUp @returns {string} */
+export function warmUpText({ sent, isWarm }) {
+  return sent.toLocaleString('en') + (isWarm ? '' : ', still falling');
 }
 
 /**
- * As {@link interleave}, but the contenders also alternate within a round. A sample is the mean of the round's slices, so it includes
- * rare costs such as a full garbage collection.
+ * Calls `run` for each contender in each slice of a round. The order reverses after each slice, so that a trend favours none. A sample
+ * is the mean of the round's slices, so it includes rare costs such as a full garbage collection.
  *
- * @template {{ name: string }} Contender @template {number | Record<string, number>} Sample
- * @param {Contender[]} contenders @param {Effort} effort @param {(contender: Contender, forMs: number) => Promise<Sample>} measureSlice
- * @returns {Promise<Record<string, Sample[]>>}
+ * @template {{ name: string }} Contender @template {Record<string, number>} Sample
+ * @param {Contender[]} contenders @param {Effort} effort @param {(contender: Contender, forMs: number) => Promise<Sample>} run
+ * @returns {Promise<Record<string, Sample[]>>} one sample for each round, by name
  */
-export async function interleaveSlices(contenders, { rounds, roundMs, warmUpMs }, measureSlice) {
-  const measureOnce = (contender) => measureSlice(contender, roundMs / SLICES_PER_ROUND);
-  const slices = await interleave(contenders, rounds * SLICES_PER_ROUND, measureOnce, warmUpMs);
-  const byRound = (list) => Array.from({ length: rounds }, () => mean(list.splice(0, SLICES_PER_ROUND)));
-  return Object.fromEntries(Object.entries(slices).map(([name, list]) => [name, byRound(list)]));
+export async function interleave(contenders, { rounds, roundMs, slices }, run) {
+  const samples = Object.fromEntries(contenders.map(({ name }) => [name, []]));
+  for (let slice = 0; slice < rounds * slices; slice += 1) {
+    for (const contender of slice % 2 === 0 ? contenders : contenders.toReversed())
+      samples[contender.name].push(await run(contender, roundMs / slices));
+  }
+  const byRound = (list) => Array.from({ length: rounds }, () => mean(list.splice(0, slices)));
+  return Object.fromEntries(Object.entries(samples).map(([name, list]) => [name, byRound(list)]));
+}
+
+/** @param {number[]} list @returns {number} */
+function sum(list) {
+  return list.reduce((total, one) => total + one, 0);
 }
 
 /** Of numbers, or of each field of objects. @template {number | Record<string, number>} Sample @param {Sample[]} list @returns {Sample} */
 function mean(list) {
-  if (typeof list[0] === 'number') return list.reduce((sum, one) => sum + one) / list.length;
+  if (typeof list[0] === 'number') return sum(list) / list.length;
   return Object.fromEntries(
     Object.keys(list[0]).map((field) => [field, mean(list.map((one) => one[field]))]),
   );
-}
-
-/** @param {Record<string, number[]>} samples @returns {Record<string, number>} */
-export function mediansOf(samples) {
-  return Object.fromEntries(Object.entries(samples).map(([name, list]) => [name, median(list)]));
-}
-
-/** Divides each sample by the baseline's sample of the same round. @param {number[]} samples @param {number[]} baseline @returns {Figure} */
-export function ratioOf(samples, baseline) {
-  return figureOf(samples.map((sample, round) => sample / baseline[round]));
 }
 
 /** @param {number[]} samples @returns {Figure} */
@@ -68,7 +92,7 @@ export function figureOf(samples) {
  * Keeps `inFlight` calls running for `forMs`.
  *
  * @param {() => Promise<unknown>} call @param {number} inFlight @param {number} forMs
- * @returns {Promise<{ count: number, rate: number, cpuMs: number }>} the calls, the calls per second, and Node's CPU time per call
+ * @returns {Promise<Cost>}
  */
 export async function runRound(call, inFlight, forMs) {
   const [startedAtMs, cpuBefore] = [performance.now(), process.cpuUsage()];
@@ -78,8 +102,7 @@ export async function runRound(call, inFlight, forMs) {
   };
   await Promise.all(Array.from({ length: inFlight }, keepCalling));
   const { user, system } = process.cpuUsage(cpuBefore);
-  const rate = (count * 1_000) / (performance.now() - startedAtMs);
-  return { count, rate, cpuMs: (user + system) / 1_000 / count };
+  return { sent: count, nodeMs: (user + system) / 1_000 / count };
 }
 
 /** @param {number[]} list @returns {number} */
