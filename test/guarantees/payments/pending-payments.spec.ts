@@ -198,6 +198,31 @@ describe('an unknown status', () => {
     ]);
   });
 
+  it.each([
+    ['PENDING', 'FAILED'],
+    ['inquiry', 'DISMISSED'],
+  ])('is listed after an operator has resolved the status %s as %s', async (earlier, decision) => {
+    const { withdraw, transfers, after, problems, flow, lines } = await start();
+    const { id } = await withdraw();
+    for (const status of decision === 'FAILED' ? [earlier] : ['SUCCEEDED', earlier]) {
+      transfers.set(id, status);
+      await after(5 * MINUTE);
+    }
+    await flow.resolve(id, decision);
+    lines.length = 0;
+    transfers.set(id, 'captured');
+    for (let i = 0; i < 2; i++) await after(DAY);
+    expect([await problems(), lines]).toEqual([['unknown-status'], [expect.stringContaining('captured')]]);
+  });
+
+  it('is logged as what find() has returned', async () => {
+    const { withdraw, bank, after, lines } = await start();
+    await withdraw();
+    bank.find.mockResolvedValue(undefined as never);
+    await after(MINUTE);
+    expect(lines).toEqual([expect.stringContaining('the provider reports undefined')]);
+  });
+
   it('from an operator is rejected', async () => {
     const { withdraw, flow, cents } = await start();
     await expect(flow.resolve((await withdraw()).id, 'PAID')).rejects.toThrow('A decision must be');
@@ -206,6 +231,21 @@ describe('an unknown status', () => {
 });
 
 describe('a problem', () => {
+  it('is named before the poller has seen the overdue row', async () => {
+    const { withdraw, skip, problems } = await start();
+    await withdraw();
+    skip(DAY);
+    expect(await problems()).toEqual(['overdue']);
+  });
+
+  it('can be resolved while the provider is unavailable, without a warning of the guard', async () => {
+    const { withdraw, bank, flow, report } = await start();
+    const { id } = await withdraw();
+    bank.find.mockRejectedValue(new Error('unavailable'));
+    await flow.resolve(id, 'FAILED');
+    expect(JSON.stringify(await report())).not.toContain('READ_BEFORE_LOCK');
+  });
+
   it('of an overdue row is logged once, although its look-ups fail', async () => {
     const { withdraw, bank, after, lines, problems } = await start();
     await withdraw();

@@ -44,7 +44,6 @@ export async function start(kind: DatabaseKind = 'sqlite') {
     withdraw: (requestId = 'a', cents = 300, subjectId = 'w') => flow.start({ subjectId, requestId, cents }),
     cents: async () =>
       (await db.manager.findOneByOrFail<{ id: string; cents: number }>(Wallet, { id: 'w' })).cents,
-    problems: async () =>
-      (await flow.problems()).map(({ problem }: { problem: string }) => problem ?? 'overdue'),
+    problems: async () => (await flow.problems()).map(({ problem }: { problem: string }) => problem),
   };
 }

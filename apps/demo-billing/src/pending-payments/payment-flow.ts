@@ -138,7 +138,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
       } else if (status !== decision) await this.#book(manager, row, decision);
       row.problem = null;
     };
-    return this.#locked(found.subjectId, () => this.#change(found, decide));
+    return this.#locked(found.subjectId, async () => this.#change((await this.read(id))!, decide));
   }
 
   async read(id: string): Promise<Row | null> {
@@ -149,7 +149,9 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   /** The rows that need a person: those with a `problem`, and pending ones that are overdue. */
   async problems(): Promise<Row[]> {
     const where = [{ problem: Not(IsNull()) }, { overdueAtMs: LessThanOrEqual(this.#now()) }];
-    return (await this.#rows().find({ where, order: { createdAtMs: 'ASC' } })) as Row[];
+    const rows = (await this.#rows().find({ where, order: { createdAtMs: 'ASC' } })) as Row[];
+    for (const row of rows) row.problem ??= 'overdue'; // the poller has not marked it yet
+    return rows;
   }
 
   /** For the poller: the table that holds this flow's rows. */
@@ -228,8 +230,13 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   /** Stores a report, and books its result. A null report means that the provider has no such payment. */
   #record(asked: Row, report: ProviderReport | null, askedAtMs: number): Promise<Row> {
     const isUnknown = report !== null && !STATUSES.includes(report?.status);
+    const unknownReport = isUnknown ? String(JSON.stringify(report)) : undefined;
     const apply = async (manager: EntityManager, row: Row): Promise<void> => {
       const before = `${row.status} ${row.providerStatus}`;
+      // A finished row keeps a hash of an unknown report, so that dismissing one does not hide the next.
+      const hash = isUnknown && row.status !== 'PENDING' && `unknown status ${fingerprintOf(unknownReport)}`;
+      const isNewUnknown = hash && hash !== row.detail;
+      if (isNewUnknown) row.detail = hash;
       if (isUnknown) {
         row.providerStatus = 'PENDING'; // the provider knows the request, so it must not count as lost
         row.providerId = report?.providerId ?? row.providerId;
@@ -244,13 +251,13 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
         if (status !== 'PENDING') await this.#book(manager, row, status);
       }
       // A finished row is listed only when a status changes, so a dismissed problem does not return.
-      const hasChanged = before !== `${row.status} ${row.providerStatus}`;
+      const hasChanged = isNewUnknown || before !== `${row.status} ${row.providerStatus}`;
       if (hasChanged || (row.status === 'PENDING' && report !== null)) {
         row.problem = isUnknown ? 'unknown-status' : this.#problemOf(row);
       }
       row.checkAtMs = this.#nextCheckAtMs(row, askedAtMs);
     };
-    return this.#change(asked, apply, isUnknown ? JSON.stringify(report) : undefined);
+    return this.#change(asked, apply, unknownReport);
   }
 
   /** The waits grow with the row's age. Null ends the look-ups. */
