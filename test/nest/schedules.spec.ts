@@ -65,6 +65,13 @@ class Jobs {
     return this.#note('stalled');
   }
 
+  /** No tick is due during the test. Its locks would make a direct run look like a scheduled one. */
+  @Cron('0 0 29 2 *', { name: 'by hand' })
+  @Locked('by hand')
+  async byHand(): Promise<void> {
+    return this.#note('by hand');
+  }
+
   locksOf(job: string): string[] {
     return this.locks.overview().held.flatMap(({ key }) => (key.startsWith(job) ? [key] : []));
   }
@@ -110,14 +117,11 @@ describe('a scheduled method with @Locked', () => {
   });
 
   it('always runs when it is called by hand, also through its job', async () => {
-    const byHand = (): number => (jobs.seen['above'] ?? []).filter((held) => held.length === 1).length;
-    // The locks of a concurrent tick would make a direct run look like a scheduled one.
-    await registry.getCronJob('above').stop();
-    await eventually(() => expect(jobs.locksOf('above')).toEqual([]));
-    await jobs.above();
-    await jobs.above();
+    const byHand = (): number => (jobs.seen['by hand'] ?? []).filter((held) => held.length === 1).length;
+    await jobs.byHand();
+    await jobs.byHand();
     expect(byHand()).toBe(2);
-    await registry.getCronJob('above').fireOnTick();
+    await registry.getCronJob('by hand').fireOnTick();
     await eventually(() => expect(byHand()).toBe(3));
   });
 

@@ -24,12 +24,13 @@ export const isRepeatable = (tick: TickStatus | null): boolean =>
 const isoOf = (at: Date): string => new Date(at).toISOString();
 const timeOf = (at: Date): string => clockTime(new Date(at), 'short');
 
-/** The scheduled jobs that match the search. */
+/** The scheduled jobs that match the search. Failed and missed ones come first. */
 export function Jobs({ view: { jobs, mayRelease } }: { view: DashboardView }): JSX.Element | null {
   const [repeating, setRepeating] = useState<JobStatus>();
   const find = state.query.find.trim().toLowerCase();
   const rows = jobs?.list.filter(({ name }) => name.toLowerCase().includes(find)) ?? [];
   if (rows.length === 0) return null;
+  rows.sort((a, b) => Number(isRepeatable(b.lastTick)) - Number(isRepeatable(a.lastTick)));
   return (
     <section
       id="jobs"

@@ -141,6 +141,7 @@ describe('the metrics of locks', () => {
     jest.spyOn(app.locks, 'acquire').mockRejectedValueOnce(new LockConfigInvalidError('no permission'));
     expect(await changesOf(registry, onTick)).toEqual({
       'distributed_lock_ticks_missed_total{store="default",template="report (job)",reason="not-started"}': 1,
+      'distributed_lock_ticks_since_success{scheduled_job="report"}': 1,
     });
   });
 

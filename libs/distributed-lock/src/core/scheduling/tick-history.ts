@@ -31,7 +31,8 @@ async function findUnstartedTicks<T extends Tick>(locks: LockService, past: Past
   let [searched, passed] = [0, 0];
   for (const tick of past()) {
     const markers = new TickMarkers(locks, tick);
-    if ((searched += 1) > MAX_SEARCHED || markers.ageMs > markers.historyMs) break;
+    // Only the ticks of a cron expression are marked as expected.
+    if (!tick.scheduleId || (searched += 1) > MAX_SEARCHED || markers.ageMs > markers.historyMs) break;
     if (passed < MAX_PASSED && markers.areRetained) {
       if (await markers.wasStarted()) passed += 1;
       else if (markers.areRetained) unproven.push(tick);

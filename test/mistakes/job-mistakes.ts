@@ -1,0 +1,45 @@
+import type { PlantedMistake } from './mistakes.js';
+
+const JOBS = { spec: 'test/nest/job-history.spec.ts', on: 'sqlite' };
+const HISTORY = { ...JOBS, file: 'core/scheduling/tick-history.ts' };
+
+/** Each removes one part of the proof that a tick was missed, or may be repeated. */
+export const JOB_MISTAKES: readonly PlantedMistake[] = [
+  {
+    name: 'a tick that nobody expected counts as missed',
+    ...HISTORY,
+    instead: 'unproven.length > 0 && (await markers.wasExpected())',
+    write: 'true',
+    test: 'after an emptied store',
+  },
+  {
+    name: 'each booting replica catches up another tick',
+    ...HISTORY,
+    instead: 'await new TickMarkers(locks, newer).wasMissed()',
+    write: 'false',
+    test: 'only the latest of several ticks',
+  },
+  {
+    name: 'a tick is reported before a slower replica could start it',
+    ...HISTORY,
+    instead: 'plannedAt.getTime() + startsWithinMs',
+    write: 'plannedAt.getTime()',
+    test: 'with a slower clock',
+  },
+  {
+    name: 'the repeated hour gives a daily job a second tick',
+    ...JOBS,
+    file: 'nest/boot/planned-runs.ts',
+    instead: 'isSkipped ? firstMs : dateMs',
+    write: 'dateMs',
+    test: 'goes back, after the run',
+  },
+  {
+    name: 'a repeat is not checked under the lock of its tick',
+    ...JOBS,
+    file: 'core/scheduling/ticks.ts',
+    instead: 'requireRepeatable(tick, await this.#markers.recordedState());',
+    write: '',
+    test: 'until the tick succeeds',
+  },
+];
