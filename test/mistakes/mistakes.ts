@@ -1,4 +1,5 @@
 import type { SourceChange } from '../../simulation/load-world.js';
+import { JOB_MISTAKES } from './job-mistakes.js';
 import { STEP_MISTAKES } from './step-mistakes.js';
 
 /** A mistake in SQL, the guard or a store, and the test that finds it. Those in the core are in simulation/mistakes.ts. */
@@ -41,6 +42,7 @@ const EARLY_READS = {
 
 export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   ...STEP_MISTAKES,
+  ...JOB_MISTAKES,
   {
     name: 'one compared column protects all columns of a write',
     file: 'typeorm/guard/reads/stale-values.ts',
