@@ -1,8 +1,9 @@
 // What a saturated pool does to fence raises. TypeORM and each adapter run these tests on a real pool.
-import type { LockOptions, LockService } from 'nestjs-distributed-lock';
+import timers from 'node:timers';
+
+import type { LockOptions, LockService, Timer } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
-import { REAL_TIMERS } from '../../libs/distributed-lock/src/sql/fence/raise-gathering.js';
 import { type DatabaseKind, describeOnDatabases } from '../support/databases.js';
 import { until } from '../support/eventually.js';
 import { Bank, gate } from './bank.js';
@@ -54,7 +55,11 @@ export function raisesUnderSaturation(kind: DatabaseKind, start: () => Promise<A
     await until('the pool is full again', () => begunCount === 2 * POOL_SIZE);
 
     const clock = new ManualClock();
-    jest.spyOn(REAL_TIMERS, 'schedule').mockImplementation((delayMs, run) => clock.schedule(delayMs, run));
+    // The drivers and the library's timeouts use the global timers, so these spies affect only the delay.
+    jest
+      .spyOn(timers, 'setTimeout')
+      .mockImplementation((run, delayMs = 0) => clock.schedule(delayMs, run) as never);
+    jest.spyOn(timers, 'clearTimeout').mockImplementation((timer) => (timer as unknown as Timer).cancel());
     const tokens: number[] = [];
     const call = (options: LockOptions = {}) =>
       app.locks.withLock(
@@ -83,7 +88,7 @@ export function raisesUnderSaturation(kind: DatabaseKind, start: () => Promise<A
     const { call, tokens } = await setUp(POOL_SIZE - 1);
     await call();
     expect(tokens).toHaveLength(1);
-    expect(REAL_TIMERS.schedule).not.toHaveBeenCalled();
+    expect(timers.setTimeout).not.toHaveBeenCalled();
   });
 
   it('waits for others while the pool is saturated, and shares their statement', async () => {
@@ -124,7 +129,7 @@ export function raisesUnderSaturation(kind: DatabaseKind, start: () => Promise<A
     const { call, tokens } = await setUp(POOL_SIZE);
     await call({ waitMs: 0 });
     expect(tokens).toHaveLength(1);
-    expect(REAL_TIMERS.schedule).not.toHaveBeenCalled();
+    expect(timers.setTimeout).not.toHaveBeenCalled();
   });
 
   it('ends its delay on an abort or a shutdown, and the work does not start', async () => {

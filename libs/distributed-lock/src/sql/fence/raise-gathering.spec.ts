@@ -1,4 +1,4 @@
-import { ManualClock } from '../../testing/manual-clock.js';
+import { ManualClock } from '../../../test/lock-bench.js';
 import { type PoolLoad, RaiseGathering } from './raise-gathering.js';
 
 const SATURATED = { size: 10, queued: 10 };

@@ -24,7 +24,7 @@ const GROUP_SIZE = 16;
 const POLL_MS = 5;
 
 /** The pool runs in real time, even if a test has given the lock service a manual clock. */
-export const REAL_TIMERS: Pick<Clock, 'schedule'> = {
+const REAL_TIMERS: Pick<Clock, 'schedule'> = {
   schedule(delayMs, run) {
     const timeout = setTimeout(run, delayMs);
     return { cancel: () => clearTimeout(timeout) };

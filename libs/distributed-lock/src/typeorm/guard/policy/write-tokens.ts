@@ -34,15 +34,17 @@ export class WriteTokens {
     private readonly policy: GuardPolicy,
   ) {}
 
-  /** For one row. `key` is that of its lock; null when it is not known. @throws as {@link forKey} and {@link forEntity} */
+  /** The tokens for a write to one row. `key` is the row's lock key, or null if it is unknown. @throws as {@link forKey} and {@link forEntity} */
   forRow(entity: FencedEntity, key: string | null): readonly WriteToken[] {
-    return key === null ? this.forEntity(entity) : [this.forKey(entity, key) ?? []].flat();
+    if (key === null) return this.forEntity(entity);
+    const writeToken = this.forKey(entity, key);
+    return writeToken ? [writeToken] : [];
   }
 
   /**
    * For a row whose lock has this key. Null when the lock is not held here, and no token was received.
    *
-   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the lock is over or in doubt
+   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the lock was released or lost, or its lease is uncertain
    * @throws {FencedOutError} the expected token differs from that of the lock
    */
   forKey(entity: FencedEntity, key: string): WriteToken | null {
@@ -60,7 +62,7 @@ export class WriteTokens {
    * For rows that only the database knows, as in `update(criteria, values)`: one token for each lock that may protect them. The database
    * then finds the right one for each row.
    *
-   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} all these locks are over or in doubt
+   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} all these locks were released or lost, or are uncertain
    * @throws {FencedOutError} a received token differs from that of the lock
    */
   forEntity(entity: FencedEntity): readonly WriteToken[] {
@@ -90,7 +92,7 @@ export class WriteTokens {
     return [...held, ...(currentPersistCall()?.receivedWriteTokens ?? this.#receivedFor(entity))];
   }
 
-  /** The locks around this code that are lost or in doubt. */
+  /** The locks around this code that are lost or uncertain. */
   lostFor(entity: FencedEntity, keys: readonly string[] | undefined): readonly Lease[] {
     const leases = keys?.flatMap((key) => this.#leasesOf(entity, key)) ?? this.#leasesOf(entity);
     const isUsable = reliability();
