@@ -15,14 +15,19 @@ import { NestFactory } from '@nestjs/core';
 import { Cron, Interval, ScheduleModule, Timeout } from '@nestjs/schedule';
 import { CronJob } from 'cron';
 import {
+  CurrentAttempt,
   DistributedLockModule,
+  Idempotent,
   Locked,
   LockService,
+  memoryIdempotencyStore,
   memoryStore,
   ScheduledJobs,
+  type Attempt,
   type DistributedLockOptions,
   type LockStore,
 } from 'nestjs-distributed-lock';
+import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { Around, instanceDecorator, PassThrough, Retry, TimeLimit } from '../support/wrappers.js';
 
@@ -185,6 +190,22 @@ describe('a timeout above @Locked', () => {
     expect([runs, await isDone()]).toEqual([Array(attempts).fill('a'), true]);
   });
 
+  it('lets a retry repeat a slow success as often as without the lock', async () => {
+    class Unlocked {
+      @Cron(HOURLY)
+      @Retry(3, 100)
+      @TimeLimit(600)
+      async write() {
+        runs.push('unlocked');
+        await sleep(1_000);
+      }
+    }
+    await replica([Unlocked]);
+    for (const name of 'ab') await replica([job(name, [Retry(3, 100), TimeLimit(600)], () => sleep(1_000))]);
+    await advance(60_000);
+    expect(runs.sort()).toEqual([...'aaa', ...Array(3).fill('unlocked')]);
+  });
+
   it('lets a standby whose attempts have all timed out take over with one run', async () => {
     const holder = await outsider.acquire(TICK);
     await replica([job('b', [Retry(3, 100), TimeLimit(1_000)], () => undefined)]);
@@ -217,6 +238,85 @@ describe('a timeout above @Locked', () => {
     expect([new Set(runs).size, [...seen], await isDone()]).toEqual([1, ['1 running, done: false'], true]);
     // No attempt of the holder succeeds without running the job.
     expect(results.filter(([name, result]) => name === runs[0] && result !== 'sent')).toEqual([]);
+  });
+});
+
+describe.each([
+  ['structuredClone', (args: unknown[]) => structuredClone(args)],
+  ['JSON', (args: unknown[]) => JSON.parse(JSON.stringify(args)) as unknown[]],
+])('a decorator that copies the arguments with %s', (_, copy) => {
+  const LogsCopy = Around((proceed, args) => copy(args) && proceed());
+
+  it.each([
+    ['logs the copy', LogsCopy],
+    ['passes the copy on', Around((proceed, args) => proceed(copy(args)))],
+  ])('and %s runs the job once per tick', async (_what, Copies) => {
+    for (const name of 'ab') await replica([job(name, [Copies], () => undefined)]);
+    await advance(10_000);
+    expect([runs, await isDone(), log]).toEqual([['a'], true, []]);
+  });
+
+  it('may log them between @Idempotent and @Locked', async () => {
+    class Invoices {
+      @Idempotent('send:<id>')
+      @LogsCopy
+      @Locked('invoice:<id>')
+      async send(id: string) {
+        return runs.push(id);
+      }
+    }
+    const invoices = (await replica([Invoices], { idempotency: { store: memoryIdempotencyStore() } })).get(
+      Invoices,
+    );
+    expect([await invoices.send('1'), await invoices.send('1'), runs]).toEqual([1, 1, ['1']]);
+  });
+
+  it('may log them in a recovery', async () => {
+    jest.useRealTimers();
+    class Payouts {
+      @LogsCopy
+      @Idempotent('payout:<id>', { recover: true })
+      async pay(id: string, @CurrentAttempt() attempt?: Attempt) {
+        await attempt!.step('send', { id }, async () => 'sent', { onUnknown: 'reject' });
+        if (runs.push(id) === 1) throw new Error('the ledger is unavailable');
+      }
+    }
+    @Module({ imports: [LockTesting.module()], providers: [Payouts] })
+    class App {}
+    const app = await NestFactory.createApplicationContext(App, { logger: false, abortOnError: false });
+    try {
+      await expect(app.get(Payouts).pay('1')).rejects.toThrow('is unfinished');
+      expect([await LockTesting.recover(), runs]).toEqual([[], ['1', '1']]);
+    } finally {
+      await app.close();
+    }
+  });
+});
+
+describe('a decorator above @Locked', () => {
+  it('that defers the call runs each tick once, and is reported only until that is known', async () => {
+    const Defers = Around((proceed) => void setTimeout(proceed, 50));
+    await replica([job('a', [Defers], () => undefined)]);
+    await advance(3_610_000);
+    expect([runs, log]).toEqual([['a', 'a'], [expect.stringMatching(/DROPPED.*defer.*once per tick/)]]);
+  });
+
+  it('that drops the arguments is reported in each tick', async () => {
+    await replica([job('a', [Around((proceed) => proceed([]))], () => undefined)]);
+    await advance(3_610_000);
+    expect(log).toEqual(Array(2).fill(expect.stringContaining('JOB_ARGUMENTS_DROPPED')));
+  });
+
+  it.each([
+    [60_000, 3_600_000],
+    [4_000_000, 4_000_000],
+  ])('that hangs after an attempt holds the tick, under maxHoldMs %i, for %i ms', async (maxHoldMs, ms) => {
+    const Hangs = Around(async (proceed) => [await proceed(), await new Promise(() => undefined)]);
+    await replica([job('a', [Hangs], () => undefined, { maxHoldMs })]);
+    await advance(ms - 5_000);
+    expect(await isDone()).toBe(false);
+    await advance(10_000);
+    expect([await isDone(), (await outsider.show(TICK)).holder]).toEqual([true, null]);
   });
 });
 

@@ -12,8 +12,9 @@ export const SCHEDULING_WARNINGS = {
   JOB_ARGUMENTS_DROPPED: {
     title: 'A decorator hides the planned run from a scheduled method',
     message: ({ method }: Values<'method'>) =>
-      `${method} has run in every process, or not at all. A decorator above @Locked does not pass on all arguments, or has not called it.`,
-    fix: 'Let that decorator call original.apply(this, args).',
+      `The decorators above @Locked on ${method} returned before they had called it with all arguments. If they drop an ` +
+      'argument, every process runs the job. If they skip the call, none does. If they only defer it, it still runs once per tick.',
+    fix: 'Let each decorator return the result of original.apply(this, args).',
     level: 'error',
   },
   JOB_IDEMPOTENT_NOT_LOCKED: {

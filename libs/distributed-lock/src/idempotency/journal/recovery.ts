@@ -3,6 +3,8 @@
 import { contextChain } from '../../core/index.js';
 import type { SavedCall } from './saved-call.js';
 
+type RevivedArguments = () => readonly unknown[];
+
 const BRAND = Symbol.for('nestjs-distributed-lock/recovery');
 
 /**
@@ -17,13 +19,11 @@ export class Recovery {
 
   readonly [BRAND] = true;
   over = false;
-  /**
-   * Returns the stored arguments. The method gets these, because a decorator may have converted the passed ones a second time.
-   */
-  revivedArguments: (() => readonly unknown[]) | undefined;
   /** False if a decorator has returned without calling the method, as a cache does. */
   hasArrived = false;
   #obsolete: Error | undefined;
+  /** It is private, because a decorator may log the arguments with `structuredClone()`, which rejects functions. */
+  #revivedArguments: RevivedArguments | undefined;
 
   /**
    * @param id the id of the call's record
@@ -34,6 +34,15 @@ export class Recovery {
     readonly call: SavedCall,
     readonly method = call.method,
   ) {}
+
+  /** Returns the stored arguments. The method gets these, because a decorator may have converted the passed ones a second time. */
+  get revivedArguments(): RevivedArguments | undefined {
+    return this.#revivedArguments;
+  }
+
+  set revivedArguments(revive: RevivedArguments | undefined) {
+    this.#revivedArguments = revive;
+  }
 
   /** Thrown if the call has moved on since the sweep saw it. */
   get obsolete(): Error {

@@ -69,6 +69,8 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
   all.push(declared);
   markArmed(instance, name);
   const scheduled = toCallback(asOuterCall(target));
+  /** Set once a call has arrived after its decorators had returned. They defer the call, and do not drop it. */
+  let isDeferred = false;
   const job = new Job(locks, {
     everyMs: intervalMsOf(method),
     catchUpMs: decoratedMethodsOf(place.owner, place.name)
@@ -85,19 +87,23 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
     runDirectly: (args) =>
       scheduled(...withDate(method, { plannedAt: new Date(locks.clock.wallMs()) }, args)),
     async runPlanned(planned, args, tickOf) {
-      const run = new WrappedRun(locks.clock);
+      const run = new WrappedRun(locks.clock, method.options.maxHoldMs);
       const call = new ScheduledCall(
-        planned,
         async (given, proceed) => {
+          isDeferred ||= run.hasSettled;
           const tick = tickOf(given);
           const all = withDate(method, planned, given);
           return await run.attempt(tick.id, tick.run, given, (beforeBody) => proceed(all, beforeBody));
         },
         (outer) => run.outerCall(outer),
       );
-      await scheduled(...args, call);
-      if (!call.hasArrived) warn('JOB_ARGUMENTS_DROPPED', { method: method.label });
-      await run.ended().catch((error: unknown) => logger.error(isLockError(error) ? withCode(error) : error));
+      await call.track(async () => {
+        await scheduled(...args, call);
+        if (!call.hasArrived && !isDeferred) warn('JOB_ARGUMENTS_DROPPED', { method: method.label });
+        await run
+          .ended()
+          .catch((error: unknown) => logger.error(isLockError(error) ? withCode(error) : error));
+      });
     },
   });
   addIntervalJob(locks, job);

@@ -25,6 +25,9 @@ interface Attempt {
   readonly reject: (error: unknown) => void;
 }
 
+/** An idle tick is held at least this long, because the delay of a retry may be longer than the job's `maxHoldMs`. */
+const MIN_IDLE_LIMIT_MS = 3_600_000;
+
 /**
  * One timer call of a decorated method: the outer call, and the attempts that its decorators make.
  *
@@ -34,7 +37,16 @@ export class WrappedRun {
   readonly #ticks = new Map<string, TickAttempts>();
   #hasSettled = false;
 
-  constructor(private readonly clock: Clock) {}
+  /** @param maxHoldMs the option of the job */
+  constructor(
+    private readonly clock: Clock,
+    private readonly maxHoldMs = 0,
+  ) {}
+
+  /** True once the outer call has returned or thrown. */
+  get hasSettled(): boolean {
+    return this.#hasSettled;
+  }
 
   /** Runs the outer call. Rethrows its error, unless that is an interruption, which has its own warning. */
   async outerCall(call: () => unknown): Promise<void> {
@@ -61,7 +73,8 @@ export class WrappedRun {
     if (!tick) {
       // The call has moved on. Holding an idle tick while it waits for the next could deadlock two replicas.
       for (const earlier of this.#ticks.values()) if (earlier.isIdle) earlier.close();
-      tick = new TickAttempts(this.clock, runTick, () => this.#hasSeveralOpenTicks());
+      const maxIdleMs = Math.max(this.maxHoldMs, MIN_IDLE_LIMIT_MS);
+      tick = new TickAttempts(this.clock, runTick, maxIdleMs, () => this.#hasSeveralOpenTicks());
       this.#ticks.set(tickId, tick);
     }
     const result = tick.add(args, proceed);
@@ -95,10 +108,14 @@ class TickAttempts {
   #isClosed = false;
   #wake: AbortController | undefined;
 
-  /** @param hasSiblings whether the outer call also waits for other ticks */
+  /**
+   * @param maxIdleMs how long the tick waits for another attempt, in case a decorator hangs
+   * @param hasSiblings whether the outer call also waits for other ticks
+   */
   constructor(
     private readonly clock: Clock,
     runTick: RunTick,
+    private readonly maxIdleMs: number,
     private readonly hasSiblings: () => boolean,
   ) {
     this.ended = runTick((held) => this.#runAll(held)).then(
@@ -187,8 +204,8 @@ class TickAttempts {
   /** Waits for another attempt. Returns undefined if the tick is to end. */
   async #next(held: HeldTick): Promise<Attempt | undefined> {
     if (this.#waiting.length === 0 && !this.#isClosed) {
-      // The outer call may be waiting for a tick of a replica that waits for this one. So the wait needs a limit.
-      const timeoutMs = !this.hasSiblings() ? Infinity : this.#failure ? held.ttlMs : 0;
+      // The outer call may be waiting for a tick of a replica that waits for this one. So that wait is short.
+      const timeoutMs = !this.hasSiblings() ? this.maxIdleMs : this.#failure ? held.ttlMs : 0;
       this.#wake = new AbortController();
       if (timeoutMs > 0)
         await pause(this.clock, { timeoutMs, signals: [this.#wake.signal, ...held.signals] });

@@ -12,12 +12,27 @@ import { ScheduledCall } from './scheduled-call.js';
  * An async context would not do: a queue may start the call in the context of another one.
  */
 class Progress {
+  // These fields are private, so that a decorator can log the arguments with `structuredClone()` or `JSON.stringify()`.
+  readonly #runner: BodyRunner | undefined;
+  readonly #beforeBody: (() => void) | undefined;
+
   constructor(
     readonly isTick: boolean,
-    readonly runner?: BodyRunner,
-    /** For the retry of a tick: throws if the tick was lost while the call waited for its locks. */
-    readonly beforeBody?: () => void,
-  ) {}
+    runner?: BodyRunner,
+    beforeBody?: () => void,
+  ) {
+    this.#runner = runner;
+    this.#beforeBody = beforeBody;
+  }
+
+  get runner(): BodyRunner | undefined {
+    return this.#runner;
+  }
+
+  /** For the retry of a tick: throws if the tick was lost while the call waited for its locks. */
+  get beforeBody(): (() => void) | undefined {
+    return this.#beforeBody;
+  }
 }
 
 const DIRECT_CALL = new Progress(false);
@@ -38,8 +53,9 @@ export function enter(
   if (last instanceof Progress) return start(args.slice(0, -1), last);
   if (last instanceof Recovery)
     return last.enter(() => start(last.revivedArguments?.() ?? args.slice(0, -1), DIRECT_CALL));
-  if (last instanceof ScheduledCall)
-    return last.run(args.slice(0, -1), (own, beforeBody) =>
+  const scheduled = ScheduledCall.from(last);
+  if (scheduled)
+    return scheduled.run(args.slice(0, -1), (own, beforeBody) =>
       start(own, new Progress(true, undefined, beforeBody)),
     );
   return start(args, DIRECT_CALL);

@@ -1,5 +1,7 @@
-// Defines the hidden argument that marks a call as a tick of a schedule. boot/job.ts creates it, and invoke.ts
+// Defines the hidden argument that marks a call as a tick of a schedule. boot/schedules.ts creates it, and invoke.ts
 // removes it.
+
+import { randomUUID } from 'node:crypto';
 
 /** A run that a schedule has planned. */
 export interface PlannedRun {
@@ -12,6 +14,9 @@ export interface PlannedRun {
 export type ContinueCall = (args: readonly unknown[], beforeBody?: () => void) => unknown;
 
 type RunTick = (args: readonly unknown[], proceed: ContinueCall) => Promise<unknown>;
+type OuterCall = (call: () => unknown) => Promise<void>;
+
+const runningCalls = new Map<unknown, ScheduledCall>();
 
 const BRAND = Symbol.for('nestjs-distributed-lock/scheduled-call');
 
@@ -27,24 +32,48 @@ export class ScheduledCall {
     return typeof value === 'object' && value !== null && BRAND in value;
   }
 
+  /** Returns the call that `value` is, or of which it is a copy. A copy is recognized only during {@link track}. */
+  static from(value: unknown): ScheduledCall | undefined {
+    if (value instanceof ScheduledCall) return value;
+    if (runningCalls.size === 0 || typeof value !== 'object' || value === null) return undefined;
+    return runningCalls.get(Object.getOwnPropertyDescriptor(value, 'scheduledCallId')?.value);
+  }
+
   readonly [BRAND] = true;
+  /** The only field that `structuredClone()` and `JSON.stringify()` see. They cannot copy functions. */
+  readonly scheduledCallId = randomUUID();
+  readonly #runTick: RunTick;
+  readonly #outerCall: OuterCall;
   #hasArrived = false;
 
-  constructor(
-    readonly planned: PlannedRun,
-    private readonly runTick: RunTick,
-    /** Surrounds the call of the outermost decorator. */
-    readonly outerCall: (call: () => unknown) => Promise<void>,
-  ) {}
+  constructor(runTick: RunTick, outerCall: OuterCall) {
+    this.#runTick = runTick;
+    this.#outerCall = outerCall;
+  }
 
-  /** False if a decorator above ours has dropped the argument. Then each process has run the method. */
+  /** False until the decorators above ours have passed the argument on. */
   get hasArrived(): boolean {
     return this.#hasArrived;
+  }
+
+  /** Runs `work`. Meanwhile, a decorator may pass on a copy of this argument. */
+  async track(work: () => Promise<void>): Promise<void> {
+    runningCalls.set(this.scheduledCallId, this);
+    try {
+      await work();
+    } finally {
+      runningCalls.delete(this.scheduledCallId);
+    }
+  }
+
+  /** Runs `call`, which is the call of the outermost decorator. */
+  outerCall(call: () => unknown): Promise<void> {
+    return this.#outerCall(call);
   }
 
   /** Continues the call if this replica holds the tick. A retry above `@Locked` calls it once for each attempt. */
   run(...call: Parameters<RunTick>): Promise<unknown> {
     this.#hasArrived = true;
-    return this.runTick(...call);
+    return this.#runTick(...call);
   }
 }
