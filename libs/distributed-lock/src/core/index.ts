@@ -241,7 +241,7 @@ export { ERROR_TRAILERS, errorFieldsOf } from './errors/remote-errors.js';
 export type { ScheduledRun } from './context/execution.js';
 export { callUserFunction } from './errors/user-functions.js';
 export { currentRequest, runInRequest, type RequestScope } from './context/request-scope.js';
-export { currentExecution, Execution } from './context/execution.js';
+export { beginCall, currentExecution, Execution } from './context/execution.js';
 export { currentJob, Lifecycle, shuttingDown } from './context/lifecycle.js';
 export { startsWithOneCall } from './context/delegation.js';
 export {

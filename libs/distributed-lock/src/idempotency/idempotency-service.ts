@@ -11,6 +11,7 @@
 // - ending: the outcome that the owner sends to the store to settle the record.
 
 import {
+  beginCall,
   currentExecution,
   hasCode,
   KeySpace,
@@ -283,7 +284,7 @@ export class IdempotencyService {
     const delay = this.#lifecycle.delay(given.signal);
     if (delay) await delay;
     const call = this.#callOf(key, given);
-    const onError = currentExecution()?.beginNestedCall();
+    const onError = beginCall();
     const startedAtMs = this.#clock.monotonicMs();
     const claimAndRun = (): Promise<T> => claimRunAndSettle(call, procedure);
     const run = (): Promise<T> =>

@@ -155,6 +155,11 @@ export class Execution {
     return undefined;
   }
 
+  /** Called when a locked or idempotent call begins in the async context of this work, after the work has ended. */
+  noteLateCall(): void {
+    // Only the body of an idempotent call reports it.
+  }
+
   /** For work that runs many unrelated jobs, as a leader does. Each call in it is then a job of its own. */
   separateJobs(): void {
     this.job.end();
@@ -176,4 +181,18 @@ export function currentExecution(): Execution | undefined {
     if (execution && (!execution.over || execution.isCutShort)) return execution;
   }
   return undefined;
+}
+
+/**
+ * Tells the enclosing work that a locked or idempotent call begins. Returns a function to call with the error of that
+ * call, if the work needs it.
+ */
+export function beginCall(): ((error: unknown) => void) | undefined {
+  const current = currentExecution();
+  for (let frame = contextChain.current; frame; frame = frame.outer) {
+    const { execution } = frame.part as ContextPart;
+    if (execution && execution === current) break;
+    execution?.noteLateCall?.(); // An older copy of the package may have created it, without this method.
+  }
+  return current?.beginNestedCall();
 }

@@ -18,7 +18,7 @@ import type {
   ClusterSnapshot,
 } from '../activity/lock-views.js';
 import type { RecentActivity } from '../activity/recent-activity.js';
-import { currentExecution } from '../context/execution.js';
+import { beginCall } from '../context/execution.js';
 import { Lifecycle } from '../context/lifecycle.js';
 import { checkNumbersIn } from '../keys/unsafe-numbers.js';
 import { ChainWarnings, type HandedOverToken } from '../leases/context.js';
@@ -209,7 +209,7 @@ export class LockService {
     }
     const runInContext = this.#contextFor(key, given);
     if (runInContext) return runInContext(() => this.withLock(key, written, work));
-    const onError = currentExecution()?.beginNestedCall();
+    const onError = beginCall();
     const onSettled = this.lifecycle.notePending('unprotected');
     try {
       const delay = given.lease === undefined ? this.lifecycle.delay(given.signal) : undefined;
@@ -250,7 +250,7 @@ export class LockService {
     const given = convertOptions(written, ACQUIRE_RULES, 'acquire()');
     const runInContext = this.#contextFor(key, given);
     if (runInContext) return runInContext(() => this.acquire(key, written));
-    const onError = currentExecution()?.beginNestedCall();
+    const onError = beginCall();
     try {
       const delay = this.lifecycle.delay(given.signal, given.waitMs !== 0);
       if (delay) await delay;

@@ -23,7 +23,7 @@ export const IDEMPOTENCY_WARNINGS = {
       `${method} met a busy lock after it had started, so it responded with 503 and Retry-After. A retry with the same key ` +
       'runs it again from the start.',
     fix:
-      'If it only reads and calls locked or idempotent methods, set @Idempotent({ onlyDelegates: true }): a busy lock then ' +
+      'If it only reads and calls locked or idempotent methods, one after another, set @Idempotent({ onlyDelegates: true }): a busy lock then ' +
       'gives 423, unless another of those calls has started. If it has effects of its own, set onlyDelegates: false.',
   },
   CALLER_MISSING: {
@@ -44,12 +44,21 @@ export const IDEMPOTENCY_WARNINGS = {
       "Set forRoot({ idempotency: { caller } }) to a function that returns the user's id from the request, or to 'anybody' if " +
       'there is no authentication.',
   },
+  CALL_AFTER_NOT_STARTED: {
+    title: 'An idempotent call made another call after it had reported not-started',
+    message: ({ call }: Values<'call'>) =>
+      `The idempotent call ${call} reported not-started, and then made another locked or idempotent call, as a branch of ` +
+      'Promise.all() can. Its client was told that nothing had happened, and a retry makes that call again.',
+    fix:
+      'Await its calls one after another, or set onlyDelegates: false. If a queue started the later call for another ' +
+      'caller, wrap the queue where it is made: keepContext(queue).',
+  },
   ERROR_STORED: {
-    title: 'An error is stored under a business key',
-    message: ({ method, status }: Values<'method' | 'status'>) =>
-      `${method} failed with status ${status}, which is stored under its business key. Every call with that key gets this ` +
+    title: 'An error is stored although its cause may pass',
+    message: ({ method, status, detail }: Values<'method' | 'status' | 'detail'>) =>
+      `${method} failed with status ${status}, which is stored ${detail}. Every call with that key gets this ` +
       'error until retentionMs has passed, even if its cause is gone.',
-    fix: 'Set finalErrors to choose the errors that are stored, or throw a 503 for a failure that may pass.',
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   OUTCOME_FROM_SOURCE: {
     title: 'The source text of a method decided that its call did not start',

@@ -20,6 +20,7 @@ import type { RunOnceCall } from './owned-record.js';
 
 /** The labels that have had their warning. Their number is limited, because labels may come from data. */
 const warnedOfSource = new WarnOnce(100);
+const warnedOfLateCall = new WarnOnce(100);
 
 /** The running work. It passes `not-started` on only if it has had no effect. Otherwise the outcome becomes `unknown`. */
 export class AttemptBody extends Execution {
@@ -32,6 +33,7 @@ export class AttemptBody extends Execution {
   #rejections: unknown[] | undefined;
   /** The error of a nested call that the work made before its first `await`. */
   #errorOfImmediateCall: unknown;
+  #hasReportedNotStarted = false;
 
   /**
    * Runs `work` in a new body.
@@ -76,7 +78,8 @@ export class AttemptBody extends Execution {
       if (error instanceof UndoneError) throw error.cause;
       const showsOneCall = (): boolean =>
         beginsWithOneCall ?? startsWithOneCall(Function.prototype.toString.call(work));
-      throw this.#hadNoEffect(error, showsOneCall) ? error : errorOfIdempotentWork(error);
+      this.#hasReportedNotStarted = this.#hadNoEffect(error, showsOneCall);
+      throw this.#hasReportedNotStarted ? error : errorOfIdempotentWork(error);
     } finally {
       this.end();
       attempt.hasUnknownEffect ||= this.hasUnknownEffect;
@@ -93,6 +96,13 @@ export class AttemptBody extends Execution {
       if (didNotRun(error)) (this.#rejections ??= []).push(error);
       this.#wasInterrupted ||= this.isCutShort;
     };
+  }
+
+  /** It only warns, because behind a queue the late call may belong to another caller. */
+  override noteLateCall(): void {
+    const { label } = this.call.identity;
+    if (this.#hasReportedNotStarted && warnedOfLateCall.isFirst(label))
+      warn('CALL_AFTER_NOT_STARTED', { call: label });
   }
 
   #hadNoEffect(error: unknown, sourceShowsOneCall: () => boolean): boolean {

@@ -122,7 +122,7 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly onCrash?: 'rerun' | 'reject' | CrashHook<T>;
   /**
    * `true` declares that the work has no effects of its own: it only reads, and makes locked or idempotent
-   * calls. If none of those has started, a busy lock keeps the outcome `not-started` (HTTP 423), and the key
+   * calls, one after another. If none of those has started, a busy lock keeps the outcome `not-started` (HTTP 423), and the key
    * stays free. `false`: the outcome is `unknown` (503). Default: false under `strict`. Without `strict`, true if
    * the source shows that the work begins with that one call.
    */

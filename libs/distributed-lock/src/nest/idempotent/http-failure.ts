@@ -11,7 +11,7 @@ import {
   UnprocessableEntityException,
 } from '@nestjs/common';
 
-import { WarnOnce, warn } from '../../core/index.js';
+import { hasCode, WarnOnce, warn } from '../../core/index.js';
 import type { FinalErrors } from '../../idempotency/index.js';
 import { LockHttpException } from '../errors/lock-problem.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
@@ -64,13 +64,13 @@ export function failureOf(error: unknown, headers: Headers): HttpFailure | undef
  */
 export function finalErrorsOfRoute(method: IdempotentMethod, byStatus: FinalErrors): FinalErrors {
   const { finalErrors, onCrash } = method.options;
-  if (finalErrors || !method.keyOf) return finalErrors ?? byStatus;
+  if (finalErrors) return finalErrors;
   return {
     describe: (error) => {
-      if (error instanceof HttpException && error.getStatus() === 404 && onCrash !== 'reject')
+      if (method.keyOf && error instanceof HttpException && error.getStatus() === 404 && onCrash !== 'reject')
         return undefined;
       const failure = byStatus.describe(error) as HttpFailure | undefined;
-      if (failure) warnOfStoredError(method, failure.status);
+      if (failure) warnIfCauseMayPass(method, failure.status, (error as Error).cause);
       return failure;
     },
     revive: (stored) => byStatus.revive(stored),
@@ -79,9 +79,22 @@ export function finalErrorsOfRoute(method: IdempotentMethod, byStatus: FinalErro
 
 const warned = new WarnOnce();
 
-function warnOfStoredError(method: IdempotentMethod, status: number): void {
-  if (!warned.isFirst(method)) return;
-  warn('ERROR_STORED', { method: method.label, status });
+const STORED_ERRORS = {
+  busy: {
+    detail: 'although its cause is a busy lock or a call in progress',
+    advice: 'Let that error propagate, or throw a 503.',
+  },
+  businessKey: {
+    detail: 'under its business key',
+    advice:
+      'Set finalErrors to choose the errors that are stored, or throw a 503 for a failure that may pass.',
+  },
+};
+
+function warnIfCauseMayPass(method: IdempotentMethod, status: number, cause: unknown): void {
+  const isBusy = hasCode(cause, 'LOCK_TIMEOUT', 'IDEMPOTENCY_IN_PROGRESS');
+  if ((isBusy || method.keyOf) && warned.isFirst(method))
+    warn('ERROR_STORED', { method: method.label, status, ...STORED_ERRORS[isBusy ? 'busy' : 'businessKey'] });
 }
 
 export function exceptionFrom({ status, response, message, isStandard, instance }: HttpFailure): unknown {

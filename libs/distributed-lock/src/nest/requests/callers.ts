@@ -2,6 +2,7 @@
 // in idempotent/ call it.
 
 import { AsyncResource } from 'node:async_hooks';
+import { types } from 'node:util';
 
 import { callUserFunction, LockConfigInvalidError } from '../../core/index.js';
 import type { AppIdempotency, CallerOfRequest } from '../methods/app-services.js';
@@ -27,7 +28,7 @@ const outsideRequests = new AsyncResource('anonymous-caller').emitDestroy();
 
 function tryCaller(caller: CallerOfRequest, request: CallerRequest): string | undefined {
   try {
-    return nameFrom(caller(request));
+    return nameFromResult(caller(request));
   } catch {
     return undefined; // The function expects a user, and this request has none.
   }
@@ -44,7 +45,10 @@ export function requireSender(
   request: CallerRequest,
 ): string | undefined {
   if (caller) return nameByFunction(method, 'forRoot({ idempotency: { caller } })', caller, [request]);
-  return request.user ? requireName(method, userIdOf(request)) : undefined;
+  if (!request.user) return undefined;
+  const id = userIdOf(request);
+  if (id === undefined) throw notIdentified(method, `Write ${CALLER_ADVICE}`);
+  return id;
 }
 
 /**
@@ -100,7 +104,7 @@ export function credentialsOf({ user, headers = {} }: CallerRequest): readonly u
  * Calls a `caller` function of the application.
  *
  * @param place where the application has set it
- * @throws {LockConfigInvalidError} as {@link requireName}
+ * @throws {LockConfigInvalidError} it returns no id, or a value that several callers may share
  */
 export function nameByFunction(
   method: IdempotentMethod,
@@ -108,22 +112,39 @@ export function nameByFunction(
   caller: (...args: never[]) => unknown,
   args: readonly unknown[],
 ): string {
-  const name = callUserFunction(caller, args, () => [
+  const result = callUserFunction(caller, args, () => [
     `The caller function in ${place}, called for ${method.label},`,
     "It gets the request if the client sends the key, and otherwise the method's arguments. If it reads request.user, " +
       "a guard must set that first. On a public route, write @Idempotent({ caller: 'anybody' }). Without authentication, write " +
       "forRoot({ idempotency: { caller: 'anybody' } }).",
   ]);
-  return requireName(method, name);
+  const name = nameFromResult(result);
+  if (name !== undefined) return name;
+  throw notIdentified(method, `The caller function in ${place} returned ${describeWithFix(result)}`);
 }
 
-/** @throws {LockConfigInvalidError} `caller` is a value that several callers may share */
-function requireName({ label }: IdempotentMethod, caller: unknown): string {
-  const name = nameFrom(caller);
-  if (name !== undefined) return name;
-  throw new LockConfigInvalidError(
-    `The caller of ${label} is not identified, so one caller could get another's response. It did not run. Write ${CALLER_ADVICE}`,
+/** Names what a `caller` function has returned instead of an id, and the fix. It omits objects, which may contain secrets. */
+function describeWithFix(result: unknown): string {
+  if (types.isPromise(result))
+    return 'a promise. Make it synchronous: look the user up in a guard, and read the id from the request.';
+  if (result === undefined || result === null || result === '' || typeof result === 'number')
+    return (
+      `${result === '' ? 'an empty string' : String(result)}. Return the id from a field that your guard sets, such as sub ` +
+      "in a JWT, and let the guard reject requests without it. On a public route, write @Idempotent({ caller: 'anybody' })."
+    );
+  return `${typeof result === 'object' ? 'an object' : `a ${typeof result}`}. Return the id as a string or a number.`;
+}
+
+function notIdentified({ label }: IdempotentMethod, advice: string): LockConfigInvalidError {
+  return new LockConfigInvalidError(
+    `The caller of ${label} is not identified, so one caller could get another's response. It did not run. ${advice}`,
   );
+}
+
+/** As {@link nameFrom}, for the result of a `caller` function. Nothing awaits a promise from it, so its rejection is handled here. */
+function nameFromResult(result: unknown): string | undefined {
+  if (types.isPromise(result)) result.catch(() => undefined);
+  return nameFrom(result);
 }
 
 /** Undefined for values that two callers may have in common, such as '' and NaN. */
