@@ -1,12 +1,18 @@
 // Compares the serializer with that of release 0.6. Replicas of both share records, so each byte has to be the same.
 import { join } from 'node:path';
 
-import * as present from '../../libs/distributed-lock/src/idempotency/index.js';
 import { seededRandom } from '../support/seed.js';
 import { calls, CLASSES, Entity, nested, randomValue } from './random-values.js';
-import { sourcesOf } from './releases.js';
+import { REPOSITORY, sourcesOf } from './releases.js';
 
-type Serializer = typeof present;
+type Serializer = Record<
+  'fingerprintOf' | 'toTypedJson' | 'fromTypedJson' | 'serializeIfReturnable' | 'isReturnable',
+  (...args: unknown[]) => unknown
+>;
+
+/** No entry point exports the serializer, so both versions are loaded from their sources. */
+const serializerIn = (root: string): Promise<Serializer> =>
+  import(join(root, 'libs/distributed-lock/src/idempotency/index.ts'));
 
 const VALUES = Number(process.env.PROGRAMS ?? 3_000);
 const classes = CLASSES;
@@ -25,7 +31,8 @@ const USES: Record<string, (serializer: Serializer, value: unknown) => unknown> 
     toTypedJson(value, { classes, known, toReturn: true, maxLength: 150, limitedBy: 'maxResultBytes' }),
   error: ({ toTypedJson }, value) => toTypedJson(value, { classes, onPlain }),
   'input of a step': ({ toTypedJson }, value) => toTypedJson(value, { known }),
-  'is returnable': ({ isReturnable }, value) => isReturnable(value, classes),
+  'is returnable': ({ serializeIfReturnable, isReturnable = serializeIfReturnable }, value) =>
+    Boolean(isReturnable(value, classes)),
   'replay, stored again': ({ fromTypedJson, toTypedJson }, value) =>
     toTypedJson(fromTypedJson(toTypedJson(value, { classes, known }), classes, known), { classes, known }),
 };
@@ -40,9 +47,10 @@ function outcomeOf(use: () => unknown) {
 }
 
 describe('the serializer, beside that of release 0.6', () => {
-  let released: Serializer;
+  let present: Serializer, released: Serializer;
   beforeAll(async () => {
-    released = await import(join(sourcesOf('0.6'), 'libs/distributed-lock/src/idempotency/index.ts'));
+    present = await serializerIn(REPOSITORY);
+    released = await serializerIn(sourcesOf('0.6'));
   });
 
   function compare(name: string, value: unknown, label: string) {

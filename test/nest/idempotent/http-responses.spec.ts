@@ -1,7 +1,22 @@
 import { Body, Controller, Header, HttpCode, Post, Redirect, Req, Res } from '@nestjs/common';
-import { Idempotent } from 'nestjs-distributed-lock';
+import { Idempotent, Locked } from 'nestjs-distributed-lock';
 
 import { Calls, describeOnEachAdapter, expectReplay, type AnyResponse } from './http-adapters.js';
+
+const counted = { reads: 0 };
+const receipt = { isMailed: false };
+
+/** Changes the result after the handler has returned, as a commit hook may. */
+function MailsReceipt(): MethodDecorator {
+  return (_target, _name, descriptor: PropertyDescriptor) => {
+    const method = descriptor.value;
+    descriptor.value = async function (...args: unknown[]) {
+      const result = await method.apply(this, args);
+      receipt.isMailed = true;
+      return result;
+    };
+  };
+}
 
 @Controller('responses')
 class Responses {
@@ -11,6 +26,21 @@ class Responses {
   @Idempotent()
   async object(): Promise<object> {
     return this.calls.run((run) => ({ run, missing: undefined, none: null, list: [1, { a: null }] }));
+  }
+
+  @Post('counted')
+  @Idempotent()
+  async counted(): Promise<object> {
+    counted.reads = 0;
+    return Object.defineProperty({}, 'amount', { enumerable: true, get: () => ((counted.reads += 1), 5) });
+  }
+
+  @Post('changed')
+  @Idempotent()
+  @MailsReceipt()
+  @Locked('receipt')
+  async changed(): Promise<object> {
+    return Object.assign(receipt, { isMailed: false });
   }
 
   @Post('text')
@@ -145,6 +175,17 @@ describeOnEachAdapter('the response that is replayed', { controllers: [Responses
     expect(second.headers['content-type']).toBe(first.headers['content-type']);
     expectReplay(second);
     expect(app().calls.count).toBe(1);
+  });
+
+  it('reads the result once, beside the adapter', async () => {
+    const [first, second] = await app().twice('/responses/counted', { key });
+    expect([first.text, second.text, counted.reads]).toEqual(['{"amount":5}', '{"amount":5}', 2]);
+  });
+
+  it('has what a decorator has changed in the result after the handler', async () => {
+    const [first, second] = await app().twice('/responses/changed', { key });
+    expect([first.text, second.text]).toEqual(['{"isMailed":true}', '{"isMailed":true}']);
+    expectReplay(second);
   });
 
   it.each(['null', 'bytes'])('is %s, as this adapter writes it', async (path) => {

@@ -62,7 +62,8 @@ export { knownClassesOf, type KnownClasses } from './result-classes/known-classe
 export {
   fromTypedJson,
   isLong,
-  isReturnable,
+  Serialized,
+  serializeIfReturnable,
   toTypedJson,
   type ResultClass,
   type ResultClasses,

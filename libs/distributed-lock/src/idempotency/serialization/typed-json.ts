@@ -215,6 +215,7 @@ class Writer {
       return this.#instance(value, ...registered);
     if (Array.isArray(value)) return this.#open(value, value, 'array');
     if (prototype === Object.prototype) return this.#plain(value); // The most common case skips the native checks below.
+    if (value instanceof Serialized) return this.#reuse(value.text);
     if (types.isDate(value)) return marked('date', JSON.stringify(value.getTime()));
     if (types.isMap(value)) return this.#open(value, [...value], 'array', tagOf('map'));
     if (types.isSet(value)) return this.#open(value, [...value], 'array', tagOf('set'));
@@ -232,8 +233,12 @@ class Writer {
     if (isOpen && (id === undefined || this.#isMadeFromItsParts(value)))
       throw this.#unstorable('a part of itself');
     if (id !== undefined) return marked('ref', String(id));
-    if (reusableText) this.#count(reusableText.length - 1); // `#visit` has counted one character.
-    return reusableText;
+    return reusableText && this.#reuse(reusableText);
+  }
+
+  #reuse(text: string): string {
+    this.#count(text.length - 1); // `#visit` has counted one character.
+    return text;
   }
 
   /** `revive` creates the instance from its finished parts, so a part must not refer back to the instance. */
@@ -359,14 +364,26 @@ class Writer {
   }
 }
 
+/** A value with its typed JSON. Within a larger value, that text is used, so the value is not walked again. */
+export class Serialized {
+  constructor(
+    readonly value: unknown,
+    readonly text: string,
+  ) {}
+}
+
+/** Undefined unless an equal value can be revived from the text, with these classes only. */
+export function serializeIfReturnable(value: unknown, classes: ResultClasses): Serialized | undefined {
+  try {
+    return new Serialized(value, toTypedJson(value, { classes, toReturn: true, failFast: true }));
+  } catch {
+    return undefined; // The reason does not matter to the caller.
+  }
+}
+
 /** Whether an equal value can be revived from its typed JSON, with these classes only. */
 export function isReturnable(value: unknown, classes: ResultClasses): boolean {
-  try {
-    toTypedJson(value, { classes, toReturn: true, failFast: true });
-    return true;
-  } catch {
-    return false; // The reason does not matter to the caller.
-  }
+  return serializeIfReturnable(value, classes) !== undefined;
 }
 
 /** A 64-bit integer of the package `long`, as gRPC delivers it. Its properties are all of its data. */

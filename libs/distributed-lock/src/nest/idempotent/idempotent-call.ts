@@ -91,6 +91,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
       new ResponseRecorder(this.#exchange.response, method, app.finalResults, {
         reader: readerOf(method, app, this.#exchange.request),
         takesResponse: this.#args.includes(this.#exchange.response),
+        isStoredAtOnce: !steps && this.call.plan.stages.at(-2)?.kind === 'claim',
         late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locks)),
       }));
     // Uses Object.assign(), because V8 is several times slower at a spread with further properties after it.

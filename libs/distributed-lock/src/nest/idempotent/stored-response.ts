@@ -8,7 +8,8 @@ import { StreamableFile } from '@nestjs/common';
 import { currentExecution, warn } from '../../core/index.js';
 import {
   IdempotencyResultOmittedError,
-  isReturnable,
+  Serialized,
+  serializeIfReturnable,
   toTypedJson,
   UnstoredResult,
   type Attempt,
@@ -42,7 +43,7 @@ import {
 interface StoredResponse {
   readonly status: number;
   readonly headers: Headers;
-  /** What the handler returned, or an instance of {@link OWN_CLASSES}. */
+  /** What the handler returned, possibly as {@link Serialized}, or an instance of {@link OWN_CLASSES}. */
   readonly value: unknown;
 }
 
@@ -101,6 +102,8 @@ interface RequestTraits {
   readonly reader: string | undefined;
   /** The handler has `@Res()`, so it may set a status and headers. */
   readonly takesResponse: boolean;
+  /** No other code runs between the handler and the serialization of its result, so none can change the result. */
+  readonly isStoredAtOnce: boolean;
   readonly late: LateResultCodec;
 }
 
@@ -261,8 +264,7 @@ export class ResponseRecorder {
   }
 
   #storedFormOf(returned: unknown, content: FileContent | undefined): StoredResponse | UnstoredResult {
-    // An instance is not stored: only its serializer knows what to hide.
-    const value = content ?? (isReturnable(returned, this.classes) ? returned : new PendingBody());
+    const value = content ?? this.#storedValueOf(returned);
     if (!isSent(this.response))
       return {
         status: this.response.statusCode,
@@ -276,6 +278,13 @@ export class ResponseRecorder {
     if (this.traits.takesResponse) return HEAD_UNKNOWN;
     const head = { status: this.#status, headers: {} };
     return value instanceof PendingBody ? this.#lateResponse(head, returned) : { ...head, value };
+  }
+
+  #storedValueOf(returned: unknown): unknown {
+    const serialized = serializeIfReturnable(returned, this.classes);
+    // An instance is not stored: only its serializer knows what to hide.
+    if (!serialized) return new PendingBody();
+    return this.traits.isStoredAtOnce ? serialized : returned;
   }
 
   /** Calls `put` with the outgoing response, and ends the response when `put` has settled. It returns undefined if it stores nothing. */
@@ -373,8 +382,14 @@ function addsNothing(sent: CapturedResponse, { status, headers, value }: StoredR
   const names = Object.keys(sent.headers).filter((name) => !AUTOMATIC_HEADERS.includes(name));
   if (names.some((name) => String(sent.headers[name]) !== String(headers[name]))) return false;
   if (value instanceof FileContent) return value.bytes.equals(Buffer.from(sent.body as string));
-  const text = typeof value === 'string' ? value : (JSON.stringify(value ?? undefined) ?? '');
-  return sent.body === text;
+  if (!(value instanceof Serialized)) return sent.body === bodyOf(value);
+  // The typed JSON of plain data is its JSON.
+  return (typeof value.value === 'object' && sent.body === value.text) || sent.body === bodyOf(value.value);
+}
+
+/** The body that Nest sends for a handler's result. */
+function bodyOf(value: unknown): string {
+  return typeof value === 'string' ? value : (JSON.stringify(value ?? undefined) ?? '');
 }
 
 function valueOf(sent: CapturedResponse['body']): unknown {
