@@ -54,7 +54,7 @@ export {
 } from './store/idempotency-store.js';
 export { PURGE_PERIOD_RULE, type PurgeOptions } from './purging.js';
 export { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from './records/record-identity.js';
-export { FinalResults, UnstoredResult } from './attempts/results.js';
+export { SentResponseStore, UnstoredResult } from './attempts/results.js';
 export type { EntitySource, NamedSource } from './result-classes/entities.js';
 export { hasPrivateFields, mayHideState } from './result-classes/hidden-state.js';
 export { withFallback, type ClassFinder, type KnownClass } from './result-classes/known-class.js';

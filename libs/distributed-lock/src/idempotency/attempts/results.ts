@@ -1,5 +1,5 @@
 // Encodes a result for its record, and decodes it for a replay. `IdempotencyService` and the attempts call it, and the
-// Nest layer uses `FinalResults` to store HTTP responses.
+// Nest layer uses `SentResponseStore` to store HTTP responses.
 
 import { systemClock, withinTime, type Clock } from '../../core/index.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
@@ -124,7 +124,7 @@ const TIMEOUT_MS = 2_000;
  * Over HTTP, the response is known only after interceptors and serializers have run. The record was completed earlier,
  * so that a crash in between does not run the work again.
  */
-export class FinalResults {
+export class SentResponseStore {
   readonly #defaults: Required<IdempotencyDefaults>;
 
   constructor(

@@ -13,7 +13,7 @@ import {
   toTypedJson,
   UnstoredResult,
   type Attempt,
-  type FinalResults,
+  type SentResponseStore,
   type FinalErrors,
   type ResultClasses,
 } from '../../idempotency/index.js';
@@ -122,7 +122,7 @@ export class ResponseRecorder {
   constructor(
     private readonly response: HttpResponse,
     private readonly method: IdempotentMethod,
-    private readonly results: FinalResults,
+    private readonly results: SentResponseStore,
     private readonly traits: RequestTraits,
   ) {
     this.#status = response.statusCode;

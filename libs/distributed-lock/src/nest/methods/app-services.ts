@@ -19,7 +19,7 @@ import {
   warn,
 } from '../../core/index.js';
 import {
-  FinalResults,
+  SentResponseStore,
   IdempotencyService,
   PURGE_PERIOD_RULE,
   type IdempotencyDefaults,
@@ -233,7 +233,8 @@ interface IdempotencySetting {
 /** The services and options that the `@Idempotent` methods of one application use. */
 export interface AppIdempotency {
   readonly service: IdempotencyService;
-  readonly finalResults: FinalResults;
+  /** It keeps this name, because other copies of the package read it. */
+  readonly finalResults: SentResponseStore;
   caller: CallerOfRequest | undefined;
   /** True if the module's `caller` is `'anybody'`. */
   sharesClientKeys?: boolean;
@@ -297,7 +298,7 @@ export function provideIdempotency(
   service.subscribe((event) => reportRecordLoss(event, locks));
   idempotencies.set(locks, {
     service,
-    finalResults: new FinalResults(storage),
+    finalResults: new SentResponseStore(storage),
     enterTenant,
     ...callerSettings(caller),
   });
