@@ -20,6 +20,7 @@ export const TOO_LONG = [
   'test/demo/pending-faults',
   'test/demo/servers.full.spec.ts',
   'test/guarantees/races/random-owners.full.spec.ts',
+  'test/guarantees/schedules/catch-up.full.spec.ts',
   'test/packaging/guide.full.spec.ts',
   'test/packaging/orm-recipes.full.spec.ts',
   'test/packaging/package.full.spec.ts',

@@ -60,7 +60,7 @@ async function seen(kind: 'runs' | 'missed') {
 }
 const iso = (ms: number) => new Date(ms).toISOString();
 
-describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb'].includes(kind)))(
+describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 'etcd'].includes(kind)))(
   '$kind',
   (lockServer) => {
     describeWithServers([lockServer.kind], 'a cron job with catch-up', () => {
@@ -68,7 +68,7 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb'].
       let store: string;
       beforeAll(async () => {
         server = await lockServer.start();
-        store = lockServer.place(server.port);
+        store = lockServer.place(server.port).replace(/^http:/, 'etcd:http:');
       }, SLOW_MS);
       afterEach(async () => {
         for (const one of [...replicas, old])
