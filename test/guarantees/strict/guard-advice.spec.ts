@@ -1,85 +1,20 @@
-// Each fix that a message of the guard names is applied to the rejected program, beside a second writer who pays the bill.
-import { keepContext, type LockService } from 'nestjs-distributed-lock';
-import { FencedBy, fencedTransaction, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
+// The guard's advice on stale reads, missing locks and writes that it cannot guard.
+import { keepContext, Locked, LockService } from 'nestjs-distributed-lock';
+import { guardDataSource, unfenced } from 'nestjs-distributed-lock/typeorm';
+import type { EntityManager } from 'typeorm';
+
+import { NEWEST_STRICT } from '../../support/strict.js';
 import {
-  Column,
-  type DataSource,
-  Entity,
-  type EntityManager,
-  PrimaryGeneratedColumn,
-  type Repository,
-} from 'typeorm';
-
-import { describeOnDatabases } from '../../support/databases.js';
-import { type Owner, Owners } from '../../support/owners.js';
-import { apart } from './contention.js';
-
-@Entity()
-@FencedBy('bill:<id>')
-class Bill {
-  @PrimaryGeneratedColumn() id!: number;
-  @Column('varchar', { unique: true, nullable: true }) ref!: string;
-  @Column('varchar', { default: 'OPEN' }) status!: string;
-  @Column('int', { default: 100 }) due!: number;
-  @Column('varchar', { default: '' }) note!: string;
-  @LockTokenColumn() lockToken!: number;
-}
-
-@Entity()
-@FencedBy('bill:<bill>')
-class Receipt {
-  @PrimaryGeneratedColumn() id!: number;
-  @Column('int', { nullable: true }) bill!: number;
-  @Column('int', { default: 0 }) amount!: number;
-  @LockTokenColumn() lockToken!: number;
-}
-
-interface Scene {
-  readonly id: number;
-  /** A second bill, which only the program writes. */
-  readonly spare: number;
-  readonly owners: Owners;
-  readonly second: Owner;
-  readonly locks: LockService;
-  readonly dataSource: DataSource;
-  readonly bills: Repository<Bill>;
-  readonly receipts: Repository<Receipt>;
-  locked<T>(work: () => Promise<T>, id?: number): Promise<T>;
-  load(manager?: EntityManager): Promise<Bill>;
-  /** The second writer pays 30 now, or after the program if that holds the lock. */
-  race(): Promise<void>;
-}
-
-interface Case {
-  readonly mistake: string;
-  /** The part of the message that `run` follows if `isFixed`. */
-  readonly advice: string;
-  run(scene: Scene, isFixed: boolean): Promise<unknown>;
-  /** How the fixed program leaves the bill, besides the payment. */
-  readonly bill?: Partial<Bill>;
-  /** The amounts of the receipts of the bill and of the spare bill. */
-  readonly receipts?: readonly [number[], number[]];
-}
-
-const WITH_FEE = { due: 75 };
-
-/** Adds a fee of 5 to what it reads. */
-async function addFee({ id, load, race, dataSource }: Scene, manager = dataSource.manager) {
-  const { due } = await load(manager);
-  await race();
-  await manager.update(Bill, id, { due: due + 5 });
-}
-
-/** Starts each task from the end of the previous one, as p-queue does. */
-class Queue {
-  readonly #waiting: (() => void)[] = [];
-  add<T>(task: () => Promise<T>): Promise<T> {
-    return new Promise((done) => this.#waiting.push(() => done(task())));
-  }
-  start() {
-    return apart(async () => this.#waiting.shift()?.());
-  }
-}
+  addFee,
+  Bill,
+  type Case,
+  describeAdvice,
+  Queue,
+  Receipt,
+  Tag,
+  WITH_FEE,
+  withLocks,
+} from './guard-advice.js';
 
 const STALE_READS: Case[] = [
   {
@@ -177,6 +112,37 @@ const MISSING_LOCKS: Case[] = [
         : scene.locks.withLock(`bill:${scene.id}`, { permits: 2 }, () =>
             scene.bills.update(scene.id, { due: 105 }),
           ),
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'misspells the key',
+    advice: "change 'bills:<id>' to 'bill:<id>'",
+    async run(scene, isFixed) {
+      class Fees {
+        @Locked(isFixed ? 'bill:<id>' : 'bills:<id>')
+        add(id: number) {
+          return addFee({ ...scene, id });
+        }
+      }
+      await withLocks(new Fees(), scene).add(scene.id);
+    },
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'locks in another tenant',
+    advice: 'Take that lock in the tenant and the store of the row',
+    async replica(owners) {
+      const owner = await owners.add({ plain: true });
+      const locks = new LockService({
+        stores: { default: owners.store },
+        tenant: () => 'red',
+        strict: NEWEST_STRICT,
+      });
+      guardDataSource(owner.dataSource, locks, { tenant: 'red' });
+      return { ...owner, locks, stop: () => locks.close(0).then(() => owner.stop()) };
+    },
+    run: (scene, isFixed) =>
+      scene.locks.withLock(`bill:${scene.id}`, { tenant: isFixed ? 'red' : 'blue' }, () => addFee(scene)),
     bill: WITH_FEE,
   },
   {
@@ -305,6 +271,19 @@ const UNGUARDABLE: Case[] = [
     receipts: [[], [0]],
   })),
   {
+    mistake: 'changes a many-to-many relation without a transaction',
+    advice: 'omit { transaction: false }',
+    async run({ id, dataSource, bills, locked, race }, isFixed) {
+      const tags = [await dataSource.manager.save(Tag, {})];
+      await locked(async () => {
+        const bill = await bills.findOneOrFail({ where: { id }, relations: { tags: true } });
+        await race();
+        await bills.save(Object.assign(bill, { tags }), isFixed ? {} : { transaction: false });
+      });
+      expect(await bills.countBy({ tags })).toBe(1);
+    },
+  },
+  {
     mistake: 'moves a row to another lock',
     advice: 'Lock both keys. Then load this row, insert a new one and remove this one, in one transaction',
     async run({ id, spare, locks, dataSource, receipts, locked, race }, isFixed) {
@@ -323,112 +302,4 @@ const UNGUARDABLE: Case[] = [
   },
 ];
 
-const TRANSACTIONS: Case[] = [
-  {
-    mistake: 'bypasses its transaction',
-    advice: 'Use the manager of the transaction',
-    run: (scene, isFixed) =>
-      scene.locked(() =>
-        scene.dataSource.transaction((manager) => addFee(scene, isFixed ? manager : undefined)),
-      ),
-    bill: WITH_FEE,
-  },
-  {
-    mistake: 'locks under an older snapshot',
-    advice: 'Lock first',
-    run(scene, isFixed) {
-      const { id, locks, dataSource, locked, race } = scene;
-      if (isFixed)
-        return locked(() => dataSource.transaction('REPEATABLE READ', (manager) => addFee(scene, manager)));
-      return dataSource.transaction('REPEATABLE READ', async (manager) => {
-        await manager.count(Bill);
-        await race();
-        await locks.withLock(`bill:${id}`, { transaction: manager }, () => addFee(scene, manager));
-      });
-    },
-    bill: WITH_FEE,
-  },
-  {
-    mistake: 'transfers in two transactions',
-    advice: 'in one transaction: fencedTransaction(',
-    async run(scene, isFixed) {
-      const { id, spare, locks, dataSource } = scene;
-      const transfer = async (manager: EntityManager) => {
-        await manager.decrement(Bill, { id: spare }, 'due', 5);
-        await addFee(scene, manager);
-      };
-      await locks.withLock([`bill:${id}`, `bill:${spare}`], () =>
-        isFixed ? fencedTransaction(transfer) : transfer(dataSource.manager),
-      );
-    },
-    bill: WITH_FEE,
-  },
-];
-
-describeOnDatabases(['postgres', 'mariadb'], 'the advice of the guard', (start) => {
-  let owners: Owners;
-  let owner: Owner;
-  let second: Owner;
-
-  beforeAll(async () => {
-    jest.spyOn(process, 'emitWarning').mockImplementation();
-    owners = await Owners.on(await start(), [Bill, Receipt]);
-    [owner, second] = [await owners.add(), await owners.add()];
-  });
-  afterAll(() => owners.stop());
-
-  /** Runs the program on new rows. Returns what the guard has told it, and the rows after the second writer's payment. */
-  async function play(run: Case['run'], isFixed: boolean) {
-    const { locks, dataSource, events } = owner;
-    const [bills, receipts] = [owner.repository(Bill), owner.repository(Receipt)];
-    const [{ id }, { id: spare }] = await apart(
-      () => bills.save([{}, { status: 'VOID' }]) as Promise<[Bill, Bill]>,
-    );
-    await unfenced('the test prepares its rows', () => bills.update(id, { ref: `ref ${id}` }));
-    let isPaid = false;
-    const pay = async () => {
-      const bill = await second.repository(Bill).findOneByOrFail({ id });
-      await second.repository(Bill).save({ ...bill, status: 'PAID', due: bill.due - 30 });
-      isPaid = true;
-    };
-    const race = async () => {
-      if (isPaid) return;
-      await apart(() => second.locks.withLock(`bill:${id}`, { waitMs: 0 }, pay)).catch((error) => {
-        if (error.code !== 'LOCK_TIMEOUT') throw error;
-      });
-    };
-    const scene: Scene = {
-      ...{ id, spare, owners, second, locks, dataSource, bills, receipts, race },
-      locked: (work, key = id) => locks.withLock(`bill:${key}`, work),
-      load: (manager = dataSource.manager) => manager.findOneByOrFail(Bill, { id }),
-    };
-    events.length = 0;
-    const error = await apart(() => run(scene, isFixed)).then(
-      () => undefined,
-      (thrown) => `${thrown.message} ${thrown.cause?.message}`,
-    );
-    const warnings = events.flatMap((event) => (event.type === 'guard-violation' ? event.fix : []));
-    await race();
-    const amountsOf = async (bill: number) => (await receipts.findBy({ bill })).map(({ amount }) => amount);
-    return {
-      error,
-      warnings,
-      bill: await scene.load(),
-      receipts: [await amountsOf(id), await amountsOf(spare)],
-    };
-  }
-
-  it.each([...STALE_READS, ...MISSING_LOCKS, ...UNGUARDABLE, ...TRANSACTIONS])(
-    'is safe for a program that $mistake: $advice',
-    async ({ advice, run, bill, receipts = [[], []] }) => {
-      const wrong = await play(run, false);
-      expect(wrong.error ?? wrong.warnings.join()).toContain(advice);
-
-      expect(await play(run, true)).toMatchObject({
-        error: undefined,
-        bill: { status: 'PAID', due: 70, note: '', ...bill },
-        receipts,
-      });
-    },
-  );
-});
+describeAdvice('the advice of the guard', [...STALE_READS, ...MISSING_LOCKS, ...UNGUARDABLE]);

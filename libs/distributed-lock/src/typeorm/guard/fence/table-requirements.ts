@@ -43,7 +43,7 @@ function problemOf({ table, column, state, unsafeEngine }: TokenStorage): string
     return `table ${table} has no column ${column}. Add it in a migration, with addLockTokenColumn()`;
   if (state !== 'nullable') return null;
   return (
-    `column ${column} of table ${table} takes NULL, so it cannot reject a stale write. Make it ` +
-    'bigint NOT NULL DEFAULT 0, as addLockTokenColumn() does'
+    `column ${column} of table ${table} takes NULL, so it cannot reject a stale write. In a migration, ` +
+    'set its NULL values to 0, and then alter it to bigint NOT NULL DEFAULT 0'
   );
 }

@@ -33,7 +33,7 @@ const OVERWRITES: Hazard = {
     'may overwrite a change that its call has not seen, after that call resumed the lock of a transaction on a guess',
   fix:
     "Pass the transaction's manager to each call that belongs to it, and set resume: 'explicit'. An increment also passes, and so does " +
-    'an update whose criteria name the primary key and the current value.',
+    'an update whose criteria name the primary key and the current value, if you test `affected`.',
 };
 
 /** A call that waits for its own transaction must not wait forever. */

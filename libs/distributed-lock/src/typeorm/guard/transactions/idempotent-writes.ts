@@ -55,7 +55,7 @@ export class IdempotentWrites {
     if (this.transactions.mustStayOpen(runner) && statement.classified.endsTransaction)
       throw new OutsideTransactionError(
         `"${sql.trim().slice(0, 60)}" was not sent, because it would end the transaction of an idempotent call too early. ` +
-          'Remove it: the library commits when the method returns, and rolls back when it throws.',
+          'Remove it: the library commits when the method returns. To roll back, throw an error instead.',
         {},
       );
   }

@@ -6,7 +6,8 @@ import type { Statement } from '../connection/statement.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 
 const PROBLEM = 'follows the ROLLBACK of its transaction, so it would commit by itself';
-const FIX = 'Await all work of the transaction before it ends, for example with Promise.allSettled().';
+const FIX =
+  'Before the transaction ends, wait for all branches with Promise.allSettled(), and then throw the first error.';
 
 /** When one branch of a `Promise.all()` fails a transaction, the others go on. Their writes must not autocommit on its connection. */
 export class Rollbacks {

@@ -1,0 +1,414 @@
+// The guard's advice on transactions: their order with locks, their end, the pool, resumed locks and idempotent calls.
+import { AsyncLocalStorage } from 'node:async_hooks';
+import { setImmediate } from 'node:timers/promises';
+
+import { IdempotencyService, Locked } from 'nestjs-distributed-lock';
+import {
+  fencedTransaction,
+  managerOf,
+  typeormIdempotencyStore,
+  unfenced,
+} from 'nestjs-distributed-lock/typeorm';
+import type { EntityManager } from 'typeorm';
+
+import { deferred } from '../../support/deferred.js';
+import { NEWEST_STRICT } from '../../support/strict.js';
+import { apart } from './contention.js';
+import {
+  addFee,
+  Bill,
+  type Case,
+  describeAdvice,
+  Receipt,
+  type Scene,
+  WITH_FEE,
+  withLocks,
+} from './guard-advice.js';
+
+const TWO_FEES = { due: 80 };
+const DECLINED = new Error('declined');
+const expectDeclined = (error: unknown) => {
+  if (error !== DECLINED) throw error;
+};
+
+function throwFirstError(results: PromiseSettledResult<unknown>[]) {
+  for (const result of results) if (result.status === 'rejected') throw result.reason;
+}
+
+const TRANSACTIONS: Case[] = [
+  {
+    mistake: 'bypasses its transaction',
+    advice: 'Use the manager of the transaction',
+    run: (scene, isFixed) =>
+      scene.locked(() =>
+        scene.dataSource.transaction((manager) => addFee(scene, isFixed ? manager : undefined)),
+      ),
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'locks under an older snapshot',
+    advice: 'Lock first',
+    run(scene, isFixed) {
+      const { id, locks, dataSource, locked, race } = scene;
+      if (isFixed)
+        return locked(() => dataSource.transaction('REPEATABLE READ', (manager) => addFee(scene, manager)));
+      return dataSource.transaction('REPEATABLE READ', async (manager) => {
+        await manager.count(Bill);
+        await race();
+        await locks.withLock(`bill:${id}`, { transaction: manager }, () => addFee(scene, manager));
+      });
+    },
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'calls its own locked method for a second key',
+    advice: 'lock all keys at once: @Locked([first, second])',
+    async run(scene, isFixed) {
+      const { id, spare, dataSource } = scene;
+      class Fees {
+        @Locked('bill:<0>')
+        nested(bill: number, manager?: EntityManager): Promise<void> {
+          return manager
+            ? addFee({ ...scene, id: bill }, manager)
+            : dataSource.transaction((own) => this.nested(id, own));
+        }
+
+        @Locked(['bill:<0>', 'bill:<1>'])
+        together(_first: number, bill: number) {
+          return dataSource.transaction((manager) => addFee({ ...scene, id: bill }, manager));
+        }
+      }
+      const fees = withLocks(new Fees(), scene);
+      await (isFixed ? fees.together(spare, id) : fees.nested(spare));
+    },
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'transfers in two transactions',
+    advice: 'in one transaction: fencedTransaction(',
+    async run(scene, isFixed) {
+      const { id, spare, locks, dataSource } = scene;
+      const transfer = async (manager: EntityManager) => {
+        await manager.decrement(Bill, { id: spare }, 'due', 5);
+        await addFee(scene, manager);
+      };
+      await locks.withLock([`bill:${id}`, `bill:${spare}`], () =>
+        isFixed ? fencedTransaction(transfer) : transfer(dataSource.manager),
+      );
+    },
+    bill: WITH_FEE,
+  },
+];
+
+const ROLLBACKS: Case[] = [
+  {
+    mistake: 'lets a branch outlive its failed transaction',
+    advice: 'wait for all branches with Promise.allSettled(), and then throw the first error',
+    async run(scene, isFixed) {
+      const { id, locks, dataSource } = scene;
+      const runner = dataSource.createQueryRunner();
+      const { manager } = runner;
+      const mayWrite = deferred();
+      await runner.startTransaction('READ COMMITTED');
+      const fee = locks.withLock(`bill:${id}`, { transaction: manager }, () =>
+        mayWrite.promise.then(() => addFee(scene, manager)),
+      );
+      const branches = [fee, Promise.reject(DECLINED)];
+      try {
+        if (isFixed) {
+          mayWrite.resolve();
+          throwFirstError(await Promise.allSettled(branches));
+        } else await Promise.all(branches);
+        await runner.commitTransaction();
+      } catch {
+        await runner.rollbackTransaction();
+      }
+      mayWrite.resolve();
+      await fee.finally(() => runner.release());
+    },
+  },
+  {
+    mistake: 'continues after a deadlock',
+    advice: 'After a deadlock, retry the whole transaction',
+    dialect: 'mysql',
+    // An enforcing guard throws the server's error instead.
+    replica: (owners) => owners.add({ mode: 'observe' }),
+    async run(scene, isFixed) {
+      const { id, dataSource, locked } = scene;
+      const issue = (between?: (manager: EntityManager) => Promise<unknown>) =>
+        dataSource.transaction(async (manager) => {
+          await manager.insert(Receipt, { bill: id, amount: 5 });
+          await between?.(manager);
+          await addFee(scene, manager);
+        });
+      await dataSource.query(
+        'CREATE OR REPLACE TABLE scratch (id int PRIMARY KEY) SELECT seq AS id, 0 AS n FROM seq_1_to_50',
+      );
+      await locked(() =>
+        isFixed
+          ? issue((manager) => loseDeadlock(scene, manager)).catch(() => issue())
+          : issue((manager) => loseDeadlock(scene, manager).catch(() => undefined)),
+      );
+    },
+    bill: WITH_FEE,
+    receipts: [[5], []],
+  },
+  {
+    mistake: 'prepares a transaction',
+    advice: 'Use an ordinary transaction',
+    dialect: 'postgres',
+    run: (scene, isFixed) =>
+      scene.locked(() =>
+        scene.dataSource.transaction(async (manager) => {
+          await addFee(scene, manager);
+          if (!isFixed) await manager.query("PREPARE TRANSACTION 'fee'");
+        }),
+      ),
+    bill: WITH_FEE,
+  },
+];
+
+/** Rejects with a deadlock. InnoDB rolls back the transaction that has written less, which is that of `manager`. */
+async function loseDeadlock({ second }: Scene, manager: EntityManager) {
+  const touch = (by: EntityManager, where: string) => by.query(`UPDATE scratch SET n = n + 1 WHERE ${where}`);
+  const hasRows = deferred();
+  await touch(manager, 'id = 1');
+  const winner = apart(() =>
+    second.dataSource.transaction(async (other) => {
+      await touch(other, 'id >= 2').finally(hasRows.resolve);
+      await touch(other, 'id = 1');
+    }),
+  );
+  await hasRows.promise;
+  await touch(manager, 'id = 2').finally(() => winner);
+}
+
+const POOLS: Case[] = [
+  ...['Use the manager of the transaction', 'make poolSize larger than the number of calls at a time'].map(
+    (advice, fix): Case => ({
+      mistake: 'needs a second connection from a full pool',
+      advice,
+      replica: (owners, isFixed) => owners.add({}, { poolSize: isFixed && fix === 1 ? 2 : 1 }),
+      run: (scene, isFixed) =>
+        scene.locked(() =>
+          scene.dataSource.transaction(async (manager) => {
+            await (isFixed && fix === 0 ? manager : scene.dataSource.manager).count(Receipt);
+            await addFee(scene, manager);
+          }),
+        ),
+      bill: WITH_FEE,
+    }),
+  ),
+  {
+    mistake: 'waits for a lock inside a transaction',
+    advice: 'Lock before you begin the transaction',
+    async run(scene, isFixed) {
+      const { id, locks, owners, second, dataSource, locked } = scene;
+      const held = await apart(() => owners.hold(second, `bill:${id}`));
+      const fee = isFixed
+        ? locked(() => dataSource.transaction((manager) => addFee(scene, manager)))
+        : dataSource.transaction((manager) =>
+            locks.withLock(`bill:${id}`, { transaction: manager, waitMs: 50 }, () => addFee(scene, manager)),
+          );
+      if (!isFixed) await fee.catch(() => undefined);
+      await Promise.all([held.release(), fee]);
+    },
+    bill: WITH_FEE,
+  },
+];
+
+const ambient = new AsyncLocalStorage<EntityManager>();
+const withCurrentManager: Case['replica'] = (owners) =>
+  owners.add({ currentManager: () => ambient.getStore() });
+
+/** Adds a fee in a transaction, which then retains the lock. `next` runs before COMMIT. */
+function afterFee(scene: Scene, next: (manager: EntityManager) => Promise<unknown>) {
+  return scene.dataSource.transaction('READ COMMITTED', (manager) =>
+    ambient.run(manager, async () => {
+      await scene.locks.withLock(`bill:${scene.id}`, { transaction: manager }, () => addFee(scene, manager));
+      await next(manager);
+    }),
+  );
+}
+
+const RESUMING: Case[] = [
+  ...['withLock(key, { transaction: manager }', 'set the option currentManager'].map((advice, fix): Case => ({
+    mistake: 'requests a lock that its transaction retains',
+    advice,
+    replica: (owners, isFixed) => (isFixed && fix === 1 ? withCurrentManager(owners, true) : owners.add()),
+    run: (scene, isFixed) =>
+      afterFee(scene, (manager) => {
+        const transaction = isFixed && fix === 0 ? manager : undefined;
+        return scene.locks.withLock(`bill:${scene.id}`, { transaction, waitMs: 0 }, () =>
+          addFee(scene, manager),
+        );
+      }),
+    bill: TWO_FEES,
+  })),
+  {
+    mistake: 'bypasses the transaction of currentManager',
+    advice: 'Use the manager of that transaction first',
+    replica: withCurrentManager,
+    run: (scene, isFixed) =>
+      afterFee(scene, (manager) => scene.locked(() => addFee(scene, isFixed ? manager : undefined))),
+    bill: TWO_FEES,
+  },
+  {
+    mistake: 'runs a listener in the transaction of currentManager',
+    advice: 'such as an event listener, start it after COMMIT',
+    replica: withCurrentManager,
+    async run(scene, isFixed) {
+      const listener = () => scene.locked(() => addFee(scene));
+      await afterFee(scene, async () => isFixed || listener());
+      await listener();
+    },
+    bill: TWO_FEES,
+  },
+  {
+    mistake: 'resumes a lock and reads on another connection',
+    advice: 'cannot see its uncommitted writes. Use the manager of that transaction',
+    run: (scene, isFixed) =>
+      afterFee(scene, (manager) =>
+        scene.locks.withLock(`bill:${scene.id}`, { transaction: manager, ttlMs: 6_000 }, () =>
+          addFee(scene, isFixed ? manager : undefined),
+        ),
+      ),
+    bill: TWO_FEES,
+  },
+  ...["set resume: 'explicit'", 'An increment also passes', 'the current value, if you test `affected`'].map(
+    (advice, fix): Case => ({
+      mistake: 'resumes on a guess and overwrites the transaction',
+      advice,
+      replica: (owners, isFixed) =>
+        owners.add({ strict: false, resume: isFixed && fix === 0 ? 'explicit' : 'guess' }),
+      async run(scene, isFixed) {
+        const { id, dataSource, bills, locked } = scene;
+        const [hasRead, committed] = [deferred(), deferred()];
+        const addSecondFee = async (): Promise<unknown> => {
+          // The guard does not know the tables behind a view, so this read does not wait for COMMIT.
+          const [{ due }] = await dataSource.query(`SELECT due FROM dues WHERE id = ${id}`);
+          hasRead.resolve();
+          await committed.promise;
+          if (!isFixed || fix === 0) return bills.update(id, { due: due + 5 });
+          if (fix === 1) return bills.increment({ id }, 'due', 5);
+          return (await bills.update({ id, due }, { due: due + 5 })).affected || addSecondFee();
+        };
+        await dataSource.query('CREATE OR REPLACE VIEW dues AS SELECT id, due FROM bill');
+        let listener!: Promise<unknown>;
+        await dataSource.transaction('READ COMMITTED', async (manager) => {
+          await locked(() => addFee(scene, manager));
+          listener = locked(addSecondFee);
+          if (!isFixed || fix !== 0) await hasRead.promise;
+        });
+        committed.resolve();
+        await listener;
+      },
+      bill: TWO_FEES,
+    }),
+  ),
+];
+
+/** Runs `work` under the lock in a transactional idempotent call. The first attempt fails after it, and two retries follow. */
+async function retried(
+  { id, locks, dataSource, locked, race }: Scene,
+  work: (manager: EntityManager) => Promise<unknown>,
+) {
+  const store = typeormIdempotencyStore({ dataSource });
+  const calls = new IdempotencyService({ store, fences: locks.fences, strict: NEWEST_STRICT });
+  try {
+    for (const fails of [true, false, false]) {
+      await locked(() =>
+        calls.runOnce(`fee:${id}`, { transactional: true }, async (attempt) => {
+          await work(managerOf(attempt));
+          if (fails) throw DECLINED;
+        }),
+      ).catch(expectDeclined);
+      await race();
+    }
+  } finally {
+    await calls.close({ graceMs: 0 });
+  }
+}
+
+const createAttempts = ({ dataSource }: Scene) =>
+  dataSource.query('CREATE TABLE IF NOT EXISTS attempts (bill int)');
+const attemptsOf = ({ id, dataSource }: Scene) =>
+  dataSource.query(`SELECT * FROM attempts WHERE bill = ${id}`);
+
+const IDEMPOTENT_CALLS: Case[] = [
+  {
+    mistake: 'bypasses the transaction of its idempotent call',
+    advice: 'Write through the parameter `@CurrentManager() manager`',
+    run: (scene, isFixed) => retried(scene, (manager) => addFee(scene, isFixed ? manager : undefined)),
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'begins a transaction in an idempotent call',
+    advice: 'fencedTransaction(work, { manager })',
+    run: (scene, isFixed) =>
+      retried(scene, (manager) =>
+        isFixed ? fencedTransaction((inner) => addFee(scene, inner), { manager }) : addFee(scene),
+      ),
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'logs each attempt of an idempotent call',
+    advice: "If this write may happen more than once, use unfenced('why'",
+    async run(scene, isFixed) {
+      const { id, dataSource } = scene;
+      const log = () => dataSource.query(`INSERT INTO attempts VALUES (${id})`);
+      await createAttempts(scene);
+      await retried(scene, async (manager) => {
+        await (isFixed ? unfenced('each attempt is logged', log) : log());
+        await addFee(scene, manager);
+      });
+      expect(await attemptsOf(scene)).toHaveLength(2);
+    },
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'writes after its idempotent call has ended',
+    advice: 'Await all writes inside the call',
+    async run(scene, isFixed) {
+      let late: Promise<PromiseSettledResult<unknown>[]> | undefined;
+      await createAttempts(scene);
+      await retried(scene, async (manager) => {
+        const log = () => manager.query(`INSERT INTO attempts VALUES (${scene.id})`);
+        await addFee(scene, manager);
+        if (isFixed) await log();
+        else late ??= Promise.allSettled([setImmediate().then(log)]);
+      });
+      throwFirstError((await late) ?? []);
+      expect(await attemptsOf(scene)).toHaveLength(1);
+    },
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'commits in an idempotent call',
+    advice: 'Remove it',
+    run: (scene, isFixed) =>
+      retried(scene, async (manager) => {
+        await addFee(scene, manager);
+        if (!isFixed) await manager.query('COMMIT');
+      }),
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'rolls back in an idempotent call',
+    advice: 'To roll back, throw an error instead',
+    run: (scene, isFixed) =>
+      retried(scene, async (manager) => {
+        await addFee(scene, manager);
+        if (isFixed) throw DECLINED;
+        await manager.query('ROLLBACK');
+      }),
+  },
+];
+
+describeAdvice('the advice of the guard on transactions', [
+  ...TRANSACTIONS,
+  ...ROLLBACKS,
+  ...POOLS,
+  ...RESUMING,
+  ...IDEMPOTENT_CALLS,
+]);

@@ -1,0 +1,179 @@
+// Runs a program that the guard rejects, and then the same program with the advised fix, beside a second writer who pays the bill.
+import type { LockService } from 'nestjs-distributed-lock';
+import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
+import {
+  Column,
+  type DataSource,
+  Entity,
+  type EntityManager,
+  JoinTable,
+  ManyToMany,
+  PrimaryGeneratedColumn,
+  type Repository,
+} from 'typeorm';
+
+import { bindLocks } from '../../../libs/distributed-lock/src/nest/methods/app-services.js';
+import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
+import { type Owner, Owners } from '../../support/owners.js';
+import { apart } from './contention.js';
+
+@Entity()
+export class Tag {
+  @PrimaryGeneratedColumn() id!: number;
+  @Column('varchar', { default: '' }) name!: string;
+}
+
+@Entity()
+@FencedBy('bill:<id>')
+export class Bill {
+  @PrimaryGeneratedColumn() id!: number;
+  @Column('varchar', { unique: true, nullable: true }) ref!: string;
+  @Column('varchar', { default: 'OPEN' }) status!: string;
+  @Column('int', { default: 100 }) due!: number;
+  @Column('varchar', { default: '' }) note!: string;
+  @ManyToMany(() => Tag) @JoinTable() tags!: Tag[];
+  @LockTokenColumn() lockToken!: number;
+}
+
+@Entity()
+@FencedBy('bill:<bill>')
+export class Receipt {
+  @PrimaryGeneratedColumn() id!: number;
+  @Column('int', { nullable: true }) bill!: number;
+  @Column('int', { default: 0 }) amount!: number;
+  @LockTokenColumn() lockToken!: number;
+}
+
+export interface Scene {
+  readonly id: number;
+  /** A second bill, which only the program writes. */
+  readonly spare: number;
+  readonly owners: Owners;
+  readonly second: Owner;
+  readonly locks: LockService;
+  readonly dataSource: DataSource;
+  readonly bills: Repository<Bill>;
+  readonly receipts: Repository<Receipt>;
+  locked<T>(work: () => Promise<T>, id?: number): Promise<T>;
+  load(manager?: EntityManager): Promise<Bill>;
+  /** The second writer pays 30 now, or after the program if that holds the lock. */
+  race(): Promise<void>;
+}
+
+export interface Case {
+  readonly mistake: string;
+  /** The part of the message that `run` follows if `isFixed`. */
+  readonly advice: string;
+  /** Starts the program's replica and the second writer's, if they need other options than the default. */
+  replica?(owners: Owners, isFixed: boolean): Promise<Owner>;
+  /** The one dialect on which the mistake exists. */
+  readonly dialect?: TestDatabase['dialect'];
+  run(scene: Scene, isFixed: boolean): Promise<unknown>;
+  /** How the fixed program leaves the bill, besides the payment. */
+  readonly bill?: Partial<Bill>;
+  /** The amounts of the receipts of the bill and of the spare bill. */
+  readonly receipts?: readonly [number[], number[]];
+}
+
+export const WITH_FEE = { due: 75 };
+
+/** Adds a fee of 5 to what it reads. */
+export async function addFee({ id, load, race, dataSource }: Scene, manager = dataSource.manager) {
+  const { due } = await load(manager);
+  await race();
+  await manager.update(Bill, id, { due: due + 5 });
+}
+
+/** Gives the program's locks to an object with `@Locked` methods, as Nest would. */
+export function withLocks<T extends object>(service: T, { locks }: Scene): T {
+  bindLocks(service, locks, 'the service');
+  return service;
+}
+
+/** Starts each task from the end of the previous one, as p-queue does. */
+export class Queue {
+  readonly #waiting: (() => void)[] = [];
+  add<T>(task: () => Promise<T>): Promise<T> {
+    return new Promise((done) => this.#waiting.push(() => done(task())));
+  }
+  start() {
+    return apart(async () => this.#waiting.shift()?.());
+  }
+}
+
+export function describeAdvice(title: string, cases: readonly Case[]): void {
+  describeOnDatabases(['postgres', 'mariadb'], title, (start, dialect) => {
+    let owners: Owners;
+
+    beforeAll(async () => {
+      jest.spyOn(process, 'emitWarning').mockImplementation();
+      owners = await Owners.on(await start(), [Bill, Receipt, Tag]);
+    });
+    afterAll(() => owners.stop());
+
+    /** Runs the program on new rows. Returns what the guard has told it, and the rows after the second writer's payment. */
+    async function play({ run, replica = () => owners.add() }: Case, isFixed: boolean) {
+      const [owner, second] = [await replica(owners, isFixed), await replica(owners, isFixed)];
+      try {
+        return await playOn(owner, second, (scene) => run(scene, isFixed));
+      } finally {
+        for (const each of [owner, second]) await each.stop();
+      }
+    }
+
+    async function playOn(owner: Owner, second: Owner, run: (scene: Scene) => Promise<unknown>) {
+      const { locks, dataSource, events } = owner;
+      const [bills, receipts] = [owner.repository(Bill), owner.repository(Receipt)];
+      const [{ id }, { id: spare }] = await apart(
+        () => bills.save([{}, { status: 'VOID' }]) as Promise<[Bill, Bill]>,
+      );
+      await unfenced('the test prepares its rows', () => bills.update(id, { ref: `ref ${id}` }));
+      let isPaid = false;
+      const pay = async () => {
+        const bill = await second.repository(Bill).findOneByOrFail({ id });
+        await second.repository(Bill).save({ ...bill, status: 'PAID', due: bill.due - 30 });
+        isPaid = true;
+      };
+      const race = async () => {
+        if (isPaid) return;
+        await apart(() => second.locks.withLock(`bill:${id}`, { waitMs: 0 }, pay)).catch((error) => {
+          if (error.code !== 'LOCK_TIMEOUT') throw error;
+        });
+      };
+      const scene: Scene = {
+        ...{ id, spare, owners, second, locks, dataSource, bills, receipts, race },
+        locked: (work, key = id) => locks.withLock(`bill:${key}`, work),
+        load: (manager = dataSource.manager) => manager.findOneByOrFail(Bill, { id }),
+      };
+      events.length = 0;
+      const error = await apart(() => run(scene)).then(
+        () => undefined,
+        (thrown) => `${thrown.message} ${thrown.cause?.message}`,
+      );
+      const warnings = events.flatMap((event) => (event.type === 'guard-violation' ? event.fix : []));
+      await race();
+      const amountsOf = async (bill: number) => (await receipts.findBy({ bill })).map(({ amount }) => amount);
+      return {
+        error,
+        warnings,
+        bill: await scene.load(),
+        receipts: [await amountsOf(id), await amountsOf(spare)],
+      };
+    }
+
+    it.each(cases.filter((one) => (one.dialect ?? dialect) === dialect))(
+      'is safe for a program that $mistake: $advice',
+      async (one) => {
+        const { advice, bill, receipts = [[], []] } = one;
+        const wrong = await play(one, false);
+        expect(wrong.error ?? wrong.warnings.join()).toContain(advice);
+
+        expect(await play(one, true)).toMatchObject({
+          error: undefined,
+          bill: { status: 'PAID', due: 70, note: '', ...bill },
+          receipts,
+        });
+      },
+    );
+  });
+}
