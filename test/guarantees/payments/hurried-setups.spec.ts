@@ -274,7 +274,7 @@ describe('over HTTP', () => {
     expect([await post('/route/1', 'a', 'visa'), await post('/route/1', 'b', 'amex')]).toEqual([503, 201]);
     expect(provider.charges).toHaveLength(2);
     expect(await report()).toEqual({ listed: ['no-recover'], logged: ['CALL_UNFINISHED'] });
-    expect(MISTAKES).toContain('The steps are in a route with a client key');
+    expect(MISTAKES).toContain('The steps are in a route that reads `Idempotency-Key`');
   });
 
   it('rejects recover on a route', async () => {

@@ -4,7 +4,7 @@ import { type Attempt, UndoneError } from 'nestjs-distributed-lock';
 import { markerDatabasesOf, mockDatabase } from '../../../libs/distributed-lock/test/step-internals.js';
 import { billingWith, deployment, logged, SWEEP_MS } from './deployment.js';
 import { deliver, dropRequest } from './faulty-store.js';
-import { UNFINISHED, WAITS } from './one-call.js';
+import { UNFINISHED } from './one-call.js';
 import { failing, WITH_KEYS } from './provider.js';
 import { timedCall } from './timed-call.js';
 import { collectWarnings } from './warnings.js';
@@ -107,21 +107,172 @@ describe.each(['0.5', '0.7'] as const)(
   },
 );
 
-it.each([
-  ['0.5', 'ok', true],
-  ['0.7', WAITS, false],
-] as const)(
-  'under strict %s, an error that is thrown again after a step counts as uncaught',
-  async (strict, told, isWarned) => {
-    const { attempt, stage } = order(strict);
-    stage.end = (error) => error;
-    expect([await attempt(), await attempt(), warnings.includes('STEP_SKIPPED')]).toEqual([
-      UNFINISHED,
-      told,
-      isWarned,
-    ]);
-  },
-);
+const soldOut = () => Promise.reject(new SoldOut('sold out'));
+const turns = async (count: number) => {
+  for (let turn = 0; turn < count; turn += 1) await new Promise(setImmediate);
+};
+
+describe.each(['0.5', '0.7'] as const)('under strict %s, a refund beside a slower booking', (strict) => {
+  function trip(flight: (attempt: Attempt) => Promise<unknown>) {
+    const call = timedCall({ strict });
+    const stage = { read: (): unknown => undefined, sentBeforeRollback: 0 };
+    const hotel = jest.fn(async () => void call.ledger.push('hotel'));
+    hotel.mockImplementationOnce(async () => {
+      await turns(5);
+      stage.sentBeforeRollback = call.provider.charges.length;
+      await soldOut();
+    });
+    const pay = async (attempt: Attempt) => {
+      await call.charge(attempt);
+      const bookHotel = async () => (await stage.read(), attempt.transaction('hotel', hotel));
+      await Promise.all([flight(attempt), bookHotel()]).catch(async (error: unknown) => {
+        await call.charge(attempt, 'refund', 'refund');
+        await turns(10);
+        throw new UndoneError(error);
+      });
+    };
+    call.provider.faults.push(undefined as never, 'timeout');
+    return { ...call, stage, attempt: () => call.run(pay) };
+  }
+  const FLIGHTS: Record<string, (attempt: Attempt) => Promise<unknown>> = {
+    transaction: ({ transaction }) => transaction('flight', soldOut),
+    step: ({ step }) => step('flight', {}, soldOut, { ...WITH_KEYS, refusals: [SoldOut] }),
+  };
+
+  describe.each(Object.entries(FLIGHTS))('after a failed %s', (_, flight) => {
+    it('is not sent while that booking is open, so a crash cannot lose its error', async () => {
+      const { attempt, stage } = trip(flight);
+      expect([await attempt(), stage.sentBeforeRollback]).toEqual([UNFINISHED, 1]);
+    });
+
+    it.each([0, 3])('never books, if the rerun gets there after %i turns', async (count) => {
+      const { attempt, stage, ledger } = trip(flight);
+      expect(await attempt()).toBe(UNFINISHED);
+      stage.read = () => turns(count);
+      expect([await attempt(), ledger]).toEqual(['sold out', []]);
+    });
+  });
+});
+
+describe('a refund per item', () => {
+  function basket(soldOutItem: number, isParallel: boolean) {
+    const { run, charge, ledger, provider } = timedCall({ strict: '0.7' });
+    const buy = async (attempt: Attempt, item: number) => {
+      await charge(attempt, `charge ${item}`, `charge ${item}`);
+      await attempt
+        .transaction(`book ${item}`, async () =>
+          item === soldOutItem ? soldOut() : ledger.push(`book ${item}`),
+        )
+        .catch(() => charge(attempt, `refund ${item}`, `refund ${item}`));
+    };
+    const pay = async (attempt: Attempt) => {
+      if (isParallel) await Promise.all([buy(attempt, 0), buy(attempt, 1)]);
+      else for (const item of [0, 1]) await buy(attempt, item);
+    };
+    const effects = () => [...provider.charges.map(({ card }) => card), ...ledger].sort();
+    return { attempt: () => run(pay), effects };
+  }
+
+  it.each([0, 1])('completes if item %i is sold out', async (item) => {
+    const { attempt, effects } = basket(item, false);
+    expect(await attempt()).toBe('ok');
+    expect(effects()).toEqual([`book ${1 - item}`, 'charge 0', 'charge 1', `refund ${item}`]);
+  });
+
+  it('completes in parallel branches, once a rerun has shown that the refund needs the error', async () => {
+    const { attempt, effects } = basket(1, true);
+    expect([await attempt(), await attempt()]).toEqual([UNFINISHED, 'ok']);
+    expect(effects()).toEqual(['book 0', 'charge 0', 'charge 1', 'refund 1']);
+  });
+});
+
+it('without strict, an error that is thrown again after a step counts as uncaught', async () => {
+  const { attempt, stage } = order('0.5');
+  stage.end = (error) => error;
+  expect([await attempt(), await attempt(), warnings.includes('STEP_SKIPPED')]).toEqual([
+    UNFINISHED,
+    'ok',
+    true,
+  ]);
+});
+
+it('under strict, an error that is thrown again after a refund blames no deploy, and UndoneError ends the call', async () => {
+  const { attempt, stage, reasons, effects } = order('0.7');
+  stage.end = (error) => error;
+  for (let retry = 0; retry < 3; retry += 1) expect(await attempt()).toBe(UNFINISHED);
+  expect(await reasons()).not.toContain('code-changed');
+  stage.end = (error) => new UndoneError(error);
+  expect([await attempt(), effects()]).toEqual(['sold out', ['visa', 'refund', 'reopen']]);
+});
+
+describe('after a lost refund and a restart', () => {
+  class NoStock extends Error {}
+
+  async function restart(
+    onError: (error: Error, refund: (input: object) => Promise<unknown>) => Promise<never>,
+    error: Error,
+  ) {
+    const { boot, clock, provider } = deployment();
+    const start = async (classes = {}) => {
+      const Billing = billingWith(
+        async ({ step, transaction }) => {
+          await step('charge', {}, provider.charge, WITH_KEYS);
+          await transaction('book', () => Promise.reject(error)).catch((caught: Error) =>
+            onError(caught, (input) => step('refund', input, provider.charge, WITH_KEYS)),
+          );
+        },
+        { classes },
+      );
+      const replica = await boot(Billing);
+      markerDatabasesOf(replica.locks.fences).add(mockDatabase(undefined));
+      return replica;
+    };
+    provider.faults.push(undefined as never, 'lost');
+    const first = await start();
+    await first.pay();
+    await first.app.close();
+    const replica = await start();
+    const wait = () => clock.advance(100 * SWEEP_MS);
+    await wait();
+    return { ...replica, start, wait, provider };
+  }
+
+  it('a call does not end without the refund that it owes, and the alarm names the class to register', async () => {
+    const { app, calls, start, wait, provider } = await restart(async (error, refund) => {
+      if (error instanceof NoStock) await refund({});
+      throw new UndoneError(error);
+    }, new NoStock());
+    const alarm = logged.find((line) => line.includes('(step-missed)'));
+    await calls.resolveStep((await calls.unfinished())[0]!, 'refund', 'no-effect');
+    await wait();
+    expect((await calls.unfinished()).map(({ reason }) => reason)).toEqual(['step-missed']);
+    expect(alarm).toContain('Register NoStock in classes');
+    await app.close();
+    const mended = await start({ NoStock: { type: NoStock } });
+    await wait();
+    await wait();
+    expect([await mended.calls.unfinished(), provider.charges.length]).toEqual([[], 2]);
+  });
+
+  it('the alarm for an error without UndoneError names that fix', async () => {
+    await restart(async (_, refund) => {
+      await refund({});
+      throw new Error('sorry');
+    }, new ConflictException());
+    expect(logged.find((line) => line.includes('(step-missed)'))).toContain('throw UndoneError');
+  });
+
+  it('a long message is the same input of the refund', async () => {
+    const { calls, provider } = await restart(
+      async (error, refund) => {
+        await refund({ reason: error.message, response: (error as ConflictException).getResponse() });
+        throw new UndoneError(error);
+      },
+      new ConflictException('sold out '.repeat(150)),
+    );
+    expect([await calls.unfinished(), provider.charges.length]).toEqual([[], 2]);
+  });
+});
 
 describe('the recovery on another replica gets', () => {
   async function recover(error: Error, isExpected: (error: never) => boolean, classes = {}) {

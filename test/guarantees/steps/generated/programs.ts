@@ -33,6 +33,8 @@ export function generateProgram(dice: Dice) {
     keyPerTry: dice.chance(0.5),
     recover: dice.chance(0.8),
     strict: dice.pick(['0.5', '0.6'] as const),
+    /** Whether a second transaction runs beside the booking, and is sold out if that is. */
+    booksSeat: dice.chance(0.5),
   };
 }
 
@@ -45,6 +47,8 @@ export interface Stage {
   isSoldOut: boolean;
   /** The steps that the latest run of each key has reached. */
   readonly reached: Map<string, Set<string>>;
+  /** True once the transaction for the seat has run after its call has sent the void. */
+  hasSeatAfterVoid: boolean;
 }
 
 export function compile(program: Program, world: World, stage: Stage) {
@@ -64,9 +68,12 @@ export function compile(program: Program, world: World, stage: Stage) {
   const classes = Object.fromEntries(refusals.map((type) => [type.name, { type }]));
   const options = { recover: program.recover, ...(program.classes === 'classes' && { classes }) };
 
+  const voidedKeys = new Set<string>();
+
   async function pay(request: string, card: string, attempt: Attempt) {
     const reached = new Set<string>();
     stage.reached.set(attempt.key, reached);
+    if (!attempt.resumed) voidedKeys.delete(attempt.key);
     const named = (name: string) => (name === stage.renamed ? `new ${name}` : name);
     const step = (name: string, input: Request, before?: () => Promise<unknown>) => {
       reached.add(named(name));
@@ -115,19 +122,28 @@ export function compile(program: Program, world: World, stage: Stage) {
       await release();
       throw new UndoneError(new Error('sold out'));
     }
+    let isFull = false;
+    const bookSeat = () =>
+      write('seat', async () => {
+        await world.callOutside('read');
+        stage.hasSeatAfterVoid ||= voidedKeys.has(attempt.key);
+        if (isFull) throw new SoldOut('no seat');
+      });
     try {
-      await write('book', (books) => {
-        if (stage.isSoldOut && program.bookingFails === 'by throwing') throw new SoldOut('sold out');
+      const booking = write('book', (books) => {
+        isFull = stage.isSoldOut && program.bookingFails === 'by throwing';
+        if (isFull) throw new SoldOut('sold out');
         if (stage.isSoldOut && program.bookingFails === 'at COMMIT')
           books.violation = new SoldOut('duplicate key');
         Object.assign(books, { status: 'PAID', bookings: books.bookings + 1 });
         if (!program.reserves) books.debited += PRICE;
       });
+      await Promise.all([booking, program.booksSeat && !program.undoesAnyError && bookSeat()]);
     } catch (error) {
       if (program.bookingFails === 'never' || !(program.undoesAnyError || error instanceof SoldOut))
         throw error;
       if (world.faultRate > 0) world.faultRate = 0.25; // Few programs get here, so more of them must meet a fault.
-      await step('void', { amount: -PRICE });
+      await step('void', { amount: -PRICE }, async () => voidedKeys.add(attempt.key));
       await release();
       throw new UndoneError(new Error(`booking failed ${program.bookingFails}`));
     }

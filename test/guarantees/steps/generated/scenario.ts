@@ -21,7 +21,12 @@ export class Scenario {
   /** What has happened, so that the spec can check that the generator reaches it. */
   readonly seen = new Set<string>();
   readonly #dice: Dice;
-  readonly #stage: Stage = { renamed: undefined, isSoldOut: false, reached: new Map() };
+  readonly #stage: Stage = {
+    renamed: undefined,
+    isSoldOut: false,
+    reached: new Map(),
+    hasSeatAfterVoid: false,
+  };
   readonly #tries: [request: string, card: string][] = [];
   readonly #shop: ReturnType<typeof compile>;
   readonly #calls: IdempotencyService;
@@ -200,6 +205,7 @@ export class Scenario {
   #checkMoney(): void {
     const { left, books } = this.world;
     this.#expect(left <= PRICE && books.debited <= PRICE && books.bookings <= 1, 'an invoice is paid once');
+    this.#expect(!this.#stage.hasSeatAfterVoid, 'nothing is booked after its void');
     this.#expect(left >= 0 && books.debited >= 0, 'nothing is given back twice');
     this.#expect(!this.program.reserves || left <= books.debited, 'nothing leaves without a debit');
   }

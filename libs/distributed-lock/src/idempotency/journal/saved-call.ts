@@ -196,7 +196,8 @@ export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
  * - `result-omitted`: a rerun needs the result of a done step, which could not be stored.
  * - `max-attempts`: it has crashed or lost its lock `maxAttempts` times without progress.
  * - `code-changed`: a rerun passed over a done step or a committed transaction, or the method's parameters have moved.
- * - `step-missed`: two reruns in a row failed before they reached an unknown step, or other earlier work. Recoveries go on.
+ * - `step-missed`: two reruns in a row failed before they reached an unknown step, or other earlier work. Or they got the
+ *   stored error of a transaction, and failed without `UndoneError`. Recoveries go on.
  */
 export type UnfinishedReason = 'no-recover' | 'gave-up' | 'step-missed' | RefusalReason | Obstacle;
 

@@ -53,7 +53,7 @@ const REASONS: Readonly<Record<UnfinishedReason, readonly [why: string, advice: 
     'Undo that one if you must, and end the call. If it never needs undoing, let the method throw UndoneError.',
   ],
   'step-missed': [
-    'Its reruns go on, but fail before they reach the point where the call had stopped.',
+    'Its reruns go on, but fail before they reach the point where the call had stopped, or cannot get past the stored error of a transaction.',
     'Fix the cause of the last error, such as a status check outside a transaction. If a step is unknown, ask the provider and settle it.',
   ],
 };

@@ -45,6 +45,11 @@ export class AttemptTransactions {
     return this.#committed.size > 0;
   }
 
+  /** Resolves when the transactions that are open, or queued behind an open one, have ended. */
+  async untilIdle(): Promise<void> {
+    await this.#latest.catch(() => undefined);
+  }
+
   /** The name of a transaction that has thrown without proof of its rollback, and is not one of `except`. */
   inDoubt(except?: ReadonlySet<string>): string | undefined {
     for (const name of this.#inDoubt) if (!except?.has(name)) return name;

@@ -3,12 +3,15 @@
 // 1. If the method begins anything after a transaction has failed, the error is stored first, with a list of what has followed.
 // 2. A rerun gets a copy of that error from the transaction, and so goes on with its compensation.
 // 3. The transaction runs again only in a run that has called all of that list without the error. Then it was no compensation.
-// 4. If the error leaves the method after all, it was not caught. It is dropped, and `PathCheck` decides about the rerun.
+// 4. A run that got the copy cannot end the call before it has called all of that list.
+// 5. Without `strict`, an error that leaves the method after all counts as uncaught, and is dropped.
 
 import { isLockError, warnOnce } from '../../core/index.js';
-import type { CaughtError, Operation } from '../journal/saved-call.js';
-import { withCaughtErrors, withoutCaughtError } from '../journal/transitions.js';
+import type { CaughtError, Operation, SavedStep } from '../journal/saved-call.js';
+import { begunAfter, withCaughtErrors, withoutCaughtError } from '../journal/transitions.js';
 import type { ErrorClass } from '../options/step-options.js';
+import { errorLine } from '../outcomes/error-line.js';
+import { unfinished } from '../outcomes/idempotency-errors.js';
 import { knownClassesOf } from '../result-classes/known-classes.js';
 import type { CallProgress } from './call-progress.js';
 import { markerDatabasesOf } from './markers.js';
@@ -21,7 +24,7 @@ const NESTED = ['cause', 'driverError'];
 const BUILT_IN: readonly ErrorClass[] = [Error, RangeError, TypeError];
 
 export class CaughtErrors {
-  /** True if a run has ended on a stored error again, without proof for either a compensation or a parallel branch. */
+  /** True if a run got a stored error, and has then left out work that it owes, or has failed again without `UndoneError`. */
   isStuck = false;
   /** The failures whose error is in the journal. */
   readonly #saved = new Map<Failure, Omit<CaughtError, 'caughtAt'>>();
@@ -34,10 +37,10 @@ export class CaughtErrors {
     private readonly path: PathCheck,
   ) {}
 
-  /** Puts into the journal that `next` follows these failures, except those that the method has tried again since. */
-  note(run: Run, failures: readonly Failure[], next: Operation): void {
+  /** Puts into the journal that `next` follows the errors of these transactions. Those that have no error now are left out. */
+  note(run: Run, transactions: readonly string[], next: Operation): void {
     const { journal } = this.progress;
-    const errors = failures.filter((one) => run.failures.get(one.name) === one).map((one) => this.#save(one));
+    const errors = transactions.flatMap((name) => run.failures.get(name) ?? []).map((one) => this.#save(one));
     if (journal.call && errors.length > 0) journal.call = withCaughtErrors(journal.call, errors, next);
   }
 
@@ -51,14 +54,14 @@ export class CaughtErrors {
       if ((await run.nextChange(progress.call.clock, this.path.patienceMs)) === 'timeout')
         this.#timedOut.add(run);
     }
-    if (this.#hasReachedSuccessors(run, stored)) return;
+    if (this.#mayRunAgain(run, stored)) return;
     progress.requireOwner();
     const codec = this.#codec;
     const copy = codec.revive(stored.error);
     for (const [property, nested] of Object.entries(stored.nested ?? {}))
       Object.assign(copy, { [property]: codec.revive(nested) });
     this.#copies.add(copy);
-    run.hasReplayedError = true;
+    run.replayedErrors.add(name);
     throw copy;
   }
 
@@ -79,8 +82,9 @@ export class CaughtErrors {
     for (const { name, error } of failures) {
       const stored = this.#storedFor(name);
       if (!stored) continue;
-      if (hasNoOtherFault && isOrWraps(thrown, error) && this.#hasReachedSuccessors(run, stored))
-        this.forget(name);
+      // Under `strict` the error stays. A rerun without it would be stopped as changed code, for passing over the compensation.
+      const isUncaught = !this.path.stopsCalls && hasNoOtherFault && isOrWraps(thrown, error);
+      if (isUncaught && this.#hasReachedSuccessors(run, stored)) this.forget(name);
       else if (stored.mayBeParallel) this.isStuck = true;
       else {
         const mark = (one: CaughtError): CaughtError =>
@@ -90,10 +94,99 @@ export class CaughtErrors {
     }
   }
 
-  #hasReachedSuccessors(run: Run, { caughtAt }: CaughtError): boolean {
+  /**
+   * Whether a method that returns after this transaction has failed may complete. Under `strict` it may if a done step has
+   * followed the error, because no rerun could run the transaction. A step of a parallel branch must first be ruled out by a rerun.
+   */
+  isHandled(run: Run, name: string): boolean {
+    const stored = this.#storedFor(name);
+    if (!stored || !this.path.stopsCalls) return false;
+    if (run.hasBranches && !(stored.mayBeParallel && run.replayedErrors.has(name))) return false;
+    const { steps } = this.progress.journal;
+    return this.#successorsOf(stored).some(
+      ([kind, one]) => kind === 'step' && steps.get(one)?.state === 'done',
+    );
+  }
+
+  /** Gives slower branches the time to reach the work that the run owes. */
+  async untilNothingOwed(run: Run): Promise<void> {
+    const { progress, path } = this;
+    while (this.#owedBy(run) && !progress.blockedBy && !path.hasPassedOver(run))
+      if ((await run.nextChange(progress.call.clock, path.patienceMs)) === 'timeout') return;
+  }
+
+  /** Throws if the run has left out something that an earlier run began after the same error, such as a refund. */
+  requireNothingOwed(run: Run): void {
+    const owed = this.#owedBy(run);
+    if (!owed) return;
+    this.isStuck = true;
+    run.refusal = undefined; // The call must not end as declined either.
+    const why = `it has left out its ${owed[0]} "${owed[1]}", which an earlier attempt began after the same error`;
+    throw unfinished(this.progress.call, why);
+  }
+
+  /** Returns the error to report for a run that has made no progress. It names the fix if a stored error may be the cause. */
+  explain(run: Run, error: unknown): unknown {
+    const replayed = this.#replayedIn(run);
+    const className =
+      replayed.find((one) => this.#codec.likenessOf(one.error) !== 'same-class')?.error.className ??
+      [...run.refused.values()].find(({ lostClass }) => lostClass)?.lostClass;
+    const because = (fix: string): Error => new Error(`${fix} ${errorLine(error)}`, { cause: error });
+    const hasLeftOutWork = this.#owedBy(run) !== undefined || this.#hasMissedUnknownStep(run);
+    if (hasLeftOutWork && className)
+      return because(`Register ${className} in classes: the rerun got the stored error without that class.`);
+    if (hasLeftOutWork || !this.isStuck || !replayed[0]) return error;
+    return because(
+      `The method went on after its transaction "${replayed[0].transaction}" had failed, so that does not run again. ` +
+        'Once the steps are undone, throw UndoneError.',
+    );
+  }
+
+  #hasMissedUnknownStep({ reached }: Run): boolean {
+    return [...this.progress.journal.steps].some(
+      ([name, { state }]) => state === 'unknown' && !reached.step.has(name),
+    );
+  }
+
+  /** The first step or transaction that has followed an error of this run before, and that the run has not called. */
+  #owedBy(run: Run): Operation | undefined {
+    if (run.replayedErrors.size === 0 && run.refused.size === 0) return undefined;
+    const { call, steps } = this.progress.journal;
+    const afterLostClass = [...run.refused.values()]
+      .flatMap(({ step, lostClass }) => (lostClass ? begunAfter(call, steps.get(step) as SavedStep) : []))
+      .filter(([kind, name]) => kind === 'step' && steps.get(name)?.state === 'refused');
+    const afterErrors = this.#replayedIn(run).flatMap((stored) => this.#successorsOf(stored));
     const covered = this.path.coveredBy(run);
-    const successors = this.progress.journal.call?.afterErrors?.slice(caughtAt) ?? [];
-    return successors.every(([kind, name]) => covered[kind].has(name));
+    // A step that the provider or an operator has refused is settled.
+    return [...afterErrors, ...afterLostClass].find(
+      ([kind, name]) => !covered[kind].has(name) && !(kind === 'step' && steps.get(name)?.refusal),
+    );
+  }
+
+  /** True if the method calls the transaction again after its error, or has called all successors without any error. */
+  #mayRunAgain(run: Run, stored: CaughtError): boolean {
+    if (!this.#hasReachedSuccessors(run, stored)) return false;
+    if (run.replayedErrors.has(stored.transaction) || this.#hasFailedHere(stored.transaction)) return true;
+    // The error of a faster branch may have led to the same compensation.
+    return run.replayedErrors.size === 0 && (run.refused.size === 0 || stored.mayBeParallel === true);
+  }
+
+  #hasFailedHere(transaction: string): boolean {
+    return [...this.#saved.keys()].some(({ name }) => name === transaction);
+  }
+
+  #hasReachedSuccessors(run: Run, stored: CaughtError): boolean {
+    const covered = this.path.coveredBy(run);
+    return this.#successorsOf(stored).every(([kind, name]) => covered[kind].has(name));
+  }
+
+  /** The steps and transactions that have begun after this error. */
+  #successorsOf({ caughtAt }: CaughtError): readonly Operation[] {
+    return this.progress.journal.call?.afterErrors?.slice(caughtAt) ?? [];
+  }
+
+  #replayedIn(run: Run): CaughtError[] {
+    return [...run.replayedErrors].flatMap((name) => this.#storedFor(name) ?? []);
   }
 
   #storedFor(name: string): CaughtError | undefined {

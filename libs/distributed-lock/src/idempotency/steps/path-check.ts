@@ -80,14 +80,14 @@ export class PathCheck {
     const { progress } = this;
     const { key, label } = progress.call.identity;
     const what = passed.step === undefined ? 'a committed transaction' : `its done step "${passed.step}"`;
-    if (this.#stopsCalls && this.#hasFault(run))
+    if (this.stopsCalls && this.#hasFault(run))
       throw unfinished(
         progress.call,
         `a step or a transaction has failed before this attempt reached ${what}`,
       );
     const [saved, passedOver] = [progress.journal.call, passed.step ?? ''];
     // A branch may have failed at a read, which `Promise.allSettled()` hides. Then the next rerun gets past that.
-    if (this.#stopsCalls && (run.hasBranches || saved?.hasBranches) && saved?.passedOver !== passedOver) {
+    if (this.stopsCalls && (run.hasBranches || saved?.hasBranches) && saved?.passedOver !== passedOver) {
       progress.journal.update({ passedOver });
       throw (progress.blockedBy ??= unfinished(progress.call, `this attempt has not reached ${what}`));
     }
@@ -115,7 +115,7 @@ export class PathCheck {
       this.#gates.delete(run);
       if (this.progress.blockedBy) throw this.progress.blockedBy;
       if (run.isFailing && !this.#isCaughtUp(run)) throw this.progress.branchFailed();
-      if (this.#stopsCalls) this.check(run);
+      if (this.stopsCalls) this.check(run);
     });
     this.#gates.set(run, { blocked, opened });
     return { blocked, opened };
@@ -125,7 +125,7 @@ export class PathCheck {
   #isCaughtUp(run: Run): boolean {
     for (const [name, { state }] of this.progress.journal.steps)
       if (state === 'unknown' && !run.reached.step.has(name)) return false;
-    return !this.#stopsCalls || !this.hasPassedOver(run);
+    return !this.stopsCalls || !this.hasPassedOver(run);
   }
 
   /** True if an error with an unknown outcome may have ended a branch before its earlier work. */
@@ -136,7 +136,8 @@ export class PathCheck {
     return this.transactions.inDoubt(used.transaction) !== undefined || [...reached.step].some(hasFailed);
   }
 
-  get #stopsCalls(): boolean {
+  /** Whether `strict` stops a rerun that passes over earlier work. */
+  get stopsCalls(): boolean {
     return this.progress.call.strict.has('STEP_SKIPPED');
   }
 

@@ -23,11 +23,14 @@ export interface Failure {
 }
 
 export class Run {
+  /** The steps and transactions that have not ended. */
   readonly pending = new Set<Promise<unknown>>();
   /** The names that the method has called. */
   readonly reached: Names = { step: new Set(), transaction: new Set() };
   /** The names that are running or have returned. */
   readonly used: Names = { step: new Set(), transaction: new Set() };
+  /** The transactions that the method has called, and that have not ended. */
+  readonly runningTransactions = new Set<string>();
   /** The steps whose request is running, each with the part that marks its request in the async context. */
   readonly requesting = new Map<string, { over: boolean }>();
   /** The steps that have thrown a refusal. */
@@ -45,8 +48,8 @@ export class Run {
   failedTransaction: Failure | undefined;
   /** The transactions that have failed, and that the method has not called again. */
   readonly failures = new Map<string, Failure>();
-  /** True if a transaction has thrown its stored error. */
-  hasReplayedError = false;
+  /** The transactions that have thrown a copy of their stored error. */
+  readonly replayedErrors = new Set<string>();
   /** True once two steps or transactions have run side by side. */
   hasBranches = false;
   /** The first table that was written outside all steps and transactions. */
@@ -70,6 +73,11 @@ export class Run {
     return this.failures.size > 0 || this.used.step.size < this.reached.step.size;
   }
 
+  /** True if a transaction has failed or a step was refused. What the method begins now may be a compensation. */
+  get mayBeCompensating(): boolean {
+    return this.failures.size > 0 || this.refused.size > 0;
+  }
+
   /** Calls `begin`, and follows the step or transaction until it has ended. */
   track<T>([kind, name]: Operation, begin: () => Promise<T>): Promise<T> {
     this.reached[kind].add(name);
@@ -78,18 +86,23 @@ export class Run {
     else {
       this.failedTransaction = undefined;
       this.failures.delete(name);
+      this.runningTransactions.add(name);
     }
     const result = begin();
     this.pending.add(result);
     this.#changed();
+    const end = (): void => {
+      this.pending.delete(result);
+      if (kind === 'transaction') this.runningTransactions.delete(name);
+    };
     result.then(
       () => {
-        this.pending.delete(result);
+        end();
         if (kind === 'step' && this.refusal?.step === name) this.refusal = undefined;
         this.#changed();
       },
       (error: unknown) => {
-        this.pending.delete(result);
+        end();
         this.used[kind].delete(name);
         if (kind === 'transaction') this.failures.set(name, (this.failedTransaction = { name, error }));
         if (this.refusal?.error !== error) this.refusal = undefined;

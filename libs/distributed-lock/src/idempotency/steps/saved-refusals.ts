@@ -1,4 +1,4 @@
-// Converts the error of a refused step to text, and back for a rerun.
+// Converts the error of a refused step or a failed transaction to text, and back for a rerun.
 
 import type { SavedError } from '../journal/saved-call.js';
 import type { ErrorClass } from '../options/step-options.js';
@@ -6,6 +6,8 @@ import { fromTypedJson, isReturnable, toTypedJson, type ResultClasses } from '..
 
 /** An error of an SDK may contain the whole response. Its codes and messages are short. */
 const MAX_PROPERTY_LENGTH = 1_000;
+/** A method may pass the message to a step, whose input must be the same in a rerun. */
+const MAX_MESSAGE_LENGTH = 10_000;
 
 /**
  * How close the error that a method gets is to the one that the provider's wrapper threw.
@@ -29,13 +31,12 @@ export class SavedRefusals {
   save(error: unknown): SavedError {
     const { classes } = this;
     const { constructor, message, name } = Object(error) as Partial<Error>;
-    const properties = Object.entries({
-      ...(error as object),
-      name,
-      message: typeof message === 'string' ? message.slice(0, MAX_PROPERTY_LENGTH / 2) : message,
-    })
+    const text = typeof message === 'string' ? message.slice(0, MAX_MESSAGE_LENGTH) : undefined;
+    // A property may repeat the message, as the response of Nest's exceptions does.
+    const maxLength = MAX_PROPERTY_LENGTH + JSON.stringify(text ?? '').length;
+    const properties = Object.entries({ ...(error as object), name, message: text ?? message })
       .filter(([, value]) => isReturnable(value, classes))
-      .filter(([, value]) => toTypedJson(value, { classes }).length <= MAX_PROPERTY_LENGTH);
+      .filter(([, value]) => toTypedJson(value, { classes }).length <= maxLength);
     const registered = Object.entries(classes).find(([, { type }]) => type === constructor)?.[0];
     const bases = this.listed.filter((type) => error instanceof type);
     const nearest = bases.find((type) => !bases.some((other) => other.prototype instanceof type));

@@ -20,9 +20,9 @@ import { AttemptTransactions } from './attempt-transactions.js';
 import { CallProgress } from './call-progress.js';
 import { CaughtErrors } from './caught-errors.js';
 import { enclosingSteps } from './enclosing-attempt.js';
-import { endingOf, mayKeepReservation, stateAfter } from './endings.js';
+import { type Ending, endingOf, mayKeepReservation, stateAfter } from './endings.js';
 import { PathCheck } from './path-check.js';
-import { type Failure, Run } from './run.js';
+import { Run } from './run.js';
 import { SavedValues } from './saved-values.js';
 import { Step } from './step.js';
 
@@ -32,8 +32,8 @@ interface Invocation {
   readonly operation: Operation;
   /** The steps in whose request it was called. */
   readonly enclosing: readonly string[];
-  /** The transactions that had failed. It may be their compensation. */
-  readonly failures: readonly Failure[];
+  /** The transactions that it may compensate for: those that had failed, and those that were running beside a failure. */
+  readonly follows: readonly string[];
 }
 
 export class Steps implements AttemptSteps {
@@ -80,8 +80,11 @@ export class Steps implements AttemptSteps {
     }
     const { refusal } = run;
     run.refusal = undefined; // If the attempt still fails, as by losing its lock, that is no decline.
+    if (run.failedTransaction && this.#errors.isHandled(run, run.failedTransaction.name))
+      run.failedTransaction = undefined;
     if (run.failedTransaction) this.#reviewErrors(run, run.failedTransaction.error);
     this.requireComplete();
+    this.#errors.requireNothingOwed(run);
     const findingAgain = this.#transactions.findCommitted(); // A write may have shown the entry of an earlier attempt.
     if (findingAgain) await findingAgain;
     this.#path.check(run);
@@ -93,7 +96,7 @@ export class Steps implements AttemptSteps {
     return value;
   }
 
-  /** Throws if a step has an unknown outcome, or if a transaction has failed and a step is done. */
+  /** Throws if a step has an unknown outcome, or if a step is done and the error of the last transaction is not handled. */
   requireComplete(): void {
     this.#requireKnownSteps('returned');
     const failed = this.#run?.failedTransaction;
@@ -141,7 +144,7 @@ export class Steps implements AttemptSteps {
         },
         beforeBegin: () => {
           this.#errors.forget(name);
-          this.#errors.note(run, invocation.failures, operation);
+          this.#errors.note(run, invocation.follows, operation);
         },
         work: (manager) => {
           this.#requireKnownOutcomes(run, name);
@@ -161,9 +164,9 @@ export class Steps implements AttemptSteps {
     const { progress } = this;
     progress.hasEnded = true;
     // Behind a decorator with a timeout, the method may still be running. If this fails, the call stays unfinished.
-    if (this.#run?.isOver && !progress.blockedBy)
-      await this.#noteEnding(this.#run, error).catch(() => undefined);
-    await progress.leave(error);
+    const run = this.#run?.isOver && !progress.blockedBy ? this.#run : undefined;
+    const ending = run && (await this.#noteEnding(run, error).catch(() => undefined));
+    await progress.leave(run && ending === 'step-missed' ? this.#errors.explain(run, error) : error);
     if (!progress.isUnfinished && this.#transactions.hasCommitted)
       this.#inBackground(() => this.#transactions.expireMarkers());
     return progress.errorFor(error);
@@ -185,7 +188,8 @@ export class Steps implements AttemptSteps {
     run.noteThrown(isUndone ? 'undone' : 'error');
     while (run.pending.size > 0) await Promise.allSettled(run.pending);
     // Each rerun would throw this again, so a slower branch would never get to its earlier work.
-    if (isUndone || run.refusal || run.hasReplayedError) await this.#path.untilCaughtUp(run);
+    if (isUndone || run.refusal || run.replayedErrors.size > 0) await this.#path.untilCaughtUp(run);
+    if (isUndone) await this.#errors.untilNothingOwed(run);
     while (run.pending.size > 0) await Promise.allSettled(run.pending);
     if (isUndone) this.#acceptUndone(run, error);
     else this.#reviewErrors(run, error);
@@ -197,7 +201,7 @@ export class Steps implements AttemptSteps {
     if (isCutShort === undefined && run.interrupted.size === 0) this.#errors.review(run, thrown);
   }
 
-  async #noteEnding(run: Run, error: unknown): Promise<void> {
+  async #noteEnding(run: Run, error: unknown): Promise<Ending['kind']> {
     const { journal } = this.progress;
     await this.#transactions.findCommitted();
     const failedRun = run.failedWith(error, {
@@ -210,6 +214,7 @@ export class Steps implements AttemptSteps {
       warn('REFUSAL_REPLACED', this.call.identity, error);
     journal.replace(stateAfter(journal, ending));
     this.isUndone = ending.kind === 'undone';
+    return ending.kind;
   }
 
   /** Throws if a step or a commit has an unknown outcome, because the method cannot have undone that. */
@@ -217,6 +222,7 @@ export class Steps implements AttemptSteps {
     this.#requireKnownSteps('threw UndoneError', cause);
     if (this.#transactions.inDoubt() !== undefined)
       throw unfinished(this.call, 'it threw UndoneError while a commit has an unknown outcome', cause);
+    this.#errors.requireNothingOwed(run);
     run.isUndone = true;
   }
 
@@ -238,9 +244,8 @@ export class Steps implements AttemptSteps {
     if (run.hasBranches && !journal.call?.hasBranches) journal.update({ hasBranches: true });
     for (const outer of enclosing)
       journal.setStep(outer, withInner(journal.steps.get(outer) as SavedStep, operation));
-    return run.track(operation, () =>
-      begin({ run, operation, enclosing, failures: [...run.failures.values()] }),
-    );
+    const follows = run.mayBeCompensating ? [...run.failures.keys(), ...run.runningTransactions] : [];
+    return run.track(operation, () => begin({ run, operation, enclosing, follows }));
   }
 
   #problemWith([kind, name]: Operation, work: unknown): string | undefined {
@@ -262,30 +267,40 @@ export class Steps implements AttemptSteps {
    * @throws the method has failed in another branch, or the run has passed over earlier work
    */
   #awaitTurn(invocation: Invocation): Promise<void> | undefined {
-    const { run, operation, enclosing, failures } = invocation;
+    const { run, operation, enclosing, follows } = invocation;
     // A concurrency limit starts the next branch when one fails. In the rerun, the failed branch would wait for the work of that
     // one, and keep its slot.
     const requireRunning = (): void => {
       if (run.isFailing && enclosing.length === 0) throw this.progress.branchFailed();
     };
     requireRunning();
-    // An uncaught error needs some microtasks to leave the method. It must not be stored as caught meanwhile.
     const waiting =
-      failures.length > 0
-        ? new Promise<void>((resolve) => nextTurn(resolve)).then(() =>
-            this.#path.beforeNew(run, operation, enclosing),
-          )
-        : this.#path.beforeNew(run, operation, enclosing);
+      follows.length > 0 ? this.#awaitErrors(invocation) : this.#path.beforeNew(run, operation, enclosing);
     return waiting?.then(requireRunning);
   }
 
-  #beforeFirstRequest({ run, operation, failures }: Invocation): void {
+  /**
+   * Before what may be a compensation: lets the open transactions end, so that their errors are stored with it. Otherwise a
+   * rerun would commit one of them after the refund.
+   */
+  async #awaitErrors({ run, operation, enclosing, follows }: Invocation): Promise<void> {
+    const hasOpenTransaction = follows.some((name) => run.runningTransactions.has(name));
+    // An uncaught error needs some microtasks to leave the method. It must not be stored as caught meanwhile.
+    const letErrorsLeave = (): Promise<void> => new Promise((resolve) => nextTurn(resolve));
+    await letErrorsLeave();
+    await this.#path.beforeNew(run, operation, enclosing);
+    if (!hasOpenTransaction) return;
+    await this.#transactions.untilIdle();
+    await letErrorsLeave();
+  }
+
+  #beforeFirstRequest({ run, operation, follows }: Invocation): void {
     this.#requireKnownOutcomes(run, operation[1]);
     this.#noteCaughtRefusals(run, operation);
     if (run.plainWrite !== undefined)
       warnOnce('WRITE_BEFORE_STEP', { label: this.call.identity.label, table: run.plainWrite });
     this.progress.begin();
-    this.#errors.note(run, failures, operation);
+    this.#errors.note(run, follows, operation);
   }
 
   /**
