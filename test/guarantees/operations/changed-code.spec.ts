@@ -1,7 +1,7 @@
-import { oneCall } from '../steps/one-call.js';
+import { timedCall } from '../steps/timed-call.js';
 
 it('offers only what helps after a change of the code, also for a method without recover', async () => {
-  const { run, charge, service, key, provider, reasons } = oneCall({ strict: '0.6' });
+  const { run, charge, service, key, provider, reasons } = timedCall({ strict: '0.6' });
   await run((attempt) => charge(attempt).then(() => Promise.reject(new Error('the ledger is closed'))));
   await run((attempt) => charge(attempt, 'visa', 'renamed'));
   const [call] = await service.inspector.find({ key });
