@@ -91,7 +91,8 @@ describe('a route with onlyDelegates and a busy lock', () => {
     expect(await post()).toBe(409);
     await release();
     expect(await post()).toBe(409);
-    expect(log).toEqual(hasCause ? [expect.stringMatching(/^\[ERROR_STORED\].*busy.*propagate/)] : []);
+    const warning = expect.stringMatching(/^\[ERROR_STORED\].*busy.*propagate/);
+    expect(log).toEqual(hasCause ? [warning] : []);
   });
 });
 
