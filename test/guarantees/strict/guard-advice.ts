@@ -12,7 +12,6 @@ import {
   type Repository,
 } from 'typeorm';
 
-import { bindLocks } from '../../../libs/distributed-lock/src/nest/methods/app-services.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { type Owner, Owners } from '../../support/owners.js';
 import { apart } from './contention.js';
@@ -84,10 +83,9 @@ export async function addFee({ id, load, race, dataSource }: Scene, manager = da
   await manager.update(Bill, id, { due: due + 5 });
 }
 
-/** Gives the program's locks to an object with `@Locked` methods, as Nest would. */
+/** Gives the program's locks to an object with `@Locked` methods, through the property that Nest injects. */
 export function withLocks<T extends object>(service: T, { locks }: Scene): T {
-  bindLocks(service, locks, 'the service');
-  return service;
+  return Object.assign(service, { [Symbol.for('nestjs-distributed-lock/locks')]: locks });
 }
 
 /** Starts each task from the end of the previous one, as p-queue does. */
