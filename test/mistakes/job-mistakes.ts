@@ -1,10 +1,8 @@
-import type { PlantedMistake } from './mistakes.js';
-
 const JOBS = { spec: 'test/nest/job-history.spec.ts', on: 'sqlite' };
 const HISTORY = { ...JOBS, file: 'core/scheduling/tick-history.ts' };
 
 /** Each removes one part of the proof that a tick was missed, or may be repeated. */
-export const JOB_MISTAKES: readonly PlantedMistake[] = [
+export const JOB_MISTAKES = [
   {
     name: 'a tick that nobody expected counts as missed',
     ...HISTORY,

@@ -136,9 +136,7 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 
             for (const index of up) {
               const isRepeatable = state === 'failed';
               const result = await replicas[index]!.do('repeat', tickMs, tickMs + 3 * HOUR).catch(String);
-              expect(result).toEqual(
-                isRepeatable ? undefined : expect.stringContaining('Only a failed or missed'),
-              );
+              expect(result ?? 'repeated').toMatch(isRepeatable ? /^repeated$/ : /Only a failed or missed/);
               if (!isRepeatable) continue;
               expected.push(iso(tickMs));
               state = 'done';
