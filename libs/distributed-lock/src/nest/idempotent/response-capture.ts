@@ -131,12 +131,10 @@ function capturedResponse(
   sent: Buffer,
   maxBytes: number,
 ): CapturedResponse {
-  const decode = response.raw && DECODERS[String(headers['Content-Encoding'])];
+  const { 'Content-Encoding': encoding, ...others } = headers;
+  const decode = response.raw && DECODERS[String(encoding)];
   try {
-    if (decode) {
-      const { 'Content-Encoding': _, ...others } = headers;
-      return { status, headers: others, body: textOf(decode(sent, { maxOutputLength: maxBytes })) };
-    }
+    if (decode) return { status, headers: others, body: textOf(decode(sent, { maxOutputLength: maxBytes })) };
   } catch {
     // The body is not compressed, although its header says so, e.g. in a response to HEAD. It is stored as it is.
   }
