@@ -13,10 +13,8 @@ import {
   CreateDateColumn,
   type DataSource,
   Entity,
-  Equal,
   In,
   JoinTable,
-  LessThan,
   ManyToMany,
   Not,
   PrimaryColumn,
@@ -275,52 +273,23 @@ describeOnDatabases(
       });
     });
 
-    describe.each([
-      ['Not()', { note: Not('void') }],
-      ['LessThan()', { note: LessThan('z') }],
-      ['In()', { note: In(['', 'other']) }],
-      ['!=', "note != 'void'"],
-      ['<>', "note <> 'void'"],
-      ['IS NOT NULL', 'note IS NOT NULL'],
-    ])('with %s on the written column in its criteria', (_, condition) => {
-      async function appendAfter(change: Partial<Purchase>, strict: StrictVersion) {
-        const { id, purchases, locked, load, other, stored } = await shop({}, strict);
-        const note = `${(await load()).note}+`;
-        await other(() => purchases.update(id, change));
-        const append = () =>
-          typeof condition === 'string'
-            ? purchases
-                .createQueryBuilder()
-                .update()
-                .set({ note })
-                .where({ id })
-                .andWhere(condition)
-                .execute()
-            : purchases.update({ id, ...condition }, { note });
-        return [await outcomeOf(locked(append)), (await stored())?.note];
-      }
-
-      it('is rejected if that column has changed and still matches', async () => {
-        expect(await appendAfter({ note: 'other' }, '0.7')).toEqual(['UNFENCED_WRITE', 'other']);
-      });
-
-      it.each(['0.6', '0.7'] as const)('passes under %s if another column has changed', async (strict) => {
-        expect(await appendAfter({ status: 'PAID' }, strict)).toEqual(['written', '+']);
-      });
-    });
-
     it.each([
-      ['Equal()', Equal('OPEN')],
+      ['In()', In(['OPEN', 'OVERDUE'])],
       ['Not()', Not('PAID')],
-    ])('writes nothing if a change has made %s in its criteria false', async (_, status) => {
-      const { id, purchases, locked, load, other } = await shop();
-      await load();
-      await other(() => purchases.update(id, { status: 'PAID' }));
-
-      expect(await locked(() => purchases.update({ id, status }, { status: 'VOID' }))).toMatchObject({
-        affected: 0,
-      });
-    });
+    ])(
+      'passes a transition with %s on a status that has changed, and skips a paid row',
+      async (_, status) => {
+        const outcomes = [];
+        for (const changed of ['OVERDUE', 'PAID']) {
+          const { id, purchases, locked, load, other, stored } = await shop();
+          await load();
+          await other(() => purchases.update(id, { status: changed }));
+          await locked(() => purchases.update({ id, status }, { status: 'VOID' }));
+          outcomes.push((await stored())?.status);
+        }
+        expect(outcomes).toEqual(['VOID', 'PAID']);
+      },
+    );
 
     it('passes with related rows that the early read has not loaded', async () => {
       const { id, purchases, locked, load } = await shop();

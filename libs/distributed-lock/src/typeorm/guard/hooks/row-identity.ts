@@ -77,16 +77,13 @@ export function rowsNamedBy(
 
 /** One condition of a conjunction: its column, its operator unless that is a lower bound, and its parameter if it has only one. */
 const CONDITION =
-  /\b(?:WHERE|AND)[\s(]+(?:["`]?\w+["`]?\.)?["`]?(\w+)["`]?\s*(=|<|!=|(?:NOT\s+)?IN\b|IS\s+NOT\b|IS\b)\s*(?:\(?\s*:(\w+)\b(?!\s*,))?/gi;
+  /\b(?:WHERE|AND)[\s(]+(?:["`]?\w+["`]?\.)?["`]?(\w+)["`]?\s*(=|<|!=|(?:NOT\s+)?IN\b|IS\b)\s*(?:\(?\s*:(\w+)\b(?!\s*,))?/gi;
 const NO_CONJUNCTION = /\b(?:OR\b|SELECT\b|NOT\s*\()/i;
-
-/** In the result of {@link criteriaInSql}: a condition that several values of the column satisfy, such as `<> 0`. */
-export const SEVERAL_VALUES = Symbol('several values');
 
 /**
  * For a statement of which {@link rowsNamedBy} finds no rows, as after `andWhere()`: the criteria that its SQL shows, if they
- * include the primary key. Any other column has the value `true` if it is tested for equality, or else {@link SEVERAL_VALUES}.
- * A pattern on SQL is no proof, so it may only find a row to compare.
+ * include the primary key. Any other compared column has the value `true`. A pattern on SQL is no proof, so it may only find a
+ * row to compare.
  */
 export function criteriaInSql(
   { metadata }: HasMetadata,
@@ -98,8 +95,7 @@ export function criteriaInSql(
   for (const [, name, operator = '', parameter = ''] of where.matchAll(CONDITION)) {
     const column = metadata.columns.find((one) => one.propertyPath === name || one.databaseName === name);
     const value = /^(?:=|IN)$/i.test(operator) ? builder.expressionMap.parameters[parameter] : undefined;
-    const isEquality = /^(?:=|IS)$/i.test(operator) || (column && columnValue(column, criteria) === true);
-    column?.setEntityValue(criteria, column.isPrimary ? value : isEquality || SEVERAL_VALUES);
+    column?.setEntityValue(criteria, column.isPrimary ? value : true);
   }
   return primaryKeyOf({ metadata }, criteria) && criteria;
 }

@@ -10,7 +10,7 @@ import type { RowReads, RowSnapshot } from '../calls/request-reads.js';
 import { currentWriteCall } from '../calls/write-call.js';
 import type { AttemptedWrite, Violations } from '../policy/violations.js';
 import { changedColumns } from './changed-columns.js';
-import { type Comparisons, type Exposure, hasColumn, type WrittenValues } from './stale-values.js';
+import { type Exposure, hasColumn, type WrittenValues } from './stale-values.js';
 
 /** The option `readBeforeLock`, or the strict set whose default applies. */
 export type EarlyReadRule = 'warn' | 'refuse' | StrictVersion;
@@ -26,17 +26,14 @@ export interface RuleParameters {
   readonly reads: 'latest' | 'every';
   /** Which unprotected writes are also rejected after the change of a column that they do not set. See {@link WriteDetails.isIndirect}. */
   readonly anyColumn: 'none' | 'direct' | 'all';
-  readonly comparisons: Comparisons;
 }
 
-const EARLIER_RULE = { reads: 'every', comparisons: 'all but lower bounds' } as const;
-
 export const RULE_PARAMETERS: Readonly<Record<EarlyReadRule, RuleParameters>> = {
-  warn: { ...EARLIER_RULE, comparesFirst: false, anyColumn: 'none' },
-  refuse: { ...EARLIER_RULE, comparesFirst: false, anyColumn: 'none' },
-  '0.5': { ...EARLIER_RULE, comparesFirst: true, anyColumn: 'direct' },
-  '0.6': { ...EARLIER_RULE, comparesFirst: true, anyColumn: 'all' },
-  '0.7': { reads: 'latest', comparisons: 'equality', comparesFirst: true, anyColumn: 'none' },
+  warn: { comparesFirst: false, reads: 'every', anyColumn: 'none' },
+  refuse: { comparesFirst: false, reads: 'every', anyColumn: 'none' },
+  '0.5': { comparesFirst: true, reads: 'every', anyColumn: 'direct' },
+  '0.6': { comparesFirst: true, reads: 'every', anyColumn: 'all' },
+  '0.7': { comparesFirst: true, reads: 'latest', anyColumn: 'none' },
 };
 
 /** What the caller knows of a write, besides its values and criteria. */

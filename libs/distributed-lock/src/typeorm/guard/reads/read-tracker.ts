@@ -80,7 +80,7 @@ export class ReadTracker {
     private readonly fence: DataSourceFence,
     private readonly violations: Violations,
     private readonly transactions: Transactions,
-    private readonly rule: EarlyReadRule,
+    rule: EarlyReadRule,
   ) {
     this.#earlyReads = new EarlyReads(violations, rule);
     this.comparesEarlyReads = RULE_PARAMETERS[rule].comparesFirst;
@@ -282,7 +282,7 @@ export class ReadTracker {
         write,
         leases,
         values,
-        written: new WrittenValues(write.entity, values, criteria, RULE_PARAMETERS[this.rule].comparisons),
+        written: new WrittenValues(write.entity, values, criteria),
         reads,
         early: others,
         rereads: fresh.map((read) => read.values),

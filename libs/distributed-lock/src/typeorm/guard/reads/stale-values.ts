@@ -5,17 +5,12 @@ import { isDeepStrictEqual } from 'node:util';
 
 import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
 import type { RowSnapshot } from '../calls/request-reads.js';
-import { columnValue, operatorOf, SEVERAL_VALUES } from '../hooks/row-identity.js';
+import { columnValue, operatorOf } from '../hooks/row-identity.js';
 
 /** One old value may reappear by coincidence, as when a status is set back. */
 const VALUES_THAT_SHOW_A_COPY = 2;
 /** These operators protect nothing: `balance >= amount` still matches after a concurrent change. */
 const LOWER_BOUND = /^(?:moreThan|between)/;
-/** Only these operators stop matching after every change. `Not(0)` and `In([…])` match several values. */
-const EQUALITY = /^(?:equal|isNull)$/;
-
-/** Which conditions in the criteria protect their column from a stale write. */
-export type Comparisons = 'equality' | 'all but lower bounds';
 
 /** In the order of the entity's columns. Undefined for a column that was not loaded. */
 type RowValues = RowSnapshot['values'];
@@ -51,7 +46,7 @@ export class WrittenValues {
   /** Comparing the update date makes a stale write unlikely. It is no proof, because two writes can have the same date. */
   readonly #comparesUpdateDate: boolean;
 
-  constructor(entity: FencedEntity, values: object, criteria: object, comparisons: Comparisons) {
+  constructor(entity: FencedEntity, values: object, criteria: object) {
     const { columns, versionColumn, updateDateColumn } = entity.metadata;
     const versions = [versionColumn, updateDateColumn].filter((column) => column !== undefined);
     const written = columns.flatMap((column, index) => {
@@ -59,8 +54,10 @@ export class WrittenValues {
       const value = columnValue(column, values);
       return value !== undefined || versions.includes(column) ? { column, index, value } : [];
     });
-    const isCompared = (column: ColumnMetadata): boolean =>
-      protects(columnValue(column, criteria), comparisons);
+    const isCompared = (column: ColumnMetadata): boolean => {
+      const value = columnValue(column, criteria);
+      return value !== undefined && !LOWER_BOUND.test(operatorOf(value) ?? '');
+    };
     this.columns = written.map(({ index }) => index);
     // A function is SQL, which the database evaluates on the current row.
     this.#given = written.filter(({ value }) => value !== undefined && typeof value !== 'function');
@@ -119,13 +116,6 @@ export class WrittenValues {
       (isCopy || isUnprotected || (mayUseRead && repeats > 0) || this.reverts(read, rereads));
     return { columns: exposed.map(({ index }) => index), isCopy, mayUseRead, isUnprotected, isSuspect };
   }
-}
-
-/** @param condition what the criteria give for one column: a value, a find operator, or undefined */
-function protects(condition: unknown, comparisons: Comparisons): boolean {
-  const operator = operatorOf(condition);
-  if (operator) return comparisons === 'equality' ? EQUALITY.test(operator) : !LOWER_BOUND.test(operator);
-  return condition !== undefined && (condition !== SEVERAL_VALUES || comparisons !== 'equality');
 }
 
 /** True if one of these reads has loaded the column. */
