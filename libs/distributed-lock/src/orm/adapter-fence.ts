@@ -48,13 +48,13 @@ interface AdapterFenceOptions {
 export interface Owners {
   readonly owners: readonly PinOwner[];
   /**
-   * The owners from enclosing calls, which may not await this call. Their loss fails the transaction, but their release
-   * does not.
+   * The locks of enclosing calls, which might not await this call. The transaction fails if one of them is lost, but
+   * not if it is released normally.
    */
   readonly outer?: readonly PinOwner[];
   /**
-   * Set if the transaction needs no lock: the locks in its async context. It retains those among `owners` until its end,
-   * and does not begin if any of them was lost.
+   * Set only for a transaction that needs no lock: the locks in its async context. The transaction does not begin if
+   * any of them was lost, and keeps those that are also in `owners` held until it ends.
    */
   readonly inherited?: readonly Lease[];
 }
@@ -94,7 +94,10 @@ export class AdapterFence extends DatabaseFence {
     this.#limits = limits;
   }
 
-  /** The locks and received tokens of the current call. The innermost lock counts even if it was released, so that late work fails. */
+  /**
+   * The locks and received tokens of the current call. The innermost lock is included even if it was released, so that
+   * work that outlives its lock fails.
+   */
   ownersInContext(): Owners {
     const all = contextLeases();
     const innermost = lockedWith(all[0]);
@@ -108,7 +111,10 @@ export class AdapterFence extends DatabaseFence {
     };
   }
 
-  /** For a transaction that needs no lock, such as that of an event listener. A lock whose call has ended normally does not fence it. */
+  /**
+   * The owners for a transaction that needs no lock, such as an event listener's. A lock whose call has ended normally
+   * is left out.
+   */
   inheritedOwners(): Owners {
     const inherited = contextLeases().filter((lease) => this.concerns(lease));
     const held = inherited.filter(
@@ -145,7 +151,11 @@ export class AdapterFence extends DatabaseFence {
     });
   }
 
-  /** @throws {FencedOutError} there is a newer owner, and the transaction still needs this one */
+  /**
+   * Checks the owner's token in this transaction, and locks its fence row until the transaction ends.
+   *
+   * @throws {FencedOutError} the key has a newer owner, and the transaction still needs this lock
+   */
   async pin(session: SqlSession, owner: PinOwner, isNeeded = (): boolean => true): Promise<void> {
     const rejection = await this.tryPin(session, owner);
     if (!rejection || !isNeeded()) return;

@@ -46,7 +46,9 @@ export interface FailedAttempt {
 const MIN_ATTEMPT_TIMEOUT_MS = 250;
 /** The timeout of the only attempt when `waitMs` is 0. */
 const SINGLE_ATTEMPT_TIMEOUT_MS = 1_000;
-/** The longest timeout. After it, a new attempt, perhaps on a new connection, is more likely to succeed. */
+/**
+ * The longest timeout of one attempt. By then a new attempt, perhaps on a new connection, is more likely to succeed.
+ */
 const MAX_ATTEMPT_TIMEOUT_MS = 2_000;
 /** The share of `ttlMs` and `maxHoldMs` by which a fence may delay the work. */
 const RAISE_DELAY_SHARE = 0.01;
@@ -84,7 +86,10 @@ export class AcquirePolicy {
     return Math.min(budgetMs, ttlMs / 2, MAX_ATTEMPT_TIMEOUT_MS);
   }
 
-  /** The longest delay of a fence raise that the call's timing allows. Half of the remaining `waitMs` is left for the raise itself. */
+  /**
+   * How long a fence may delay recording the new token, to batch it with others. Half of the remaining `waitMs` is left
+   * for the statement itself.
+   */
   get raiseDelayMs(): number {
     const { ttlMs, maxHoldMs } = this.request.timing;
     return Math.min(this.remainingMs / 2, Math.min(ttlMs, maxHoldMs) * RAISE_DELAY_SHARE);
@@ -107,7 +112,7 @@ export class AcquirePolicy {
   /**
    * The final error if `waitMs` has passed and the key is still busy.
    *
-   * @param flags those with which the command line finds the store
+   * @param flags the CLI flags that select this store, for the command that the error suggests
    */
   timedOut(last: Busy, holder: LockHolder | null, flags: CommandFlags): LockTimeoutError {
     const { key, store, permits, timing } = this.request;
@@ -141,7 +146,7 @@ export class AcquirePolicy {
 
   get #waited(): string {
     const waited = `${Math.round(this.waitedMs)} ms`;
-    // A caller that queued behind another of its process has sent nothing itself.
+    // The count is omitted if it is 0 or 1. A caller that only queued behind another local caller has made no attempt.
     return this.tries > 1 ? `${waited} (${this.tries} tries)` : waited;
   }
 }
@@ -161,15 +166,18 @@ const POLLS: BackoffPolicy = { firstMs: 8, maxMs: LONGEST_PAUSE_MS };
 const SHORTEST_PAUSE_MS = 4;
 /** The poll interval while release notifications work. It bounds the delay if one is lost. */
 const WATCHED_PAUSE_MS = 2_000;
-/** The same for a wait without a time limit, such as a leader candidate's, which may last for months. */
+/**
+ * The poll interval, while release notifications work, of a wait without a time limit. A leader candidate may wait for
+ * months.
+ */
 const STANDBY_PAUSE_MS = 10_000;
 
 /** How a caller in a wait queue polls. */
 export interface Polling {
   readonly intervalMs: number;
   /**
-   * False while the key is free and it is another replica's turn. No notification would report that it has missed its
-   * turn.
+   * False while the key is free and another replica is first in the queue. The caller must then poll: no notification
+   * is sent if that replica fails to take the key.
    */
   readonly awaitsRelease: boolean;
 }

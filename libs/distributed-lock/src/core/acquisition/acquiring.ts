@@ -56,8 +56,8 @@ import { RESUMABLE } from './retained-locks.js';
 import { WaitQueues } from './wait-queue.js';
 
 /**
- * The {@link EventLoopPacer} queue for callers whose wait for a turn has ended. Other queues are named by key, and no
- * key is empty.
+ * The name of the {@link EventLoopPacer} queue for callers that have finished waiting for their local turn. The other
+ * queues are named after lock keys, which are never empty.
  */
 const WAIT_ENDED = '';
 
@@ -228,10 +228,11 @@ export class StoreLocks {
   }
 
   /**
-   * Sends the first attempt of a call that is about to start, through `command`, to save a round trip. The next
-   * {@link acquire} of the key inherits it. Does nothing if this process already uses the key, or expects a wait queue.
+   * Sends the first acquire attempt of an upcoming call as part of another store command, to save a round trip. The
+   * next {@link acquire} of the key uses the response. Does nothing if this process already uses the key, or expects a
+   * wait queue.
    *
-   * @returns a function that releases the grant if no call has inherited it
+   * @returns a function that releases the grant if no call has used it
    */
   acquireAhead(request: LockRequest, timeoutMs: number, command: AcquireCommand): (() => void) | undefined {
     const used = this.#keys.get(request.qualifiedKey);
@@ -285,8 +286,8 @@ export class StoreLocks {
   }
 
   /**
-   * How long a fence may delay its raise to share a statement. It is 0 if the delay could hold up other calls: the key
-   * is contended, or the caller has other locks or an open transaction.
+   * How long a fence may delay recording the new token, to batch it with others. 0 if the delay could hold up other
+   * calls: the key is contended, or the caller has other locks or an open transaction.
    */
   #raiseDelayMs(policy: AcquirePolicy, key: LocalKey): number {
     const isContended = policy.hasWaited || key.waiters > 0;
@@ -444,8 +445,8 @@ export class StoreLocks {
   }
 
   /**
-   * The holder of a permit blocks no other caller. It is tracked under its owner id, so the next caller can request
-   * another permit.
+   * Creates a separate local entry, under the owner id, for the holder of a semaphore permit. The semaphore's own key
+   * thus stays free for the next caller to request another permit.
    */
   #keyForPermit({ ownerId, permits }: LockClaim): LocalKey {
     const place = this.#newKey(ownerId, permits);

@@ -47,7 +47,10 @@ export interface Fence {
   beforeClaim?(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: LockClaim): void;
   /** For health checks: rejects if {@link raise} would fail now. It must change no token. */
   probe?(timeoutMs: number): Promise<void>;
-  /** @internal One-time setup before the first {@link raise}, whose timeout is too short for it. Returns undefined once it is done. */
+  /**
+   * @internal One-time setup, such as checking the table, that would not fit into the timeout of the first {@link
+   * raise}. Returns undefined once the setup is done.
+   */
   prepare?(lease: Lease): Promise<void> | undefined;
   /**
    * @internal Delays {@link raise} within the limit, so that it can share a statement with other raises. Returns undefined
@@ -66,7 +69,10 @@ export interface Fence {
    * raised.
    */
   concerns?(lease: Lease): boolean;
-  /** What it protects under this lock, such as `Invoice`. Shown to operators before a forced release. */
+  /**
+   * The names of the data that this fence protects under the lock, such as `Invoice`. Shown to operators before a
+   * forced release.
+   */
   guards?(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[];
   /**
    * Checks a received token. Resolves if it is the highest one of its key, and stores it if it is higher than before.
@@ -96,7 +102,10 @@ export interface Fence {
   resetForTest?(): Promise<void>;
   /** @internal For `LockTesting`: lets `work` write without locks. */
   runUnguarded?(work: () => unknown): unknown;
-  /** @internal In observing mode, this names the entities in place of {@link guards}. */
+  /**
+   * @internal The entities whose writes under this lock are only observed, not rejected. Replaces {@link guards} in
+   * observing mode.
+   */
   observes?(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[];
   /** @internal For programs of 0.3. See {@link TransactionTracker.outerTransactions}. */
   outerTransactions?(): readonly OuterTransaction[];
@@ -140,7 +149,9 @@ export class Fences {
   readonly ambient = new AmbientTransactions();
   /** @internal */
   readonly transactions = new TransactionTrackers();
-  /** @internal Each may reject a lock key by throwing, before anything is sent. */
+  /**
+   * @internal Validators that run on each lock key before anything is sent to the store. They reject a key by throwing.
+   */
   readonly keyChecks = new Set<(key: string) => void>();
   readonly #fences = new Map<Fence, ConcurrencyLimit>();
 
@@ -216,7 +227,10 @@ export class Fences {
     return this.ambient.watchRecord(key, this.transactions.runIdempotent(key, work));
   }
 
-  /** The transactions that were open before the current idempotent call, and in which it has written, as one. */
+  /**
+   * The transactions that were open before the current idempotent call and in which it has written, combined into one
+   * object.
+   */
   outerTransaction(): OuterTransaction | undefined {
     return this.transactions.outerTransaction();
   }
@@ -256,9 +270,9 @@ export class Fences {
   }
 
   /**
-   * For a fence that is raised only when its database is first used under the lock.
+   * Raises a fence lazily, before the first statement that its database gets under the lock.
    *
-   * @throws {StoreUnavailableError} it failed or timed out, so the statement that waits for it must not be sent
+   * @throws {StoreUnavailableError} the raise failed or timed out, so that statement must not be sent
    */
   async raiseAtUse(fence: Fence, lease: Lease, raise: (timeoutMs: number) => Promise<void>): Promise<void> {
     await this.#raiseInTurn(fence, lease, raise, []).catch((cause: unknown) => {
@@ -272,7 +286,11 @@ export class Fences {
       await this.#checkToken(token, async () => fence.accept?.(token, ACCEPT_TIMEOUT_MS));
   }
 
-  /** For a forced release. False when a transaction of the holder blocks a fence. @throws as {@link accept} */
+  /**
+   * Raises all fences for a forced release. Returns false if an open transaction of the holder blocks a fence.
+   *
+   * @throws as {@link accept}
+   */
   async evict(token: TokenCheck): Promise<boolean> {
     let isFenced = true;
     for (const fence of this.#fences.keys()) {
@@ -324,7 +342,9 @@ export class Fences {
   }
 }
 
-/** The tracker of an application's own fence, which delegates to the members that it has. */
+/**
+ * Builds the transaction tracker for an application's own fence, from the optional methods that the fence implements.
+ */
 function trackerOfMembers(fence: Fence): TransactionTracker {
   return {
     runIdempotent: (key, work) => (fence.barOpenTransactions ? fence.barOpenTransactions(key, work) : work()),

@@ -51,7 +51,7 @@ export interface RecentActivity {
   readonly repeats: RecentSums;
   /** Milliseconds that calls have waited in the last 15 minutes, by key. */
   readonly waits: RecentSums;
-  /** Lock timeouts of the last minutes: by {@link grantName} of the holder. */
+  /** The number of recent lock timeouts, by the {@link grantName} of the holder that caused them. */
   readonly timeouts: RecentSums;
   /** Unguarded writes that were allowed in the last day, by entity. */
   readonly unguarded: RecentSums;
@@ -59,13 +59,16 @@ export interface RecentActivity {
   readonly violations?: RecentSums;
   /** When a loss of the idempotency records was last detected, if that was in the last day. Older replicas do not report it. */
   readonly recordsLostAgoMs?: number;
-  /** Retries of the last minutes that found their record running or abandoned, by {@link recordName}. Absent if there is none, as are the next three. */
+  /**
+   * Recent retries that found their idempotency record running or abandoned, by {@link recordName}. This field and the
+   * next three are absent when empty.
+   */
   readonly failedRetries?: RecentSums;
   /** Takeovers of records in the last day, by label. */
   readonly takeovers?: RecentSums;
   /** The latest unknown outcomes of the last day, newest first. */
   readonly unknownOutcomes?: readonly UnknownOutcome[];
-  /** The latest changes of operators in the last day, newest first. */
+  /** The latest changes that operators made to idempotent calls in the last day, newest first. */
   readonly settled?: readonly SettledCall[];
 }
 
@@ -76,7 +79,10 @@ export function grantName({ key, token }: { readonly key: string; readonly token
 
 const DAY_MS = 86_400_000;
 const WAITS_MS = 900_000;
-/** Readers keep timeouts for {@link WAITS_MS}, so a caller that retries every few minutes stays visible. */
+/**
+ * How long a process counts a lock timeout. Readers of its report keep the count for {@link WAITS_MS}, so a caller that
+ * retries every few minutes stays visible.
+ */
 const TIMEOUTS_MS = 600_000;
 /** The maximum length of each list in one process's report. */
 export const MAX_REPORTED = 5;
@@ -88,7 +94,7 @@ const MAX_SHOWN = 50;
 const MAX_REASON_LENGTH = 200;
 /** Shorter waits are not worth a report. */
 const SHORTEST_WAIT_MS = 50;
-/** Shorter holds are not reported. */
+/** A lock timeout is not reported if the holder has had the lock for less than this. */
 const SHORTEST_HOLD_MS = 1_000;
 
 /** The recent activity of this process in one store. */
@@ -159,7 +165,10 @@ export class ActivityLog {
     }
   }
 
-  /** Standbys wait for each tick by design, so that is not contention. */
+  /**
+   * Records a wait for a lock. Ticks of scheduled jobs are left out: standby replicas wait for them by design, which is
+   * not contention.
+   */
   noteWait(key: string, waitedMs: number): void {
     if (waitedMs >= SHORTEST_WAIT_MS && !isTick(key)) this.#count(this.#waits, key, waitedMs);
   }

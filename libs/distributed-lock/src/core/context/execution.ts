@@ -44,7 +44,10 @@ export class Execution {
   scheduledRun: ScheduledRun | undefined;
   /** The record of the innermost idempotent call that this work is part of. */
   recordId: string | undefined;
-  /** True if a write of this work may have been committed without a response, or its work may still run. See `markOutcomeUnknown()`. */
+  /**
+   * True if this work may have had an effect despite failing: a write got no response and may have committed, or a part
+   * of the work may still be running. See `markOutcomeUnknown()`.
+   */
   hasUnknownEffect = false;
   readonly #ownsJob: boolean;
   #running = 0;
@@ -55,8 +58,10 @@ export class Execution {
 
   /**
    * @param graceOver aborts when a shutdown stops waiting for this work
-   * @param release ends what this work holds, when it is terminated
-   * @param lease given if this work holds a lock or a record of its own
+   *
+   * @param release frees the lock or record of this work when the work is terminated
+   *
+   * @param lease given if this work holds a lock or an idempotency record of its own
    */
   constructor(
     readonly graceOver: AbortSignal,
@@ -73,9 +78,9 @@ export class Execution {
   }
 
   /**
-   * Delays an inherited termination until this call has run for one TTL. A younger call is not the one that hangs, and
-   * behind a queue it may belong to another caller. Terminating it would let a retry run concurrently with a healthy
-   * payment.
+   * Postpones a termination from the parent until this call has run for one TTL. A call that started more recently is
+   * not what hangs, and if an in-process queue started it, it may belong to another caller. Terminating it would let a
+   * retry run concurrently with a healthy payment.
    */
   #afterFirstTtl({ clock, ttlMs }: OwnLease): TerminationListener {
     const untilMs = clock.monotonicMs() + ttlMs;
@@ -150,17 +155,23 @@ export class Execution {
     for (const listener of listeners) listener(error);
   }
 
-  /** Called when the work makes a nested call. Returns a function to call with the error of that call, if the work needs it. */
+  /**
+   * A hook for subclasses, called when the work makes a nested locked or idempotent call. It may return a callback,
+   * which gets the error if that call fails.
+   */
   beginNestedCall(): ((error: unknown) => void) | undefined {
     return undefined;
   }
 
   /** Called when a locked or idempotent call begins in the async context of this work, after the work has ended. */
   noteLateCall(): void {
-    // Only the body of an idempotent call reports it.
+    // Overridden by the body of an idempotent call, which warns of late calls.
   }
 
-  /** For work that runs many unrelated jobs, as a leader does. Each call in it is then a job of its own. */
+  /**
+   * Makes each nested call a {@link Job} of its own. For long-lived work that runs many unrelated jobs, as a leader
+   * does.
+   */
   separateJobs(): void {
     this.job.end();
   }
@@ -174,7 +185,10 @@ export class Execution {
   }
 }
 
-/** The innermost execution that has not ended. One that was cut short still counts, so that its code is not admitted as new work. */
+/**
+ * The innermost execution that has not ended. An execution that outlasted a shutdown's grace period still counts, so
+ * that its remaining code is not admitted as new work.
+ */
 export function currentExecution(): Execution | undefined {
   for (let frame = contextChain.current; frame; frame = frame.outer) {
     const { execution } = frame.part as ContextPart;
@@ -184,8 +198,8 @@ export function currentExecution(): Execution | undefined {
 }
 
 /**
- * Tells the enclosing work that a locked or idempotent call begins. Returns a function to call with the error of that
- * call, if the work needs it.
+ * Notifies the enclosing execution that a locked or idempotent call begins. May return a callback, to be called with
+ * the error if that call fails.
  */
 export function beginCall(): ((error: unknown) => void) | undefined {
   const current = currentExecution();

@@ -1,7 +1,10 @@
 // Marks where a job begins and ends: a message of a queue, or the outermost locked, idempotent or scheduled call.
 // `Lifecycle` and `Execution` create the jobs, and the TypeORM guard remembers the reads of each.
 
-/** Work that has no request, but a beginning and an end. */
+/**
+ * A unit of work outside a request, such as a queue message or a scheduled run. State that is kept per job is dropped
+ * when it ends.
+ */
 export class Job {
   #over = false;
   #key: object | undefined;

@@ -9,14 +9,20 @@ import { currentExecution, Execution } from './execution.js';
 import { Job } from './job.js';
 import { callingRequest, currentRequest, type RequestScope } from './request-scope.js';
 
-/** How long a rejection is delayed after a drain, so that a consumer is closed before it has failed its next job. */
+/**
+ * How long a `SHUTTING_DOWN` rejection is delayed after the drain, so that a queue consumer is closed before it can
+ * fail its next job.
+ */
 const REJECTION_DELAY_MS = 1_000;
-/** Limits the delay of a rejected call. Running work may be waiting for that call, and would hold up the drain. */
+/**
+ * The longest that a call waits for the drain to end before it is rejected. Running work may be awaiting that call, and
+ * would hold up the drain.
+ */
 const MAX_WAIT_FOR_DRAIN_MS = 4_000;
 
 /** A job that a queue's worker has fetched. */
 interface FetchedJob {
-  /** Never true: a shutdown also admits the calls that the job has not awaited. */
+  /** Always false, so that a shutdown also admits calls that the job started without awaiting them. */
   readonly over: false;
   readonly job: Job;
   readonly lifecycle: Lifecycle;
@@ -30,7 +36,7 @@ export function currentJob(): Job | undefined {
   return fetched?.over === false ? fetched : currentExecution()?.job;
 }
 
-/** The work that one drain waits for. */
+/** The state of one cycle of admitting work and then draining it. `resume()` starts a new cycle. */
 class Period {
   readonly closing = new AbortController();
   readonly halfOver = new AbortController();
@@ -49,7 +55,10 @@ class Period {
   };
 }
 
-/** Shared by the locks, idempotent calls, scheduled runs and leaders of one application. */
+/**
+ * Tracks running work and drains it at shutdown. Shared by the locks, idempotent calls, scheduled runs and leaders of
+ * one application.
+ */
 export class Lifecycle {
   /** Set if consumers may go on fetching during a shutdown, as in a Nest application. See {@link delay}. */
   delaysRejections = false;
@@ -64,7 +73,7 @@ export class Lifecycle {
     return this.#period.closing.signal;
   }
 
-  /** Aborts when a drain stops waiting. */
+  /** Aborts when the grace period of a drain has ended. */
   get graceOver(): AbortSignal {
     return this.#period.graceOver.signal;
   }
@@ -84,10 +93,9 @@ export class Lifecycle {
   }
 
   /**
-   * Await the result before asking for {@link admission}. It delays a call that would be rejected, unless a client waits
-   * for it and can retry elsewhere. Otherwise a consumer would fail its whole backlog in a moment.
-   *
-   * The delay lasts until the drain has ended, when calls may be admitted again, or for a few seconds.
+   * During a shutdown, delays a call that is about to be rejected; otherwise a queue consumer would fail its whole
+   * backlog in a moment. A request whose client can retry elsewhere is not delayed. The delay lasts until the drain has
+   * ended, when calls may be admitted again, or for a few seconds. Await the result before calling {@link admission}.
    *
    * @param mayWait false shortens the delay, for a call that is not meant to wait
    */
@@ -99,7 +107,10 @@ export class Lifecycle {
     return request && !hasNoRetry ? undefined : this.#delay(signal ? [signal] : [], mayWait, hasNoRetry);
   }
 
-  /** Runs a job that a worker has fetched. The shutdown stops that worker, and admits the calls of its jobs. */
+  /**
+   * Runs a job that a queue worker has already fetched. A shutdown stops the worker from fetching more, but still
+   * admits this job's calls.
+   */
   runFetched<T>(work: () => T): T {
     const job = new Job(true);
     const result = fetchedJobs.runFrom(undefined, { over: false, job, lifecycle: this }, work);
@@ -108,7 +119,10 @@ export class Lifecycle {
     return result;
   }
 
-  /** From its first effect on, the current request is admitted work, even if its handler has no decorator. */
+  /**
+   * Records that the current request has begun work with side effects. From now on a drain waits for the request, even
+   * if its handler has no decorator.
+   */
   noteEffects(effects: NonNullable<RequestScope['effects']>): void {
     const request = currentRequest();
     if (!request || request.over || request.effects === 'unprotected') return;
@@ -124,7 +138,7 @@ export class Lifecycle {
     return () => void (pending[effects] -= 1);
   }
 
-  /** A drain waits until the returned function is called. Call it exactly once. */
+  /** Registers running work. A drain waits until the returned function is called, which must happen exactly once. */
   track(): () => void {
     this.#period.active += 1;
     return this.#period.leave;
@@ -142,7 +156,7 @@ export class Lifecycle {
     return this.runAdmitted(work);
   }
 
-  /** As {@link run}, also during a drain. For work that no other replica can do. */
+  /** As {@link run}, but also starts during a drain. For work that no other replica can do. */
   async runAdmitted<T>(work: (execution: Execution) => Promise<T> | T): Promise<T> {
     const execution = new Execution(this.graceOver);
     const leave = this.track();
@@ -154,7 +168,7 @@ export class Lifecycle {
     }
   }
 
-  /** Registers `cleanUp`, which runs at the end of each drain and ends what is still held. It must not reject. */
+  /** Registers `cleanUp`, which runs at the end of each drain to release whatever is still held. It must not reject. */
   afterGrace(cleanUp: () => Promise<unknown> | void): void {
     this.#cleanUps.push(cleanUp);
   }
@@ -169,7 +183,7 @@ export class Lifecycle {
     if (!this.#isClosed && this.graceOver.aborted) this.#period = new Period();
   }
 
-  /** The final drain. */
+  /** Drains for the last time: {@link resume} has no effect afterwards. */
   close(graceMs: number): Promise<void> {
     this.#isClosed = true;
     return this.drain(graceMs);
@@ -191,7 +205,8 @@ export class Lifecycle {
   }
 
   async #drain(period: Period, graceMs: number): Promise<void> {
-    // Only an application has requests. Without one, the core reads no clock but the one that it was given.
+    // The time is only compared with the arrival of requests, which exist only in a Nest application. Elsewhere the
+    // core must read no clock but the injected one.
     period.closingAtMs = this.delaysRejections ? systemClock.monotonicMs() : -Infinity;
     period.closing.abort();
     if (period.active > 0 && graceMs > 0) {

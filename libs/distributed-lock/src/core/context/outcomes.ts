@@ -6,8 +6,8 @@ import { contextChain } from './async-context.js';
 import { Execution } from './execution.js';
 
 /**
- * The error to throw for a body that has started. A nested call, local or remote, may have reported `not-started`,
- * which is false for the enclosing call.
+ * The error to throw from a call whose body has started. If a nested call, local or remote, reported `not-started`, the
+ * outcome is corrected to `unknown`, because the enclosing call did start.
  */
 export function errorOfStartedWork(error: unknown): unknown {
   if (!didNotRun(error)) return error;
@@ -21,8 +21,8 @@ export function errorOfStartedWork(error: unknown): unknown {
 }
 
 /**
- * For an error after which a write may have been committed, or work may still run. The idempotent calls around the caller count as
- * crashed if they fail, even with another error. Returns `error`, with `outcome: 'unknown'`.
+ * Sets `outcome: 'unknown'` on an error after which a write may have been committed, or work may still run, and returns
+ * the error. If an enclosing idempotent call then fails, with any error, it counts as crashed.
  */
 export function markOutcomeUnknown<E>(error: E): E {
   for (const part of contextChain.parts) if (part instanceof Execution) part.hasUnknownEffect = true;
@@ -48,7 +48,10 @@ export function isCoveredByRecord(error: object): boolean {
 
 export type WorkResult<T> = { readonly value: T } | { readonly cause: unknown };
 
-/** What the caller of a locked body gets. A lost lock replaces the result, unless the body's error already reports it. */
+/**
+ * Returns or throws the result of a locked body. If the lock was lost, it throws that loss instead, unless the body's
+ * own error already reports it.
+ */
 export function resultUnderLock<T>(result: WorkResult<T>, loss: LeaseLostError | undefined): T {
   if (!('cause' in result)) {
     if (loss) throw loss;

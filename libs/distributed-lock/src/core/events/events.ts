@@ -48,7 +48,7 @@ export type LockEventDetails =
       readonly reason: LossReason;
       readonly heldMs: number;
     }
-  /** Nothing is lost yet: see {@link UncertaintyReason}. */
+  /** The lease may no longer be valid, but is not known to be lost. See {@link UncertaintyReason}. */
   | { readonly type: 'lease-uncertain'; readonly token: number; readonly doubt: UncertaintyReason }
   /** `forceRelease()` was called in this process. */
   | {
@@ -71,7 +71,10 @@ export type LockEventDetails =
       readonly type: 'session-terminated';
       readonly token: number;
       readonly pid: number;
-      /** Set if the server ended it at this idle limit. Behind a pooler, `pid` is the pooler's number. */
+      /**
+       * Set if the server ended the session because its transaction was idle for this long. Behind a connection pooler,
+       * `pid` is the id that the pooler reports.
+       */
       readonly idleLimitMs?: number;
     }
   /** This replica has given up on a scheduled run, or has found that no replica was up for it. The key is the name of the job. */
@@ -85,7 +88,7 @@ export type LockEventDetails =
     }
   /** A shutdown or a lost lease has ended a scheduled run here. It is not done, so another replica repeats it. */
   | { readonly type: 'tick-interrupted'; readonly plannedAt: Date; readonly cause?: unknown }
-  /** A method of another name, with the same key and schedule, has done this run. */
+  /** This scheduled run was already done by a differently named method with the same key and schedule. */
   | { readonly type: 'tick-shared'; readonly plannedAt: Date }
   /** This process leads. The key is the role, and the token is the number of the term. */
   | { readonly type: 'term-began'; readonly token: number }
@@ -99,7 +102,9 @@ export type LockEventDetails =
       readonly requested?: true;
       readonly cause?: unknown;
     }
-  /** The term is over, and the work of the leader still runs. This process does not campaign before that has ended. */
+  /**
+   * The leader's term is over, but its work still runs. This process does not campaign again until the work has ended.
+   */
   | { readonly type: 'term-overdue'; readonly token: number }
   /**
    * A stale write was rejected. Emitted as soon as the database has reported the new owner. `stale-write-passed`: the

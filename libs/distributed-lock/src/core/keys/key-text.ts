@@ -78,7 +78,10 @@ export function canonicalText(text: string): string {
   return joined.length < UUID_LENGTH ? joined : joined.replace(UUID, (uuid) => uuid.toLowerCase());
 }
 
-/** Normalizes to NFC, but keeps a character that NFC would split, as in Bengali, because the row has it unsplit. */
+/**
+ * Composes characters (NFC), unless NFC would split a character, as it does in Bengali. Database rows store such a
+ * character unsplit.
+ */
 function joinParts(parts: string): string {
   const joined = parts.normalize('NFC');
   return joined.length > parts.length ? parts : joined;

@@ -43,10 +43,10 @@ export interface HoldLease {
 const LONG_HOLD_TTLS = 10;
 
 /**
- * One grant of the store, with all the work that runs under it in this process.
+ * One acquisition of a lock from the store, with all the work that runs under it in this process.
  *
- * A hold creates its `Lease`, and a lease calls its hold. This class is generic in the lease to avoid that import cycle.
- * Its only subclass, `Hold` in lease.ts, supplies the lease.
+ * A hold creates its `Lease`, and a lease calls its hold. This class is generic in the lease to avoid that import
+ * cycle. Its only subclass, `Hold` in lease.ts, supplies the lease.
  */
 export abstract class BaseHold<L extends HoldLease> implements LockSubject, LeaseOwner {
   readonly key: string;
@@ -64,13 +64,19 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   readonly lease: L;
   /** All locks of a call with several keys. Undefined if the call has only this key. */
   together: { readonly leases: readonly L[] } | undefined = undefined;
-  /** The open transactions that defer its release. */
+  /** The open transactions that keep this lock held until they end. */
   retainedBy: Set<Retainer<this>> | undefined = undefined;
-  /** Set when the running body did not take the lock, but resumed it from a transaction. */
+  /**
+   * Set if the running call did not acquire the lock itself, but took it over from an open transaction that retained
+   * it.
+   */
   resumption: Resumption<this> | undefined = undefined;
   /** The decorated method that took the lock, if any. */
   takenBy: object | undefined = undefined;
-  /** Replaces the store's release while the lease is certainly held. See `PairedLock`. */
+  /**
+   * If set, it is sent instead of the store's `release()`, provided that the lease is certainly held. `PairedLock` uses
+   * it to store an idempotent result and release the lock in one command.
+   */
   releaseCommand: LockStore['release'] | undefined = undefined;
   /** Backs {@link execution}. An outermost lock creates it on first use, to save memory while it is held. */
   #execution: Execution | undefined;
@@ -141,7 +147,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     return this.dependencies.store;
   }
 
-  /** The claim of the next renewal. */
+  /** The key, owner id and TTL that the next renewal sends. */
   get claim(): LockClaim {
     return this.#monitor.claim;
   }
@@ -201,7 +207,10 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     this.#monitor.lose(reason);
   }
 
-  /** After a loss, ends everything that the call holds, including its other keys, without waiting for its work. */
+  /**
+   * After the lease is lost, releases everything that the call holds, including its other keys, without waiting for its
+   * work to end.
+   */
   terminate(): void {
     const error = this.lossError();
     if (!error || this.execution.isTerminated) return;
@@ -268,7 +277,10 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     if (!this.#isRetained) await this.release();
   }
 
-  /** Releases the lock, unless work or a transaction still needs it, or its caller releases it. */
+  /**
+   * Releases the lock, unless work or a transaction still needs it, or it came from `acquire()`, whose caller must
+   * release it.
+   */
   releaseIfUnused(): Promise<unknown> | undefined {
     const isNeeded = this.lease.inUse || this.#isRetained || this.#releasedBy === 'caller';
     return isNeeded ? undefined : this.release();
@@ -343,8 +355,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   }
 
   /**
-   * Passes the turn to the next caller in this process, once, and only if that is safe by now. Call it whenever that
-   * may have changed.
+   * Lets the next local caller of this key proceed, at most once, and only if that is safe by now. Call it after each
+   * change of state.
    */
   #passTurn(): void {
     const { state } = this;

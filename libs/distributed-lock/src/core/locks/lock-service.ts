@@ -62,7 +62,9 @@ import { Inspector } from './inspector.js';
 
 /** Options for creating a {@link LockService} outside Nest. */
 export interface LockServiceOptions extends KeySpaceOptions {
-  /** @internal By the name of each store, the flags with which the command line finds it. */
+  /**
+   * @internal The CLI flags that select each store, by store name. Messages use them in the commands that they suggest.
+   */
   readonly flags?: Readonly<Record<string, CommandFlags>>;
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
@@ -121,10 +123,7 @@ const LONGEST_TURN_WAIT_MS = 60_000;
  * }
  */
 export class LockService {
-  /**
-   * This object, even through a proxy: NestJS 12 puts one around each provider if the application has an
-   * `instrument`.
-   */
+  /** The unproxied service. NestJS 12 wraps each provider in a proxy if the application has an `instrument`. */
   readonly self: LockService = this;
   readonly events: LockEventHub;
   readonly clock: Clock;
@@ -329,7 +328,7 @@ export class LockService {
     return [...this.#locks.values()].map(({ name, store }) => `${store.kind}:${name}`);
   }
 
-  /** @internal For markers, which are keys without a lease. */
+  /** @internal The store itself, for writing the markers of scheduled jobs, which are keys without a lease. */
   storeNamed(name?: StoreName): LockStore {
     return this.#locksOf(name).store;
   }
@@ -597,8 +596,8 @@ export class LockService {
     const { signal } = request;
     signal?.throwIfAborted();
     const advice = this.#warnings.beforeJoining(request, lease);
-    // The calls ahead of this one work for the same caller, so a long wait is justified, unless this call may be
-    // waiting for itself.
+    // The calls queued ahead share this lease and work for the same caller, so a long wait is fine. The normal `waitMs`
+    // applies if this call may be waiting for itself.
     const waitMs = givenWaitMs ?? (advice ? request.timing.waitMs : LONGEST_TURN_WAIT_MS);
     const timeoutMs = Math.min(waitMs, LONGEST_TURN_WAIT_MS);
     const own = await lease.join({ timeoutMs, signals: signal ? [signal, lease.signal] : [lease.signal] });
@@ -626,7 +625,7 @@ export class LockService {
   }
 }
 
-/** During a burst, the callers of one key share a queue. */
+/** The name of the {@link EventLoopPacer} queue for a key. During a burst, all callers of one key share a queue. */
 function queueKeyOf(key: KeyInput): unknown {
   return typeof key === 'object' && key !== null ? key.key : key;
 }

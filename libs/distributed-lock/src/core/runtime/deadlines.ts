@@ -7,7 +7,7 @@ import { TransientSet } from './transient-collections.js';
 
 export type Scheduler = Pick<Clock, 'schedule'>;
 
-// They are looked up at import, so that a test that fakes them later does not strand the deadlines that are set.
+// Captured at import, so that deadlines that are already set still fire if a test installs fake timers later.
 const { setTimeout: setNodeTimer, clearTimeout: clearNodeTimer } = globalThis;
 const nowMs = performance.now.bind(performance);
 // eslint-disable-next-line @typescript-eslint/unbound-method -- it is only compared
@@ -16,7 +16,8 @@ const scheduleOfSystem = systemClock.schedule;
 const wasFakeAtImport = 'clock' in setNodeTimer || '_isMockFunction' in setNodeTimer;
 
 /**
- * Schedules timers that are usually cancelled. Another clock, and fake timers, get a timer for each.
+ * Returns a scheduler for timers that are usually cancelled, which share one Node timer. With a custom clock or fake
+ * timers, it returns the clock itself.
  *
  * @param keepsAlive false if the caller calls `unref()` on each timer
  */
@@ -28,7 +29,7 @@ export function deadlinesOf(clock: Clock, keepsAlive = false): Scheduler {
 const KEEPING_ALIVE: Scheduler = { schedule: (delayMs, run) => new Deadline(delayMs, run, true) };
 const IN_BACKGROUND: Scheduler = { schedule: (delayMs, run) => new Deadline(delayMs, run, false) };
 
-/** Like a Node timer, it runs in the async context in which it was set. */
+/** One entry of the shared timer. Like a Node timer, its callback runs in the async context in which it was set. */
 class Deadline extends AsyncResource implements Timer {
   readonly atMs: number;
 
@@ -53,8 +54,8 @@ class Deadline extends AsyncResource implements Timer {
 }
 
 /**
- * The one Node timer. Cancelling a deadline does not clear it, which saves that cost for each command. So it sometimes fires
- * with nothing due.
+ * The single Node timer behind all deadlines. Cancelling a deadline does not clear the timer, which saves that cost for
+ * each command. So the timer sometimes fires with nothing due.
  */
 class SharedTimer {
   readonly #deadlines = new TransientSet<Deadline>();
@@ -74,7 +75,7 @@ class SharedTimer {
     return this.#deadlines.has(deadline);
   }
 
-  /** False if it has fired or was cancelled before. */
+  /** Returns false if the deadline has already fired or been cancelled. */
   remove(deadline: Deadline): boolean {
     if (!this.#deadlines.delete(deadline)) return false;
     if (deadline.keepsAlive && --this.#keepingAlive === 0) this.#timeout?.unref?.();
@@ -99,7 +100,7 @@ class SharedTimer {
       for (const deadline of due.sort((one, other) => one.atMs - other.atMs))
         deadline.runInAsyncScope(() => this.remove(deadline) && deadline.run());
     } finally {
-      // If one has thrown, the others are due at once.
+      // Re-arm even if a callback has thrown. The remaining due deadlines then fire at once.
       let earliestMs = Infinity;
       for (const { atMs } of this.#deadlines) earliestMs = Math.min(earliestMs, atMs);
       this.#arm(earliestMs);

@@ -15,7 +15,7 @@ class Link<T> {
 
 /** Keeps its members in insertion order. */
 export class TransientSet<T extends object> implements Iterable<T> {
-  /** Has no member. The first link follows it, and the last one precedes it. */
+  /** The sentinel node, which has no member. The first link follows it, and the last link precedes it. */
   readonly #head = new Link<T>(undefined);
   readonly #links = new WeakMap<T, Link<T>>();
   #size = 0;

@@ -10,7 +10,7 @@ const NO_SIGNALS: readonly AbortSignal[] = [];
 
 /** Options for one command. `read` and `recover` act like the two arguments of `then()`, but save a promise. */
 export interface CommandOptions<Response, Result = Response> {
-  /** Each of them ends the wait for the response. */
+  /** Aborting any of these signals ends the wait for the response. */
   readonly signals?: readonly AbortSignal[];
   /** Converts the response into the result. */
   readonly read?: (response: Response) => Result;
@@ -128,7 +128,7 @@ export async function withDeadline<T>(
 
 /** The store did not respond in time. It is unknown whether it executed the command. */
 export class ResponseTimeoutError extends Error {
-  /** Applications see this name in the `cause` of events and errors, so it is a released value. */
+  /** Applications see this name in the `cause` of events and errors, so it must not change. */
   override readonly name = 'NoAnswer';
 
   constructor(timeoutMs: number) {
@@ -149,7 +149,7 @@ export interface WaitLimit {
   readonly signals: readonly AbortSignal[];
 }
 
-/** Waits until the limit ends it. */
+/** Sleeps until the timeout passes or one of the signals aborts. */
 export function pause(clock: Clock, limit: WaitLimit): Promise<WaitEnd> {
   return new Promise((resolve) => new Wait(clock, limit, resolve));
 }

@@ -21,9 +21,9 @@ const MAX_SEARCHED = 200;
 /**
  * The ticks that no replica has started, newest first. A slower replica may still start the newest ones.
  *
- * A tick without markers may also lie before a first deploy, a change of the schedule, or the loss of the store's data.
- * So it counts only if it, or an earlier tick, is marked as expected. That marker is read last: if it is still there,
- * the store had lost nothing when the others were read.
+ * A tick may also lack markers because it precedes the first deploy, a change of the schedule, or a data loss in the
+ * store. So a tick counts only if it, or an earlier tick, has an `expected` marker. That marker is read last: if it
+ * still exists, the store had lost nothing when the other markers were read.
  */
 async function findUnstartedTicks<T extends Tick>(locks: LockService, past: PastTicks<T>): Promise<T[]> {
   const proven: T[] = [];
@@ -58,7 +58,7 @@ export async function claimCatchUp<T extends Tick>(
   if (!latest) return undefined;
   for (const newer of past()) {
     if (newer.plannedAt <= latest.plannedAt) break;
-    // Another replica has dealt with a later missed tick, and several missed ticks give one run.
+    // Another replica has already handled a later missed tick. Several missed ticks get only one catch-up run.
     if (await new TickMarkers(locks, newer).wasMissed()) return undefined;
   }
   const markers = new TickMarkers(locks, { ...latest, next });
@@ -84,7 +84,8 @@ export async function reportMissedTicks(locks: LockService, past: PastTicks): Pr
  * @returns the milliseconds after which the remaining unstarted ticks count as missed, or 0 if there are none
  */
 export async function recordMissedTicks(locks: LockService, past: PastTicks): Promise<number> {
-  // Judged before the reads: a tick that becomes overdue during them may have started after its own read.
+  // Read the time before the markers. Otherwise a tick that starts just after its markers were read could be reported
+  // as missed.
   const nowMs = locks.clock.wallMs();
   const recorded: Tick[] = [];
   let waitMs = 0;
@@ -135,7 +136,10 @@ export async function readRecentTicks(
   return { lastTick, unsuccessfulTicks };
 }
 
-/** When every running replica has started the tick. */
+/**
+ * The wall-clock time by which every running replica would have started the tick. After it, an unstarted tick counts as
+ * missed.
+ */
 function overdueAtMs({ plannedAt, startsWithinMs = 0 }: Tick): number {
   return plannedAt.getTime() + startsWithinMs;
 }

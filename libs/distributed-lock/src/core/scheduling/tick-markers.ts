@@ -27,12 +27,13 @@ export interface Tick extends LockLocation {
   readonly startsWithinMs?: number;
   /** Identifies the cron expression and its time zone. */
   readonly scheduleId?: string | undefined;
-  /** The following tick of a cron job. It is marked as expected when this one is marked as due. */
+  /** The next tick of a cron job. It is marked as expected when the current tick is marked as due. */
   readonly next?: Tick | undefined;
   readonly ttlMs?: number | undefined;
   /**
-   * `timer`: the tick is marked as due, so that a replica that starts later can run it. `recovery`: it was found by
-   * that marker. `repeat`: it has failed or was missed, and the application runs it again.
+   * Why the tick runs. `timer`: its schedule fired; it is marked as due, so that a replica that starts later can run
+   * it. `recovery`: a replica found that `due` marker. `repeat`: the tick failed or was missed, and the application
+   * runs it again.
    */
   readonly origin?: 'timer' | 'recovery' | 'repeat' | undefined;
 }
@@ -67,7 +68,10 @@ type Marker =
 export const LATE_SHARE = 0.5;
 /** After this share of the markers' lifetime, a missing marker may have expired. */
 const RELIABLE_SHARE = 0.9;
-/** A job that crashes its process must not crash every process that starts after it. */
+/**
+ * Limits how often a tick is recovered, so that a job that crashes its process does not crash every process that starts
+ * after it.
+ */
 const MAX_RECOVERIES = 5;
 const DEFAULT_TIMEOUT_MS = 5_000;
 
@@ -112,7 +116,9 @@ export class TickMarkers {
     return this.locks.clock.wallMs() - this.tick.plannedAt.getTime();
   }
 
-  /** Whether `due` and `done` cannot have expired yet, so that their absence proves something. */
+  /**
+   * True while the `due` and `done` markers cannot have expired yet, so that expiry cannot explain a missing marker.
+   */
   get areRetained(): boolean {
     return this.ageMs <= this.retentionMs * RELIABLE_SHARE;
   }
@@ -132,7 +138,8 @@ export class TickMarkers {
   async markDue(): Promise<void> {
     await this.#set(this.#key, 'due');
     const { next } = this.tick;
-    // Without this marker, a missed tick is only unknown. That must not stop the run.
+    // Ignore a failure: without the `expected` marker, a missed tick merely shows as unknown, which is no reason to
+    // stop this run.
     if (next) await new TickMarkers(this.locks, next).#markExpected().catch(() => undefined);
   }
 
@@ -150,17 +157,23 @@ export class TickMarkers {
     return (await this.#has(this.#key, 'caught up')) || this.#has(this.#key, 'missed');
   }
 
-  /** Records that no replica was up. Returns false if that was already recorded. */
+  /** Records that no replica was up for this tick. Returns false if that was already recorded. */
   markMissed(): Promise<boolean> {
     return this.#set(this.#key, 'missed', this.historyMs);
   }
 
-  /** Records that this replica could not run the tick. Another one still may, so the marker expires before its `done` would. */
+  /**
+   * Marks the tick as missed because this replica could not run it. Another replica still may, so this marker expires
+   * sooner than a `done` marker would.
+   */
   async markAbandoned(): Promise<void> {
     await this.#set(this.#key, 'missed', this.retentionMs * LATE_SHARE);
   }
 
-  /** `due` is written last, so that a replica that sees it also sees that it comes from a catch-up. */
+  /**
+   * Marks a missed tick for a catch-up run. `due` is written last, so that a replica that sees `due` also sees `caught
+   * up`.
+   */
   async markCaughtUp(): Promise<void> {
     await this.#set(this.#key, 'caught up');
     await this.markDue();
@@ -190,7 +203,10 @@ export class TickMarkers {
     return former === undefined || isFormerDone ? 'done' : 'done-as-renamed';
   }
 
-  /** The result is written last. Otherwise a crash could leave `failed` on a tick that an older replica then completes. */
+  /**
+   * Marks the tick as done, and then writes its result. In the other order, a crash could leave `failed` on a tick that
+   * a replica of an older version then completes.
+   */
   async markDone(result: TickResult | undefined): Promise<void> {
     if (this.#formerKey !== undefined) {
       if (this.tick.sharesFormerName) await this.#set(this.#formerKey, 'split');
@@ -210,7 +226,10 @@ export class TickMarkers {
     return false;
   }
 
-  /** Only a future tick is marked. A past one may have run before the store lost its data. */
+  /**
+   * Marks the tick as expected, but only if it is in the future. A past tick may have run before the store lost its
+   * data.
+   */
   async #markExpected(): Promise<void> {
     const untilMs = -this.ageMs;
     if (untilMs > 0) await this.#set(this.#key, `expected ${this.tick.scheduleId}`, untilMs + this.historyMs);

@@ -21,11 +21,11 @@ export type { Tick } from './tick-markers.js';
 /** What the work of a tick needs in order to make several attempts. */
 export interface HeldTick {
   readonly ttlMs: number;
-  /** One of them aborts when the tick is lost. */
+  /** The abort signals of the tick's locks. One of them aborts when this replica loses the tick. */
   readonly signals: readonly AbortSignal[];
   /** Runs `work` as a part of the tick, from any async context. */
   enter<T>(work: () => Promise<T> | T): Promise<T>;
-  /** @throws another replica may have the tick */
+  /** @throws if the tick's lock may have been lost to another replica */
   assertHeld(): void;
   /** Whether a run that ends with `error` is left to another replica, after a shutdown or the loss of the tick. */
   isInterruptedBy(error: unknown): boolean;
@@ -93,7 +93,7 @@ export function skipCurrentTick(): void {
   if (tick) skippedTicks.add(tick);
 }
 
-/** Runs the ticks of one job in order. Without it, late ticks poll the store so often that renewals are delayed. */
+/** Runs the ticks of one job in order. Otherwise all late ticks would poll the store at once, which delays renewals. */
 export class TickQueue {
   #length = 0;
   /** Aborts when the last queued run has ended. */
@@ -242,7 +242,7 @@ class TickRun {
         ),
       };
     if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort) {
-      // No replica takes over a repeat. The tick stays failed or missed.
+      // Other replicas do not take over an interrupted repeat. The tick keeps its state, failed or missed.
       if (isRepeat)
         throw failure ? failure.error : new Error(`A shutdown has interrupted the repeat of "${tick.name}".`);
       reportTick(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: failure?.error });
@@ -297,7 +297,7 @@ function isTransient(error: unknown): boolean {
 
 type MissReason = Extract<LockEventDetails, { type: 'tick-missed' }>['reason'];
 
-/** Gives up on a tick in this process. The marker lets an operator repeat it at once. */
+/** Gives up on a tick in this process, and marks it as missed, so that an operator can repeat it at once. */
 async function abandon(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): Promise<void> {
   reportMissed(locks, tick, reason, cause);
   await failureOf(new TickMarkers(locks, tick).markAbandoned()); // the store may be why the tick could not start

@@ -121,18 +121,21 @@ export interface Grant {
   readonly contended?: boolean;
 }
 
-/** With nothing to remove or add, the queue is only read. Waiter ids are alphanumeric. */
+/**
+ * An atomic change to the wait queue of a key. With nothing to remove or add, the queue is only read. Waiter ids are
+ * alphanumeric.
+ */
 export interface WaitQueueChange {
   readonly key: string;
   readonly remove: readonly string[];
-  /** Appended after the removal, unless it is in the queue or the queue is full. Empty for none. */
+  /** The waiter id to append after the removal, unless it is already queued or the queue is full. Empty for none. */
   readonly add: string;
   /** The queue expires this long after its last write. */
   readonly ttlMs: number;
 }
 
 export interface WaitQueueState {
-  /** The ids in order, without separators. */
+  /** The waiter ids in queue order, concatenated without separators. */
   readonly waiters: string;
   /** When the lock expires. Null if it is free. */
   readonly remainingMs: number | null;
@@ -144,8 +147,8 @@ export interface Busy {
   /** When the key will be free if its holder does not renew, by the store's clock. Null if unknown. */
   readonly retryAfterMs: number | null;
   /**
-   * Set only by a store that {@link LockStore.offersPermits}, if the current owners requested another number of permits
-   * than this claim: their number. Null if the key is held as a plain lock.
+   * The number of permits that the current owners requested, if it differs from this claim's. Null if the key is held
+   * as a plain lock. Only a store that {@link LockStore.offersPermits} sets it.
    */
   readonly permits?: number | null | undefined;
 }

@@ -1,12 +1,12 @@
-// The option `strict`: which warnings it turns into rejections. Each `LockService` has one `Strictness`, and all that is
-// built on the service asks that one.
+// The option `strict`: which warnings it turns into errors. Each `LockService` has one `Strictness`, which all
+// components built on that service consult.
 
 import { LockConfigInvalidError, LockKeyInvalidError } from '../errors/errors.js';
 import { takeOptionMistakes } from './read-options.js';
 import { WarnOnce } from '../warnings/warn-once.js';
 import { raise, warningText, type Warning, type WarningCode } from '../warnings/index.js';
 
-/** The name of a set of rules. */
+/** A value of the option `strict`: the release that introduced a set of rules. */
 export type StrictVersion = '0.5' | '0.6' | '0.7';
 
 const RULES_OF_0_5: readonly WarningCode[] = [
@@ -39,7 +39,7 @@ const RULES_OF_0_6: readonly WarningCode[] = [
   'WRITE_IN_WRONG_TRANSACTION',
 ];
 
-/** A rule has the code of the warning that it replaces. A released set never changes: add a new one. */
+/** The warning codes that each value of `strict` turns into errors. A released set never changes: add a new one. */
 export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>> = {
   '0.5': RULES_OF_0_5,
   '0.6': RULES_OF_0_6,
@@ -54,7 +54,7 @@ export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>
 };
 export const NEWEST_STRICT: StrictVersion = '0.7';
 
-/** Bounds memory and log volume, because templates may come from data. */
+/** How many key templates are warned about. It bounds memory and log volume, because templates may come from data. */
 const MAX_TEMPLATES = 100;
 
 /** @throws {LockConfigInvalidError} `given` names no set */
@@ -86,7 +86,10 @@ export class Strictness {
     return [...this.#findings.values()];
   }
 
-  /** A test may replace the service of an application. The replacement then follows the option of that application. */
+  /**
+   * Adopts the application's `strict` option, for a test that replaces the application's `LockService`. The service's
+   * own option wins.
+   */
   inherit(version: StrictVersion | undefined): void {
     this.#inherited = version;
   }
@@ -110,9 +113,11 @@ export class Strictness {
   }
 
   /**
-   * Checks the options that this process has read since the last check. They have had their warnings.
+   * Applies the strict rules to the option mistakes found since the last check. Their warnings have already been
+   * logged.
    *
-   * @param owner only the options of this one
+   * @param owner checks only the options of this function or decorator
+   *
    * @throws {LockConfigInvalidError} a name or value is unknown, and a rule forbids that
    */
   checkOptions(owner?: string): void {

@@ -14,8 +14,8 @@ export interface WarningEntry {
   /** The log level. Default `warn`. */
   readonly level?: 'warn' | 'error';
   /**
-   * Only for what a release up to 0.4 emitted as a process warning. Programs may listen for it, so it is still emitted
-   * with this type and code.
+   * Set only for warnings that a release up to 0.4 emitted as Node process warnings. Programs may listen for them, so
+   * they are still emitted with this type and code.
    */
   readonly process?: ProcessWarning;
 }
