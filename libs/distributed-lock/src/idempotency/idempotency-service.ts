@@ -176,7 +176,7 @@ export class IdempotencyService {
       onOpen: () => this.#onFirstStep(),
       onUnlogged: (call) => this.#log.noteStoredChanges(call),
     }));
-    // Journals of its own, because a process that only inspects or settles calls must not begin to sweep.
+    // Uses a separate `Journals` without hooks: a process that only inspects or settles calls must not start sweeps.
     const calls = (this.calls = new UnfinishedCalls(
       this.#store,
       new Journals(options, clock),
@@ -217,7 +217,7 @@ export class IdempotencyService {
     return this.options.findLegacyRecords !== false;
   }
 
-  /** @internal For `audit`: what the boot reports if a method has steps. */
+  /** @internal For `audit`: the setup warnings that the boot would report if a method had steps. */
   get stepMistakes(): readonly Warning[] {
     return setupMistakes(this.options);
   }
@@ -274,7 +274,7 @@ export class IdempotencyService {
     });
   }
 
-  /** @internal As {@link runOnce}, for `@Idempotent`. It knows its work only when the decorators below it have run. */
+  /** @internal As {@link runOnce}, for `@Idempotent`, which knows the work only after the inner decorators have run. */
   async runProcedure<T>(
     key: string | IdempotentCall,
     options: RunOnceOptions<T>,
@@ -447,7 +447,10 @@ export class IdempotencyService {
     await withinTime(this.#clock, STORE_CLOSE_MS, () => this.#store.close());
   }
 
-  /** Markers are in the application's database, so they need a purge even if the store purges itself. */
+  /**
+   * Starts the sweeps, and the purge of markers. Those are in the application's database, so they need a purge even if
+   * the store purges itself.
+   */
   #onFirstStep(): void {
     this.sweeps.plan();
     if (this.#store.purgesItself && this.#purgePlan) this.purgeEvery(...this.#purgePlan);
@@ -456,7 +459,7 @@ export class IdempotencyService {
   #callOf<T>(key: string | IdempotentCall, options: RunOnceOptions<T> = {}): RunOnceCall<T> {
     const resolved = resolveOptions(options, this.#defaults, this.#store);
     const run = currentExecution()?.scheduledRun;
-    // A scheduled run may be repeating that of a crashed replica, whose record stays claimed for up to a lease.
+    // A scheduled run may be repeating the run of a crashed replica, whose record stays claimed for up to one lease.
     const outwaitsLease = options.waitMs === undefined && run !== undefined;
     const keyed = options.perTick ? keyedByTick(key, run, resolved.steps?.recovery?.call.key) : key;
     const identity = identify(keyed, this.#keys);

@@ -92,7 +92,7 @@ function requireKeyOfRecovery(call: RunOnceCall): void {
     );
 }
 
-/** Steps 2 to 4, for a call that owns its record under a lease. */
+/** Runs the work and settles the record (steps 2 to 4 above), for a call that owns its record under a lease. */
 class ClaimedWork<T> implements Claim<T> {
   /** True once the work may have had an effect. */
   #hasBegun = false;
@@ -122,7 +122,9 @@ class ClaimedWork<T> implements Claim<T> {
     return followsAttempt ? this.#takeOver(procedure) : this.#proceedAndSettle(procedure);
   }
 
-  /** Step 2. If the journal has steps of this call, it continues without asking `onCrash`. */
+  /**
+   * Decides whether the work runs again after an earlier attempt. A call with stored steps continues without `onCrash`.
+   */
   async #takeOver(procedure: Procedure<T>): Promise<T> {
     let isContinued = false;
     try {
@@ -137,7 +139,7 @@ class ClaimedWork<T> implements Claim<T> {
     throw outcomeUnknown(this.call);
   }
 
-  /** If the `onCrash` hook fails, the outcome stays unknown, and the next retry calls the hook again. */
+  /** Asks `onCrash` what to do. If the hook fails, the outcome stays unknown, and the next retry calls it again. */
   async #verdict(): Promise<CrashVerdict<T>> {
     const { onCrash, maxAttempts, steps } = this.call.options;
     // `maxAttempts` does not apply to a method with `recover`: it gets here only if no earlier step had an effect, so a
@@ -152,7 +154,9 @@ class ClaimedWork<T> implements Claim<T> {
     }
   }
 
-  /** Steps 3 and 4. The procedure may skip the work, drop its error, or fail when the work is done. */
+  /**
+   * Runs the procedure and settles the record. The procedure may skip the work, swallow its error, or fail after it.
+   */
   async #proceedAndSettle(procedure: Procedure<T>): Promise<T> {
     const { pairedLock } = this.call.options;
     if (pairedLock) pairedLock.prepareCompletion = (result) => this.#prepareCompletion(result as T);
@@ -190,7 +194,7 @@ class ClaimedWork<T> implements Claim<T> {
     }
   }
 
-  /** The last statement of the transaction completes the record. */
+  /** Runs the work in a transaction whose last statement marks the record as done. */
   async #runInTransaction({ isolation }: TransactionalOptions, runWork: () => Promise<T>): Promise<T> {
     const { transactions } = this.call.store;
     if (!transactions) throw new TypeError('the store has no transactions'); // checked with the options
@@ -233,7 +237,7 @@ class ClaimedWork<T> implements Claim<T> {
     return settlement === 'settled' ? this.#emitCompleted(value) : value;
   }
 
-  /** The work wrote in a transaction that is still open. The record stays claimed until that ends. */
+  /** Completes the record only when the caller's open transaction, in which the work wrote, has committed. */
   async #completeWith(outer: OuterTransaction, value: T): Promise<T> {
     const { call, record } = this;
     const done = doneWith(call, value);
@@ -316,8 +320,8 @@ class ClaimedWork<T> implements Claim<T> {
   }
 
   /**
-   * Reads the record after a COMMIT that got no response and a final error. If it has the result, the COMMIT succeeded,
-   * and the result is replayed. If it has the error, that is thrown.
+   * Reads the record after an unconfirmed COMMIT, whose error was then stored as final. If the record has the result,
+   * the COMMIT succeeded, and the result is replayed. If the record has the error, the error is thrown.
    */
   async #replayUnlessFailed(error: unknown): Promise<T> {
     const result = await this.#recordedResult();

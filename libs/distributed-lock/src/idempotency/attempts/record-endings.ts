@@ -58,8 +58,8 @@ export async function failedWith<T>(
 }
 
 /**
- * Keeps a busy lock from blocking the key. Ordinary failures count as attempts, and if they have used up `maxAttempts`, the
- * next claim would abandon the lapsed record although nothing has crashed. So the count then starts again.
+ * Resets the attempt count if a call failed on a busy lock after ordinary failures had used up `maxAttempts`. Otherwise
+ * the next claim would abandon the lapsed record and block the key, although nothing has crashed.
  *
  * @param claimed the claim that `ending` settles. If it is no takeover, all earlier attempts were ordinary failures
  */
@@ -78,7 +78,7 @@ export function withRetryAfterBusyLock<T>(
 export const NOT_BEGUN = { countsAttempt: false };
 /** The outcome stays unknown, so the retry takes the record over. The attempt does not count towards `maxAttempts`. */
 export const UNCOUNTED_LAPSE: RecordEnding = { kind: 'lapsed', countsAttempt: false };
-/** As after a crash: the attempt counts towards `maxAttempts`. */
+/** Leaves the record as a crash would: the outcome is unknown, and the attempt counts towards `maxAttempts`. */
 export const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };
 
 /**

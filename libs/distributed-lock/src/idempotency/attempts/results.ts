@@ -20,7 +20,10 @@ interface ResultRules {
   readonly options: { readonly classes?: ResultClasses | undefined; readonly maxResultBytes: number };
   readonly encryption?: ResultEncryption | undefined;
   readonly emit?: RunOnceCall['emit'];
-  /** They identify the application. Without them, only registered classes are stored. */
+  /**
+   * `lifecycle` and `fences` identify the application, to find its entities. Without them, only registered classes are
+   * stored.
+   */
   readonly lifecycle?: RunOnceCall['lifecycle'];
   readonly fences?: RunOnceCall['fences'];
 }
@@ -115,7 +118,7 @@ async function decrypted(encryption: ResultEncryption, body: string, recordId: s
   return encryption.decrypt(body, recordId);
 }
 
-/** The client waits for this write. If the store takes longer, the record stays as it is. */
+/** The timeout for storing a response, which the client waits for. After it, the record keeps its earlier result. */
 const TIMEOUT_MS = 2_000;
 
 /**

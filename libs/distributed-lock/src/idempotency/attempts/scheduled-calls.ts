@@ -11,13 +11,16 @@ import type { IdempotentCall } from '../records/record-identity.js';
  * of that tick.
  */
 const CLOCK_SKEW_MS = 100;
-/** A record counts as possibly expired this much earlier, or a tenth of its retention, because clocks differ. */
+/**
+ * Because clocks differ, a record counts as possibly expired early: by a tenth of its retention, and at most by this.
+ */
 const MAX_SKEW_MARGIN_MS = 60_000;
 
 /**
- * The call with the planned time of its tick appended to the key, as in `fee:42@2026-03-02T06:00:00.000Z`.
+ * Appends the planned time of the current tick to the call's key, as in `fee:42@2026-03-02T06:00:00.000Z`.
  *
- * @param recoveredKey the key of the call that a recovery repeats. Its tick counts then.
+ * @param recoveredKey the key of the call that a recovery repeats. If given, the tick is taken from this key
+ *
  * @throws {IdempotencyKeyInvalidError} the call is not part of a scheduled run
  */
 export function keyedByTick(
@@ -77,7 +80,10 @@ interface Replay {
   readonly readRecord: () => Promise<StoredRecord | null>;
 }
 
-/** The age of a record follows from its expiry, so it does not depend on the clock of the replica that stored it. */
+/**
+ * Warns if a scheduled run was replayed a result that an earlier tick stored. The record's age is computed from its
+ * remaining TTL, so it does not depend on the clock of the replica that stored it.
+ */
 export async function warnIfOfEarlierTick(
   run: ScheduledRun,
   clock: Clock,

@@ -54,7 +54,8 @@ import { replay } from './results.js';
 type RunWork<T> = (attempt: ClaimedAttempt) => Promise<T>;
 
 /**
- * A crash rolls back the claim too, so the record needs no lease. Other connections cannot see it before the commit.
+ * Claims the record inside the work's transaction. A crash rolls back the claim too, so the record needs no lease.
+ * Other connections cannot see the claim before the commit.
  */
 export class TransactionWithClaim<T> implements Claim<T> {
   /** The attempt of the latest transaction. Undefined until its claim is granted. */
@@ -231,7 +232,9 @@ class UnleasedAttempt<T> extends ClaimedAttempt {
     return ending;
   }
 
-  /** If the work has not started, the `onCrash` hook has failed. The next retry calls it again. */
+  /**
+   * The record's ending after `error`. If the work has not started, `onCrash` threw, and the next retry calls it again.
+   */
   async endingAfter(error: unknown): Promise<RecordEnding> {
     return this.#hasBegun ? failedWith(this.call, error, this) : UNCOUNTED_LAPSE;
   }

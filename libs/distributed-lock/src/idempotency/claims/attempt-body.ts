@@ -18,15 +18,20 @@ import { UndoneError } from '../outcomes/undone-error.js';
 import type { AttemptSteps, ClaimedAttempt } from './claimed-attempt.js';
 import type { RunOnceCall } from './owned-record.js';
 
-/** The labels that have had their warning. Their number is limited, because labels may come from data. */
+/** Limits each of the two warnings to once per call label. The set is bounded, because labels may come from data. */
 const warnedOfSource = new WarnOnce(100);
 const warnedOfLateCall = new WarnOnce(100);
 
-/** The running work. It passes `not-started` on only if it has had no effect. Otherwise the outcome becomes `unknown`. */
+/**
+ * One run of the user's work. An error with the outcome `not-started` keeps that outcome only if the work has had no
+ * effect. Otherwise the outcome becomes `unknown`.
+ */
 export class AttemptBody extends Execution {
   /** True if a nested call failed after the grace period. The result is then incomplete, even if the work caught the error. */
   #wasInterrupted = false;
-  /** The sequence number at the work's first `await`. */
+  /**
+   * The global sequence number at the work's first `await`. It shows whether an error was created before that point.
+   */
   #yieldedAt = Infinity;
   #nestedCalls = 0;
   /** The errors of the nested calls that did not start. */
@@ -98,7 +103,10 @@ export class AttemptBody extends Execution {
     };
   }
 
-  /** It only warns, because behind a queue the late call may belong to another caller. */
+  /**
+   * Warns of a nested call made after the work has reported `not-started`. It does not throw, because an in-process
+   * queue may run another caller's call in this async context.
+   */
   override noteLateCall(): void {
     const { label } = this.call.identity;
     if (this.#hasReportedNotStarted && warnedOfLateCall.isFirst(label))
@@ -110,13 +118,14 @@ export class AttemptBody extends Execution {
     const onlyDelegates = options.onlyDelegates ?? (strict.has('OUTCOME_FROM_SOURCE') ? false : undefined);
     if (!isLockError(error) || !didNotRun(error) || onlyDelegates === false) return false;
     const rejections = this.#rejections ?? [];
-    // A nested call that has run, or is still pending, is an effect.
+    // A nested call that has run, or is still pending, may have had an effect.
     if (rejections.length < this.#nestedCalls) return false;
     const wasImmediate =
       this.#nestedCalls === 0
         ? error.predates?.(this.#yieldedAt) // a decorator rejected the arguments before it called a service
         : this.#nestedCalls === 1 && error === this.#errorOfImmediateCall;
-    // Any other error comes from a call that was not counted, as behind a queue. Further calls may have run there.
+    // An error that matches none of these comes from an untracked call, such as one run by an in-process queue. Other
+    // untracked calls may have had an effect.
     if (onlyDelegates)
       return (
         wasImmediate ||

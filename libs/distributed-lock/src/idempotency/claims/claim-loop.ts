@@ -42,19 +42,21 @@ export type Decision = Extract<ClaimAnswer, { readonly kind: 'claimed' | 'done' 
 
 /** What differs between a claim with a lease and a claim inside a transaction. */
 interface ClaimStrategy {
-  /** Steps 1 and 2. */
+  /** Sends one claim, and corrects its response for equivalent fingerprints (steps 1 and 2 above). */
   claim(): Promise<ClaimAnswer>;
-  /** Resolves with false if the call may not wait any longer. */
+  /** Waits for the attempt that owns the record. Resolves with false if the call may not wait any longer. */
   waitForOwner(): Promise<boolean>;
   /** The wait that `IdempotencyInProgressError` reports. */
   waitedMs(): number;
 }
 
 /**
- * Step 3.
+ * Repeats the claim while another attempt is running, until it is granted or a result is stored (step 3 above).
  *
  * @param first the response to the first claim
- * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError | StoreUnavailableError}
+ *
+ * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError |
+ * StoreUnavailableError}
  */
 export async function claimUntilDecided(
   call: RunOnceCall,

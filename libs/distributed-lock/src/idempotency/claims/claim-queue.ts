@@ -36,8 +36,8 @@ export class ClaimQueue {
     const limit = this.#limit;
     if (!limit) return withinTime(this.clock, timeoutMs, command, { recover });
     const send = (): Promise<Response> => limit.run(timeoutMs, command, { signals });
-    // Duplicates share a timeout of the command ahead. Otherwise each would wait a whole timeout for a stalled store,
-    // one after the other.
+    // If the command ahead times out, its queued duplicates fail with it. Otherwise each would wait a whole timeout for
+    // a stalled store, one after the other.
     const unlessStalled = (cause: unknown): Promise<Response> =>
       cause instanceof ResponseTimeoutError ? Promise.reject(cause) : send();
     const sent = this.#lastByRecord.get(id)?.then(send, unlessStalled) ?? send();

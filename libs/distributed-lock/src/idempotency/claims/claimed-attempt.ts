@@ -6,7 +6,7 @@ import type { Attempt, IdempotentWork } from '../options/idempotency-options.js'
 import type { Claimed, RecordOwner } from '../store/idempotency-store.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
-/** The right to run the work of a call, which its {@link Procedure} gets. */
+/** A granted claim, which lets the call's {@link Procedure} run the work. */
 export interface Claim<T> {
   /**
    * Runs the work as an attempt. A retry decorator may call it again.
@@ -20,7 +20,7 @@ export interface Claim<T> {
 export interface Procedure<T> {
   /** Does what surrounds the work, such as taking a lock, and calls `claim.run()`. It may skip the work, or drop its error. */
   proceed(claim: Claim<T>): Promise<T> | T;
-  /** Converts the result of `proceed()` if the work has not begun. That result is returned, and not stored. */
+  /** Converts the result of `proceed()` if it skipped the work. The converted result is returned, and not stored. */
   onSkipped?(value: T): T;
 }
 
@@ -28,7 +28,7 @@ export interface Procedure<T> {
 export interface AttemptSteps extends Pick<Attempt, 'resumed' | 'step' | 'transaction'> {
   /** Runs the work, and waits for the steps and transactions that it has not awaited. */
   around<T>(work: () => Promise<T> | T): Promise<T>;
-  /** @param table returns the table that a statement of the work writes, if any */
+  /** Notes that the work has sent a SQL statement. `table` returns the table that the statement writes to, if any. */
   noteWrite(table: () => string | undefined): void;
 }
 

@@ -89,7 +89,7 @@ export class Claiming {
     });
   }
 
-  /** Starts the lease on the record that the latest claim was granted. */
+  /** Starts the lease on the record, after the store has granted the latest claim. */
   own(claimed: Claimed): OwnedRecord {
     emitClaimed(this.call, claimed);
     return new OwnedRecord(this.call, this.#ownerId, claimed, this.#sentAt);
@@ -139,15 +139,15 @@ export async function retryClaim<T>(
     try {
       return await run();
     } catch (next) {
-      // A retry may only time out. The first error has the driver's reason.
+      // Keep the first error, which has the driver's reason. That of a retry may be a bare timeout.
       error = !call.local.hasClaimed && isRetryable(next) ? failure : next;
     }
   }
 }
 
 /**
- * An error without a driver's error as its cause is a definite response, such as that of a full store, and is not
- * retried.
+ * True for `STORE_UNAVAILABLE` caused by a retryable driver error. Without a cause, it is a definite response, such as
+ * that of a full store.
  */
 function isRetryable(error: unknown): boolean {
   if (!hasCode(error, 'STORE_UNAVAILABLE')) return false;

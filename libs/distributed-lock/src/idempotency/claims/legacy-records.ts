@@ -18,7 +18,9 @@ import {
   type RecordIdentity,
 } from '../records/record-identity.js';
 
-/** The other records that may hold this call, in the order in which they count. Undefined if there are none, as for most calls. */
+/**
+ * The legacy records that may hold this call, in order of precedence. Undefined if there are none, as for most calls.
+ */
 export function legacyIdentitiesOf(
   call: string | IdempotentCall,
   { id, tenant, operation, caller, needsFingerprint }: RecordIdentity,
@@ -72,8 +74,8 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
 }
 
 /**
- * Directs a call to a record. One from before `caller` was set is compared by the fingerprint of that time. Undefined if it belongs
- * to another sender.
+ * Redirects a call to a legacy record. A record from before `caller` was set is compared by the fingerprint that the
+ * call had then. Returns undefined if the record belongs to another sender.
  */
 function withFormerRecord<T>(
   call: RunOnceCall<T>,
@@ -87,16 +89,16 @@ function withFormerRecord<T>(
 }
 
 /**
- * Directs a call to a record that released versions shared among calls. They stored no fingerprint there, and this version always does.
- * Undefined if the record belongs to another call of this version.
+ * Redirects a call to a record that earlier releases shared among several calls. Those releases stored no fingerprint
+ * in it, and this one always does. Returns undefined if the fingerprint shows that another call has taken the record.
  */
 function withSharedRecord<T>(
   call: RunOnceCall<T>,
   identity: RecordIdentity,
   record: StoredRecord,
 ): RunOnceCall<T> | undefined {
-  // After a failed attempt, the first call marks the record as its own, and so keeps the key that is forwarded to other
-  // services.
+  // If the shared record's last attempt failed, the first call to arrive takes it by storing this fingerprint. That
+  // call then keeps the idempotency key that was forwarded to other services.
   const mark = fingerprintOfRequest(call.identity.id);
   const isOwn = record.fingerprint === mark;
   if (!isOwn && record.fingerprint !== NO_FINGERPRINT) return undefined;
@@ -113,7 +115,10 @@ export function mayBeFrom01(fingerprint: string): boolean {
   return fingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(fingerprint);
 }
 
-/** Stores accept any fingerprint of another version, so they cannot compare this call with a record of 0.1. */
+/**
+ * True if 0.1 used another fingerprint algorithm for this call. Stores accept any fingerprint of another algorithm, so
+ * they cannot compare the call with a record of 0.1.
+ */
 export function hadOtherVersionIn01({ givenFingerprint }: RunOnceCall['options']): boolean {
   if (givenFingerprint === NO_FINGERPRINT) return false;
   return !givenFingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(givenFingerprint);

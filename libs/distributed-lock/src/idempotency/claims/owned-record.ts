@@ -42,7 +42,7 @@ export interface RunOnceCall<T = unknown> {
   readonly strict: Strictness;
   readonly leases: RecordLeases;
   readonly journals: Journals;
-  /** Gets the steps of each attempt before its work runs. `LockTesting` plans crashes with it. */
+  /** Receives the `Steps` of each attempt before its work runs. `LockTesting` uses it to simulate crashes. */
   readonly onSteps: StepsHook | undefined;
   /** How many calls of this service are waiting for a concurrent attempt. */
   readonly duplicates: { waiting: number };
@@ -159,7 +159,7 @@ export type SettleOutcome = 'settled' | 'refused' | 'unconfirmed';
 
 /** The longest that a caller waits for the store to save the ending of its call. */
 const TIMEOUT_MS = 2_000;
-/** A restart or failover of a server is assumed to take less than this. */
+/** How long an unconfirmed ending is retried. A restart or failover of the store is assumed to take less. */
 const LONGEST_OUTAGE_MS = 10 * 60_000;
 /**
  * Bounds memory during an outage. Beyond this many pending endings, freeing a record is retried for one lease only.
@@ -227,10 +227,10 @@ export class RecordLeases {
   }
 
   /**
-   * Releases a record whose claim got no response. The store may have granted it, and retries would then wait for work
-   * that never started.
+   * Releases a record whose claim got no response. The store may have granted the claim, and retries would then wait
+   * for work that never started.
    *
-   * @param underWay the claim, if it may still arrive
+   * @param underWay the pending claim command, if it may still reach the store
    */
   async undoClaim(
     { identity, options: { leaseMs } }: RunOnceCall,
@@ -251,10 +251,10 @@ export class RecordLeases {
   }
 
   /**
-   * Resolves when the store has confirmed the pending endings of this process for the record. A claim before that could
-   * run the work again.
+   * Resolves when the store has confirmed this process's pending endings for the record. A claim sent earlier could run
+   * the work again.
    *
-   * Undefined if none is pending. Rejects if the store does not respond within two seconds.
+   * Undefined if no ending is pending. Rejects if the store does not respond within two seconds.
    */
   earlierEndings(id: string): Promise<unknown> | undefined {
     const confirmed =
@@ -262,7 +262,10 @@ export class RecordLeases {
     return confirmed && withinTime(this.clock, TIMEOUT_MS, () => confirmed);
   }
 
-  /** Work that outlasts the grace period keeps its record until the lease expires, so that no retry starts while the process exits. */
+  /**
+   * Stops renewing without releasing. Work that outlasts the grace period keeps its record until the lease expires, so
+   * that no retry starts while the process exits.
+   */
   stopRenewing(): void {
     this.renewals.close();
     this.renewals = new Renewals(this.#store, this.clock);
@@ -279,8 +282,8 @@ export class RecordLeases {
     leaseMs: number,
     underWay?: Promise<unknown>,
   ): Promise<'settled' | 'refused'> {
-    // In a long outage, the first claims were in flight when it began. Later ones are unlikely to have reached the
-    // store.
+    // In a long outage, only the first claims were in flight when it began. Later claims are unlikely to have reached
+    // the store, so their releases are retried for one lease only.
     const matters = release.ending.kind !== 'freed' || this.#pendingEndings.size < MAX_PENDING_ENDINGS;
     const forMs = matters ? Math.max(leaseMs, LONGEST_OUTAGE_MS) : leaseMs;
     // Runs outside the request's async context, which would otherwise stay in memory during the retries.

@@ -7,9 +7,11 @@ import { closed, hasEffect, type SavedCall, type SavedJournal, type SavedStep } 
 import { withCatchRestored, type CallState } from './transitions.js';
 
 /**
- * - `written`: the store has this state.
- * - `adopted`: the store had the entry of an earlier attempt. It has replaced this state, and nothing was written.
- * - `stale`: a newer attempt has the entry.
+ * - `written`: the store has saved this state.
+ *
+ * - `adopted`: nothing was written. The store had the entry of an earlier attempt, which has replaced the local state.
+ *
+ * - `stale`: a newer attempt owns the entry.
  */
 export type WriteOutcome = 'written' | 'adopted' | 'stale';
 
@@ -25,7 +27,7 @@ const DECISIONS = ['afterRefusals', 'caughtErrors', 'afterErrors', 'waiting'] as
 export class CallJournal implements CallState {
   call: SavedCall | undefined;
   #steps = new Map<string, SavedStep>();
-  /** True if the store shows the entry as open, or may. */
+  /** True if the stored entry may be open (unfinished), as after a write without a response. */
   mayBeOpen = false;
   /** True if a write of this attempt or an earlier one may still arrive at the store. */
   mayGetLateWrite = false;
@@ -53,7 +55,7 @@ export class CallJournal implements CallState {
     return this.#steps;
   }
 
-  /** Whether the call has had an effect, or may have. */
+  /** True if a step or transaction of the call has had an effect, or may have had one. */
   get isOpen(): boolean {
     if (this.call?.mayHaveCommitted) return true;
     for (const step of this.#steps.values()) if (hasEffect(step)) return true;
@@ -88,7 +90,10 @@ export class CallJournal implements CallState {
     this.#steps = new Map(steps);
   }
 
-  /** Stores the entry, after any write in flight. Concurrent calls share one write. An open entry is due after `dueInMs`. */
+  /**
+   * Stores the entry, after any write in flight. Concurrent calls share one write. An open entry becomes due for
+   * recovery after `dueInMs`.
+   */
   write(dueInMs: number): Promise<WriteOutcome> {
     this.#dueInMs = dueInMs;
     if (this.#next) return this.#next;
@@ -100,8 +105,8 @@ export class CallJournal implements CallState {
   }
 
   /**
-   * Closes the entry of a completed call. The store keeps it only if a late write must be rejected, or if later keys depend on
-   * its refusals.
+   * Closes the entry of a completed call. The store keeps a closed entry only to reject a late write, or because the
+   * next keys of its steps depend on their refusal counts.
    */
   close(): Promise<boolean> {
     const { id, fence, keepMs } = this.owner;

@@ -15,10 +15,10 @@ import type { JournalEntry, JournalPage, JournalPosition, JournalStore } from '.
 import { ResultShapes } from './result-shapes.js';
 import { closed, hasEffect, type SavedCall, type SavedJournal } from './saved-call.js';
 
-/** For requests that no call waits for. */
+/** The timeout of journal requests that no call waits for, such as those of a sweep. */
 export const BACKGROUND_TIMEOUT_MS = 5_000;
 
-/** The first character of a body. */
+/** The first character of a stored body says whether it is plain or encrypted. */
 const PLAIN = 'p';
 const ENCRYPTED = 'e';
 /**
@@ -63,7 +63,7 @@ export class Journals {
   }
 
   /**
-   * Undefined once the journal is open.
+   * Prepares the journal for its first use. Returns undefined if it is already open.
    *
    * @throws {LockConfigInvalidError} the store has no journal, or its table is missing
    */
@@ -77,7 +77,7 @@ export class Journals {
     }).finally(() => (this.#opening = undefined)));
   }
 
-  /** Passes the call's changes on the command line to the log, before anything that follows from them. */
+  /** Logs the changes that an operator has made to the call on the command line. Call it before acting on them. */
   logChanges(call: SavedCall): void {
     if (call.unlogged) this.hooks?.onUnlogged(call);
   }
@@ -89,7 +89,7 @@ export class Journals {
     return withinTime(this.clock, timeoutMs, () => journal.get(this.#space, id, timeoutMs));
   }
 
-  /** As {@link get}, it opens nothing. */
+  /** Reads one page of unfinished entries, without opening the journal. */
   async list(cursor: string, limit: number): Promise<JournalPage> {
     const { journal } = this.options.store;
     if (!journal) return { entries: [], next: '' };
@@ -98,7 +98,7 @@ export class Journals {
     );
   }
 
-  /** As {@link get}, it opens nothing. */
+  /** Counts the unfinished entries that are at least `minAgeMs` old, without opening the journal. */
   async count(minAgeMs: number): Promise<number> {
     const { journal } = this.options.store;
     if (!journal) return 0;
@@ -121,14 +121,17 @@ export class Journals {
     return withinTime(this.clock, timeoutMs, () => request(this.#journal, this.#space, timeoutMs));
   }
 
-  /** Closes an entry whose call is over. Returns false if a newer attempt has it, and keeps it open. */
+  /** Closes the entry of a call that has ended. Returns false if a newer attempt owns the entry and keeps it open. */
   async close({ id, fence, version }: JournalPosition, saved: SavedJournal, forMs: number): Promise<boolean> {
     const body = await this.encode(id, closed(saved));
     const write = { id, fence, version: version + 1, isOpen: false, body, forMs };
     return !(await this.send((journal, space, timeoutMs) => journal.put(space, write, timeoutMs))).isOpen;
   }
 
-  /** The entry of an ended call has only names and counts. It is not encrypted, because it outlives a rotated key. */
+  /**
+   * Serializes and encrypts an entry. That of an ended call has only step names and counts, and stays unencrypted, so
+   * that it can be read after a key rotation.
+   */
   async encode(id: string, saved: SavedJournal): Promise<string> {
     const { encryption } = this.options;
     const text = JSON.stringify(saved);
@@ -151,7 +154,10 @@ export class Journals {
     return { steps: [] };
   }
 
-  /** Returns an error if the key is missing. Rejects if the encryption fails for any text, as when its service is down. */
+  /**
+   * Returns an error if the decryption key is missing. Rejects if even a test text cannot be encrypted and decrypted,
+   * as when the key service is down.
+   */
   async #decrypt(text: string, id: string): Promise<string | LockConfigInvalidError> {
     const { encryption } = this.options;
     if (!encryption)

@@ -1,4 +1,5 @@
-// One repetition of an unfinished call by the library. The sweep creates it, and the repeated call finds it again.
+// A recovery: the library calls a method again to finish an unfinished call. A sweep creates the `Recovery`, and
+// `@Idempotent` finds it in the repeated call.
 
 import { contextChain } from '../../core/index.js';
 import type { SavedCall } from './saved-call.js';
@@ -19,7 +20,10 @@ export class Recovery {
 
   readonly [BRAND] = true;
   over = false;
-  /** False if a decorator has returned without calling the method, as a cache does. */
+  /**
+   * True once the recovery has reached `@Idempotent`. Stays false if an outer decorator, such as a cache, returns
+   * early.
+   */
   hasArrived = false;
   #obsolete: Error | undefined;
   /** It is private, because a decorator may log the arguments with `structuredClone()`, which rejects functions. */
@@ -35,7 +39,10 @@ export class Recovery {
     readonly method = call.method,
   ) {}
 
-  /** Returns the stored arguments. The method gets these, because a decorator may have converted the passed ones a second time. */
+  /**
+   * A function that returns the stored arguments. The method gets those, because an outer decorator may have converted
+   * the passed arguments a second time.
+   */
   get revivedArguments(): RevivedArguments | undefined {
     return this.#revivedArguments;
   }
@@ -44,7 +51,7 @@ export class Recovery {
     this.#revivedArguments = revive;
   }
 
-  /** Thrown if the call has moved on since the sweep saw it. */
+  /** The error that ends this recovery if the call has changed or finished since the sweep read it. */
   get obsolete(): Error {
     return (this.#obsolete ??= new Error('The call no longer needs this recovery.'));
   }
@@ -58,13 +65,13 @@ export class Recovery {
   }
 }
 
-/** What `@Idempotent` says about a method with `@CurrentAttempt()`. */
+/** What `@Idempotent` tells the service about a method with `@CurrentAttempt()`. */
 export interface MethodWithSteps {
   readonly isRecoverable: boolean;
-  /** Set if the library repeats the call. */
+  /** Set if this call is a recovery, started by the library and not by a client. */
   readonly recovery: Recovery | undefined;
   /**
-   * Called before the method runs.
+   * Returns what the journal stores to repeat the call. Called before the method runs.
    *
    * @throws {LockConfigInvalidError} the call could not be recovered
    */

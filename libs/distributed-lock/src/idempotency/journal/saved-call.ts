@@ -2,7 +2,7 @@
 
 import type { ResultShape } from './result-shapes.js';
 
-/** `unknown`: a request may have been sent. `refused`: it is proven that none has had an effect. */
+/** `unknown`: a request may have been sent. `refused`: no request has had an effect, and that is proven. */
 export type StepState = 'unknown' | 'done' | 'refused';
 
 /** A step or a transaction, by its name. */
@@ -10,7 +10,9 @@ export type Operation = readonly [kind: 'step' | 'transaction', name: string];
 
 export interface SavedStep {
   readonly state: StepState;
-  /** How many keys the step has used up. The next key ends with this count plus one. */
+  /**
+   * How many idempotency keys the step has used up, usually by refusals. The next key ends with this count plus one.
+   */
   readonly refusals: number;
   /** The fingerprint of the input. Without it, a rerun may have any input. */
   readonly input?: string | undefined;
@@ -20,27 +22,32 @@ export interface SavedStep {
   readonly firstSentAtMs?: number | undefined;
   /** When the latest request began or failed. For a step with a look-up, by the store's clock. */
   readonly lastSentAtMs?: number;
-  /** Typed JSON. A done step has none if its result could not be stored. */
+  /** The step's result, as typed JSON. Undefined for a done step whose result could not be stored. */
   readonly result?: string | undefined;
-  /** In place of a `result` with classes or functions: its data. It is dropped if a rerun needs more. */
+  /**
+   * A data-only copy, stored instead of a `result` with classes or functions. Dropped if a rerun reads a part that it
+   * lacks.
+   */
   readonly copy?: string | undefined;
   readonly refusal?: SavedError | undefined;
   /**
-   * Set if the method caught the refusal and began something else. Each rerun then gets the same refusal. It is the index in
-   * `afterRefusals` of the first step or transaction that followed.
+   * Set if the method caught this step's refusal and began another step or transaction: the index of that one in
+   * `afterRefusals`. Each rerun then gets the same refusal.
    */
   readonly caughtAt?: number | undefined;
-  /** The steps and transactions that its request has called. A rerun that replays this step does not reach them. */
+  /** The steps and transactions nested in this step's request. A rerun that replays this step does not reach them. */
   readonly inner?: readonly Operation[] | undefined;
-  /** `forget()` has dropped it while it was unknown, so the provider may know its next key. */
+  /**
+   * `forget()` dropped the step while its outcome was unknown. Its key is reused, so the provider may already know it.
+   */
   readonly isForgotten?: boolean | undefined;
 }
 
 export interface SavedError {
   readonly className: string;
-  /** The name of its nearest class in the step's `refusals`. */
+  /** The name of the error's nearest class among those in the step's `refusals` option. */
   readonly listedClass?: string | undefined;
-  /** There was no error: an operator has said that the step was refused. */
+  /** True if an operator has marked the step as refused, so that no real error exists. */
   readonly isByOperator?: boolean;
   /** Typed JSON of the message and the error's own properties. */
   readonly properties: string;
@@ -50,11 +57,14 @@ export interface SavedError {
 export interface CaughtError {
   readonly transaction: string;
   readonly error: SavedError;
-  /** The errors in its properties, such as `cause` or `driverError`. */
+  /** The errors nested in the error's properties, such as `cause` or `driverError`. */
   readonly nested?: Readonly<Record<string, SavedError>> | undefined;
   /** The index in `afterErrors` of the first step or transaction that followed. */
   readonly caughtAt: number;
-  /** A run got this error and did not end with `UndoneError`. So what followed may belong to a parallel branch. */
+  /**
+   * True if a run got this error and did not end with `UndoneError`. The operations that followed the error may then
+   * belong to a parallel branch, and not to a `catch` block.
+   */
   readonly mayBeParallel?: boolean | undefined;
 }
 
@@ -66,7 +76,9 @@ type RefusalReason = 'refused' | 'refusal-final';
 
 /** An unfinished call, apart from its steps. */
 export interface SavedCall {
-  /** Random. It tells this call from a later one with the same key, and names its markers. */
+  /**
+   * A random id. It distinguishes this call from a later one with the same key, and is part of the ids of its markers.
+   */
   readonly callId: string;
   /** The stored name of the method. For `runOnce()`, the label of the record. */
   readonly method: string;
@@ -76,7 +88,7 @@ export interface SavedCall {
   readonly operation: string | undefined;
   readonly caller: string | undefined;
   readonly fingerprint: string;
-  /** Typed JSON. Only with `recover`. */
+  /** The method's arguments, as typed JSON. Stored only for a method with `recover`. */
   readonly args?: string | undefined;
   /** The names of the method's parameters, or empty texts. Only with `recover`. */
   readonly parameters?: readonly string[] | undefined;
@@ -90,48 +102,58 @@ export interface SavedCall {
   readonly rejectsTakeover?: boolean | undefined;
   /** Wall clock: when its first step began. */
   readonly begunAtMs: number;
-  /** True once a second attempt has taken it over. */
+  /** True once a second attempt has taken the call over. */
   readonly isContinued?: boolean | undefined;
-  /** The attempts before the latest progress. They do not count for `maxAttempts`. */
+  /** How many attempts came before the call last made progress. They do not count towards `maxAttempts`. */
   readonly earlierAttempts: number;
-  /** The recoveries that have failed since the latest attempt of a client. */
+  /** How many recoveries have failed since a client last tried the call. */
   readonly recoveries: number;
   /** A transaction of the call has been committed, or may have been. */
   readonly mayHaveCommitted?: boolean | undefined;
   /** The steps and transactions that have begun after a refusal, in order. */
   readonly afterRefusals?: readonly Operation[] | undefined;
-  /** A rerun gets these errors again, instead of running their transactions. */
+  /**
+   * The transaction errors that the method has caught. A rerun gets them again, instead of running those transactions.
+   */
   readonly caughtErrors?: readonly CaughtError[] | undefined;
   /** The steps and transactions that have begun after one of the `caughtErrors`, in order. */
   readonly afterErrors?: readonly Operation[] | undefined;
   /** Set while the call waits: after a refusal for a client's retry, and otherwise for an operator. */
   readonly waiting?:
     { readonly reason: Obstacle | RefusalReason; readonly step: string | undefined } | undefined;
-  /** A replica without its method has found it due twice, and no attempt has run since. */
+  /**
+   * True if a replica that lacks the method has twice found the call due for recovery, and no attempt has run since.
+   */
   readonly isMethodMissing?: boolean | undefined;
   /** True once two of its steps or transactions have run side by side. */
   readonly hasBranches?: boolean | undefined;
-  /** The done step that a rerun with branches has passed over, or an empty text for a transaction. */
+  /** The done step that a rerun with parallel branches has skipped. An empty string stands for a transaction. */
   readonly passedOver?: string | undefined;
   /** How many reruns in a row have failed before they reached the work of earlier runs. */
   readonly misses?: number | undefined;
-  /** The unknown step that those reruns have not reached. Set from `MISSES_TO_REPORT` on. */
+  /**
+   * The step with an unknown outcome that the failed reruns have not reached. Set once `misses` is `MISSES_TO_REPORT`.
+   */
   readonly missedStep?: string | undefined;
   readonly lastError?: string | undefined;
-  /** The shape of this step's result in other calls. It helps an operator to enter the result. */
+  /** The shape of the result that `step` has returned in other calls. It helps an operator to enter the result. */
   readonly expected?: { readonly step: string; readonly shape: ResultShape } | undefined;
-  /** The changes on the command line since the latest attempt. The replica that next sees the call logs them. */
+  /**
+   * An operator's changes on the command line since the latest attempt. The next replica to read the call logs them.
+   */
   readonly unlogged?: readonly UnloggedChange[] | undefined;
 }
 
 export interface UnloggedChange {
-  /** Random. A process logs each change once. */
+  /** A random id, by which a process logs each change only once. */
   readonly id: string;
   readonly change: string;
   readonly reason: string;
 }
 
-/** A closed entry has no `call`, and of its steps only what their next keys depend on. */
+/**
+ * The body of a journal entry. A closed entry has no `call`, and keeps only the step data that later keys depend on.
+ */
 export interface SavedJournal {
   readonly call?: SavedCall | undefined;
   readonly steps: readonly (readonly [name: string, step: SavedStep])[];
@@ -141,20 +163,28 @@ export function hasEffect({ state }: SavedStep): boolean {
   return state !== 'refused';
 }
 
-/** Why only an operator can continue the call, if that is so. */
+/** Why the call waits for an operator. Undefined if it does not. */
 export function obstacleOf({ waiting }: SavedCall): Obstacle | undefined {
   return waiting?.reason === 'refused' || waiting?.reason === 'refusal-final' ? undefined : waiting?.reason;
 }
 
-/** One miss may be a lost connection, after which the next recovery finishes the call. */
+/**
+ * A call is reported after this many reruns in a row have failed before reaching the work of earlier runs. A single
+ * failure may be a lost connection, after which the next recovery finishes the call.
+ */
 export const MISSES_TO_REPORT = 2;
 
-/** Whether the call has the reason `step-missed`. Entries of earlier versions have no count. */
+/**
+ * True if the call is to be reported as `step-missed`. Entries of earlier versions have `missedStep` without `misses`.
+ */
 export function keepsMissing({ misses = 0, missedStep }: SavedCall): boolean {
   return misses >= MISSES_TO_REPORT || missedStep !== undefined;
 }
 
-/** The entry of a call that has ended. It keeps what the next keys depend on, because the provider remembers the old ones. */
+/**
+ * Reduces an entry to what is kept after the call has ended: the refusal counts. Later calls need them to avoid step
+ * keys that the provider still remembers.
+ */
 export function closed({ steps }: SavedJournal): SavedJournal {
   return {
     steps: steps

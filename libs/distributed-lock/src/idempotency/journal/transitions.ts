@@ -17,20 +17,20 @@ export interface CallState {
 
 interface Request {
   readonly input: string;
-  /** Used unless the step is unknown, which keeps its key. */
+  /** The key for the provider. Ignored if the step's outcome is unknown, because such a step keeps its earlier key. */
   readonly key: string;
   readonly firstSentAtMs: number;
   readonly lastSentAtMs: number;
 }
 
-/** A request is about to be sent. */
+/** The state of a step just before its request is sent. */
 export function sent(before: SavedStep | undefined, request: Request): SavedStep {
   if (before?.state === 'unknown')
     return { ...before, input: request.input, lastSentAtMs: request.lastSentAtMs };
   return { state: 'unknown', refusals: before?.refusals ?? 0, inner: before?.inner, ...request };
 }
 
-/** The request was not sent after all. */
+/** Restores the earlier state of a step whose request was not sent after all. */
 export function unsent(before: SavedStep | undefined): SavedStep {
   return before ?? { state: 'refused', refusals: 0 };
 }
@@ -44,26 +44,31 @@ export function done(
   return { state: 'done', refusals, key, firstSentAtMs, inner, input, result, copy };
 }
 
-/** The provider may have stored the refusal under the key, so the next request gets a new one. */
+/**
+ * The state of a refused step. The provider may have stored the refusal under the key, so the next request gets a new
+ * key.
+ */
 export function refused(begun: SavedStep, refusal: SavedError): SavedStep {
   return { state: 'refused', refusals: begun.refusals + 1, inner: begun.inner, refusal };
 }
 
-/** The step has had no effect, or has none any more. The next request gets a key that the provider has not seen. */
+/**
+ * The state of a step that had no effect, or was undone. Its next request gets a key that the provider has not seen.
+ */
 export function withoutEffect({ state, refusals, isForgotten, inner }: SavedStep): SavedStep {
   const isKeyUsed = state !== 'refused' || isForgotten === true;
   return { state: 'refused', refusals: refusals + Number(isKeyUsed), inner };
 }
 
-/** The request of this step has called another step or a transaction. */
+/** Records that the step's request has called `operation`, a nested step or transaction. */
 export function withInner(step: SavedStep, operation: Operation): SavedStep {
   const { inner = [] } = step;
   return indexOf(inner, operation) >= 0 ? step : { ...step, inner: [...inner, operation] };
 }
 
 /**
- * The method begins `next` after these steps were refused. From now on, each rerun gets the same refusals. If it sent
- * those steps again, both the step and its fallback could succeed.
+ * Records that the method caught the refusals of the steps `names`, and begins `next`. Each rerun then gets the same
+ * refusals. If it sent those steps again, both a step and its fallback could succeed.
  */
 export function caught({ call, steps }: CallState, names: ReadonlySet<string>, next: Operation): CallState {
   const begun = call?.afterRefusals ?? [];
@@ -80,17 +85,20 @@ export function begunAfter(call: SavedCall | undefined, { caughtAt }: SavedStep)
   return caughtAt === undefined ? [] : (call?.afterRefusals ?? []).slice(caughtAt);
 }
 
-/** Whether a transaction may have acted on the refusal, as by releasing a reservation. It is then never sent again. */
+/**
+ * True if a transaction began after the step's refusal, and may have acted on it, as by releasing a reservation. Such a
+ * step is never sent again.
+ */
 export function wasActedOn(call: SavedCall | undefined, step: SavedStep): boolean {
   return begunAfter(call, step).some(([kind]) => kind === 'transaction');
 }
 
-/** Whether a step that began after the refusal is done. It may have paid by other means. */
+/** True if a step that began after the refusal of `step` is done, such as a fallback to another payment method. */
 export function isFollowedByDoneStep({ call, steps }: CallState, step: SavedStep): boolean {
   return begunAfter(call, step).some(([kind, name]) => kind === 'step' && steps.get(name)?.state === 'done');
 }
 
-/** The method begins `next` after these transactions have failed. From now on, each rerun gets their errors. */
+/** Records that the method caught these transaction errors, and begins `next`. Each rerun then gets the same errors. */
 export function withCaughtErrors(
   call: SavedCall,
   errors: readonly Omit<CaughtError, 'caughtAt'>[],
@@ -111,7 +119,7 @@ export function withCaughtErrors(
   };
 }
 
-/** The transaction may run again. */
+/** Removes the stored error of the transaction `name`, so that a rerun runs the transaction again. */
 export function withoutCaughtError(call: SavedCall, name: string): SavedCall {
   const caughtErrors = call.caughtErrors?.filter(({ transaction }) => transaction !== name);
   return caughtErrors?.length
@@ -120,8 +128,8 @@ export function withoutCaughtError(call: SavedCall, name: string): SavedCall {
 }
 
 /**
- * Version 0.5 stores a call as `refused` even if a transaction has acted on the refusal, and clears `caughtAt`. That shows
- * as a transaction after a refusal that no step accounts for.
+ * Restores the `caughtAt` that version 0.5 clears when it stores a call as `refused`, even if a transaction has acted
+ * on the refusal. Such an entry has a transaction in `afterRefusals` that no step's `caughtAt` covers.
  */
 export function withCatchRestored({ call, steps }: CallState): CallState {
   const firstCatch = Math.min(...[...steps.values()].map(({ caughtAt = Infinity }) => caughtAt));
@@ -133,7 +141,9 @@ export function withCatchRestored({ call, steps }: CallState): CallState {
   return { call, steps: mapSteps(steps, restore) };
 }
 
-/** What an operator says of a step. A result is typed JSON. Without one, a done step keeps its own. */
+/**
+ * An operator's decision on a step. `result` is typed JSON; if it is undefined, a done step keeps its stored result.
+ */
 export type StepOutcome = 'no-effect' | 'refused' | { readonly result: string | undefined };
 
 const UNDEFINED_AS_TYPED_JSON = '{"$":"undefined"}';
@@ -163,14 +173,17 @@ export function resolved(
   return withStep(done(step, acceptsInput ? undefined : step.input, result));
 }
 
-/** An operator asks for a recovery now. It sends the refused steps again, unless the method has caught the refusal. */
+/**
+ * The state after an operator has asked for a recovery. Refused steps are sent again, unless the method caught the
+ * refusal.
+ */
 export function retried({ call, steps }: CallState): CallState {
   const retry = (step: SavedStep): SavedStep =>
     step.refusal && step.caughtAt === undefined ? { ...step, refusal: undefined } : step;
   return { call, steps: mapSteps(steps, retry) };
 }
 
-/** An operator drops the unknown steps. They keep their keys, in case they had an effect. */
+/** The state after `forget()`: unknown steps may be sent again. They keep their keys, in case they had an effect. */
 export function forgotten({ call, steps }: CallState): CallState {
   const forget = (step: SavedStep): SavedStep =>
     step.state === 'unknown' ? { state: 'refused', refusals: step.refusals, isForgotten: true } : step;

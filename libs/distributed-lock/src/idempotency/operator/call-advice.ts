@@ -138,7 +138,7 @@ const RECORD_ADVICE: Readonly<Record<StoredRecord['state'], CallAdvice>> = {
   absent: { status: 'failed', advice: 'Its attempts have failed. The next call runs it again.', actions: [] },
 };
 
-/** For a record without unfinished steps. */
+/** The advice for a record without unfinished steps. */
 export function adviceOnRecord({ state }: StoredRecord): CallAdvice {
   return RECORD_ADVICE[state];
 }

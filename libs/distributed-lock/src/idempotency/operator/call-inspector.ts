@@ -51,16 +51,16 @@ export interface CallChange {
   readonly result?: string | undefined;
   readonly revision: string;
   readonly reason: string;
-  /** Makes the change although it contradicts what is stored, or its result does not fit the step. */
+  /** Forces a change that contradicts the stored state, or whose result does not fit the step. */
   readonly confirmed?: boolean | undefined;
   /** Set by the command line, which cannot write to the application's log. */
   readonly isRemote?: boolean;
 }
 
 export interface ChangeReport {
-  /** `unconfirmed`: something speaks against the change, so it needs `confirmed`. */
+  /** `unconfirmed`: the change looks wrong, and is only made if it is repeated with `confirmed`. */
   readonly outcome: ChangeOutcome | 'unconfirmed';
-  /** What was done and what follows, or why nothing was. */
+  /** Tells the operator what was changed and what happens next, or why nothing was changed. */
   readonly message: string;
   /** The key of the changed call, or its id if the key is unknown. */
   readonly key?: string;
@@ -84,7 +84,7 @@ const REJECTIONS: Readonly<Record<Exclude<ChangeOutcome, 'changed'>, string>> = 
 
 const COMPLETED = 'the call is already completed';
 
-/** One request of a scan may read a whole table. */
+/** Long, because one request of a scan may read a whole table. */
 const SCAN_TIMEOUT_MS = 60_000;
 const READS_AT_ONCE = 50;
 const MAX_REASON_LENGTH = 200;
@@ -92,10 +92,10 @@ const RECORD_ID = /^[\w-]{43}$/;
 
 interface Dependencies {
   readonly calls: UnfinishedCalls;
-  /** Those of the attempts, which show whether this process runs steps. */
+  /** The `Journals` that attempts write to. It is open once this process has run a step. */
   readonly journals: Journals;
   readonly log: CallLog;
-  /** Those with which the command line finds the stores. */
+  /** The flags that the command line needs to find this application's stores. */
   readonly flags: CommandFlags;
   readonly keys: KeySpace;
   readonly listeners: IdempotencyListeners;
@@ -123,7 +123,7 @@ export class CallInspector {
     if (page?.entries.length) this.#hasSeenEntry = true;
   }
 
-  /** It reads no record, and decrypts nothing. */
+  /** Counts the unfinished calls older than the default `leaseMs`. It reads no record, and decrypts nothing. */
   async overdue(): Promise<OverdueCalls> {
     const { journals, defaults } = this.dependencies;
     const [oldest] = (await journals.list('', 1)).entries;
@@ -131,7 +131,7 @@ export class CallInspector {
     return { count: await journals.count(defaults.leaseMs), oldestMs: oldest.ageMs };
   }
 
-  /** The oldest first. `next` is the cursor of the next page, and empty on the last. */
+  /** One page of unfinished calls, oldest first. `next` is the cursor of the next page, and empty on the last. */
   async page(cursor: string, limit: number): Promise<{ calls: CallView[]; next: string }> {
     const page = await this.#list(() => this.dependencies.calls.page(cursor, limit));
     return { calls: this.#viewsOf(page?.calls), next: page?.next ?? '' };
@@ -143,7 +143,7 @@ export class CallInspector {
     const matches = ({ key, method }: SavedCall): boolean =>
       `${key} ${readableKey(key)} ${method}`.toLowerCase().includes(part);
     const [exact, similar] = await Promise.all([
-      // The text may be no valid key.
+      // The search text need not be a valid key.
       this.find({ key: text }).catch((error: unknown) =>
         hasCode(error, 'LOCK_KEY_INVALID') ? [] : Promise.reject(error as Error),
       ),
@@ -172,9 +172,10 @@ export class CallInspector {
   }
 
   /**
-   * Null if there is neither an unfinished call nor a record.
+   * Describes one call. Null if there is neither an unfinished call nor a record.
    *
-   * @param isKeyExact whether the id follows from the name's other parts. A reported key lacks its tenant
+   * @param isKeyExact whether the record id can be computed from the other parts of `name`. False for a key from a
+   * report, which lacks its tenant
    */
   async show(name: CallName, isKeyExact = false): Promise<CallView | null> {
     const call = await this.#send(() => this.dependencies.calls.get(name.id));
@@ -188,8 +189,8 @@ export class CallInspector {
   }
 
   /**
-   * The calls that an address may stand for. If none has it, these are the unfinished calls with that key under any
-   * tenant, operation or caller, or with a step that has sent that key to the provider.
+   * Finds the calls at an address. If a bare key matches no call exactly, this returns the unfinished calls that have
+   * the key under any tenant, operation or caller, or that have sent it to a provider in a step.
    */
   async find(address: CallAddress): Promise<CallView[]> {
     const { key: typed, operation, caller, tenant = null } = address;
@@ -328,7 +329,10 @@ export class CallInspector {
     return calls.map((call) => viewOfCall(call, this.dependencies.flags));
   }
 
-  /** Undefined if the store's user lacks the permissions that steps need, as in an application without steps. */
+  /**
+   * Runs a journal query. Undefined if the Redis user lacks the permissions for the journal, which is normal in an
+   * application without steps.
+   */
   #list<T>(command: () => Promise<T>): Promise<T | undefined> {
     return this.#send(() =>
       command().catch(async (error: unknown) => {

@@ -35,31 +35,31 @@ type Logged =
   | { readonly state: 'unfinished'; readonly recoveryError?: string }
   | { readonly state: 'waiting'; readonly reason: UnfinishedReason; readonly step: string | undefined };
 
-/** The times are monotonic. */
+/** A reported call, for which this process polls the changes of operators. All times are monotonic. */
 interface Watch {
   readonly key: string;
-  /** Earlier changes have been logged, or concern an earlier alarm. */
+  /** Changes before this time are ignored: they have been logged, or concern an earlier alarm. */
   sinceMs: number;
   readonly alarmAtMs: number;
   untilMs: number;
 }
 
-/** A call that another replica finishes is never removed, so the oldest make room. */
+/** Bounds the tracked calls by evicting the oldest, because a call that another replica finishes is never removed. */
 const MAX_CALLS = 10_000;
 const WATCH_PERIOD_MS = 5_000;
 const OUTAGE_PAUSE_MS = 5 * 60_000;
 
 export class CallLog {
   readonly #calls = new Map<string, Logged>();
-  /** By id, the calls whose change on the command line this process would log. */
+  /** The calls, by record id, for which this process logs changes made on the command line. */
   readonly #watched = new Map<string, Watch>();
   readonly #storedChanges = new WarnOnce(MAX_CALLS);
-  /** Monotonic: when a recovery that has failed in an outage was last logged. */
+  /** When a recovery that failed on an unavailable store was last logged, by the monotonic clock. */
   #outageAtMs = -Infinity;
   #timer: Timer | undefined;
   #isStopped = false;
 
-  /** @param flags those with which the command line finds the stores */
+  /** @param flags the flags that the command line needs to find this application's stores */
   constructor(
     private readonly reports: CallReports,
     private readonly flags: CommandFlags,
@@ -102,11 +102,11 @@ export class CallLog {
   }
 
   #claimed(call: Subject, { takenOver, attempt }: Event<'claimed'>, isRecovery: boolean): void {
-    // An operator may have ended the watched call. That must be logged before the alarm of this one.
+    // An operator may have ended the earlier call with this id. Log that change before any alarm about the new call.
     if (!takenOver && this.#watched.has(call.id ?? '')) void this.#logRemoteChanges();
     if (!takenOver && !isRecovery) return void (this.#calls.size > 0 && this.#calls.delete(nameOf(call)));
     const logged = this.#calls.get(nameOf(call));
-    // An attempt that leaves its record lapsed with an ordinary error is not counted, and its caller has the error.
+    // Attempt 1 follows no crash: an ordinary error that leaves the record lapsed is not counted as an attempt.
     const isNews = !logged || (logged.state === 'continued' && logged.busyAttempt !== attempt);
     if (takenOver && attempt > 1 && isNews)
       warn('CALL_TAKEN_OVER', { label: call.label, key: readableKey(call.key) });
@@ -115,7 +115,10 @@ export class CallLog {
       this.#set(call, { state: 'unfinished' });
   }
 
-  /** Recoveries go on while they miss a step, so only its outcome shows that the alarm is over. */
+  /**
+   * Clears a `step-missed` alarm once the missed step has a known outcome. The start of a recovery does not clear it,
+   * because recoveries go on during the alarm.
+   */
   #reached(call: Subject, { step, outcome }: Event<'step'>): void {
     if (this.#calls.size === 0 || outcome === 'unknown') return;
     const logged = this.#calls.get(nameOf(call));
@@ -129,7 +132,7 @@ export class CallLog {
     const state = this.#calls.get(nameOf(call))?.state ?? 'continued';
     if (attempt > 1 && state === 'continued' && isRetryableBusyLock(cause))
       return this.#set(call, { state, busyAttempt: attempt });
-    // Only a call with steps fails in this way after its claim, and its alarm has been raised.
+    // Only a call with steps gets this error after its claim, and `CALL_UNFINISHED` has already been logged for it.
     if (hasCode(cause, 'IDEMPOTENCY_OUTCOME_UNKNOWN') && cause.key === call.key) markLogged(cause);
     if (!hasCode(cause, 'IDEMPOTENCY_UNFINISHED')) return;
     markLogged(cause);
@@ -151,7 +154,8 @@ export class CallLog {
     const logged = this.#calls.get(nameOf(call));
     if (logged?.state === 'waiting' || (logged?.state === 'unfinished' && logged.recoveryError === why))
       return;
-    // An outage fails every recovery, and has its own line. So one of them is enough, without its stack.
+    // A store outage fails every recovery, and is logged separately. So log one failed recovery only, without its
+    // stack.
     const isOutage = hasCode(applicationError(cause), 'STORE_UNAVAILABLE');
     if (isOutage && this.clock.monotonicMs() - this.#outageAtMs < OUTAGE_PAUSE_MS) return;
     if (isOutage) this.#outageAtMs = this.clock.monotonicMs();
@@ -167,9 +171,10 @@ export class CallLog {
     const isOfSweep = call.begunAtMs !== undefined;
     this.#set(call, { state: 'waiting', reason, step });
     this.#watch(call);
-    // Each failed retry of a client repeats these reasons. The others only come back after an operator's change.
+    // Each failed retry of a client repeats these two reasons, so log them once. Other reasons recur only after an
+    // operator's change.
     if (isKnown && !isOfSweep && (reason === 'no-recover' || reason === 'refused')) return;
-    // An attempt that has ended has logged the error, maybe on another replica.
+    // If `lastError` is set, the failed attempt has already logged the alarm, maybe on another replica.
     const isOld = this.clock.wallMs() - (call.begunAtMs ?? Infinity) >= REMINDER_MS;
     const isReminder = isOfSweep && (isKnown || (isOld && call.lastError !== undefined));
     const { status, why } = describeWait(reason);
@@ -190,7 +195,7 @@ export class CallLog {
     const log = (): void => inform('log', 'CALL_FINISHED', { key: readableKey(call.key), outcome });
     const watch = this.#watched.get(call.id ?? '');
     if (!watch) return log();
-    // The command line publishes its change only after it has made it, so one more look follows.
+    // The command line publishes a change only after making it, so keep the call watched for one more poll.
     watch.untilMs = this.clock.monotonicMs();
     void this.#logRemoteChanges().then(log);
   }
@@ -205,8 +210,8 @@ export class CallLog {
   }
 
   /**
-   * A change on the command line that ends the call leaves no journal entry to carry it. So the replica that has raised the
-   * alarm looks for one in the reports, until the next reminder is due.
+   * Polls the reports for an operator's change to this call, until the next reminder is due. A change that ends the
+   * call leaves no journal entry from which a replica could log it.
    */
   #watch({ id, key }: Subject): void {
     if (id === undefined) return;
@@ -230,7 +235,7 @@ export class CallLog {
     this.#timer.unref?.();
   }
 
-  /** Never rejects. */
+  /** Logs the changes that operators have made to watched calls from other processes. Never rejects. */
   async #logRemoteChanges(): Promise<void> {
     const changes = await this.reports.readChanges();
     const nowMs = this.clock.monotonicMs();

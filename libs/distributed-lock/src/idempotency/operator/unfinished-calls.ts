@@ -49,14 +49,14 @@ export interface UnfinishedCall {
   readonly state: 'lapsed' | 'running' | 'refused' | 'abandoned';
   /** Why it needs attention. Undefined if a recovery will finish it. */
   readonly reason: UnfinishedReason | undefined;
-  /** The step that it waits at, or else the latest. Undefined if it has only run a transaction. */
+  /** The step at which the call waits, or else its latest step. Undefined if the call has only run a transaction. */
   readonly step: string | undefined;
-  /** The key that the provider got in that step. */
+  /** The idempotency key that the provider got in `step`. */
   readonly stepKey: string | undefined;
   readonly steps: Readonly<Record<string, StepState>>;
   /** The time since its first step began. */
   readonly ageMs: number;
-  /** The recoveries that have failed since the latest attempt of a client. */
+  /** How many recoveries have failed since a client last tried the call. */
   readonly recoveries: number;
   /** The error of the latest attempt. Undefined after a crash. */
   readonly lastError: string | undefined;
@@ -68,11 +68,11 @@ export interface UnfinishedCall {
   readonly hasRecover?: boolean;
   /** @internal One of its transactions has been committed, or may have been. */
   readonly hasTransaction?: boolean;
-  /** @internal What earlier calls have got from {@link step}, if that is known. */
+  /** @internal The shape of the result that {@link step} has returned in earlier calls, if known. */
   readonly resultShape?: ResultShape | undefined;
 }
 
-/** `moved-on`: the revision is not the given one. `absent`: the call is not unfinished, or has no such step. */
+/** `moved-on`: the call has changed since the given revision. `absent`: it is not unfinished, or has no such step. */
 export type ChangeOutcome = 'changed' | 'running' | 'moved-on' | 'absent';
 
 const PAGE_SIZE = 100;
@@ -88,7 +88,7 @@ export class UnfinishedCalls {
     private readonly clock: Clock,
   ) {}
 
-  /** The oldest first. A page may be short or empty before the last one, whose `next` is empty. */
+  /** One page of unfinished calls, oldest first. Any page may be short or empty; only the last has an empty `next`. */
   async page(cursor = '', limit = PAGE_SIZE): Promise<{ calls: UnfinishedCall[]; next: string }> {
     const { entries, next } = await this.journals.list(cursor, limit);
     const calls = await Promise.all(entries.map((entry) => this.#viewOf(entry, entry.ageMs)));
@@ -197,7 +197,10 @@ export class UnfinishedCalls {
       await this.markers.expireAll(saved.call);
   }
 
-  /** A store that has lost writes can show an ended call as unfinished again. Its markers must then not expire. */
+  /**
+   * Keeps the transaction markers of an unfinished call from expiring. Their expiry may have started if the call had
+   * ended, and the store then lost that write.
+   */
   async keepMarkers(call: SavedCall): Promise<void> {
     await this.markers.findAndKeep(call).catch(() => undefined); // The next sweep or attempt tries again.
   }
@@ -206,7 +209,10 @@ export class UnfinishedCalls {
     return this.#send((timeoutMs) => this.store.read(id, timeoutMs));
   }
 
-  /** Claims the record as an attempt does. So no attempt runs meanwhile, and a stale owner can no longer write. */
+  /**
+   * Applies an operator's change while holding a claim on the record, so that no attempt runs meanwhile, and a stale
+   * owner can no longer write.
+   */
   async #change(
     id: string,
     revision: string | undefined,
@@ -220,7 +226,7 @@ export class UnfinishedCalls {
     const call = shown.call as SavedCall;
     if (revision !== undefined && revision !== revisionOf(shown)) return 'moved-on';
     if (!apply({ call, steps: new Map(shown.steps) })) return 'absent';
-    // A method with `onCrash: 'reject'` abandons the record, and no claim is granted then.
+    // No claim is granted on an abandoned record, as left by `onCrash: 'reject'`, so delete the record first.
     if (record?.state === 'abandoned') await this.#send((timeoutMs) => this.store.forget(id, timeoutMs));
     const { keepMs } = call;
     const { ownerId, claimed } = await this.#takeOver(id, call);
@@ -267,8 +273,8 @@ export class UnfinishedCalls {
   }
 
   /**
-   * The store's `forget` would also delete the result of a retry that has just taken the record over. A claim does not get
-   * past such a retry.
+   * Forgets a lapsed record by claiming and freeing it. The store's `forget` could delete the result of a retry that
+   * has just taken the record over, whereas a claim is rejected after such a retry.
    */
   async #forgetLapsed(id: string, record: StoredRecord): Promise<ChangeOutcome> {
     const { fingerprint, label, attempt, expiresInMs: keepMs } = record;
@@ -380,7 +386,10 @@ function revisionOf({ call, steps }: SavedJournal): string {
   return shortDigest([call?.callId, outcomes]);
 }
 
-/** Changes with each attempt, and when the outcome becomes known. A retry that is only rejected leaves it as it is. */
+/**
+ * The revision of a record. It changes with each attempt and when the outcome becomes known, but not when a retry is
+ * rejected.
+ */
 export function revisionOfRecord(id: string, { state, fence }: StoredRecord): string {
   return shortDigest([id, fence, state === 'abandoned' ? 'lapsed' : state]);
 }

@@ -285,7 +285,10 @@ const TRANSACTIONAL_RULES = {
   isolation: 'any',
 } satisfies OptionRules<TransactionalOptions>;
 
-/** Only `@Idempotent` sets `minRetryMs`. It has further options, which were checked when it was declared. */
+/**
+ * Validates the options of `runOnce()`. Those of `@Idempotent`, recognized by `minRetryMs`, were checked at
+ * declaration.
+ */
 export function readCallOptions<T>(options: RunOnceOptions<T>): RunOnceOptions<T> {
   return options.minRetryMs === undefined ? convertOptions(options, CALL_RULES, 'runOnce()') : options;
 }

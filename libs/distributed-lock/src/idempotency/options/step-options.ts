@@ -68,7 +68,7 @@ export const ISOLATION_LEVELS: readonly unknown[] = [
   'SERIALIZABLE',
 ];
 
-/** Stripe remembers a key for at least 24 hours. */
+/** The default `keyTtlMs`: an hour less than the 24 hours for which Stripe remembers a key. */
 export const KEY_TTL_MS = 23 * 60 * 60 * 1_000;
 
 const DURATION_RULES = numberRules<'keyTtlMs' | 'inFlightMs'>({

@@ -16,7 +16,7 @@ export function noteBusyLock(error: unknown, retryRuns: boolean): void {
   isRetryable.set(error as object, retryRuns && isRetryable.get(error as object) !== false);
 }
 
-/** True if `error` is a busy lock, and a retry runs every idempotent call again that it has failed so far. */
+/** True if `error` is a `LOCK_TIMEOUT`, and every idempotent call that has failed with it will run again on a retry. */
 export function isRetryableBusyLock(error: unknown): boolean {
   return isRetryable.get(error as object) === true;
 }

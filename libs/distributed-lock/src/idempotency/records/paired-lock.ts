@@ -28,7 +28,7 @@ export class PairedLock {
   /** Encodes the result, so that one command stores it and releases the lock. Undefined before the work, and after `cancel()`. */
   prepareCompletion: ((value: unknown) => Promise<PendingCompletion> | undefined) | undefined;
   #hasSentClaim = false;
-  /** The timeout of the record's commands. Renewals may pause for this long without the record's lease expiring. */
+  /** The timeout of commands on the record. The record's lease survives a pause in renewals of this length. */
   #recordTimeoutMs = 0;
   #cancelAcquisition: (() => void) | undefined;
   #lease: Lease | undefined;
@@ -40,7 +40,7 @@ export class PairedLock {
     private readonly options: LockOptions,
   ) {}
 
-  /** Only the first claim of a call is paired. Later ones follow a duplicate or a failure. */
+  /** Sends the claim. Only a call's first claim also acquires the lock; later ones follow a duplicate or a failure. */
   claim(store: IdempotencyStore, claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {
     const send = this.#hasSentClaim ? undefined : this.stores.claimAndAcquire?.bind(this.stores);
     this.#hasSentClaim = true;
@@ -57,7 +57,7 @@ export class PairedLock {
         });
         return both.then((response) => response.lock ?? { kind: 'busy', retryAfterMs: null });
       },
-      // The earlier call queues for the lock in the event-loop turn of its response.
+      // Wait one more event-loop turn, because the earlier call joins the lock's queue in the turn of its response.
       queueBehind: (response) => {
         earlierCall = response.then(() => new Promise<void>((resolve) => nextTurn(resolve)));
       },
@@ -65,7 +65,7 @@ export class PairedLock {
     return record ?? store.claim(claim, timeoutMs).then((response) => inOrder(response, earlierCall));
   }
 
-  /** Call it with the result of the work, as the last step under the lock. */
+  /** Makes the lock's release also store `value` in the record. Call it as the last step while the lock is held. */
   beforeRelease<T>(lease: Lease, value: T): Promise<T> | T {
     const send = this.stores.releaseAndSettle?.bind(this.stores);
     const preparing = send && this.prepareCompletion?.(value);
@@ -74,7 +74,8 @@ export class PairedLock {
       if (!this.prepareCompletion) return value; // the call was terminated meanwhile
       this.#lease = lease;
       lease.hold.releaseCommand = (request, timeoutMs) => {
-        // The record is not renewed while the pair is in flight. If it lapsed, a retry would repeat the work.
+        // The record is not renewed during the combined command. If that may take too long, release the lock alone: a
+        // lapsed record would let a retry repeat the work.
         if (timeoutMs > this.#recordTimeoutMs) return lease.hold.lockStore.release(request, timeoutMs);
         completion.onSend();
         return send(request, completion, timeoutMs).then(({ lock, record }) => {

@@ -39,14 +39,11 @@ export interface IdempotentCall {
   readonly needsFingerprint?: boolean;
 }
 
-/**
- * In released versions, this call shared a record with calls that are now separate: those of other users, or with other
- * client keys.
- */
+/** Describes a legacy record that this call shared with the calls of other users, or with other client keys. */
 interface FormerlyShared {
-  /** The caller under which they stored it. */
+  /** The caller under which earlier releases stored the record. */
   readonly caller: string | undefined;
-  /** Whether its result may belong to another user. */
+  /** True if the stored result may belong to another user, and so must not be replayed. */
   readonly withholdsResult: boolean;
 }
 
@@ -55,7 +52,10 @@ interface RecordWithoutCaller {
   readonly caller: string | undefined;
   readonly key: string;
   readonly fingerprint: string | undefined;
-  /** True if unidentified senders still store their calls there. Only a record with this fingerprint then belongs to the call. */
+  /**
+   * True if unidentified senders still use this record id. The record then belongs to the call only if `fingerprint`
+   * matches.
+   */
   readonly isStillInUse: boolean;
 }
 
@@ -71,7 +71,7 @@ export interface RecordIdentity {
   readonly operation: string | undefined;
   readonly caller: string | undefined;
   readonly needsFingerprint?: boolean | undefined;
-  /** Set on a former record. */
+  /** Set on a legacy record that several calls shared. */
   readonly shared?: FormerlyShared | undefined;
   /** Set on the record from before `caller` was set. */
   readonly withoutCaller?: RecordWithoutCaller;
@@ -112,7 +112,7 @@ export function identityOf(
   return { id, key, tenant, operation, caller, label: operation ?? template, idempotencyKey };
 }
 
-/** Called for each part: JSON.stringify() is several times as fast for a string as for an array of strings. */
+/** Quotes one part of an id. JSON.stringify() is several times as fast for a string as for an array of strings. */
 function quoted(part: string | null): string {
   return JSON.stringify(part);
 }
@@ -121,7 +121,7 @@ function quoted(part: string | null): string {
 export const NO_FINGERPRINT = '';
 /** The first two characters name the algorithm. Stores compare only within one algorithm; record-matching.ts does the rest. */
 export const OF_DATA = '1:';
-/** Version 0.1 hashed the arguments of a handler instead of its request. */
+/** The prefix of a fingerprint of an HTTP request. Version 0.1 hashed the handler's arguments instead. */
 const OF_REQUEST = '2:';
 const OURS = /^[12]:[\w-]{43}$/;
 
@@ -170,8 +170,8 @@ export function fingerprintOfRequest(data: unknown): string {
 }
 
 /**
- * The option `fingerprint` may be any text. One that we did not make is hashed. Otherwise its first two characters would count as the name
- * of an algorithm, and different requests as the same.
+ * Hashes the option `fingerprint`, which may be any text, unless this library has computed it. Otherwise stores would
+ * read its first two characters as an algorithm, and accept different requests as the same.
  */
 export function asFingerprint(given: string): string {
   return given === NO_FINGERPRINT || OURS.test(given) ? given : fingerprintOf(given);

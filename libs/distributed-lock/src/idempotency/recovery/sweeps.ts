@@ -37,7 +37,7 @@ interface MethodLimits {
   readonly maxAttempts: number;
 }
 
-/** The recoveries of one method that a process runs at a time. */
+/** How many recoveries of one method a process runs at a time. */
 const SLOTS_PER_METHOD = 16;
 const PAGE_SIZE = 64;
 /** How many calls of one method's backlog become due again in each sweep period. */
@@ -57,7 +57,7 @@ interface Dependencies {
 }
 
 export class Sweeps {
-  /** While it is set, sweeps take nothing. */
+  /** While true, sweeps fetch no due calls. */
   isPaused = false;
   /** Returns the name under which the method of a call is registered in this process. */
   currentNameOf = (call: SavedCall): string => call.method;
@@ -73,7 +73,9 @@ export class Sweeps {
   );
   /** The entries that this process cannot recover, though another one may. Each is reported once. */
   readonly #reported = new WarnOnce(10_000);
-  /** The entries whose method this process lacks, each with the fence that it had then. */
+  /**
+   * The entries whose method this process lacks, by id and fence. A repeat shows that no attempt has run in between.
+   */
   readonly #withoutMethod = new WarnOnce(10_000);
   #periodMs: number;
   #timer: Timer | undefined;
@@ -130,7 +132,8 @@ export class Sweeps {
     const { journals, lifecycle } = this.dependencies;
     const seen = new Set<string>();
     const takenByMethod = new Map<string, number>();
-    // Each page is taken with the delay that the previous one needed. That usually saves a `postpone` for each entry.
+    // `takeDue` postpones each entry by `heldMs`. Reusing the previous page's delay usually saves a `postpone` per
+    // entry.
     let heldMs = this.#periodMs;
     while (!this.isPaused && !this.#isStopped && !lifecycle.closing.aborted) {
       const due = await journals.send((journal, space, timeoutMs) =>
@@ -146,10 +149,10 @@ export class Sweeps {
   }
 
   /**
-   * Queues the entry, and returns after how long it should be due again. That grows with the backlog of its method,
-   * or each sweep would read all of it.
+   * Queues the entry, and returns the delay until it should be due again. The delay grows with the backlog of the
+   * entry's method, so that each sweep does not read the whole backlog.
    *
-   * @param heldMs after how long the store has made it due
+   * @param heldMs the delay that `takeDue` has already set
    */
   async #enqueue(entry: JournalEntry, heldMs: number, takenByMethod: Map<string, number>): Promise<number> {
     const saved = await this.#decode(entry).catch(() => undefined); // The visit reports it.
@@ -203,7 +206,7 @@ export class Sweeps {
       const name = this.currentNameOf(call);
       const method = this.#methods.get(name);
       if (!method) {
-        // The first time, another replica may simply not have had its turn.
+        // Mark the call only at the second visit: at the first, a replica with the method may not have swept yet.
         if (!this.#withoutMethod.isFirst(`${entry.id} ${entry.fence}`) && !call.isMethodMissing)
           await calls.noteMissingMethod(entry.id);
         throw new Error(
@@ -240,7 +243,8 @@ export class Sweeps {
         hasCode(cause, 'IDEMPOTENCY_IN_PROGRESS', 'IDEMPOTENCY_KEY_REUSED', 'SHUTTING_DOWN')
       )
         return;
-      // An attempt has set the next time itself. This only affects a call that has failed before its claim.
+      // Delays a recovery that failed before its claim. After a claim, the attempt has set the due time, and this has
+      // no effect.
       if (!hasCode(cause, 'STORE_UNAVAILABLE')) await this.#postpone(entry, AFTER_EARLY_FAILURE_MS);
       if (isLockError(cause) || (await this.dependencies.journals.get(entry.id))?.isOpen)
         listeners.emit(subject, { type: 'recovery-failed', cause });

@@ -12,7 +12,7 @@ type ErrorClass = (abstract new (...args: never[]) => unknown) & { readonly prot
 export interface EntityProvider {
   /** Called again whenever a class is not found, because a DataSource may be initialised late. */
   readonly dataSources: () => readonly NamedSource[];
-  /** The errors of its framework. A rerun gets the caught error of a transaction with such a class. */
+  /** The framework's error classes. A stored transaction error of such a class keeps its class in a rerun. */
   readonly errors?: readonly ErrorClass[];
   /** Gets each instance of a replayed result, also those of registered classes. */
   readonly onReplay?: (instance: object) => void;
@@ -23,7 +23,7 @@ export class KnownClasses {
   readonly caughtErrors = new Map<string, ErrorClass>();
   readonly #providers = new Set<EntityProvider>();
   #entities: EntityClasses | undefined;
-  /** What {@link #entities} was built from. */
+  /** The DataSource names and entity lists from which {@link #entities} was built, to detect a change. */
   #inputs: readonly unknown[] = [];
 
   /** Returns the function that removes the provider. */
@@ -79,7 +79,9 @@ export class KnownClasses {
   }
 }
 
-/** The parts of a `LockService` that an `IdempotencyService` may share with it. Either identifies the application. */
+/**
+ * Identifies an application by objects that its `LockService` and `IdempotencyService` may share. Either one suffices.
+ */
 interface Application {
   readonly lifecycle: object;
   readonly fences?: object | undefined;

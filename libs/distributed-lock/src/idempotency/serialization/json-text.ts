@@ -62,7 +62,10 @@ function sortedOrder(keys: readonly string[]): number[] {
   return keys.map((_, i) => i).sort((a, b) => ((keys[a] as string) < (keys[b] as string) ? -1 : 1));
 }
 
-/** An ordinary object lists its integer keys first. A proxy may not, but gets the same text. */
+/**
+ * The indexes of `keys` in the order of an ordinary object, integer keys first. A proxy may list its keys in another
+ * order, and must get the same text.
+ */
 function propertyOrder(keys: readonly string[]): number[] {
   if (!keys.some((key) => STARTS_WITH_DIGIT.test(key))) return keys.map((_, i) => i);
   return Object.values(Object.fromEntries(keys.map((key, i) => [key, i])));
