@@ -148,7 +148,7 @@ describe('a scheduled method with @Locked', () => {
   it('says so if another decorator keeps it from knowing that a schedule has called it', async () => {
     await eventually(() =>
       expect(errors).toHaveBeenCalledWith(
-        expect.stringMatching(/Jobs\.dropped has run in every process.*original\.apply\(this, args\)/),
+        expect.stringMatching(/Jobs\.dropped .*every process runs.*original\.apply\(this, args\)/),
       ),
     );
     expect(errors.mock.calls.filter(([text]) => !/Jobs\.dropped/.test(String(text)))).toEqual([]);
