@@ -39,11 +39,11 @@ interface TransactionRequest extends Owners {
   readonly isolation?: IsolationLevel | undefined;
   /** An idle limit that applies in addition to those of `owners`. */
   readonly idleLimitMs?: number;
-  /** True if locked and idempotent calls may join it. It then needs no lock of its own. */
+  /** True if locked and idempotent calls may join this transaction. It then needs no lock of its own. */
   readonly isOuter?: boolean;
-  /** True if it completes the record of a transactional call. */
+  /** True if this transaction completes the idempotency record of a transactional call. */
   readonly hasRecord?: boolean;
-  /** It begins when this has resolved. */
+  /** The transaction begins only after this promise has resolved. */
   readonly opened?: Promise<void>;
 }
 
@@ -51,15 +51,18 @@ interface TransactionRequest extends Owners {
 interface OpenTransaction<Tx> {
   readonly tx: Tx;
   readonly scope: TransactionScope;
-  /** For our statements during the work. It rejects once the transaction is ending. */
+  /** Sends this library's own statements during the work. It rejects them once the transaction is ending. */
   readonly session: SqlSession;
-  /** As `session`, also for the statements that end the transaction. */
+  /** As `session`, but it also sends statements while the transaction is ending. */
   readonly ownSession: SqlSession;
-  /** True if the adapter hides its connection, and no probe runs yet. */
+  /**
+   * True if the adapter hides its connection, so that only probe statements can detect the end of the session, and
+   * probing has not started yet.
+   */
   needsProbe: boolean;
 }
 
-/** Key templates bound the number of warnings. This limit is for applications that build their keys by hand. */
+/** Limits the distinct warnings. Key templates bound their number anyway, but keys that are built by hand do not. */
 const MOST_WARNINGS = 100;
 
 /** Runs around the work of each transaction. */
@@ -85,7 +88,8 @@ export class AdapterTransactions<Tx> {
     work: (open: OpenTransaction<Tx>) => PromiseLike<T> | T,
   ): Promise<T> {
     const { owners, isolation, isOuter, inherited = [] } = request;
-    // Before the first `await`, because the emitter of an event may return at once.
+    // Retain the inherited locks before the first `await`. If this is an event listener, the emitter may return and
+    // release them at once.
     const inheritedLocks = new RetainedLocks('inherited');
     for (const lease of inherited) if (owners.includes(lease)) inheritedLocks.retain(lease.hold);
     try {
@@ -119,7 +123,8 @@ export class AdapterTransactions<Tx> {
     const { scope, session } = this.#openOf(tx);
     const name = `lock_nested_${(this.#savepoints += 1)}`;
     const send = async (verb: string): Promise<void> => {
-      // The rollback of an enclosing savepoint has removed this one. Using it would fail the whole transaction.
+      // If an enclosing savepoint was rolled back, this savepoint no longer exists, and naming it would fail the whole
+      // transaction.
       this.#requireSoundBranch(scope);
       await session.query(`${verb} ${name}`);
     };
@@ -129,7 +134,7 @@ export class AdapterTransactions<Tx> {
       await send('RELEASE SAVEPOINT');
       return result;
     } catch (error) {
-      // A statement that has passed the guard must not follow the rollback.
+      // Wait for the statements that the guard has already admitted, so that none of them runs after the rollback.
       await scope.statementsSent();
       // If this fails too, the transaction or an enclosing savepoint has failed. The first error is the cause.
       await send('ROLLBACK TO SAVEPOINT').catch(() => undefined);
@@ -147,8 +152,8 @@ export class AdapterTransactions<Tx> {
   }
 
   /**
-   * Waits for the end of the transactions that the lock was resumed from. The call may be an event listener whose
-   * emitter commits soon. If such a transaction awaits this call, it never ends, and the wait times out.
+   * Waits until the other transactions that retain this lock have ended. The caller may be an event listener whose
+   * emitter commits soon. If such a transaction awaits the caller, it never ends, and the wait times out.
    */
   async #awaitRetainers(lease: Lease): Promise<void> {
     const { hold, over } = lease;
@@ -161,7 +166,7 @@ export class AdapterTransactions<Tx> {
     }
   }
 
-  /** Limits and marks the session, and pins the fences. */
+  /** Sets the session's idle limit, marks the session with its locks, and pins (checks and locks) their fence rows. */
   async #prepare(open: OpenTransaction<Tx>, request: TransactionRequest): Promise<void> {
     const { scope, session } = open;
     const { owners, isolation = this.adapter.defaultIsolation, isOuter } = request;
@@ -176,7 +181,7 @@ export class AdapterTransactions<Tx> {
     });
     scope.oneSnapshot = oneSnapshot ?? (isolation && !isolation.startsWith('READ'));
     for (const owner of owners) await this.fence.pin(session, owner, () => isNeeded(owner, request));
-    // The pin of a lock that was released meanwhile has proved nothing.
+    // Check the locks again: pinning the fence of a lock that was released in the meantime proves nothing.
     await assertNotLost(request.inherited ?? []);
     assertHeld(request);
   }
@@ -237,8 +242,8 @@ export class AdapterTransactions<Tx> {
       });
       if (!scope.failure) scope.finish('committed');
     } catch (error) {
-      // On MySQL, our own COMMIT has already decided the outcome. A library whose ROLLBACK fails reports that failure
-      // instead of its cause, so the first error is the one to report.
+      // On MySQL, this library has sent COMMIT itself, so the outcome is already decided. An ORM whose ROLLBACK fails
+      // reports that failure instead of its cause, so keep the first error.
       if (!scope.over && !scope.failure) {
         scope.commitFailed(error, this.adapter.serverCode?.(error));
         scope.fail(error);
@@ -289,8 +294,8 @@ export class AdapterTransactions<Tx> {
   async #end({ scope, ownSession }: OpenTransaction<Tx>, inner: InnerCalls, request: Owners): Promise<void> {
     try {
       await scope.drained();
-      // This also runs after a failure. It waits behind the statements in the library's queue, which the library's own
-      // ROLLBACK may overtake.
+      // Run this check even after a failure: it waits behind the statements that the ORM has queued, which the ORM's
+      // ROLLBACK could otherwise overtake.
       await this.protocol.requireIntact(ownSession);
       if (!scope.failure) await inner.beforeCommit();
       if (scope.failure) throw scope.failure.error;
@@ -311,8 +316,9 @@ export class AdapterTransactions<Tx> {
   }
 
   /**
-   * Only the failure of our own statement proves that the session has ended, because the work may have failed on
-   * another connection. The error of the work is still preferred, since it describes the cause better.
+   * Reports that the database session has ended, but only if one of our own statements has shown it: the work may have
+   * failed on another connection. If the work has a session error too, that one is reported, since it describes the
+   * cause better.
    */
   #noteEndedSession(scope: TransactionScope, error: unknown): void {
     const first = scope.failure?.error;

@@ -9,7 +9,10 @@ import type { TransactionScope } from './transaction-scope.js';
 interface Work<Tx> {
   readonly tx: Tx;
   readonly scope: TransactionScope;
-  /** True if it began under a lock or in an idempotent call. The context forgets those when they end. */
+  /**
+   * True if the work began under a lock or in an idempotent call. It is stored here, because the async context drops
+   * those when they end.
+   */
   readonly isProtected: boolean;
   failure?: { readonly error: unknown };
 }
@@ -21,7 +24,10 @@ interface Part {
   readonly work?: Work<unknown>;
 }
 
-/** Not part of `contextChain`: adding a part there drops the locks that have ended, and a stale owner needs them to be rejected. */
+/**
+ * Kept apart from `contextChain`: adding an entry there drops the locks that have ended, and those are needed to reject
+ * the writes of a stale owner.
+ */
 const chain = new AsyncContext<Part>();
 
 export class Branches<Tx> {
@@ -39,7 +45,10 @@ export class Branches<Tx> {
     }
   }
 
-  /** Runs a call that is no branch of the enclosing work. */
+  /**
+   * Runs a call outside the enclosing transaction, so that a failure of that transaction does not reject the call's
+   * writes.
+   */
   runSeparately<T>(call: () => T): T {
     const enclosing = this.#parts();
     if (!enclosing[0]?.work) return call();
@@ -52,13 +61,19 @@ export class Branches<Tx> {
     return chain.run(part, call);
   }
 
-  /** The `tx` of the failed work that this code is a branch of, if its writes must be rejected. */
+  /**
+   * The `tx` of the failed transaction or savepoint that started the current code, if the code's writes must be
+   * rejected.
+   */
   failedTx(): Tx | undefined {
     const work = this.#parts()[0]?.work as Work<Tx> | undefined;
     return work && (work.failure ?? work.scope.failure) && isGuarded(work) ? work.tx : undefined;
   }
 
-  /** The error for a statement in `scope`, if this code is a branch of one of its failed savepoints. */
+  /**
+   * The error that rejects a statement in `scope`, if the current code was started by a savepoint of `scope` that has
+   * failed.
+   */
   rejectionIn(scope: TransactionScope): OutsideTransactionError | undefined {
     const failed = chain.parts.find(({ work }) => work?.scope === scope && work.failure && isGuarded(work));
     if (!failed) return undefined;

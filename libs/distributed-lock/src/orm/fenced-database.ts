@@ -87,7 +87,7 @@ export interface TransactionControl<Tx> {
   readonly branches: Branches<Tx>;
   /** Begins a separate transaction. It needs no lock, and pins the matching ones that are held. */
   begin<T>(isolation: IsolationLevel | undefined, work: (tx: Tx) => Promise<T>): Promise<T>;
-  /** Runs the work of the transaction `tx`, and tracks its branches. */
+  /** Runs the work of the transaction `tx`, and tracks the async code that it starts, which may outlive a rollback. */
   runWork<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
   /** If `work` fails, only its own statements are rolled back. */
   savepoint<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
@@ -267,7 +267,8 @@ export class FencedDatabase<Tx> {
   }
 
   #ownersOf(leases: readonly Lease[] | undefined, requireLock: boolean): Owners {
-    // Only an event listener may outlast its lock. A branch of a failed transaction may not.
+    // A transaction that needs no lock, such as an event listener's, may outlast the enclosing lock. Code that is left
+    // over from a failed transaction may not.
     if (!leases && !requireLock && this.#transactions.branches.failedTx() === undefined)
       return this.#fence.inheritedOwners();
     const given = leases?.flatMap(({ each }) => each).map(({ hold }) => hold.lease);
@@ -281,9 +282,10 @@ export class FencedDatabase<Tx> {
     );
   }
 
-  /** Begins a transaction that completes a record or a marker. */
+  /** Begins a transaction that also writes an idempotency record, or the commit marker of `attempt.transaction()`. */
   readonly #beginWithRecord: Begin = async (isolation, idleLimitMs, work) => {
-    // The call's own locks outlast it. Its caller may release the others at any time, as the emitter of an event does.
+    // All locks count as `outer`, so their release does not fail the transaction. The call's own locks outlast it
+    // anyway, and the others may be released at any time, for example by the emitter of an event.
     const { owners } = this.#fence.ownersInContext();
     await this.open();
     return this.#transactions.run(

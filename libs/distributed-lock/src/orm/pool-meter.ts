@@ -3,19 +3,22 @@
 
 import type { PoolLoad } from '../sql/fence/index.js';
 
-/** A single transaction may well end during the BEGIN of another, without any queue. */
+/**
+ * How many transactions must end while another waits to begin, to show that the pool has a queue. A single one may end
+ * during any BEGIN.
+ */
 const MIN_ENDED = 2;
 
-/** One transaction. Call each method at most once. */
+/** Reports the begin and the end of one transaction to the meter. Call each method at most once. */
 interface MeteredTransaction {
   begun(): void;
-  /** Also if it has failed to begin. */
+  /** Call this even if the transaction has failed to begin. */
   ended(): void;
 }
 
 /**
- * The most transactions that were ever open at once are taken as the pool's size. A burst can exceed that number while the
- * pool still has room. So a queue is reported only after a transaction has waited for that many others to end.
+ * Estimates the pool's size as the most transactions that were ever open at once. A burst can exceed that number while
+ * the pool still has room. So a queue is reported only after a transaction has waited for that many others to end.
  */
 export class PoolMeter {
   /** Transactions that are open or wait to begin. */

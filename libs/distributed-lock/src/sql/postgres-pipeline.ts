@@ -12,7 +12,7 @@ export interface PipelinedStatement {
   readonly sql: string;
   /** Only strings, numbers and null are supported. */
   readonly parameters?: readonly unknown[] | undefined;
-  /** Set once the server has run it. */
+  /** Set once the server has run the statement. */
   result?: { readonly command: string; readonly rows: readonly Row[] } | undefined;
 }
 
@@ -32,7 +32,7 @@ interface Protocol {
 export interface PipelineClient {
   /** Undefined with `pg-native`, which cannot pipeline. */
   readonly connection?: Partial<Protocol>;
-  /** The pipeline mode of `pg`, which rejects queries that submit themselves. */
+  /** True if the client is in the built-in pipeline mode of `pg`, which rejects custom query objects such as ours. */
   readonly pipeline?: boolean;
 }
 
@@ -45,12 +45,18 @@ interface Prepared {
   readonly untilMs: number;
 }
 
-/** A plan that was made for a small table scans all of it. So statements are prepared again after this long. */
+/**
+ * Statements are prepared again after this long, because a plan that was cached while a table was small keeps scanning
+ * the whole table.
+ */
 const PLAN_AGE_MS = 5_000;
 const MAX_PREPARED_STATEMENTS = 16;
 const UNKNOWN_STATEMENT = '26000';
 
-/** Before 8.2, `pg` builds all messages in one buffer, its `writer`. Each would overwrite the one before. */
+/**
+ * Whether this client can send several statements at once. Before 8.2, `pg` builds all messages in one buffer, its
+ * `writer`, where each would overwrite the previous one.
+ */
 export function canPipeline({ connection, pipeline }: PipelineClient): boolean {
   return connection?.parse !== undefined && !('writer' in connection) && !pipeline;
 }
@@ -86,7 +92,8 @@ export class Pipelines {
     } catch (error) {
       this.#prepared.delete(client); // after an error, the server has not prepared the remaining statements
       if (driverCode(error) !== UNKNOWN_STATEMENT) throw error;
-      // The application sends DEALLOCATE ALL or DISCARD ALL. None of its statements has run in this transaction yet.
+      // The application has dropped our prepared statements with DEALLOCATE ALL or DISCARD ALL. None of its own
+      // statements has run in this transaction yet, so it is safe to roll back and start again unprepared.
       this.#isDeallocated = true;
       for (const statement of statements) statement.result = undefined;
       await this.send(query, [{ sql: 'ROLLBACK' }, ...statements]);
@@ -139,9 +146,12 @@ interface Field {
 
 /** A custom query of `pg`. The client calls `submit()`, and then a handler for each message of the server. */
 interface Submission {
-  /** Only for tracing agents. It is never sent, so a change to it has no effect. */
+  /** The SQL, for tracing agents only. It is never sent, so changing it has no effect. */
   text: string;
-  /** The client replaces it to enforce `query_timeout`, and tracing agents to end their span. */
+  /**
+   * Called when the query ends. The client wraps it to enforce `query_timeout`, and tracing agents wrap it to end their
+   * span.
+   */
   callback: (error?: Error) => void;
   submit(protocol: Protocol): void;
   handleRowDescription(message: { readonly fields: readonly Field[] }): void;

@@ -37,7 +37,10 @@ function ignoreErrors(emitter: Emitter): void {
   listening.add(emitter);
 }
 
-/** Our statements get ordinary rows, whatever row format the application has chosen for its pool. */
+/**
+ * Returns a query function for this library's statements. It yields ordinary rows, whatever row format the application
+ * has set for its pool.
+ */
 export function queryOn(connection: DriverConnection): AdapterQuery {
   return hasMethod(connection, 'execute') ? mysqlQueryOn(connection) : pgQueryOn(connection);
 }

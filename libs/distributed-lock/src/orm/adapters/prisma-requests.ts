@@ -65,10 +65,13 @@ const extended = new AsyncLocalStorage<Request | undefined>();
 
 export class PrismaRequests {
   readonly #open = new TransientMap<Guard>();
-  /** An entry outlasts its transaction, so that the guard also rejects late operations. */
+  /**
+   * The guard of each transaction handle. An entry outlasts its transaction, so that the guard also rejects late
+   * operations.
+   */
   readonly #guards = new WeakMap<object, Guard>();
 
-  /** Keyed by their part of the async context. */
+  /** Callbacks for writes that bypass an open transaction, keyed by that transaction's entry in the async context. */
   readonly #bypassListeners = new WeakMap<object, (operation: string) => void>();
   #savepoints = 0;
 
@@ -134,7 +137,10 @@ export class PrismaRequests {
     }
   }
 
-  /** Prisma sends the statements of a savepoint itself. The guard has to know of them, to free the records that a rollback undoes. */
+  /**
+   * Reports a nested Prisma transaction to the guard. Prisma sends the SAVEPOINT statements itself, and the guard needs
+   * them to free the idempotency records that a rollback undoes.
+   */
   #nested(client: ClientInternals, run: () => Promise<unknown>): Promise<unknown> {
     const guard = this.#open.size > 0 ? this.#guardOf(transactionOf(client)) : undefined;
     if (!guard) return run();

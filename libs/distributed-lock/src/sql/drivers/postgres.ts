@@ -37,7 +37,10 @@ export type PgPoolClass = new (settings: PgSettings) => PgPool;
 
 type Parser = (text: string) => unknown;
 
-/** By type OID. Other types stay text. The application may have replaced the global parsers of `pg`, so none of those is used. */
+/**
+ * Parsers by type OID. Other types stay text. The application may have replaced the global parsers of `pg`, so none of
+ * those is used.
+ */
 const PARSERS: Readonly<Record<number, Parser>> = {
   16: (text) => text === 't', // boolean
   21: Number, // smallint
@@ -84,10 +87,16 @@ export function openPostgres(
   });
 }
 
-/** The names of each client's prepared statements, by text. Null if it cannot keep any. */
+/**
+ * The names of each client's prepared statements, by SQL text. Null if the client cannot keep prepared statements, as
+ * behind a pooler.
+ */
 const statementNames = new WeakMap<PgClient, Map<string, string> | null>();
 const MOST_PREPARED = 100;
-/** The server has lost the statement, has another of that name, or its result type has changed. It did not run. */
+/**
+ * The SQLSTATEs of a prepared statement that did not run: the server has lost it, has another of that name, or its
+ * result type has changed.
+ */
 const UNUSABLE_STATEMENT = /^(?:26000|42P05|0A000)$/;
 
 /**

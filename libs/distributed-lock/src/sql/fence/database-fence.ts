@@ -37,7 +37,10 @@ import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
 import type { TenantKeys } from './tenant-keys.js';
 import { TokenAcceptance } from './token-acceptance.js';
 
-/** Batches need one connection. The others are opened on demand, for raises that wait for a locked row. */
+/**
+ * The size of the fence's own pool. Batches need one connection. More are opened on demand, for token writes that wait
+ * for a locked row.
+ */
 export const FENCE_POOL_SIZE_RULE = new NumberRule('poolSize', {
   type: 'number',
   whole: true,
@@ -72,13 +75,16 @@ interface DatabaseFenceOptions<Entity> {
   readonly tenantKeys: TenantKeys;
   readonly staleSessions: StaleSessions;
   readonly poolSize: number | undefined;
-  /** Reads the application's pool. `poolSize` is the size of our own. */
+  /** Reads the load of the application's connection pool, whereas `poolSize` is the size of the fence's own pool. */
   readonly poolLoad: ReadPoolLoad;
-  /** The purge stops once this is false. */
+  /** The background purge of old fence rows stops once this returns false. */
   readonly isOpen: () => boolean;
   /** How a migration creates the table, for error messages. */
   readonly creator: string;
-  /** True: the fence is raised before the body of the lock runs. False: only by `upFor()`. */
+  /**
+   * True: the fence is raised at acquisition, before the locked work runs. False: it is raised by `upFor()`, before the
+   * first statement.
+   */
   readonly onAcquire: boolean;
   readonly onConcern?: (lease: Lease) => void;
 }
@@ -144,8 +150,8 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   /**
-   * A write that matches no row still needs the table, the privileges and a primary. A tenant's database is skipped,
-   * because its outage is not that of the application.
+   * A health check by writes that match no row, which still need the table, the privileges and a primary server. A
+   * tenant's database is skipped, because its outage is not an outage of the application.
    */
   async probe(timeoutMs: number): Promise<void> {
     const { entities, tenantKeys, onAcquire } = this.#options;
@@ -227,14 +233,17 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   /**
-   * The sequence number since which stale writes of the previous owner are rejected. Such a write may have changed what
-   * was read earlier.
+   * The sequence number at which this lease's fence was raised. Until then the previous owner could still write, so
+   * earlier reads may be stale.
    */
   upSince(lease: Lease): number {
     return this.raisedAt.get(lease) ?? lease.hold.takenAt;
   }
 
-  /** Pins the fence in the transaction of `session`. Returns an error if there is a newer owner; the transaction must then not commit. */
+  /**
+   * Checks the owner's token and locks its fence row in the transaction of `session`. Returns an error if there is a
+   * newer owner; the transaction must then not commit.
+   */
   async tryPin(session: SqlSession, owner: PinOwner): Promise<FencedOutError | undefined> {
     if (await this.rows.pin(session, owner)) return undefined;
     return new FencedOutError(

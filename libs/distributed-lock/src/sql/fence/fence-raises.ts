@@ -19,22 +19,31 @@ import type { FenceRows } from './fence-rows.js';
 import { type BatchedRaise, fenceTable, mysqlRaises, postgresRaises } from './fence-table.js';
 import { RaiseGathering, type ReadPoolLoad } from './raise-gathering.js';
 
-/** What is known of a lock store that could raise this fence. `token` is any of its tokens. */
+/**
+ * What is known of a lock store that may be able to raise this fence in its own grant statement. `token` is any token
+ * that it has issued.
+ */
 interface ChainingStore extends Pick<Lease, 'storeId' | 'token'> {
   reachesFence: boolean;
   readonly nextCheckInMs: () => number;
 }
 
 /**
- * The address of the store or of the fence may later lead to another server. Until that is detected, guarded writes do
- * not find their fence and are rejected.
+ * How often to check again that the lock store and the fence use one database, since either address may later lead to
+ * another server. Until such a change is detected, guarded writes do not find their fence row and are rejected.
  */
 const CHECK_EVERY_MS = 5_000;
 const CHECK_TIMEOUT_MS = 2_000;
-/** Grants that are never used leave entries behind. Dropping an entry only costs one more statement. */
+/**
+ * Bounds `#raisedWithGrant`, where grants that are never used leave entries behind. Dropping an entry only costs one
+ * more statement.
+ */
 const MOST_REMEMBERED = 10_000;
 
-/** Equal for two sessions that write the same table on the same running server, with the same role and durability. */
+/**
+ * A query whose result is equal for two sessions that write the same table on the same running server, with the same
+ * role and durability.
+ */
 const IDENTITY = `
   SELECT json_build_array(extract(epoch FROM pg_postmaster_start_time()), current_database(), to_regclass($1)::oid,
     current_user, current_setting('synchronous_commit'))::text AS identity`;
@@ -46,9 +55,12 @@ export class FenceRaises {
   readonly #gathering: RaiseGathering;
   readonly #raise: Operation | undefined;
   readonly #raiseAfterGrant: Operation | undefined;
-  /** By store id. Concurrent raises share one read, or else each would open a connection. */
+  /**
+   * Pending reads of the purge floor (the token up to which fence rows may have been purged), by store id. Concurrent
+   * raises share one read, or else each would open a connection.
+   */
   readonly #floorReads = new Map<string, Promise<Floor>>();
-  /** By the configured name of the store. */
+  /** The lock stores that were checked for sharing this database, by their configured name. */
   readonly #stores = new Map<string, ChainingStore>();
   /** The owner ids of grants that have raised the fence, with their keys. */
   readonly #raisedWithGrant = new Map<string, string>();
@@ -69,14 +81,18 @@ export class FenceRaises {
     this.#raiseAfterGrant = postgresRaises(this.#table, 'grant');
   }
 
-  /** True if the store of that name can raise this fence. */
+  /** True if the named lock store is in this database, so that its grant statement can also raise the fence. */
   isReachedBy(store: string): boolean {
     const known = this.#stores.get(store);
-    // After an idle time the proof is too old, so the next raise is sent separately and renews it.
+    // After an idle period the last check is too old to trust. The next raise is then sent separately, and starts a new
+    // check.
     return known?.reachesFence === true && known.nextCheckInMs() > -CHECK_EVERY_MS;
   }
 
-  /** Has the store raise the fence if it grants `claim`. Requires {@link isReachedBy}. */
+  /**
+   * Makes the lock store raise the fence in the statement that grants `claim`. Call it only if {@link isReachedBy} is
+   * true.
+   */
   attachTo(claim: LockClaim, store: string): void {
     const known = this.#stores.get(store);
     const floor = known && this.rows.purge.knownFloor(known);
@@ -98,9 +114,11 @@ export class FenceRaises {
   }
 
   /**
-   * Like `FenceRows.raise()`. A batch only ever confirms a raise.
+   * Like `FenceRows.raise()`, but in a batch with other raises. The batch handles only the case that the raise
+   * succeeds.
    *
-   * @param alone decides all other cases: a locked row, a newer owner, or a token that is not above the purge floor
+   * @param alone raises this fence by itself in all other cases: a locked row, a newer owner, or a token that is not
+   * above the purge floor
    */
   async raise(lease: Lease, timeoutMs: number, alone: BatchCall<boolean>['alone']): Promise<boolean> {
     const { purge } = this.rows;
@@ -138,8 +156,8 @@ export class FenceRaises {
   }
 
   /**
-   * Checks in the background whether the store reaches the fence table. Equal URLs would prove nothing, and different
-   * ones may lead to one database.
+   * Checks in the background whether the lease's store uses the database of the fence table. It asks both servers:
+   * equal URLs would prove nothing, and different URLs may lead to one database.
    */
   #checkStoreOf({ store, storeId, token, hold }: Lease): void {
     const theirs = this.#raiseAfterGrant && chainingStores.get(hold.lockStore);

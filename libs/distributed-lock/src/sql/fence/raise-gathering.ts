@@ -18,7 +18,7 @@ export type ReadPoolLoad = () => PoolLoad | undefined;
 
 /** The longest delay of a raise. */
 const MAX_DELAY_MS = 40;
-/** A larger group would save little more. */
+/** The most raises that wait to share one statement. A larger group would save little more. */
 const GROUP_SIZE = 16;
 /** How often a waiting group checks whether the pool's queue has emptied. */
 const POLL_MS = 5;
@@ -32,10 +32,11 @@ const REAL_TIMERS: Pick<Clock, 'schedule'> = {
 };
 
 /**
- * A pool is saturated when it has at least as many queued requests as connections. A new lock owner would only join that
- * queue, so its raise can wait for others at no cost in throughput.
+ * Groups fence raises while the application's pool is saturated, which means at least as many queued requests as
+ * connections. A new lock owner would only join that queue, so its raise can wait for others at no cost in throughput.
  *
- * The whole group continues when it is full, when the pool's queue is empty, or when one of its calls reaches its limit.
+ * The whole group continues when it is full, when the pool's queue is empty, or when one of its calls reaches its time
+ * limit.
  */
 export class RaiseGathering {
   #group: Wait[] = [];

@@ -19,7 +19,10 @@ export interface MarkedSession {
 
 const NAME_BYTES = 63;
 const KEYS_IN_NAME = 2;
-/** Advisory locks use shared memory, of which the server reserves 64 entries for each connection by default. */
+/**
+ * The most keys that one transaction is marked with. Advisory locks use shared memory, of which the server reserves 64
+ * entries for each connection by default.
+ */
 export const MOST_MARKED_KEYS = 32;
 const WORD = 2 ** 32;
 
@@ -54,7 +57,10 @@ export function replacedName(response: unknown): { name: string; hadMark: boolea
   return undefined;
 }
 
-/** An expression for the session's current name with the mark, which replaces an earlier one. For a statement that may take a snapshot. */
+/**
+ * A SQL expression for the session's `application_name` with the mark of these locks, which replaces an earlier mark.
+ * Use it only in a statement that may take a snapshot.
+ */
 export function markedNameSql(owners: readonly Owner[]): string {
   return nameWith(`'${markOf(owners)}'`);
 }
@@ -71,7 +77,7 @@ function nameWith(markSql: string): string {
   return `ltrim(left(${name}, ${1 + NAME_BYTES} - length(${markSql})) || ${markSql})`;
 }
 
-/** Needs no escaping in SQL. */
+/** The suffix of `application_name` that names the keys and tokens. It needs no escaping in SQL. */
 function markOf(owners: readonly Owner[]): string {
   const entries = owners
     .slice(0, KEYS_IN_NAME)
@@ -79,7 +85,10 @@ function markOf(owners: readonly Owner[]): string {
   return ` lock:${entries.join(',')}${owners.length > KEYS_IN_NAME ? '+' : ''}`;
 }
 
-/** The SQL that marks the keys for which the name has no room. Undefined if there are none. */
+/**
+ * The SQL that takes advisory locks to mark the keys that do not fit into `application_name`. Undefined if all keys
+ * fit.
+ */
 export function advisoryMarks(owners: readonly Owner[]): string | undefined {
   const calls = owners.slice(KEYS_IN_NAME).flatMap((owner) => {
     const [high, low] = classesOf(owner);

@@ -9,7 +9,7 @@ type Check = (isRunning: () => boolean) => Promise<void>;
 
 interface Watched {
   readonly check: Check;
-  /** Infinity while its check runs. */
+  /** Timer ticks until the statement's next check. Infinity while a check runs. */
   ticksLeft: number;
 }
 
@@ -24,7 +24,7 @@ export class SlowStatements {
 
   constructor(private readonly intervalMs: number) {}
 
-  /** Returns `statement`. A check that fails is repeated. */
+  /** Runs `check` at each interval until `statement` settles, also after a check has failed. Returns `statement`. */
   watch<T>(statement: Promise<T>, check: Check): Promise<T> {
     const watched = { check, ticksLeft: TICKS };
     const end = (): void => void this.#running.delete(watched);

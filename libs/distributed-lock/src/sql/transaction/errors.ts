@@ -41,23 +41,27 @@ export class SessionEndedError extends Error {
 
 /** A SQLSTATE of PostgreSQL, or an error code of MySQL or SQLite. Codes of Node, such as `EPIPE`, do not match. */
 const FROM_SERVER = /^(?:(?:\d[\dA-Z]|P0)[\dA-Z]{3}|ER_\w+|SQLITE_\w+)$/;
-/** The server sends these when it ends a session or fails itself, which may be after the commit. Class 45 is of MariaDB's client. */
+/**
+ * Error codes that do not prove that a statement failed: the server sends them when it ends a session or fails itself,
+ * which may be after the commit. Class 45 comes from MariaDB's client.
+ */
 const PROVES_NOTHING =
   /^(?:(?:08|45|57P|58|XX)\w+|40003|ER_(?:CONNECTION_KILLED|SERVER_SHUTDOWN|ERROR_DURING_COMMIT|NET_\w+|UNKNOWN_ERROR))$/;
 /** Limits how many nested causes of an error are read, because they can form a cycle. */
 const MOST_CAUSES = 4;
 
 /**
- * True if the server has responded that the statement failed. After any other error, it may have been carried out.
+ * True if the server has responded that the statement failed. After any other error, the statement may have been
+ * executed.
  *
- * @param code the server's error code, if the driver's `code` is another one
+ * @param code the server's error code, if the error's `code` holds the driver's own code instead
  */
 export function isServerRejection(error: unknown, code?: string): boolean {
   if (code !== undefined) return FROM_SERVER.test(code) && !PROVES_NOTHING.test(code);
   let cause = error as { readonly cause?: unknown; readonly severity?: unknown } | null | undefined;
   for (let depth = 0; cause && depth < MOST_CAUSES; depth += 1) {
     const own = driverCode(cause);
-    // A function of PostgreSQL may raise any code.
+    // A PostgreSQL function may raise any code, so the severity also identifies an error from the server.
     if (FROM_SERVER.test(own) || cause.severity === 'ERROR') return !PROVES_NOTHING.test(own);
     cause = cause.cause as typeof cause;
   }
@@ -71,9 +75,10 @@ export function isServerRejection(error: unknown, code?: string): boolean {
 const REJECTS_COMMIT = /^(?:23[\dA-Z]{3}|40001|40P01|25P02)$/;
 
 /**
- * True if this error of a COMMIT is proof enough to send a compensation, such as a refund. It is stricter than {@link isServerRejection}.
+ * True if this error of a COMMIT proves a rollback surely enough to send a compensation, such as a refund. It is
+ * stricter than {@link isServerRejection}.
  *
- * @param code the server's error code, if the driver's `code` is another one
+ * @param code the server's error code, if the error's `code` holds the driver's own code instead
  */
 export function isCommitRejection(error: unknown, code?: string): boolean {
   if (code !== undefined) return REJECTS_COMMIT.test(code);
@@ -85,7 +90,10 @@ export function isCommitRejection(error: unknown, code?: string): boolean {
   return false;
 }
 
-/** Not all drivers and libraries give these errors a code. */
+/**
+ * Matches the errors of an ended database session by code or by message, because not all drivers and ORMs give them a
+ * code.
+ */
 const OF_SESSION =
   /\b(?:ECONNRESET|EPIPE|ETIMEDOUT|PROTOCOL_CONNECTION_LOST|25P03|57P0\d)\b|not queryable|closed state|terminating connection|socket has unexpectedly|(?:connection|socket) (?:was |is |has been )?(?:terminated|closed|lost|killed)|closed the connection|ConnectionClosed/i;
 

@@ -22,44 +22,58 @@ export type TransactionState = 'beginning' | 'open' | 'committing' | 'rolling-ba
 export interface Activity {
   limitMs: number;
   sentAtMs: number;
-  /** The pause before the last statement. A process that wakes up sends one before it notices the closed connection. */
+  /**
+   * The idle time before the last statement. It is kept because a process that wakes up from a pause sends a statement
+   * before it notices that the server has closed the connection.
+   */
   pauseMs: number;
 }
 
-/** After its session has ended, work whose statement has failed gets this long to return by itself. */
+/** After the database session has ended, the work gets this long to return by itself before it is abandoned. */
 const UNWIND_MS = 250;
 
 export class Transaction {
-  /** Compared with `takenAt` of a lock, to tell which came first. All such points in time come from `nextSequenceNumber()`. */
+  /**
+   * When the transaction began, as a `nextSequenceNumber()` like all points in time here. It is compared with a lock's
+   * `takenAt`, to tell which came first.
+   */
   begunAt = nextSequenceNumber();
   /** When the server responded to BEGIN. */
   confirmedAt = Infinity;
   readonly end = new TransactionEnd();
-  /** The first reason why it must not commit. */
+  /** The first reason why the transaction must not commit. */
   failure: { readonly error: unknown } | undefined;
-  /** Set if its session ended before COMMIT was sent. */
+  /** Set if the database session ended before COMMIT was sent. */
   sessionError: SessionEndedError | undefined;
-  /** When a transactional idempotent call took it, or 0. The record of that call shows whether it has committed. */
+  /**
+   * When a transactional idempotent call began to use this transaction, or 0. That call's record then shows whether the
+   * transaction has committed.
+   */
   recordSince = 0;
   activity: Activity | undefined;
-  /** True if the response to its COMMIT has proven that it was rolled back. */
+  /** True if the response to COMMIT has proven that the transaction was rolled back. */
   isCommitRejected = false;
 
-  /** The locks that its statements ran under. */
+  /** The locks that the transaction's statements ran under. */
   readonly owners = new Set<Lease>();
-  /** The locks that were acquired after BEGIN, and last until its end. */
+  /** The locks that were acquired after BEGIN, and stay held until the transaction ends. */
   readonly retained = new Set<Lease>();
   /** For each retained lock, the sequence number until which another connection may have written under it. */
   readonly freshSince = new Map<Hold, number>();
-  /** True when all its reads show the data of one point in time. Undefined while that is not known. */
+  /**
+   * True if all reads of the transaction see one snapshot, as under REPEATABLE READ. Undefined while that is not known.
+   */
   oneSnapshot: boolean | undefined;
-  /** When it sent its first statement that takes a snapshot. */
+  /** When the transaction sent its first statement that takes a snapshot. */
   snapshotAt: number | undefined;
 
   #state: TransactionState = 'beginning';
   #onAbandon: (() => void)[] | undefined;
   #isAbandoned = false;
-  /** True if a locked call still ran when its work was abandoned. That is a crash, even if the work has returned since. */
+  /**
+   * True if a locked call was still running when the transaction's work was abandoned. That counts as a crash, even if
+   * the work has returned since.
+   */
   #hasTerminatedCall = false;
 
   get state(): TransactionState {
@@ -91,21 +105,24 @@ export class Transaction {
     if (this.#state === 'beginning') this.#state = 'open';
   }
 
-  /** From now on it must not commit. */
+  /** Marks the transaction as failed, so that it must not commit. The first error is kept. */
   fail(error: unknown): void {
     this.failure ??= { error };
   }
 
-  /** COMMIT or ROLLBACK is about to be sent. A ROLLBACK after an unconfirmed COMMIT proves nothing, so the first one counts. */
+  /**
+   * Notes that COMMIT or ROLLBACK is about to be sent. Only the first counts, because a ROLLBACK after an unconfirmed
+   * COMMIT proves nothing.
+   */
   requestEnd(control: 'commit' | 'rollback'): void {
     if (this.isActive) this.#state = control === 'commit' ? 'committing' : 'rolling-back';
   }
 
   /**
-   * COMMIT has failed with `error`. Unless the server has rejected it, it may have been carried out. That counts as a crash of the
-   * idempotent calls around the caller.
+   * Notes that COMMIT has failed with `error`. Unless the server has rejected the COMMIT, it may have been executed,
+   * which counts as a crash of the enclosing idempotent calls.
    *
-   * @param code the server's error code, if the driver's `code` is another one
+   * @param code the server's error code, if the error's `code` holds the driver's own code instead
    */
   commitFailed(error: unknown, code?: string): void {
     if (this.#state !== 'committing') return;
@@ -114,7 +131,10 @@ export class Transaction {
     else if (!this.recordSince) markOutcomeUnknown(error);
   }
 
-  /** The server has rolled it back, so its locks and records are freed. Once it is ending, the response to that statement decides. */
+  /**
+   * Notes that the session has ended, so the server has rolled the transaction back, and frees its locks and records.
+   * Ignored once COMMIT or ROLLBACK was sent: the response to that statement decides.
+   */
   sessionEnded(error: SessionEndedError): void {
     if (!this.isActive || this.sessionError) return;
     this.sessionError = error;
@@ -135,7 +155,10 @@ export class Transaction {
     }
   }
 
-  /** Settles the records and releases the locks that wait for it. Without `outcome`, it has rolled back unless a COMMIT is unconfirmed. */
+  /**
+   * Ends the transaction: settles the idempotency records and releases the locks that wait for its end. Without
+   * `outcome`, it counts as rolled back, or as unknown if a COMMIT is unconfirmed.
+   */
   finish(outcome?: TransactionOutcome): void {
     if (this.over) return;
     if (this.#state === 'committing' && outcome === 'rolled-back') this.isCommitRejected = true; // the response was ROLLBACK
@@ -143,14 +166,17 @@ export class Transaction {
     this.end.reach(!outcome && this.rolledBack ? this.#outcomeOfRollback() : this.#state);
   }
 
-  /** After a lost lock, `onCrash` decides about idempotent calls, as it does when they lose the lock themselves. */
+  /**
+   * A rollback after a lost lock is reported as `unknown`, so that `onCrash` applies to the idempotent calls in the
+   * transaction, as when they lose the lock themselves.
+   */
   #outcomeOfRollback(): TransactionOutcome {
     return [...this.owners].some(({ state }) => state.kind === 'lease-lost') ? 'unknown' : 'rolled-back';
   }
 
-  // Its session
+  // The database session
 
-  /** Called when it sends a statement under this idle limit. */
+  /** Records that the transaction sends a statement now, under this idle limit. */
   noteActivity(limitMs: number): void {
     const sentAtMs = performance.now();
     const known = (this.activity ??= { limitMs, sentAtMs, pauseMs: 0 });
@@ -175,14 +201,17 @@ export class Transaction {
     throw markOutcomeUnknown(this.sessionError as SessionEndedError);
   }
 
-  // Locks that are acquired inside it
+  // Locks that are acquired inside the transaction
 
   /** Called before each statement that takes a snapshot. */
   noteRead(): void {
     this.snapshotAt ??= nextSequenceNumber();
   }
 
-  /** True if it began before the lock was acquired or resumed, so that the lock would be released before COMMIT. */
+  /**
+   * True if this transaction began before the lock was acquired or resumed, so that the lock would be released before
+   * COMMIT.
+   */
   isOuterOf({ hold, over }: Lease): boolean {
     return (
       this.begunAt < (hold.resumption?.at ?? hold.takenAt) &&
@@ -191,7 +220,11 @@ export class Transaction {
     );
   }
 
-  /** Defers the release of the lock until its end. @param fencedAt since when earlier owners cannot write any more */
+  /**
+   * Keeps the lock held until the transaction ends.
+   *
+   * @param fencedAt the sequence number since which earlier owners can no longer write
+   */
   retain(lease: Lease, fencedAt: number): void {
     const { hold } = lease;
     if (!this.freshSince.has(hold)) this.freshSince.set(hold, Math.max(fencedAt, hold.resumption?.at ?? 0));
@@ -199,13 +232,19 @@ export class Transaction {
     this.end.locks.retain(hold);
   }
 
-  /** True if its reads may miss what the previous owner of a retained lock has written. */
+  /**
+   * True if the transaction's snapshot is older than this retained lock, so its reads may miss the writes of the
+   * previous owner.
+   */
   async hasSnapshotBefore({ hold }: Lease, server: Server): Promise<boolean> {
     if ((this.snapshotAt ?? Infinity) > (this.freshSince.get(hold) ?? 0)) return false;
     return this.hasOneSnapshot(server);
   }
 
-  /** The level may be a default of the server, the user or the session. On SQLite no other connection writes during a transaction. */
+  /**
+   * Whether the isolation level gives all reads one snapshot. It asks the server, because the level may be a default of
+   * the server, the user or the session. False on SQLite, where no other connection writes during a transaction.
+   */
   async hasOneSnapshot({ dialect, query }: Server): Promise<boolean> {
     if (dialect === 'sqlite') return false;
     if (this.oneSnapshot !== undefined) return this.oneSnapshot;

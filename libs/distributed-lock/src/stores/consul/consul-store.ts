@@ -96,7 +96,7 @@ interface ConsulSettings {
  * three Raft log entries.
  */
 const DELAYED_PAUSE_MS = 800;
-/** Used until `open()` has read the real limits. The servers reject an invalid TTL anyway. */
+/** The TTL limits until `open()` has read the real ones. The servers reject an invalid TTL anyway. */
 const UNKNOWN_LIMITS: TtlLimits = { minMs: 1, maxMs: 2 ** 31 - 1 };
 const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
 

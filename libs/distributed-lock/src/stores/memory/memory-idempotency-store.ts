@@ -56,7 +56,7 @@ export function memoryIdempotencyStore(given: MemoryIdempotencyStoreOptions = {}
 interface Entry {
   readonly state: RecordState;
   readonly label: string;
-  /** Infinity unless running. */
+  /** When the lease ends. Infinity unless the record is running. */
   readonly leaseEndsAtMs: number;
   readonly expiresAtMs: number;
 }
@@ -220,7 +220,10 @@ class MemoryIdempotencyStore implements IdempotencyStore {
     );
   }
 
-  /** One counter for all records. It exceeds the last fence of each record without storing one per record. */
+  /**
+   * The next fencing token, from one clock-based counter for all records. It exceeds every earlier token, so a deleted
+   * record need not keep its last one.
+   */
   #clockFence(): number {
     this.#lastFence = Math.max(this.#lastFence + 1, Math.floor(this.#clock.wallMs() * 1_000));
     return this.#lastFence;

@@ -328,7 +328,8 @@ class RedisIdempotencyStore implements PairableStore {
 
   async open(): Promise<void> {
     await checkServer(this.link, { keyPrefix: this.keyPrefix, allowEviction: this.allowEviction });
-    // Only a warning: a store URL opens this store also for an application without idempotent calls.
+    // A failure is only a warning, because a store URL opens this store even for an application without idempotent
+    // calls.
     await requireAccepted(this.link.address, this.keyPrefix, (timeoutMs) =>
       touchKey(this.link, this.#key('probe'), timeoutMs),
     ).catch((error: unknown) => warn('RECORDS_NOT_WRITABLE', { reason: messageOf(error) }));
@@ -381,7 +382,8 @@ class RedisIdempotencyStore implements PairableStore {
     const args = [`${ending.kind} ${uncounted} ${keepMs} ${ownerId}`, result[0] ?? '', result[1] ?? ''];
     return this.#settlements.submit(this.#key(id), args, timeoutMs, (reply) => {
       if (reply !== 'failed') return readSettlement(reply);
-      // Sent alone, it gets the server's own error. The client may act on that: it may reconnect after READONLY.
+      // The batch script hides the error, so resend this request alone to get the server's own. The client may need it,
+      // for example to reconnect after READONLY.
       const alone = [ownerId, ending.kind, uncounted, keepMs, ...result];
       return this.#run(SETTLE, id, alone, timeoutMs).then(readSettlement);
     });

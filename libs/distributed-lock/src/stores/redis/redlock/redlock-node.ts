@@ -29,7 +29,10 @@ export interface NoResponse {
   readonly kind: 'no-response';
   readonly cause: unknown;
 }
-/** No vote, and nothing was done: the server has lost its data, or never had any. */
+/**
+ * No vote, and nothing was done: the server is not a member of the Redlock, because it has lost its data or never had
+ * any.
+ */
 export interface Outside {
   readonly kind: 'outside';
 }
@@ -69,7 +72,10 @@ const FENCE_RETENTION_MS = 30 * 24 * 60 * 60 * 1_000;
 /** How long to retry a missed release. It covers a reconnect, and limits the backlog for a server that is down. */
 const REPEAT_RELEASE_MS = 15_000;
 
-/** All have the same `key`, so they form one queue, and a server that is down gets one attempt at a time. */
+/**
+ * A release that this server did not confirm. All have the same `key`, so they form one retry queue, and a server that
+ * is down gets one attempt at a time.
+ */
 interface MissedRelease {
   readonly key: '';
   readonly request: ReleaseRequest;
@@ -154,8 +160,8 @@ export class RedlockNode {
   }
 
   /**
-   * Notifies the waiters. A release without a response is repeated in the background: the core stops once a majority has responded, and
-   * this server would keep the key until its TTL ends.
+   * Releases the key on this server, and notifies the waiters. Without a response, the release is retried in the
+   * background: the core stops once a majority has responded, and this server would keep the key until its TTL ends.
    */
   async release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseVote> {
     const vote = await this.#releaseOnce(request, timeoutMs);

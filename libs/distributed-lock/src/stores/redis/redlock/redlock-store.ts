@@ -73,7 +73,10 @@ export function redlockStore(given: RedlockStoreOptions): LockStore {
 class RedlockStore implements LockStore {
   readonly kind = 'redlock';
   readonly minTtlMs = MIN_TTL_MS;
-  /** One day. A server that has lost its data waits for the longest ttl ever used before it votes again. */
+  /**
+   * Markers of scheduled jobs last at most one day, because a server that has lost its data waits for the longest ttl
+   * ever used before it votes again.
+   */
   readonly maxMarkerMs = 86_400_000;
   readonly keepsReleasedKeys = true;
   /** Reports are sent to every server, and one response is enough. */
@@ -219,7 +222,7 @@ class RedlockStore implements LockStore {
     return votes.filter((vote) => vote === true).length >= this.#majority;
   }
 
-  /** No further vote changes the result. */
+  /** True if a majority has voted the same way, so that no further vote can change the result. */
   #isDecided(votes: readonly (boolean | null)[]): boolean {
     return this.#hasMajority(votes) || votes.filter((vote) => vote === false).length >= this.#majority;
   }
@@ -231,7 +234,10 @@ class RedlockStore implements LockStore {
 
 const isHeld = (response: HolderResponse): response is HeldResponse => response.kind === 'held';
 
-/** A released key that stays taken has no token, so its fences are not compared. */
+/**
+ * Identifies the grant in a response, to compare the servers. A released key that stays taken (`minHoldMs`) has no
+ * token, so its fence is left out.
+ */
 const grantIn = ({ holder, fence }: HeldResponse): string => (holder === '' ? '' : `${holder} ${fence}`);
 
 /** Null if the server gave no usable response. */

@@ -26,7 +26,7 @@ export interface ConfirmedReply {
   readonly replicas: number;
 }
 
-/** The limit for WAIT, which blocks the connection. */
+/** The longest timeout for the Redis command WAIT, which blocks the connection. */
 const LONGEST_WAIT_MS = 500;
 
 /** Runs scripts with EVALSHA. It sends the text only if the server has not cached the script. */
@@ -47,7 +47,8 @@ export class ScriptRunner {
       wasSent = true;
       return this.#evaluate(script, (command, text) => client[command](text, keys.length, ...keys, ...args));
     });
-    // A connection that is ready sends at once, which saves the promise below.
+    // A ready connection has sent the command synchronously. No failure can then be "unsent", so skip the extra
+    // promise.
     if (wasSent) return reply;
     return reply.catch((error: unknown) => {
       throw wasSent ? error : markUnsent(error);
@@ -127,8 +128,8 @@ interface ScriptRequest {
 }
 
 /**
- * With larger batches, this process and the server would wait for each other, and the server's other clients would wait
- * too.
+ * The most requests in one command. With more, this process and the server would take turns instead of working in
+ * parallel, and the server's other clients would wait too.
  */
 const MAX_BATCH_SIZE = 32;
 /**
@@ -149,15 +150,16 @@ export class ScriptBatches {
   /** The number of commands without a response. */
   #inFlight = 0;
   /**
-   * The number of consecutive commands with a single request. Some also occur at high load, and must not stop the
-   * batching.
+   * The number of consecutive commands with a single request. A few of them also occur at high load, so only a long
+   * streak stops the batching.
    */
   #singles = LOW_LOAD_STREAK;
 
   /**
    * @param singleKey sends one command per key, since a cluster rejects commands across slots. A CROSSSLOT error also
-   * sets it
-   * @param isUrgent false for requests that arrive in groups: the first then waits for the others
+   * turns it on
+   *
+   * @param isUrgent false for requests that arrive in groups: the first then waits for the others, even at low load
    */
   constructor(
     private readonly send: SendBatch,

@@ -19,7 +19,10 @@ import { BY_PRIMARY_KEY, IDS_PER_STATEMENT, type RecordStatements, rowsOf } from
 import { DEFAULT_IDEMPOTENCY_TABLE, recordStatements } from './sql-idempotency-store.js';
 
 const TIMEOUT_MS = 5_000;
-/** The calls that end within this time share a statement. No caller waits for it. */
+/**
+ * Calls that end within this time share one statement that sets the expiry of their markers. No caller waits for that
+ * statement.
+ */
 const BATCH_MS = 100;
 /** Sorts after every character of base64url. */
 const AFTER_ALL_IDS = '~';
@@ -34,7 +37,10 @@ const EXPIRY: Readonly<Record<Dialect, { readonly column: string; readonly after
     sqlite: { column: 'expires_at', after: (ms) => `${NOW_MS.sqlite} + ${ms}` },
     mysql: { column: 'expires_at_us', after: (ms) => `${NOW_MICROS.mysql} + ${ms} * 1000` },
   };
-/** A marker that expires sooner than this belongs to a call that has ended. */
+/**
+ * The longest that a marker is kept after its call has ended. Markers of unfinished calls expire later, so the expiry
+ * tells the two apart.
+ */
 const LONGEST_RETENTION_MS = KEEP_MARKER_MS / 2;
 
 interface Batch {
@@ -56,7 +62,7 @@ export class SqlMarkers implements MarkerDatabase {
   readonly errors: MarkerDatabase['errors'];
   readonly provesRollback = provesRollback;
   readonly #transactions = new Opening(() => runOutside(() => this.#open()));
-  /** By retention. */
+  /** The pending batches of marker ids, by retention time. */
   readonly #batches = new Map<number, Batch>();
 
   constructor(private readonly options: SqlMarkersOptions) {

@@ -169,7 +169,10 @@ export function mysqlRecords(table: string, name: string): RecordStatements {
   };
 }
 
-/** A batch inserts new records and reads the others. A claim that has to take an existing record runs alone. */
+/**
+ * The batched record statements. A batch inserts new records and reads existing ones. A claim that has to take over an
+ * existing record runs alone.
+ */
 function batchedRecords(table: string): BatchedRecords {
   const base = { table, keyColumn: 'id' };
   const isShort = `COALESCE(LENGTH(body), 0) <= ${LONGEST_BATCHED_BODY}`;
@@ -223,7 +226,8 @@ function batchedRecords(table: string): BatchedRecords {
         `${set}held.outcome = item.outcome, held.codec = item.codec, held.body = item.body`,
         `owner_id = claimant AND state = '${state}' AND ${LIVE}`,
       );
-      // The count does not say which one has failed. A completion can be repeated, so then each runs alone.
+      // If fewer rows changed, the count does not say which completion failed. A completion is safe to repeat, so each
+      // is then sent again alone.
       return changed === items.length ? items.map(({ key }) => ({ key, ok: true })) : [];
     },
   });
@@ -239,7 +243,10 @@ function batchedRecords(table: string): BatchedRecords {
   };
 }
 
-/** Reads first, because most undos find nothing, and an UPDATE does not say which rows it has changed. */
+/**
+ * Undoes claims in a batch. It reads first, because most undos find no record, and an UPDATE does not say which rows it
+ * has changed.
+ */
 function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: string; keepMs: number }> {
   const isRunning = `state = 'running' AND ${LIVE}`;
   // No value depends on another assigned column: a multi-table UPDATE assigns them in any order.
@@ -264,7 +271,8 @@ function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: st
       }));
       const changed =
         owned.length && (await batch.update(changes, set, `owner_id = claimant AND ${isRunning}`));
-      // If one was taken over meanwhile, the count does not say which. Then those run alone.
+      // If a record was taken over since the read, the row count does not say which. The undos of all owned records are
+      // then sent again alone.
       const decided = changed === owned.length ? items : items.filter((item) => !owned.includes(item));
       return decided.map((item) => ({ key: item.key, ok: owned.includes(item) }));
     },
@@ -360,7 +368,7 @@ function createStatement(table: string): string {
   );
 }
 
-/** Parameters: the name of the table. */
+/** Reads whether the server is read-only, and the engine and primary key of a table. Parameter: the table's name. */
 export const MYSQL_TABLE_CHECK =
   'SELECT @@global.read_only AS read_only, t.ENGINE AS engine, GROUP_CONCAT(k.COLUMN_NAME) AS primary_key ' +
   'FROM information_schema.TABLES t LEFT JOIN information_schema.KEY_COLUMN_USAGE k ' +
@@ -375,7 +383,10 @@ function micros(durationMs: number): number {
   return Math.ceil(durationMs * 1_000);
 }
 
-/** Drivers return decimals as text, and other numbers in whichever form they are configured to. */
+/**
+ * Normalizes a driver's row. Drivers return decimals as text, and other numbers in whichever form they are configured
+ * to.
+ */
 function asRow(found: Readonly<Record<string, unknown>>): RecordRow {
   const text = (column: string): string | null => {
     const value = found[column];
@@ -398,7 +409,7 @@ function asRow(found: Readonly<Record<string, unknown>>): RecordRow {
   };
 }
 
-/** Only MariaDB executes this comment. */
+/** A statement prefix that turns off waiting for row locks. MariaDB executes it, and MySQL sees only a comment. */
 const WITHOUT_WAITING = '/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ ';
 /**
  * The shortest lock wait on MySQL. It cannot be set for one statement, so it is set on the session and then restored.

@@ -21,9 +21,9 @@ const MOST_RACES = 50;
 
 export interface RecordTransaction {
   readonly session: SqlSession;
-  /** What the work writes through. */
+  /** The ORM's transaction handle, such as an `EntityManager`, through which the work writes. */
   readonly manager: unknown;
-  /** True if all its reads see one snapshot, and so no renewal of the record. */
+  /** True if all reads of the transaction see one snapshot, so that it would not see a renewal of the record. */
   readonly oneSnapshot: boolean | undefined;
   /** Read after a failure: whether the server has rejected its COMMIT. */
   readonly progress: { readonly isCommitRejected: boolean } | undefined;
@@ -31,7 +31,7 @@ export interface RecordTransaction {
 
 const rolledBack = new WeakSet<object>();
 
-/** For an error of `claimWithin()` after its work has returned: whether it is proven that nothing was committed. */
+/** True if this error of `claimWithin()`, thrown after the work had returned, proves that nothing was committed. */
 export function provesRollback(error: unknown): boolean {
   return rolledBack.has(Object(error) as object);
 }

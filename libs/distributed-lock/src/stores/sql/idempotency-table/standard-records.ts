@@ -42,7 +42,7 @@ const POSTGRES: SqlSyntax = {
   msUntil: (time) => `(extract(epoch FROM ${time} - ${NOW}) * 1000)::float8`,
 };
 
-/** `table` is quoted, with its schema where there is one. */
+/** The record statements for PostgreSQL. `table` is quoted, with its schema where there is one. */
 export function postgresRecords(table: string, name: string): RecordStatements {
   const sql = new RecordSql(table, POSTGRES);
   // Returns the inserted or updated row. Otherwise it returns the conflicting row, unless that is newer than the
@@ -97,7 +97,7 @@ export function postgresRecords(table: string, name: string): RecordStatements {
   };
 }
 
-/** The same statements, with their parameters read from the items of a batch: `$2` becomes `item.p2`. */
+/** The record statements for batches, which read their parameters from the batch's items: `$2` becomes `item.p2`. */
 function batchedRecords(table: string): BatchedRecords {
   const text = (number: number): string => (number === 1 ? 'item.key' : `item.p${number}`);
   const sqlFor = (items?: string): RecordSql =>
@@ -150,12 +150,15 @@ interface LockedInsert {
   readonly fence: string | null;
 }
 
-/** Ids are digests. If two share these 64 bits, the only effect is that one of the calls must retry. */
+/**
+ * The number of a record's advisory lock: the first 64 bits of its id, which is a digest. After a collision, one of the
+ * calls merely has to retry.
+ */
 function lockNumber(id: string): string {
   return Buffer.from(id, 'base64url').readBigInt64BE(0).toString();
 }
 
-/** Any other kind of time would depend on the session's time zone. */
+/** The required type of the time columns. Any other type would depend on the session's time zone. */
 const TIME = 'timestamp with time zone';
 
 const SQLITE: SqlSyntax = {
@@ -168,7 +171,10 @@ const SQLITE: SqlSyntax = {
   msUntil: (time) => `(${time} - ${NOW_MS.sqlite})`,
 };
 
-/** Columns as on PostgreSQL, with times as numbers. The driver is synchronous: a second statement costs no round trip. */
+/**
+ * The record statements for SQLite. Columns are as on PostgreSQL, with times as numbers. The driver is synchronous, so
+ * a second statement costs no round trip.
+ */
 export function sqliteRecords(table: string, name: string): RecordStatements {
   const sql = new RecordSql(table, SQLITE);
   const upsert = `${sql.upsert} RETURNING ${sql.columns}`;
@@ -282,7 +288,7 @@ class RecordSql {
     );
   }
 
-  /** Parameters: id, owner, fingerprint, lease, lease and keep, label. */
+  /** Inserts a running record. Parameters: id, owner, fingerprint, lease in ms, lease plus retention in ms, label. */
   insert(from?: string): string {
     const { nowMicros, text, number, after } = this.syntax;
     const values = `${text(1)}, 'running', ${text(2)}, ${nowMicros}, 1, 0, ${text(3)}, ${after(number(4))}, ${after(number(5))}, ${text(6)}`;
@@ -292,7 +298,10 @@ class RecordSql {
       ${from ? `SELECT ${values} ${from}` : `VALUES (${values})`}`;
   }
 
-  /** Parameters: those of {@link insert}, take over (1 or 0), most attempts. */
+  /**
+   * Claims a record, new or existing. Parameters: those of {@link insert}, whether to take over (1 or 0), maximum
+   * attempts.
+   */
   get upsert(): string {
     const { now, larger, number } = this.syntax;
     const from = this.items && `FROM ${this.items} AS item`;
@@ -323,7 +332,7 @@ class RecordSql {
     return `SELECT ${this.columns} FROM ${this.table} WHERE ${this.#live}`;
   }
 
-  /** Parameters: id, owner, lease, lease and keep. */
+  /** Extends the lease of a record. Parameters: id, owner, lease in ms, lease plus retention in ms. */
   get renew(): string {
     const { number, after } = this.syntax;
     return this.#change(`leased_until = ${after(number(3))}, expires_at = ${after(number(4))}`, this.#owned);
@@ -372,7 +381,10 @@ class RecordSql {
     return `SELECT 1 AS completed FROM ${this.table} WHERE ${this.#completed}`;
   }
 
-  /** Parameters: id, keep, outcome, codec, body. */
+  /**
+   * Stores a result for a record that was abandoned, or whose lease has expired. Parameters: id, retention in ms,
+   * outcome, codec, body.
+   */
   get resolve(): string {
     const { now, text, number, after } = this.syntax;
     const result = `outcome = ${text(3)}, codec = ${text(4)}, body = ${text(5)}`;
@@ -382,7 +394,10 @@ class RecordSql {
     );
   }
 
-  /** Parameters: id. The row stays until it is purged, only to preserve its fence. */
+  /**
+   * Clears a record, unless its call is still running. The row stays until it is purged, only to preserve its fencing
+   * token. Parameter: id.
+   */
   get forget(): string {
     const { now } = this.syntax;
     const nothing = `owner_id = NULL, leased_until = NULL, label = '', fingerprint = '', outcome = NULL, codec = NULL, body = NULL`;
@@ -409,14 +424,15 @@ class RecordSql {
     return this.#ownedAs('done');
   }
 
-  /** Parameters: id, owner. */
+  /** The condition for an unexpired record of this owner in this state. Parameters: id, owner. */
   #ownedAs(state: 'running' | 'done'): string {
     return `${this.#live} AND owner_id = ${this.syntax.text(2)} AND state = '${state}'`;
   }
 
   /**
-   * Parameters: id. `IS TRUE` keeps PostgreSQL from using the index on `expires_at`. It would choose that for a table that
-   * looks empty, as one with only markers does, and then read all its rows.
+   * The condition for an unexpired record. Parameter: id. `IS TRUE` keeps PostgreSQL from using the index on
+   * `expires_at`. The planner would choose that index for a table that looks empty, such as one with only markers, and
+   * then read all rows.
    */
   get #live(): string {
     const { now, text } = this.syntax;

@@ -46,14 +46,17 @@ export interface SessionLocks {
    */
   look(session: LockSession, name: string, claim: LockClaim): Promise<Look>;
   /**
-   * Ensures that these locks are held, and resolves with their names, except those that a client outside this library
-   * holds. If another session of this library holds one, it can only be this process's previous session, whose end the
-   * server has not yet detected.
+   * Ensures that this session holds these locks, and resolves with their names, except those that a client outside this
+   * library holds. If another session of this library holds one, it can only be this process's previous session, whose
+   * end the server has not yet detected.
    */
   keep(session: LockSession, names: readonly string[]): Promise<ReadonlySet<string>>;
   /** Releases the lock and wakes its waiters. False if the session did not hold it, which should not happen. */
   unlock(session: LockSession, name: string): Promise<boolean>;
-  /** Wakes the waiters of a lock that ended with a previous connection. Absent if they wait on the lock itself. */
+  /**
+   * Wakes the waiters of a lock that ended with a previous connection. Absent in dialects whose waiters block on the
+   * lock itself.
+   */
   notifyReleased?(session: LockSession, name: string): Promise<void>;
   /**
    * Terminates the session that holds the lock, if it belongs to this library and is idle, like that of a frozen
@@ -262,5 +265,8 @@ class HeldLocks {
   }
 }
 
-/** Node fires a longer timer at once. A lock that is released early is acquired again by the next renewal. */
+/**
+ * The longest delay of a Node timer; a longer one fires at once. If this limit releases a session lock early, the next
+ * renewal acquires it again.
+ */
 const LONGEST_TIMER_MS = 2 ** 31 - 1;
