@@ -134,8 +134,9 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'the longest waiter is next',
     file: 'core/runtime/concurrency-limit.ts',
-    instead: 'for (const next of this.#waiting ?? []) {',
-    write: 'for (const next of [...(this.#waiting ?? [])].reverse()) {',
+    instead: 'while (this.#waiting?.size) if (this.#waiting.shift()?.wake()) return;',
+    write:
+      'for (const next of [...(this.#waiting ?? [])].reverse()) if (this.#waiting?.delete(next) && next.wake()) return;',
     among: { payments: 0, keys: 1, users: 4, faults: {} },
   },
   {
@@ -215,9 +216,9 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'the work begins when the database knows of its owner',
     file: 'core/acquisition/acquiring.ts',
-    instead: 'await this.shared.fences.raise(lease, signal ? [signal, closing] : [closing]);',
+    instead: 'await this.shared.fences.raise(lease, signal ? [signal, closing] : [closing], allowedDelayMs);',
     write:
-      'void this.shared.fences.raise(lease, signal ? [signal, closing] : [closing]).catch(() => undefined);',
+      'void this.shared.fences.raise(lease, signal ? [signal, closing] : [closing], allowedDelayMs).catch(() => undefined);',
   },
   {
     rule: 'without a response from the database, the work does not begin',
