@@ -9,14 +9,18 @@ import { isGateway, providersOf } from './framework/nest-internals.js';
 type Handler = (...args: unknown[]) => unknown;
 
 const wrappers = new WeakSet<Handler>();
-/** A property of the gateway, so that it is found through a proxy too, as under Nest's option `instrument`. */
+/**
+ * The key under which a gateway holds its `Lifecycle`. A property also works through a proxy, as under Nest's option
+ * `instrument`.
+ */
 const LIFECYCLE = Symbol('lifecycle');
 
 /**
- * Runs `handleDisconnect` of every gateway as admitted work, which a drain waits for and does not reject. Nest does not
- * await it, and no other replica can clean up after a socket of this one.
+ * Wraps `handleDisconnect` of every gateway, so that a shutdown waits for it and does not reject its lock calls. Nest
+ * does not await the method, and no other replica can clean up after this replica's sockets.
  *
- * Nest binds the method before it calls any hook. So call this twice: at construction for the classes, and at bootstrap for the instances.
+ * Nest binds the method before it calls any hook. So call this twice: at construction for the classes, and at bootstrap
+ * for the instances.
  */
 export function admitDisconnects(modules: ModulesContainer, lifecycle: Lifecycle): void {
   for (const { metatype, instance } of providersOf(modules)) {

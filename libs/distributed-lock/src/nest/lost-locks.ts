@@ -14,7 +14,10 @@ import { SHORTEST_LIKELY_TTL_MS } from './diagnostics/likely-mistakes.js';
 
 type Loss = Extract<LockEvent, { type: 'lease-lost' }>;
 
-/** The reasons that this process can explain itself. For the others, it queries the store for a force release. */
+/**
+ * The explanations of the loss reasons that this process knows itself. For others, it asks the store about a force
+ * release.
+ */
 const WHY: Partial<Record<Loss['reason'], string>> = {
   expired: 'The store did not confirm its renewals in time, or this process was paused.',
   'clock-jump': 'The clocks of this machine disagree about its deadline. The machine may have slept.',
@@ -26,7 +29,7 @@ const WHY: Partial<Record<Loss['reason'], string>> = {
 const TOO_SHORT =
   'Its ttlMs was too short for a renewal. The unit is milliseconds: for 30 seconds, write ttlMs: 30000.';
 
-/** A loss is logged at once, because the work may hang, and then its caller never gets the error. */
+/** Logs each lost lock at once, because the work may hang, and then its caller never gets the error. */
 export function warnOfLostLocks(locks: LockService): void {
   const reasons = new ForceReleaseReasons(locks);
   locks.events.subscribeToRare((event) => {
@@ -38,7 +41,10 @@ export function warnOfLostLocks(locks: LockService): void {
   });
 }
 
-/** True if a pause of the process has ended a tick's lock. It also ends the job's own lock, and one warning is enough. */
+/**
+ * True if a tick's lock was lost because the process was paused. The job's own lock is then lost too, and only that is
+ * logged.
+ */
 function isTickOfPausedJob({ key, reason }: Loss): boolean {
   return (reason === 'expired' || reason === 'clock-jump') && isTick(key);
 }

@@ -170,8 +170,8 @@ function requireOneRegistration(modules: ModulesContainer): void {
 }
 
 /**
- * `overrideModule(DistributedLockModule)` has no effect, because `imports` contains what `forRoot()` returned, and not the class. So the
- * test would use the stores of production.
+ * Rejects `overrideModule(DistributedLockModule)`. It has no effect, because `imports` contains what `forRoot()`
+ * returned, and not the class. So the test would use the production stores.
  */
 function rejectModuleOverride(loader: LazyModuleLoader): void {
   if (!overriddenModules(loader).includes(DistributedLockModule)) return;

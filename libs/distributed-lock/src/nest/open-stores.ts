@@ -96,7 +96,7 @@ function checkMissingStore(strict: Strictness): void {
   if (process.env['NODE_ENV'] !== 'test') raise(mistake);
 }
 
-/** Creates missing tables only outside production, where migrations do that. */
+/** Missing tables are created only outside production. In production, migrations create them. */
 const inProduction = (): boolean => process.env['NODE_ENV'] === 'production';
 
 async function storesFrom(name: string, source: StoreSource): Promise<StoresAt> {
@@ -142,12 +142,12 @@ function storesAtUrl(source: string | StoreUrl): Promise<StoresAt> {
   return storesAt(url, { ...options, createTables: !inProduction() });
 }
 
-/** Undefined also for `{ url: undefined }`, which an unset environment variable produces. */
+/** Returns the store option, or undefined for `{ url: undefined }`, which an unset environment variable produces. */
 function configuredSource<Source>(source: Source): Source | undefined {
   return isUrl(source) && readUrl(source).url === undefined ? undefined : source;
 }
 
-/** A custom store may have a `url` property too. */
+/** Whether a store option is a URL or `{ url }`. A custom store that has a `url` property is not. */
 function isUrl(source: unknown): source is string | StoreUrl {
   if (typeof source !== 'object' || source === null) return typeof source === 'string';
   return 'url' in source && !('tryAcquire' in source || 'claim' in source);

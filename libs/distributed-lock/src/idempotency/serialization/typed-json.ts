@@ -50,7 +50,7 @@ const UNDEFINED = `{${MARKED}:"undefined"}`;
 
 export interface MarkingOptions {
   readonly classes?: ResultClasses | undefined;
-  /** The classes that need no registration. With them, the value may also have cycles. */
+  /** Finds the classes that need no registration, such as entities. If it is set, the value may also have cycles. */
   readonly known?: ClassFinder | undefined;
   /** Called with the names of classes that are not registered. Their instances will come back as plain objects. */
   readonly onPlain?: (className: string) => void;
@@ -59,7 +59,10 @@ export interface MarkingOptions {
    * would have no methods, and a serializer would not know what to hide.
    */
   readonly toReturn?: boolean;
-  /** Throws at the first unregistered instance, without advice. */
+  /**
+   * Throws at the first instance of an unregistered class, instead of collecting all such classes for the error's
+   * advice.
+   */
   readonly failFast?: boolean;
   /**
    * The value will only be compared. The text is then canonical as in RFC 8785, with sorted keys, and omits undefined
@@ -69,7 +72,7 @@ export interface MarkingOptions {
   readonly toCompare?: boolean;
   /** The most characters that the text may have. The rest of a longer value is not read. Default: as many as a string can hold. */
   readonly maxLength?: number;
-  /** The option that sets `maxLength`, for the error. */
+  /** The name of the user's option that limits the length, such as `maxResultBytes`. The error message names it. */
   readonly limitedBy?: string;
 }
 
@@ -84,7 +87,8 @@ export function toTypedJson(value: unknown, options: MarkingOptions = {}): strin
   const writer = new Writer(options, options.known !== undefined);
   let text = writer.write(value);
   if (writer.repeated) {
-    // Earlier releases cannot read references, so a value that they can read repeats its shared parts instead.
+    // References are written only for cycles and known classes. Otherwise shared parts are repeated, because earlier
+    // releases cannot read references.
     text = new Writer(options, false, writer.needsReferences ? writer.repeated : undefined).write(value);
   }
   requireLength(text.length, options);
@@ -103,13 +107,13 @@ export class UnstorableError extends TypeError {
 }
 
 const WARNING_DEPTH = 1_000;
-/** Stops an infinite value, such as a `toJSON()` that returns a new instance of its own class. */
+/** The nesting limit. It stops an infinite value, such as a `toJSON()` that returns a new instance of its own class. */
 const MAX_DEPTH = 50_000;
 /** The maximum length of a string in V8. */
 const MAX_LENGTH = 2 ** 29;
 /**
- * Once the text is this long, the result for a repeated object is reused. Serializing it again would double the work with
- * each level of shared objects.
+ * Once the output is this long, the text of a repeated object is cached and reused. Serializing the object again would
+ * double the work with each level of shared objects.
  */
 const LENGTH_TO_REUSE = 100_000;
 
@@ -123,25 +127,25 @@ function requireLength(length: number, { maxLength = MAX_LENGTH, limitedBy }: Ma
 /** The text of a value, or an object whose parts have to be written first. */
 type Written = string | Branch<unknown, string>;
 
-/** How the texts of an object's parts are joined: as named properties, as an array, or there is only one. */
+/** How the texts of an object's parts are joined: as named properties, as an array, or not at all for a single part. */
 type Form = ObjectLayout | 'array' | 'single';
 
-/** An object that the writer has entered. */
+/** The writer's state for one object that it is serializing, or has serialized. */
 interface Visit {
   readonly value: object;
   /** The object that contains this one. */
   readonly parent: Visit | undefined;
   readonly depth: number;
   readonly form: Form;
-  /** The start of the marked value around the joined parts: see {@link tagOf}. */
+  /** The opening text of the type tag that wraps the joined parts, such as `{"$":"map"`. */
   readonly tag: string | undefined;
   /** The texts of the parts that are done. Their number is the index of the current part. */
   readonly texts: readonly string[];
-  /** Set if the object is written once, and referenced from then on. */
+  /** The id by which later occurrences refer to the object. Undefined if it is written out at each occurrence. */
   readonly id: number | undefined;
   /** True while its parts are being written. If the object occurs again during that time, it contains itself. */
   isOpen: boolean;
-  /** See {@link LENGTH_TO_REUSE}. */
+  /** The object's finished text, cached for its next occurrence. Set only beyond {@link LENGTH_TO_REUSE}. */
   reusableText: string | undefined;
 }
 
@@ -149,17 +153,17 @@ interface Visit {
 class Writer {
   /** The objects that occur more than once. If there are any, the text is incomplete, and a second pass is needed. */
   repeated: Set<object> | undefined;
-  /** The value has a cycle, or an instance of a known class. */
+  /** True if repeated objects must be written as references: the value has a cycle, or an instance of a known class. */
   needsReferences = false;
   /** The text has at least this many characters so far. */
   #length = 0;
   #nextId = 0;
-  /** The innermost open object. */
+  /** The innermost object whose parts are being written. */
   #current: Visit | undefined;
   readonly #visits = new Map<object, Visit>();
-  /** The latest layout for each first key. */
+  /** Caches the latest layout by its first key, so that objects with the same keys share one. */
   readonly #layouts = new Map<string | undefined, ObjectLayout>();
-  /** The instances that are written as what `store` returns. */
+  /** The instances that are serialized through the `store` function of their class. */
   #stored: Set<object> | undefined;
   /** One instance of each class that has to be registered, by prototype. */
   #missing: Map<unknown, object> | undefined;
@@ -241,7 +245,7 @@ class Writer {
     return text;
   }
 
-  /** `revive` creates the instance from its finished parts, so a part must not refer back to the instance. */
+  /** True if the instance is revived from its finished parts, so that no part may refer back to it. */
   #isMadeFromItsParts(value: object): boolean {
     const registered = this.#classOf(Object.getPrototypeOf(value));
     return this.#stored?.has(value) === true || registered?.[1].revive !== undefined;
@@ -281,7 +285,8 @@ class Writer {
     const text = layout.textOf(texts, this.#isCanonical ? UNDEFINED : undefined);
     const mark = layout.keys.indexOf(MARK);
     if (mark < 0) return text;
-    // Stored fingerprints omit the contents of an object with `$: 'undefined'`, as if it were an undefined property.
+    // For compatibility with stored fingerprints, omit the contents of an object that has the property `$:
+    // 'undefined'`.
     return this.#isCanonical && texts[mark] === '"undefined"'
       ? `${tagOf('object')}}`
       : marked('object', text);
@@ -333,7 +338,9 @@ class Writer {
     return this.#plain(value);
   }
 
-  /** Continues into the instance, so that one warning names all the classes to register. */
+  /**
+   * Notes an unregistered class, and continues into the instance, so that one error names all the classes to register.
+   */
   #noteMissing(value: object, name: string): Written {
     if (this.options.failFast) throw this.#unstorable(`a ${name}`);
     this.#firstMissing ??= this.#unstorable(`a ${name}, which would come back as a plain object`).message;
@@ -372,7 +379,7 @@ export class Serialized {
   ) {}
 }
 
-/** Undefined unless an equal value can be revived from the text, with these classes only. */
+/** Serializes `value` if an equal value can be revived from the text with only these classes. Otherwise undefined. */
 export function serializeIfReturnable(value: unknown, classes: ResultClasses): Serialized | undefined {
   try {
     return new Serialized(value, toTypedJson(value, { classes, toReturn: true, failFast: true }));

@@ -29,7 +29,7 @@ export interface IdempotencyStore {
   readonly minLeaseMs: number;
   /** True if the store expires records itself and needs no `purge`. */
   readonly purgesItself?: true;
-  /** @internal True for the store of `LockTesting`, which no check of the setup concerns. */
+  /** @internal True for the store of `LockTesting`, which the setup checks skip. */
   readonly isForTests?: true;
   /**
    * The maximum of concurrent claims. The others wait, and their timeout starts when they are sent. Absent: no limit.
@@ -123,8 +123,7 @@ export interface Claimed {
   /** The previous owner's lease expired before it settled the record, so its outcome is unknown. */
   readonly takenOver: boolean;
   /**
-   * The lost attempt had another fingerprint. It counts as the same call, since no other call will do its
-   * work.
+   * The crashed attempt had another fingerprint. The claim is still granted, because no other call would do that work.
    */
   readonly changedRequest?: true;
 }
@@ -158,7 +157,9 @@ export type RecordEnding =
   /** The outcome is unknown, and an operator must resolve it. */
   | { readonly kind: 'abandoned'; readonly keepMs: number };
 
-/** How many attempts a store subtracts from its record for an ending, or for the step that the ending makes. */
+/**
+ * How many attempts a store subtracts from the record's count when it applies this ending, or its step in the model.
+ */
 export function uncountedAttempts(ending: RecordEnding | FinalAnswer | Step<'free' | 'lapse'>): number {
   if (!('countsAttempt' in ending) || ending.countsAttempt) return 0;
   return 1 + (('forgivenAttempts' in ending && ending.forgivenAttempts) || 0);
@@ -212,7 +213,10 @@ export interface StoredRecord {
   readonly result: StoredResult | null;
 }
 
-/** For a store that has its records in the database that the work writes to. Both are committed together, or not at all. */
+/**
+ * Offered by a store whose records are in the database that the work writes to. It commits the work's writes and the
+ * record atomically.
+ */
 export interface RecordTransactions {
   /**
    * Called before anything is claimed.
@@ -220,7 +224,7 @@ export interface RecordTransactions {
    * @throws {LockConfigInvalidError} the database cannot be used for this; the message has the fix
    */
   requireReady(key?: string): void;
-  /** Whether the record can be renewed while such a transaction is open, and still be completed by it. */
+  /** Whether the record can be renewed during a transaction at this isolation level, and still be completed by it. */
   renewable(isolation: IsolationLevel | undefined): boolean;
   /**
    * Runs `work` in a transaction. Its last statement settles the record with the ending that `work` resolves
@@ -234,7 +238,7 @@ export interface RecordTransactions {
     isolation: IsolationLevel | undefined,
     work: (manager: unknown) => Promise<RecordEnding>,
   ): Promise<'settled' | 'refused'>;
-  /** As `settleWithin`, with the claim as the first statement. `work` runs only if that is granted. */
+  /** As `settleWithin`, with the claim as the first statement. `work` runs only if the claim is granted. */
   claimWithin(
     claim: RecordClaim,
     isolation: IsolationLevel | undefined,
@@ -255,7 +259,7 @@ export interface RecordOwner {
 export interface OwnedClaim extends RecordOwner {
   /** For this long no other owner can take the record, even if it is not renewed. */
   readonly remainingMs: number;
-  /** For a transaction that turns out to be unable to complete a renewed record: see `renewable`. */
+  /** Stops the lease renewals, if they would keep the transaction from completing the record. See `renewable`. */
   stopRenewing(): void;
 }
 
@@ -343,7 +347,10 @@ export function sameRequest(one: string, other: string): boolean {
   return one === other || one.slice(0, 2) !== other.slice(0, 2);
 }
 
-/** What a claim found, as stores encode it. Only the owner itself reads it. Earlier versions know only 0 and 1. */
+/**
+ * The state in which a claim found the record, as stores encode it. Only the claim's owner reads the value. Earlier
+ * versions know only 0 and 1.
+ */
 const FRESH = 0;
 const TAKEN_OVER = 1;
 const TAKEN_OVER_CHANGED = 2;

@@ -84,8 +84,8 @@ const FOREIGN_PLACEHOLDER = /(?:(?<=^|[/:]):|\$)([A-Za-z_][\w.]*)|[[(]([A-Za-z_]
 const BARE_ID = /(?<=[:/])(?:[\w.]*\.)?(?:id|\w+(?:Id|ID|_id))$/;
 
 /**
- * The template that was meant, if fixed text looks like a placeholder. A route parameter is reported whatever its name. The
- * other forms are also common in fixed keys, so they are reported only if they name a parameter.
+ * Returns the corrected template if its fixed text looks like a placeholder. A route parameter (`/:id`) is always
+ * corrected. The other forms are common in fixed keys, so they are corrected only if they name a method parameter.
  */
 export function missedPlaceholder(
   { text, placeholders }: KeyTemplate,

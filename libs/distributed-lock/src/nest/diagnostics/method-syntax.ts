@@ -23,7 +23,9 @@ export const REPOSITORY_WRITES = new Set([
   'decrement',
 ]);
 
-/** All decorated methods of `start`, each as {@link methodInUse} returns it. */
+/**
+ * The decorated methods of `start` and its prototype chain, without overridden ones. Each has one entry per decorator.
+ */
 export function methodsInUse(start: object): (readonly DecoratedMethod[])[] {
   const names = chainOf(start).flatMap((owner) => decoratedMethodsOf(owner).map(({ name }) => name));
   return [...new Set(names)].map((name) => methodInUse(start, name));
@@ -35,7 +37,10 @@ export function methodInUse(start: unknown, name: string | symbol): readonly Dec
   return owner ? decoratedMethodsOf(owner, name) : [];
 }
 
-/** Whether another library's decorator is above all of ours. It may defer or skip a call, so the source proves less. */
+/**
+ * Whether another library's decorator is above all of ours. It may defer or skip a call, so findings in the source are
+ * no proof.
+ */
 export function isWrapped({ owner, name }: DecoratedMethod): boolean {
   return decoratedMethodsOf(owner, name).at(-1)?.wrapper !== fieldOf(owner, name);
 }
@@ -96,7 +101,7 @@ export function textOf(node: AnyNode | undefined): string {
   return path.replace(/^\w+_\d+\./, ''); // Compilers put billing_1. before an import.
 }
 
-/** Only arrow functions share the `this` of the method. */
+/** Whether the node is an arrow function, the only kind of function that shares the method's `this`. */
 export function isArrow(node: AnyNode): node is ArrowFunctionExpression {
   return node.type === 'ArrowFunctionExpression';
 }
@@ -127,7 +132,7 @@ export function nodesIn(node: AnyNode): readonly AnyNode[] {
   return nodes;
 }
 
-/** The initial values, by name, of the variables that are declared once and never changed. */
+/** Maps each variable that is declared once and never reassigned to its initializer. */
 export type Variables = ReadonlyMap<string, AnyNode>;
 
 export function variablesOf(body: AnyNode): Variables {
@@ -159,7 +164,9 @@ const ASSIGNED_PARTS: Readonly<Record<string, readonly string[]>> = {
   VariableDeclarator: ['id'],
 };
 
-/** Every name that is declared or changed, as often as that happens. `invoice.id = 1` changes `invoice`. */
+/**
+ * The names of the variables that `body` declares or changes, once per occurrence. `invoice.id = 1` changes `invoice`.
+ */
 export function assignedNames(body: AnyNode): readonly string[] {
   return nodesIn(body).flatMap((node) =>
     (ASSIGNED_PARTS[node.type] ?? [])

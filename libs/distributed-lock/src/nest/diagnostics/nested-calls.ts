@@ -82,7 +82,10 @@ function ownCalls(caller: LockedMethod): readonly OwnCall[] {
   });
 }
 
-/** Whether the method waits for the call while it holds its lock. If it does not, the call gets the lock afterwards. */
+/**
+ * Whether the method awaits the call while holding its lock. A call that is not awaited gets the lock after the
+ * release.
+ */
 function isAwaited({ caller, source, node }: OwnCall): boolean {
   if (nodesIn(source.body).some((one) => isRelease(one, caller, source))) return false;
   return callsDuring(source.body, variablesOf(source.body)).includes(node);
@@ -101,7 +104,7 @@ function isRelease(node: AnyNode, caller: LockedMethod, { parameters }: MethodSo
 /** These methods call their callback before their result is available. */
 const RUNS_WITHIN = new Set(['map', 'flatMap', 'filter', 'reduce', 'then', 'catch', 'finally']);
 const WAITS_FOR_ALL = new Set(['Promise.all', 'Promise.allSettled']);
-/** The value of such a node is that of one of its parts. */
+/** Expressions that evaluate to one of their operands, so that awaiting the expression awaits the operand. */
 const PASSES_ON = new Set([
   'ChainExpression',
   'ConditionalExpression',
@@ -110,7 +113,7 @@ const PASSES_ON = new Set([
   'SpreadElement',
 ]);
 
-/** The calls that `node` waits for while it runs. */
+/** The calls that are awaited or returned while `node` executes. */
 function callsDuring(node: AnyNode, variables: Variables): readonly CallExpression[] {
   switch (node.type) {
     case 'ArrowFunctionExpression':
@@ -130,7 +133,7 @@ function callsDuring(node: AnyNode, variables: Variables): readonly CallExpressi
   return calls;
 }
 
-/** The calls that have to end before the value of `node` is known. */
+/** The calls that must finish before the awaited expression `node` resolves. */
 function callsBehind(node: AnyNode, variables: Variables): readonly CallExpression[] {
   const behind = (part: AnyNode): readonly CallExpression[] => callsBehind(part, variables);
   if (PASSES_ON.has(node.type)) return partsOf(node).flatMap(behind);
@@ -149,14 +152,17 @@ function callsBehind(node: AnyNode, variables: Variables): readonly CallExpressi
   return [...behind(call.object), ...call.args.flatMap((one) => callsInside(one, variables))];
 }
 
-/** As {@link callsDuring}, for an argument that is called at once when it is a function. */
+/** As {@link callsDuring}, for an argument. An arrow function is assumed to be called and awaited. */
 function callsInside(argument: AnyNode, variables: Variables): readonly CallExpression[] {
   if (!isArrow(argument)) return callsDuring(argument, variables);
   const { body } = argument;
   return body.type === 'BlockStatement' ? callsDuring(body, variables) : callsBehind(body, variables);
 }
 
-/** Whether the call may pass a lease. Any argument except a literal `undefined` or `null` may be one. */
+/**
+ * Whether the call may pass a lease. Any value in the lease parameter, except a literal `undefined` or `null`, may be
+ * one.
+ */
 function passesLease({ node }: OwnCall, callee: LockedMethod): boolean {
   const args = node.arguments;
   if (callee.leaseOf || args.some(({ type }) => type === 'SpreadElement')) return true;

@@ -19,7 +19,7 @@ export function logFault(error: LockError): boolean {
   const { code, message, key = '', help } = error as LockError & { readonly help?: string | null };
   if (isLogged(error) || (code === 'STORE_UNAVAILABLE' && isOutageLogged(error))) return true;
   if (isServerFault(error)) escapingLogger.error(withCode(error), error.stack);
-  // Only a lock that is held for a long time has `help`.
+  // The error has `help` only if its lock has been held for a long time.
   else if (help && stuckLocks.isNew(key)) escapingLogger.warn(`${withCode(error)} ${help}`);
   else if (code === 'LOCK_KEY_INVALID' && invalidKeys.isNew(message)) escapingLogger.warn(withCode(error));
   else return false;
@@ -58,7 +58,7 @@ class LogThrottle {
   }
 }
 const stuckLocks = new LogThrottle(Infinity);
-/** Clients can vary these messages, so their number is limited. */
+/** Clients can vary the message of an invalid key, so at most 20 different ones are logged per minute. */
 const invalidKeys = new LogThrottle(20);
 const unavailable = new LogThrottle(20);
 

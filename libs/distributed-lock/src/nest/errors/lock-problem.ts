@@ -90,10 +90,15 @@ export function statusOf({ code, outcome, statusCode }: LockError): number {
   return outcome === 'unknown' && !MISTAKES.has(code) ? 503 : statusCode;
 }
 
-/** A property, so that redacted copies of the error inherit it, and another copy of this package can read it. */
+/**
+ * Marks an error that is safe to retry with the same idempotency key. It is a property, so that redacted copies of the
+ * error inherit it, and another copy of this package can read it.
+ */
 const RETRY_WITH_SAME_KEY = Symbol.for('nestjs-distributed-lock/retry-with-same-key');
 
-/** Marks a busy lock that has failed an idempotent route, if a retry with the same key runs that route again. */
+/**
+ * Marks the `LOCK_TIMEOUT` of an idempotent route, so that the response tells the client to retry with the same key.
+ */
 export function markRetryWithSameKey(error: object): void {
   Reflect.defineProperty(error, RETRY_WITH_SAME_KEY, { value: true });
 }
@@ -107,7 +112,7 @@ export function isServerFault(error: LockError): boolean {
   return statusOf(error) >= 500 && !asksForSameKey(error);
 }
 
-/** Mistakes in the code. The same request would fail again. */
+/** The codes of programming errors. A retry of the request would fail again. */
 const MISTAKES: ReadonlySet<LockErrorCode> = new Set([
   'UNFENCED_WRITE',
   'OUTSIDE_TRANSACTION',

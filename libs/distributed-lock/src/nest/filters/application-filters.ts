@@ -2,8 +2,8 @@
 // injection/testing-modules.ts call it.
 //
 // Nest passes an error to one filter only: the last registered one that catches it. That filter still decides the
-// response. But if it is ours, the application's filter must see server errors. And if it is the application's, it must
-// not send an internal message.
+// response. If Nest picks our filter, the application's filter must still see server errors. If Nest picks the
+// application's filter, it must get a redacted error, so that no internal message reaches the client.
 
 import { Inject, Module, type ArgumentsHost, type ExceptionFilter, type NestModule } from '@nestjs/common';
 import { ApplicationConfig, BaseExceptionFilter, HttpAdapterHost, type ModulesContainer } from '@nestjs/core';
@@ -31,7 +31,10 @@ import { LockExceptionFilter } from './lock-exception.filter.js';
  * have caught them.
  */
 class ReportingFilter extends LockExceptionFilter {
-  /** A private field, because it refers back to this filter. A tool that serializes handler metadata would meet that cycle. */
+  /**
+   * A `#private` field, because the config refers back to this filter. A tool that serializes handler metadata would
+   * fail on that cycle.
+   */
   readonly #config: ApplicationConfig;
 
   constructor(adapterHost: HttpAdapterHost, config: ApplicationConfig) {
@@ -51,7 +54,8 @@ class ReportingFilter extends LockExceptionFilter {
     try {
       await filter?.catch(error, withoutClient(host));
     } catch {
-      // Throwing is how a GraphQL filter responds, and this filter's response is not used.
+      // A GraphQL filter responds by throwing. The application's filter is called only to report, so its response is
+      // ignored.
     }
   }
 }
@@ -79,7 +83,10 @@ function withoutClient(host: ArgumentsHost): ArgumentsHost {
   });
 }
 
-/** Precedes all global filters, and passes the error, redacted, to the one that Nest would have chosen. */
+/**
+ * Catches lock errors before all other global filters, redacts them, and passes them to the filter that Nest would have
+ * chosen.
+ */
 class RedactingFilter extends LockExceptionFilter {
   constructor(
     private readonly http: HttpAdapterHost,
@@ -99,8 +106,8 @@ class RedactingFilter extends LockExceptionFilter {
   }
 
   /**
-   * A filter that leaves the response to Nest, as Sentry's does, would omit our status, code and `Retry-After`. This
-   * makes it send them.
+   * Patches a filter that leaves the response to Nest, as Sentry's does, so that it sends our status, code and
+   * `Retry-After`.
    */
   #adapt(filter: BaseExceptionFilter): void {
     if (filter.handleUnknownError !== BaseExceptionFilter.prototype.handleUnknownError) return;
@@ -112,7 +119,10 @@ class RedactingFilter extends LockExceptionFilter {
   }
 }
 
-/** A module, because `configure()` is the only hook between `useGlobalFilters()` and the registration of routes. */
+/**
+ * Adds a `RedactingFilter` if an application's filter takes precedence over ours. It is a module, because `configure()`
+ * is the only hook between `useGlobalFilters()` and the registration of routes.
+ */
 @Module({})
 export class FilterOrderModule implements NestModule {
   constructor(

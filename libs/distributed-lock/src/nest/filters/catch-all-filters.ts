@@ -27,7 +27,10 @@ const KEEPS_ERRORS = Symbol.for('nestjs-distributed-lock/keeps-errors');
 export class UnconvertedErrors implements OnModuleInit {
   constructor(@Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost) {}
 
-  /** Not in the constructor, because a testing module gets its adapter later. An application without HTTP has no adapter. */
+  /**
+   * Marks the adapter here, because a testing module has none yet in the constructor. An application without HTTP never
+   * has one.
+   */
   onModuleInit(): void {
     Reflect.defineProperty(Object(this.adapterHost.httpAdapter) as object, KEEPS_ERRORS, { value: true });
   }
@@ -40,7 +43,7 @@ export function adaptCatchAllFilters(): void {
     if (given !== error) logFault(unredacted(error as LockError));
     return given;
   });
-  // A filter that leaves the response to Nest still sends our problem document.
+  // Makes a filter that delegates to `BaseExceptionFilter` still send our problem document.
   wrapBaseFilter((filter, error, host, catchInBase) => {
     if (!(error instanceof HttpException) || !isLockError(error)) return catchInBase(error);
     const isCustomized = filter.handleUnknownError !== BaseExceptionFilter.prototype.handleUnknownError;
@@ -72,9 +75,10 @@ export function errorForFilter(
   const response = host.switchToHttp().getResponse<HttpResponse | undefined>();
   const retryAfter = headers['Retry-After'];
   if (retryAfter && !response?.headersSent && !response?.sent) response?.header?.('Retry-After', retryAfter);
-  // Filters that are written for Nest's exceptions read these two fields.
+  // Filters written for Nest's exceptions read `statusCode` and `message`.
   const body = { ...problem, statusCode: problem.status, message: problem.detail };
-  // The constructor of `LockHttpException` would put the cause, with its key, into the JSON of the exception.
+  // Bypasses the constructor of `LockHttpException`, which would put the cause, with its lock key, into the exception's
+  // JSON.
   const exception: HttpException = Reflect.construct(
     HttpException,
     [body, problem.status],

@@ -11,7 +11,7 @@ import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
 /** `@Get()`, `@Post()` and so on. */
 const HTTP_PATH = 'path';
-/** A `RequestMethod`. */
+/** The HTTP method of a route, as a `RequestMethod`. */
 const HTTP_METHOD = 'method';
 /** `@HttpCode()` */
 const HTTP_CODE = '__httpCode__';
@@ -23,25 +23,29 @@ const GUARDS = '__guards__';
 const INTERCEPTORS = '__interceptors__';
 /** The arguments of `@Catch()`. */
 const CAUGHT_TYPES = '__filterCatchExceptions__';
-/** The description of the symbol that marks a request for which Nest has made request-scoped providers. */
+/** The description of the symbol that Nest puts on a request once it has created request-scoped providers for it. */
 const REQUEST_CONTEXT_ID = 'REQUEST_CONTEXT_ID';
 const EXCEPTION_FILTERS = '__exceptionFilters__';
-/** The decorated parameters of a handler: an object with keys such as `3:0`, which is the kind of the decorator and the position. */
+/**
+ * The decorated parameters of a handler: an object with keys such as `3:0`, the decorator's kind and the parameter's
+ * position.
+ */
 const ROUTE_ARGUMENTS = '__routeArguments__';
-/** The kinds of `@Res()` and `@Next()`. */
+/** Nest's parameter kinds for `@Res()` and `@Next()`. */
 const RESPONSE_OR_NEXT = ['1', '2'];
 /**
- * The kinds of body, query, route parameters, files and raw body. The payload of a message and the arguments of GraphQL are bodies, too.
+ * Nest's parameter kinds for body, query, route parameters, files and raw body. A message's payload and GraphQL
+ * arguments count as a body.
  */
 const DATA = ['3', '4', '5', '8', '9', '12'];
 const FILES = ['8', '9'];
 const HEADERS = '6';
-/** The kind of a decorator from `createParamDecorator()` ends with this. */
+/** The suffix of the parameter kind of a decorator from `createParamDecorator()`. */
 const CUSTOM = '__customRouteArgs__';
 
 /** `@MessagePattern()` and `@EventPattern()` of `@nestjs/microservices`. */
 const MESSAGE_PATTERN = 'microservices:pattern';
-/** Which of those two it is. */
+/** Whether a handler has `@MessagePattern()` or `@EventPattern()`. */
 const MESSAGE_HANDLER_TYPE = 'microservices:handler_type';
 const EVENT_HANDLER = 2;
 /** `@WebSocketGateway()` of `@nestjs/websockets`. */
@@ -55,7 +59,7 @@ const GRAPHQL_METHODS = [
   'graphql:resolve_reference',
 ] as const;
 const [GRAPHQL_OPERATION, GRAPHQL_FIELD] = GRAPHQL_METHODS;
-/** On a method the name of its field, on a class that of its type. */
+/** On a resolver method, the name of its GraphQL field. On a resolver class, the name of its GraphQL type. */
 const GRAPHQL_NAME = 'graphql:resolver_name';
 /** `@Cron()` of `@nestjs/schedule`. */
 const CRON_OPTIONS = 'SCHEDULE_CRON_OPTIONS';
@@ -65,7 +69,10 @@ const INTERVAL_OPTIONS = 'SCHEDULE_INTERVAL_OPTIONS';
 const TIMEOUT_OPTIONS = 'SCHEDULE_TIMEOUT_OPTIONS';
 /** The name in `@Cron(time, { name })` or `@Interval(name, ms)`. */
 const SCHEDULER_NAME = 'SCHEDULER_NAME';
-/** Two methods of the explorer of `@nestjs/schedule`. The second one makes the function that a timer calls. Versions 3 to 12 have them. */
+/**
+ * Private methods of the explorer of `@nestjs/schedule` 3 to 12. The first finds a method's schedule, and the second
+ * creates the function that a timer calls.
+ */
 const FIND_SCHEDULED = 'lookupSchedulers';
 const MAKE_SCHEDULED = 'wrapFunctionInTryCatchBlocks';
 
@@ -91,7 +98,7 @@ export function isHttpHandler(place: Place): boolean {
   return metadataAt(place, HTTP_PATH) !== undefined;
 }
 
-/** Whether it has `@Post()`, `@Put()`, `@Patch()` or `@Delete()`. */
+/** Whether the method has `@Post()`, `@Put()`, `@Patch()` or `@Delete()`. */
 export function changesData(place: Place): boolean {
   const { POST, PUT, PATCH, DELETE } = RequestMethod;
   return [POST, PUT, PATCH, DELETE].includes(metadataAt(place, HTTP_METHOD) as RequestMethod);
@@ -103,14 +110,14 @@ export function successStatusOf(place: Place): number {
   return (metadataAt(place, HTTP_CODE) as number | undefined) ?? byMethod;
 }
 
-/** The names in its `@Headers(name)` parameters. */
+/** The header names that the method's `@Headers(name)` parameters read. */
 export function headerParametersOf(place: Place): string[] {
   return parametersOf(place).flatMap(({ kind, data }) =>
     kind === HEADERS && typeof data === 'string' ? data : [],
   );
 }
 
-/** Whether it has `@Sse()`. */
+/** Whether the method has `@Sse()`. */
 export function sendsEvents(place: Place): boolean {
   return metadataAt(place, SERVER_SENT_EVENTS) !== undefined;
 }
@@ -167,7 +174,7 @@ export function graphQlObjectTypes(modules: ModulesContainer): readonly GraphQlO
     .flatMap(({ instance }) => (instance as Storage).getAllObjectTypeDefinitions());
 }
 
-/** Whether providers may have injected this request. */
+/** Whether Nest has created request-scoped providers for this request. Those may have injected the request. */
 export function hasScopedProviders(request: object): boolean {
   return Object.getOwnPropertySymbols(request).some(({ description }) => description === REQUEST_CONTEXT_ID);
 }
@@ -177,12 +184,12 @@ export function isGuarded(place: Place): boolean {
   return metadataAt(place, GUARDS) !== undefined || Reflect.hasMetadata(GUARDS, place.owner.constructor);
 }
 
-/** Whether it has `@Cron()`. */
+/** Whether the method has `@Cron()`. */
 export function isCronJob(place: Place): boolean {
   return metadataAt(place, CRON_OPTIONS) !== undefined;
 }
 
-/** Whether it has `@Timeout()`. */
+/** Whether the method has `@Timeout()`. */
 export function isTimeoutJob(place: Place): boolean {
   return metadataAt(place, TIMEOUT_OPTIONS) !== undefined;
 }
@@ -288,7 +295,7 @@ export interface ScheduledMethod {
   readonly name: string;
   /** What the scheduler would call. Under instrumentation it is a wrapper, and not the function on the prototype. */
   readonly target: Callable;
-  /** Makes the scheduler's callback for a function. It calls that on `instance`, and logs its errors. */
+  /** Wraps a function as the scheduler would: the callback calls it on `instance`, and logs its errors. */
   readonly toCallback: (method: Callable) => ScheduledFunction;
 }
 
@@ -310,7 +317,8 @@ export function changeScheduled(
     // The mark is also on the prototype, because a tracing agent may wrap our function.
     if (CHANGED in prototype || CHANGED in make) continue;
     Object.defineProperty(prototype, CHANGED, { value: true });
-    // Only the first method gets the name. It calls the second one synchronously.
+    // Only `FIND_SCHEDULED` gets the method's name. It calls `MAKE_SCHEDULED` synchronously, so a variable can pass the
+    // name on.
     let name: string | undefined;
     prototype[FIND_SCHEDULED] = function (...args) {
       name = args[1];
@@ -382,7 +390,7 @@ export function isContextOfNest(value: unknown): boolean {
   return typeof getArgByIndex === 'function' || isNodeMessage(value) || isNodeMessage(raw);
 }
 
-/** Whether the value is a request or a response of Node. Fastify has it in `raw`. */
+/** Whether the value is a request or a response of Node's `http` module. Fastify keeps those in `raw`. */
 function isNodeMessage(value: unknown): boolean {
   return (
     typeof value === 'object' &&
@@ -400,12 +408,12 @@ export function isMessageHandler(place: Place): boolean {
   return metadataAt(place, MESSAGE_PATTERN) !== undefined;
 }
 
-/** Whether it has `@EventPattern()`, so that no sender waits for its result. */
+/** Whether the handler has `@EventPattern()`, so that no sender waits for its result. */
 export function isEventHandler(handler: object): boolean {
   return Reflect.getMetadata(MESSAGE_HANDLER_TYPE, handler) === EVENT_HANDLER;
 }
 
-/** The handlers of all transports. */
+/** The handler methods of a prototype: HTTP routes, message and socket handlers, and GraphQL resolvers. */
 export function handlersOf(owner: object): object[] {
   const marks = [HTTP_METHOD, MESSAGE_PATTERN, SOCKET_MESSAGE, ...GRAPHQL_METHODS];
   return Reflect.ownKeys(owner)
@@ -513,7 +521,7 @@ export function isUnderTest(modules: ModulesContainer): boolean {
   return [...modules.values()].some(({ metatype }) => metatype.name === TEST_MODULE);
 }
 
-/** The modules that a test has given to `overrideModule()`. `LazyModuleLoader` knows them. */
+/** The modules that a test has passed to `overrideModule()`, read from a private field of `LazyModuleLoader`. */
 export function overriddenModules(loader: object): readonly unknown[] {
   const { moduleOverrides = [] } = loader as {
     readonly moduleOverrides?: readonly { readonly moduleToReplace: unknown }[];

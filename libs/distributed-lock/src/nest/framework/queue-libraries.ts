@@ -18,7 +18,7 @@ const AMQP_CONNECTIONS = 'AmqpConnectionManager';
 type Handler = (...args: unknown[]) => unknown;
 
 export interface BullMqWorker {
-  /** Protected in BullMQ. The worker reads it for each job. */
+  /** The job processor. It is a protected member in BullMQ, which the worker reads anew for each job. */
   processFn?: Handler;
   emit: Handler;
   /** Resolves when the running jobs have ended. */
@@ -26,7 +26,7 @@ export interface BullMqWorker {
 }
 
 export interface BullQueue {
-  /** By job name. Undocumented in Bull. The queue reads it for each job. */
+  /** The job processors, by job name. It is an undocumented member in Bull, which the queue reads anew for each job. */
   handlers?: Record<string, Handler | undefined>;
   emit: Handler;
   /** Resolves when the running jobs have ended. */
@@ -36,7 +36,7 @@ export interface BullQueue {
 export interface AmqpConnection {
   readonly consumerTags: readonly string[];
   cancelConsumer(consumerTag: string): Promise<void>;
-  /** Private in the library. It is called for each subscriber, in `onApplicationBootstrap`. */
+  /** A private method of the connection, which wraps each subscriber's handler in `onApplicationBootstrap`. */
   wrapConsumer?: (consume: Handler) => Handler;
 }
 

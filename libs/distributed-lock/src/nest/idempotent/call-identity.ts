@@ -36,7 +36,7 @@ import { currentExecutionContext } from '../transports/request-context.js';
 import { transportOf } from '../transports/select-transport.js';
 import type { CallerRequest, IncomingCall } from '../transports/transport.js';
 
-/** Which record a call belongs to, and what must be equal for a replay. */
+/** Identifies the record of a call, and has the fingerprint that must match for a replay. */
 export interface RecordAddress {
   readonly call: IdempotentCall;
   readonly fingerprint?: string | undefined;
@@ -46,8 +46,8 @@ export interface RecordAddress {
 }
 
 /**
- * The fingerprint of a call that is keyed by its arguments and has no request, such as a job. Its version differs from
- * that of request fingerprints, so a job matches the records of all requests.
+ * The fingerprint of a call that is keyed by its arguments and has no request, such as a job. Its algorithm prefix
+ * differs from that of request fingerprints, so stores let a job match the record of any request.
  */
 const OF_JOB = fingerprintOf(null);
 
@@ -63,10 +63,10 @@ const isRouteOrResolver = oncePerMethod((method) => isHttpHandler(method) || isG
 export class CallIdentity {
   /** The request that the call runs for, also if the method belongs to a provider. */
   readonly #incoming: IncomingCall | undefined;
-  /** The same request, if the method is its handler. */
+  /** The incoming request, but only if the method is its handler. */
   readonly handled: IncomingCall | undefined;
   readonly #clientKey: string | undefined;
-  /** Routes and resolvers never use their arguments as the key. */
+  /** True for a route or a resolver. Those never use their arguments as the key. */
   readonly #isHttpOrGraphQl: boolean;
   /** A test has called the method outside any request, so it cannot have a client key. */
   readonly #isDirectTestCall: boolean;
@@ -94,7 +94,10 @@ export class CallIdentity {
     this.#clientKey = this.#readClientKey();
   }
 
-  /** Whether the client key is optional and was not sent. */
+  /**
+   * True if the call has no key: the client key is optional and was not sent, or a test has called the handler
+   * directly.
+   */
   get isUnkeyed(): boolean {
     if (this.method.keyOf || this.#clientKey !== undefined) return false;
     return this.method.options.required === false || (this.#isDirectTestCall && this.#expectsClientKey);
@@ -158,8 +161,8 @@ export class CallIdentity {
   }
 
   /**
-   * The user or credentials to bind into the fingerprint, or null. A handler that reads the user may return that user's
-   * data.
+   * The user or credentials to include in the fingerprint, or null. A handler that reads the user may return that
+   * user's data, which must not be replayed to another.
    */
   #resultOwner(): string | readonly unknown[] | null {
     const { options, nestParameters, requestIndex } = this.method;
@@ -326,7 +329,11 @@ export class CallIdentity {
     });
   }
 
-  /** @throws {LockConfigInvalidError} all arguments are from the transport, so the method would run once and never again */
+  /**
+   * Hashes the arguments into a key.
+   *
+   * @throws {LockConfigInvalidError} all arguments are transport objects, so every call would have the same key
+   */
   #keyOfArguments(args: readonly unknown[]): string {
     const { label, options } = this.method;
     if (options.fingerprint !== undefined) return this.#fingerprint({ args, request: undefined }) ?? label;

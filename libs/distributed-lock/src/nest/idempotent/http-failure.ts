@@ -23,17 +23,23 @@ export interface HttpFailure {
   readonly response: string | object;
   readonly message: string;
   readonly headers: Headers;
-  /** Whether it was an instance of Nest's class for this status, by which filters select it. Missing in records of 0.2. */
+  /** True if the exception had Nest's class for its status, which filters may select by. Missing in records of 0.2. */
   readonly isStandard?: boolean;
   /** The exception itself. Only 0.1 stored it, for registered classes. */
   readonly instance?: unknown;
   /** What the client got, if an interceptor or a filter changed it. */
   readonly sent?: CapturedResponse;
-  /** As `sent`, for one reader only. It is a separate field because 0.2 replays `sent` to every reader. */
+  /**
+   * As `sent`, but replayed only to the user who received it. A separate field, because 0.2 replays `sent` to every
+   * user.
+   */
   readonly sentTo?: { readonly reader: string; readonly sent: CapturedResponse };
 }
 
-/** These statuses are business decisions. After any other, a retry runs the handler again. */
+/**
+ * The statuses that are stored and replayed, because they are business decisions. After any other, a retry runs the
+ * handler again.
+ */
 const FINAL_STATUSES = new Map<number, (new (response: object) => HttpException) | undefined>([
   [402, undefined],
   [404, NotFoundException],
@@ -42,7 +48,10 @@ const FINAL_STATUSES = new Map<number, (new (response: object) => HttpException)
   [422, UnprocessableEntityException],
 ]);
 
-/** Undefined if the error is not final. Lock errors never are: a busy lock may be free next time. */
+/**
+ * The stored form of an exception. Undefined if it is not final. Lock errors never are: a busy lock may be free next
+ * time.
+ */
 export function failureOf(error: unknown, headers: Headers): HttpFailure | undefined {
   if (!(error instanceof HttpException) || error instanceof LockHttpException) return undefined;
   const status = error.getStatus();
@@ -107,7 +116,8 @@ export function exceptionFrom({ status, response, message, isStandard, instance 
 }
 
 /**
- * If the body is an Error, which may contain secrets, Nest sends only the status and its name. Only those are stored.
+ * The exception's body to store. If it is an Error, which may contain secrets, only the status and its name are stored,
+ * as Nest sends no more.
  */
 function bodyOf(exception: HttpException): string | object {
   const response = exception.getResponse();

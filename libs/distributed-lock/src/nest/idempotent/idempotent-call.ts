@@ -38,7 +38,7 @@ import { ResponseRecorder } from './stored-response.js';
 type Options = RunOnceOptions<unknown>;
 
 /**
- * How long a request retries its claim after a dropped store connection, although it does not wait for a duplicate.
+ * How long a request that does not wait for duplicates still retries its claim, to survive a dropped store connection.
  */
 const REQUEST_RETRY_MS = 1_000;
 /** How long a retry waits if the work is done and its response has not been stored yet. */
@@ -70,8 +70,8 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     const identity = new CallIdentity(method, app, self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
     if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
-    // With `recover`, this rejects arguments that cannot be stored. It comes before the fingerprint, which would read all
-    // of them, however large they are.
+    // With `recover`, this rejects arguments that cannot be stored. It runs first, because the fingerprint would read
+    // all arguments, however large.
     const steps =
       this.call.plan.attemptParameters.length > 0 ? stepsOf(method, self, this.#args, app) : undefined;
     const compared =
@@ -124,7 +124,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     return result instanceof Fallback ? result.value : recorder.respond(result);
   }
 
-  /** Runs the stages after the claim, such as a lock. The last of them passes the method's body. */
+  /** Runs the stages after the claim, such as a lock. The last stage hands the method's body to `runBody`. */
   proceed(granted: Claim<unknown>): unknown {
     const claim = guardsRetries(this.call) ? untilOutcomeIsUnknown(granted) : granted;
     const unparsed = this.#unparsedBody;
@@ -161,15 +161,15 @@ class Fallback {
   constructor(readonly value: unknown) {}
 }
 
-/** The classes that the result of a method may contain, if it is no HTTP route. */
+/** The classes that a result may contain, for a method that is not an HTTP route. */
 function classesOf(method: IdempotentMethod, app: AppIdempotency): Options['classes'] {
   const { classes } = method.options;
   return isGraphQlMethod(method) ? objectTypesOf(app, classes) : classes;
 }
 
 /**
- * Whether in-process retries need a guard. A retry decorator above `@Idempotent` that runs after the claim repeats the
- * method under that claim, where the store cannot apply `onCrash`.
+ * Whether a retry decorator could rerun the method against `onCrash`. A decorator above `@Idempotent` that runs after
+ * the claim repeats the method under that claim, where the store cannot apply `onCrash`.
  */
 function guardsRetries({ plan, method }: MethodCall<IdempotentMethod>): boolean {
   return plan.hasForeignAboveIdempotent && !rerunsAfterCrash(method);
@@ -179,7 +179,9 @@ function rerunsAfterCrash({ options }: IdempotentMethod): boolean {
   return (options.onCrash ?? ON_CRASH_RULE.default) === 'rerun';
 }
 
-/** Once the work has failed with an unknown outcome, further runs get that error instead of running it. */
+/**
+ * Wraps a claim: once the work has failed with an unknown outcome, further runs rethrow that error without running it.
+ */
 function untilOutcomeIsUnknown(claim: Claim<unknown>): Claim<unknown> {
   let unknown: Error | undefined;
   return {
@@ -209,7 +211,7 @@ const WITHOUT_RECORD: BodyRunner = { runBody: (body) => body() };
 
 const warnedOfBusyLock = new WarnOnce();
 
-/** Makes the response to a busy lock ask for a retry. A route that has not set `onlyDelegates` is told of it once. */
+/** Makes the response to a busy lock ask the client to retry. Warns once if the route has not set `onlyDelegates`. */
 function inviteRetry(method: IdempotentMethod, error: LockError): void {
   markRetryWithSameKey(error);
   if (

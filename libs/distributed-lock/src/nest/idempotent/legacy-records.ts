@@ -67,8 +67,8 @@ export class LegacyAddresses {
 }
 
 /**
- * The record of this request before `caller` was set, if that was another one. A record under the user's id is not used once a
- * function names the callers, because that id may now be the name of somebody else.
+ * The record that this request would have used before `caller` was set, if that is a different one. A record under the
+ * user's id is not used once a `caller` function exists, because the function may return that id for somebody else.
  */
 function clientKeyWithoutCaller(
   { method, request = {}, isHttpOrGraphQl }: CallFacts,
@@ -79,7 +79,8 @@ function clientKeyWithoutCaller(
   const user = isHttpOrGraphQl ? userIdOf(request) : anyUserIdOf(request);
   if ((user === undefined) === (caller === undefined)) return undefined;
   if (isHttpOrGraphQl && request.user && user === undefined) return undefined; // such a request was rejected
-  // Routes and a method's own function reject a sender that they cannot identify. Other handlers accept it.
+  // Routes and methods with their own `caller` function reject an unidentified sender. Other handlers still store its
+  // calls there.
   const isStillInUse = caller !== undefined && !isHttpOrGraphQl && !method.options.caller;
   return { caller: user, key, fingerprint: ifComparable(() => fingerprintFor(user)), isStillInUse };
 }

@@ -19,7 +19,7 @@ import { currentNameOf, rejectFormerNames, type ProvidedMethod } from './renamed
 import { revivedArguments, savedArguments } from './stored-arguments.js';
 
 /**
- * For one call of a method with `@CurrentAttempt()`.
+ * Tells the service how to store and recover one call of a method with `@CurrentAttempt()`.
  *
  * @throws {LockConfigInvalidError} the method has `recover`, and these arguments cannot be stored
  */
@@ -40,7 +40,8 @@ export function stepsOf(
   if (recovery) recovery.hasArrived = true;
   const saved = savedArguments(method, args, locks);
   const describe: MethodWithSteps['describe'] = () => {
-    // A crash would roll that transaction back, and the recovery would commit this method's part of it alone.
+    // A crash would roll back the caller's transaction, and the recovery would then commit only this method's part of
+    // it.
     if (locks.fences.isInTransaction())
       throw new LockConfigInvalidError(
         `${method.label} did not run: with recover, call it outside a transaction.`,
@@ -120,7 +121,8 @@ function register(method: IdempotentMethod, self: unknown, locks: LockService, a
     const revive = (): unknown[] => revivedArguments(method, recovery.call, locks);
     recovery.revivedArguments = revive;
     const revived = revive();
-    // Default values apply to the parameters that the caller left out, even if a decorator passes the hidden argument on.
+    // Pads the arguments with undefined, so that the hidden `Recovery` argument never takes the place of a default
+    // value.
     revived.length = Math.max(revived.length, method.requestIndex - 1);
     const target = Reflect.get(method.owner, method.name) as Method;
     const run = (): unknown => Reflect.apply(target, self, [...revived, recovery]);

@@ -3,7 +3,7 @@
 
 import { LockConfigInvalidError } from '../../core/index.js';
 
-/** These describe the result. Other headers may belong to one request or one user: dates, rate limits, CORS. */
+/** The headers that describe the result. Others may belong to one request or one user: dates, rate limits, CORS. */
 export const DEFAULT_REPLAY_HEADERS: readonly string[] = [
   'Content-Type',
   'Content-Encoding',
@@ -18,11 +18,11 @@ export const DEFAULT_REPLAY_HEADERS: readonly string[] = [
 ];
 
 const COOKIE_HEADER = /^(set-)?cookie2?$/i;
-/** A stored value of one of these would corrupt the replay, or hide that it is one. */
+/** Headers that are never replayed: a stored value would corrupt the response, or hide that it is a replay. */
 const PER_RESPONSE_HEADER =
   /^(content-length|transfer-encoding|connection|keep-alive|idempotency-status|idempotent-replayed)$/i;
 
-/** The default headers, and those of the option that are not among them in another case. */
+/** The default headers, plus those of the option `replayHeaders` that are not among them, ignoring case. */
 export function headersToReplay(option: readonly string[] | undefined): readonly string[] {
   if (!option) return DEFAULT_REPLAY_HEADERS;
   const isNew = (name: string): boolean =>

@@ -65,7 +65,7 @@ export function holdUntilStored(
   const node = nodeResponseOf(response);
   const { write, end } = node;
   const body = new WrittenBody(maxBytes);
-  /** While it is `storing`, the response has ended for all other code, so further output is dropped. */
+  /** In the state `storing`, `end()` has been called but not passed on yet, so further output is dropped. */
   let state: 'open' | 'storing' | 'sent' = 'open';
   let head: Head | undefined;
   /** The latest chunk. It is sent when the next one arrives. */
@@ -73,8 +73,8 @@ export function holdUntilStored(
   node.write = (...piece) => {
     if (state !== 'open') return state === 'storing' || write.apply(node, piece);
     head ??= headOf(response, headerNames);
-    // Sends the head although the first chunk is held back. If the source fails from now on, no other response may
-    // follow.
+    // Commits status and headers although the first chunk is held back. If the stream fails later, no error response
+    // may follow.
     if (!node.headersSent) node.writeHead(node.statusCode);
     const before = held;
     held = withoutCallback(piece);
@@ -204,7 +204,7 @@ function withoutCallback(piece: WriteArgs): WriteArgs {
   return piece.filter((part) => part !== callback) as unknown as WriteArgs;
 }
 
-/** Everything that was written, unless it is more than `maxBytes`. */
+/** Collects the chunks of a response body, and discards them once they exceed `maxBytes`. */
 class WrittenBody {
   #chunks: Buffer[] = [];
   #bytes = 0;

@@ -49,7 +49,7 @@ interface StoredResponse {
 
 /** The body as the client received it. */
 class SentBody {
-  /** @param reader who received it: see `readerOf()` */
+  /** @param reader identifies the user who received the body, and to whom it may be replayed. See `readerOf()` */
   constructor(
     readonly body: CapturedResponse['body'],
     readonly reader: string,
@@ -70,14 +70,14 @@ class FileContent {
 }
 
 /**
- * A placeholder for a class instance, such as an entity. Only a serializer knows which fields may be shown, so the body
- * is not stored until step 2.
+ * Stored in place of a class instance, such as an entity, until the response is sent. Only a serializer knows which of
+ * the instance's fields may be shown.
  */
 class PendingBody {}
 
 /**
- * The keys are stored in records. An older version of the library does not know them, and reports that it cannot replay
- * the response.
+ * The library's classes in a stored response, under the names that records use. An older version that does not know a
+ * name reports that it cannot replay the response.
  */
 const OWN_CLASSES: ResultClasses = {
   'http-body': { type: SentBody },
@@ -98,7 +98,7 @@ const GUESSABLE_KEY =
   'can be guessed, and cannot protect them in the record. Set idempotency.encryption, or return a plain object.';
 
 interface RequestTraits {
-  /** See `readerOf()`. */
+  /** Identifies the user to whom a serialized response may be replayed. Undefined if unknown. See `readerOf()`. */
   readonly reader: string | undefined;
   /** The handler has `@Res()`, so it may set a status and headers. */
   readonly takesResponse: boolean;
@@ -144,7 +144,10 @@ export class ResponseRecorder {
     this.#attempt = attempt;
   }
 
-  /** Step 1. Returns the value to store for the handler's result, or a promise of it if that is a file or a stream. */
+  /**
+   * Returns the value to store for the handler's result (step 1 of {@link StoredResponse}). For a file or a stream, it
+   * returns a promise.
+   */
   record(value: unknown): unknown {
     if (!(value instanceof StreamableFile || value instanceof Readable)) return this.#recordRead({ value });
     return readAhead(value, this.#maxBytes).then((read) => this.#recordRead(read));
@@ -197,7 +200,10 @@ export class ResponseRecorder {
     this.#holdUntilStored(result, (sent) => this.#putResponse(result, sent), putLate);
   }
 
-  /** Prepares an instance that no serializer has seen for storage. Only a retry of the same user can read it. */
+  /**
+   * Encodes a class instance that never reached a serializer, because an error response such as a timeout was sent
+   * first. Only a retry of the same user can read it.
+   */
   #lateResponse(head: Omit<StoredResponse, 'value'>, returned: unknown): StoredResponse | UnstoredResult {
     if (this.reader === undefined) return new UnstoredResult(UNKNOWN_READER);
     if (this.method.keyOf && !this.results.isEncrypted) return new UnstoredResult(GUESSABLE_KEY);
@@ -214,8 +220,8 @@ export class ResponseRecorder {
   }
 
   /**
-   * Replays a late result. The instance passes the interceptors now, and the serialized response replaces it in the
-   * record.
+   * Replays a result that the handler returned after its request had failed, as by a timeout. The instance goes through
+   * the interceptors now, and the serialized response replaces it in the record.
    */
   #replayLate(result: StoredResponse, late: LateResult): unknown {
     if (late.reader !== this.reader) throw resultOmitted(this.method);
@@ -287,7 +293,10 @@ export class ResponseRecorder {
     return this.traits.isStoredAtOnce ? serialized : returned;
   }
 
-  /** Calls `put` with the outgoing response, and ends the response when `put` has settled. It returns undefined if it stores nothing. */
+  /**
+   * Calls `put` with the outgoing response, and ends the response when `put` has settled. `put` returns undefined if it
+   * has nothing to store.
+   */
   #holdUntilStored(
     own: { readonly status: number },
     put: (sent?: CapturedResponse) => Promise<void> | undefined,
@@ -370,10 +379,10 @@ function isStoredResponse(result: unknown): result is StoredResponse {
 const AUTOMATIC_HEADERS = ['Content-Type', 'Content-Disposition', 'ETag'];
 
 /**
- * Whether a replay of what step 1 has stored would produce the same response.
+ * Whether replaying the handler's stored result would produce the response that was sent.
  *
- * That is true for most responses, which are the JSON of the handler's result. Step 2 is then skipped, which saves a
- * round trip.
+ * That is true for most responses, which are the JSON of the result. The response is then not stored separately, which
+ * saves a round trip.
  */
 function addsNothing(sent: CapturedResponse, { status, headers, value }: StoredResponse): boolean {
   if (value instanceof PendingBody) return false;
@@ -383,7 +392,7 @@ function addsNothing(sent: CapturedResponse, { status, headers, value }: StoredR
   if (names.some((name) => String(sent.headers[name]) !== String(headers[name]))) return false;
   if (value instanceof FileContent) return value.bytes.equals(Buffer.from(sent.body as string));
   if (!(value instanceof Serialized)) return sent.body === bodyOf(value);
-  // The typed JSON of plain data is its JSON.
+  // For plain data, typed JSON equals ordinary JSON, so comparing with the stored text avoids serializing again.
   return (typeof value.value === 'object' && sent.body === value.text) || sent.body === bodyOf(value.value);
 }
 
@@ -412,7 +421,7 @@ interface ReadAhead {
   readonly value: unknown;
   /** Undefined if there is no file or stream, or if it has more than `maxBytes`. Then the rest is read while it is sent. */
   readonly content?: FileContent;
-  /** Why reading it failed. */
+  /** The error that occurred while reading the file or stream. */
   readonly failure?: Error;
 }
 

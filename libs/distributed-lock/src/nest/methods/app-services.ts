@@ -59,7 +59,7 @@ const retired = new WeakSet<LockService>();
  * none.
  */
 export function injectLocks(prototype: object): void {
-  // The setter hides the property: it does not show when an object is printed or compared.
+  // The setter makes the property non-enumerable, so that it does not show when an object is printed or compared.
   Object.defineProperty(prototype, LOCKS_PROPERTY, {
     configurable: true,
     set(this: object, locks: LockService) {
@@ -70,7 +70,7 @@ export function injectLocks(prototype: object): void {
 }
 
 /**
- * Gives the service to an object or a class into which Nest injects nothing.
+ * Sets the `LockService` on an object or a class into which Nest injects nothing.
  *
  * @throws {LockConfigInvalidError} the object is frozen
  */
@@ -168,7 +168,10 @@ function madeOutsideNest({ decorator, label, owner }: DecoratedMethod): LockConf
   );
 }
 
-/** The injection token of the application's `Strictness`. What depends on it sees the option even if a test has replaced the service. */
+/**
+ * The injection token of the application's `Strictness`. A provider that injects it sees the option `strict` even if a
+ * test has replaced the `LockService`.
+ */
 export const STRICTNESS = Symbol.for('nestjs-distributed-lock/strictness');
 
 /** Options of `forRoot({ idempotency })`. */
@@ -233,13 +236,13 @@ interface IdempotencySetting {
 /** The services and options that the `@Idempotent` methods of one application use. */
 export interface AppIdempotency {
   readonly service: IdempotencyService;
-  /** It keeps this name, because other copies of the package read it. */
+  /** Stores the HTTP responses that were sent. Do not rename the field: other copies of the package read it. */
   readonly finalResults: SentResponseStore;
   caller: CallerOfRequest | undefined;
   /** True if the module's `caller` is `'anybody'`. */
   sharesClientKeys?: boolean;
   readonly enterTenant?: IdempotencyModuleOptions['enterTenant'];
-  /** See {@link allowDirectCalls}. */
+  /** True if a test may call handlers without a request. Set by {@link allowDirectCalls}. */
   allowsDirectCalls?: boolean;
 }
 
@@ -316,7 +319,7 @@ export function callerSettings(
   return caller === 'anybody' ? { caller: undefined, sharesClientKeys: true } : { caller };
 }
 
-/** Warns at the first call, so that the problem shows before a retry fails. */
+/** Warns when a result cannot be stored, so that the problem shows before a retry fails. */
 function warnOfOmittedResult(event: IdempotencyEvent): void {
   if (event.type !== 'result-omitted') return;
   const why = event.cause instanceof Error ? event.cause.message : String(event.cause);

@@ -7,9 +7,10 @@ import type { DecoratedMethod } from './method-source.js';
 import { ScheduledCall } from './scheduled-call.js';
 
 /**
- * What the earlier stages of a call have established. It passes through foreign decorators as a hidden last argument.
+ * What the earlier stages of a call have established. It passes through other libraries' decorators as a hidden last
+ * argument.
  *
- * An async context would not do: a queue may start the call in the context of another one.
+ * The async context cannot carry it, because a queue may start the call in the context of another call.
  */
 class Progress {
   // These fields are private, so that a decorator can log the arguments with `structuredClone()` or `JSON.stringify()`.
@@ -37,7 +38,9 @@ class Progress {
 
 const DIRECT_CALL = new Progress(false);
 
-/** A call has arrived at the wrapper of `method`: from its caller, from a schedule, or from a foreign decorator above. */
+/**
+ * Handles a call of the wrapper of `method`, made by user code, a schedule, or another library's decorator above it.
+ */
 export function enter(
   plan: MethodPlan,
   method: DecoratedMethod,

@@ -70,7 +70,10 @@ export function keyOfMethod(source: KeySource, method: KeyedMethod): KeyOf {
   return Object.assign(keyOf, { parsedTemplate: template });
 }
 
-/** The placeholders whose value may come from a default that the key cannot know. */
+/**
+ * The placeholders whose parameter has a default that is no literal. The key is computed first, so it cannot use that
+ * default.
+ */
 export function withComputedDefaults(template: KeyTemplate, method: KeyedMethod): Placeholder[] {
   return template.placeholders.filter(({ path: [head, ...path] }) =>
     hasComputedDefault(
@@ -80,7 +83,12 @@ export function withComputedDefaults(template: KeyTemplate, method: KeyedMethod)
   );
 }
 
-/** @throws {LockKeyInvalidError} the value is unusable, and a nearby property was probably meant */
+/**
+ * The value of a placeholder among the arguments.
+ *
+ * @throws {LockKeyInvalidError} the value is undefined or an object, and the argument has a similar property that was
+ * probably meant
+ */
 function valueAt(
   args: readonly unknown[],
   index: number,
@@ -163,7 +171,8 @@ function isLabelled(key: unknown): key is LabelledKey {
 
 function parseFor({ decorator, label }: KeyedMethod, text: string): KeyTemplate {
   try {
-    // lockKey() also remembers the template, to warn of keys that are written by hand. That is for locks only.
+    // lockKey() also registers the template, to warn of matching keys that are written by hand. That applies only to
+    // lock keys.
     return decorator === '@Idempotent' ? parseKeyTemplate(text) : lockKey(text).template;
   } catch (cause) {
     throw new LockConfigInvalidError(`${decorator} on ${label}: ${(cause as Error).message}`, { cause });

@@ -14,14 +14,20 @@ export function instanceIdOf(instance: object): unknown {
   return Object.getOwnPropertyDescriptor(instance, IDENTITY)?.value ?? instance;
 }
 
-/** The names are a property of the provider, so that a proxy of it and another copy of the package find them too. */
+/**
+ * The key of a provider's stored method names. As a property, they are also found through a proxy, and by another copy
+ * of the package.
+ */
 const STORED_NAMES = Symbol.for('nestjs-distributed-lock/stored-names');
 
 interface WithStoredNames {
   readonly [STORED_NAMES]?: ReadonlyMap<string, string>;
 }
 
-/** The name of a method in records and ticks: `Class.method`, followed by the provider if several have a method of that name. */
+/**
+ * The name of a method in records and ticks: `Class.method`, followed by the provider if several providers have that
+ * method.
+ */
 export function storedNameOf({ label }: DecoratedMethod, self: unknown): string {
   return (self as WithStoredNames | undefined)?.[STORED_NAMES]?.get(label) ?? label;
 }

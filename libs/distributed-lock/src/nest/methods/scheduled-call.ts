@@ -32,7 +32,10 @@ export class ScheduledCall {
     return typeof value === 'object' && value !== null && BRAND in value;
   }
 
-  /** Returns the call that `value` is, or of which it is a copy. A copy is recognized only during {@link track}. */
+  /**
+   * Returns `value` if it is a `ScheduledCall`, or the original if it is a clone of one. A clone is recognized only
+   * during {@link track}.
+   */
   static from(value: unknown): ScheduledCall | undefined {
     if (value instanceof ScheduledCall) return value;
     if (runningCalls.size === 0 || typeof value !== 'object' || value === null) return undefined;
@@ -40,7 +43,10 @@ export class ScheduledCall {
   }
 
   readonly [BRAND] = true;
-  /** The only field that `structuredClone()` and `JSON.stringify()` see. They cannot copy functions. */
+  /**
+   * Identifies this call in a clone. It is the only field that `structuredClone()` and `JSON.stringify()` see, because
+   * they cannot copy functions.
+   */
   readonly scheduledCallId = randomUUID();
   readonly #runTick: RunTick;
   readonly #outerCall: OuterCall;
@@ -56,7 +62,7 @@ export class ScheduledCall {
     return this.#hasArrived;
   }
 
-  /** Runs `work`. Meanwhile, a decorator may pass on a copy of this argument. */
+  /** Runs `work`. Until it ends, {@link from} recognizes a clone of this argument that a decorator has passed on. */
   async track(work: () => Promise<void>): Promise<void> {
     runningCalls.set(this.scheduledCallId, this);
     try {
@@ -71,7 +77,9 @@ export class ScheduledCall {
     return this.#outerCall(call);
   }
 
-  /** Continues the call if this replica holds the tick. A retry above `@Locked` calls it once for each attempt. */
+  /**
+   * Continues the call if this replica holds the tick. A retry decorator above `@Locked` causes one call per attempt.
+   */
   run(...call: Parameters<RunTick>): Promise<unknown> {
     this.#hasArrived = true;
     return this.#runTick(...call);
