@@ -109,7 +109,10 @@ export class HoldSession implements Slotted {
   }
 }
 
-/** A step may need several tries: two clients of one session close each other's connection whenever they reconnect. */
+/**
+ * How often a step is tried. Two clients of one session close each other's connection whenever they reconnect, so one
+ * retry may not be enough.
+ */
 const TRIES = 6;
 const LONGEST_PAUSE_MS = 30;
 /** The timeout of the first attempt. It doubles with each retry, because the server may only be slow. */

@@ -11,7 +11,7 @@ interface PgPool {
   readonly waitingCount: number;
 }
 
-/** mysql2 has no public counters. */
+/** The private fields of a mysql2 pool, which has no public counters. */
 interface MysqlPool {
   readonly config?: { readonly connectionLimit?: number };
   readonly _connectionQueue?: { readonly length: number };
@@ -26,7 +26,10 @@ interface DriverPools {
   readonly poolCluster?: { readonly _nodes?: { readonly MASTER?: { readonly pool?: MysqlPool } } };
 }
 
-/** Undefined on SQLite, without a connection, and for a pool that lacks these fields. */
+/**
+ * The size and the queue length of the DataSource's pool. Undefined on SQLite, without a connection, and for a pool
+ * that lacks the expected fields.
+ */
 export function poolLoadOf(dataSource: DataSource): PoolLoad | undefined {
   const { master, pool, poolCluster } = dataSource.driver as DriverPools;
   return master ? loadOfPg(master) : loadOfMysql(pool ?? poolCluster?._nodes?.MASTER?.pool);
@@ -35,7 +38,7 @@ export function poolLoadOf(dataSource: DataSource): PoolLoad | undefined {
 function loadOfPg({ options, totalCount, idleCount, waitingCount }: PgPool): PoolLoad | undefined {
   const size = options?.max;
   if (!size) return undefined;
-  // Until the next tick, pg also counts a request as waiting if there is a connection for it.
+  // Until the next tick, pg counts a request as waiting even if a connection is available for it, so subtract those.
   const available = idleCount + size - totalCount;
   return { size, queued: Math.max(0, waitingCount - available) };
 }

@@ -13,7 +13,8 @@ import { settleStatements, type SqliteHandle } from '../../sql/drivers/index.js'
 const DRIVER_TIMEOUT_MS = 5_000;
 
 /**
- * Excludes SQLITE_BUSY_SNAPSHOT: the snapshot of the transaction is too old to write, and a retry cannot change that.
+ * True for a SQLite busy error that a retry can resolve. SQLITE_BUSY_SNAPSHOT is excluded: the transaction's snapshot
+ * is too old to write, and stays so.
  */
 function isBusy(error: unknown): boolean {
   return isTransient(error) && driverCode(error) !== 'SQLITE_BUSY_SNAPSHOT';
@@ -39,17 +40,18 @@ export class SqliteConnection {
   }
 
   /**
-   * Makes a transaction take the write lock when it begins. One that took it at its first write would fail whenever
-   * another connection, for example that of a renewal, has written since its first read.
+   * Rewrites BEGIN so that the transaction takes the write lock at once. If it took the lock at its first write, it
+   * would fail whenever another connection, for example that of a renewal, had written since its first read.
    */
   immediate(sql: string): string {
     return sql === 'BEGIN TRANSACTION' ? 'BEGIN IMMEDIATE TRANSACTION' : sql;
   }
 
   /**
-   * Sends a statement in its turn, and retries it while another connection is writing.
+   * Sends a statement when the connection is its caller's to use, and retries it while another connection is writing.
    *
-   * @param isUrgent true for a read that blocks other statements. It does not wait for earlier writes, which may be waiting for those
+   * @param isUrgent true for a read that other statements wait for. It skips the wait for earlier writes, which could
+   * deadlock
    */
   send<T>(sql: ClassifiedSql, statement: () => Promise<T>, isUrgent = false): Promise<T> {
     const sendWithRetries = (): Promise<T> =>
@@ -60,8 +62,8 @@ export class SqliteConnection {
   }
 
   /**
-   * TypeORM passes a ROLLBACK to the driver faster than a write. It could overtake the write, which would then
-   * autocommit.
+   * Delays the end of a transaction until the statements in flight have finished. TypeORM passes a ROLLBACK to the
+   * driver faster than a write, so it could overtake the write, which would then autocommit.
    */
   #sendInOrder<T>(sql: ClassifiedSql, statement: () => Promise<T>): Promise<T> {
     if (this.#inFlight.size > 0 && sql.endsTransaction)
@@ -87,7 +89,10 @@ interface Turn {
   open: boolean;
 }
 
-/** Has the code that the driver would report if the caller had a second connection. */
+/**
+ * A timeout while waiting for the single connection. Its code is the one that the driver would report if the caller had
+ * a second connection.
+ */
 class TurnTakenError extends Error {
   readonly code = 'SQLITE_BUSY';
 
@@ -100,14 +105,17 @@ class TurnTakenError extends Error {
 }
 
 /**
- * A DataSource on SQLite has one connection for all calls. Without turns, any write during an open transaction would
- * join it. A rollback would then undo a write that has already been reported as saved.
+ * A mutex for the single connection of a SQLite DataSource. Without it, any write during an open transaction would join
+ * that transaction, and a rollback would undo a write that has already been reported as saved.
  */
 class SingleConnectionTurns implements Turns {
   readonly #turn = new AsyncLocalStorage<Turn>();
   readonly #waiting = new Set<() => void>();
   #taken = false;
-  /** The calls that have the turn or wait for it, without single statements. */
+  /**
+   * The number of transactions and `save()` calls that hold or wait for the connection. Single statements are not
+   * counted.
+   */
   #transactions = 0;
   /** Resolves when the last statement that waits for the turn has been sent, or has timed out. */
   #lastSent: Promise<void> | undefined;
@@ -138,8 +146,8 @@ class SingleConnectionTurns implements Turns {
   }
 
   /**
-   * A read needs no turn, but must not overtake the writes that were issued before it. Undefined if there are none, or if they may be
-   * waiting for a transaction: that may need the read in order to end.
+   * Resolves when the writes that were issued before a read have been sent, so that the read does not overtake them.
+   * Undefined if there are none, or if they may be waiting for a transaction, which may itself be waiting for the read.
    */
   earlierWritesSent(): Promise<void> | undefined {
     return this.#lastSent && this.#transactions === 0 && !this.#hasTurn() ? this.#lastSent : undefined;

@@ -416,8 +416,8 @@ function install(
 }
 
 /**
- * Before TypeORM writes, it notifies its subscribers, and builds the statement with a query builder. The guard hooks
- * into both.
+ * Installs the write guards. Before TypeORM writes, it notifies its subscribers and builds the statement with a query
+ * builder. The guard hooks into both.
  */
 function putGuardsIntoWrites(
   shared: GuardDependencies,
@@ -457,7 +457,8 @@ function putGuardsIntoWrites(
 
 /** Makes `runners` intercept every statement of the DataSource. */
 function guardStatements({ dataSource, dialect, entities }: GuardDependencies, runners: RunnerGuard): void {
-  // A statement on a parent table fires the write trigger too, if it cascades.
+  // A write to a parent table also fires the fenced table's write trigger if its foreign key cascades, so include those
+  // tables.
   const writers = new Set(entities.map(({ metadata }) => metadata));
   for (const { foreignKeys } of writers)
     for (const key of foreignKeys) if (cascadesOf(key).length > 0) writers.add(key.referencedEntityMetadata);

@@ -116,7 +116,10 @@ export class RunnerGuard {
     return new Statement(runner, textOf(dialect, query), dialect, transactions);
   }
 
-  /** True if no lock, transaction or idempotent call is near, and no fenced table is written. Steps 2 to 8 would then only send it. */
+  /**
+   * True if the statement can be sent unchecked: it runs in no lock, transaction or idempotent call, and writes no
+   * fenced table.
+   */
   #needsNoStep(statement: Statement): boolean {
     const { leases, connection, classified } = statement;
     const { sqlite, check } = this.options;
@@ -173,7 +176,10 @@ export class RunnerGuard {
     }
   }
 
-  /** A stream is checked like any statement, but no stamps are sent: a write that needs them never opens a stream. */
+  /**
+   * Checks a streamed statement like any other. The token UPDATEs that precede some writes (stamps) are not sent,
+   * because such a write never opens a stream.
+   */
   async #stream(statement: Statement, send: Query): Promise<unknown> {
     this.#admit(statement);
     try {
@@ -186,7 +192,7 @@ export class RunnerGuard {
     }
   }
 
-  /** The checks that depend on when the application issued the statement. */
+  /** Runs the checks that must happen synchronously, at the moment when the application issues the statement. */
   #admit(statement: Statement): void {
     this.#idempotentWrites.requireInside(statement);
     statement.connection.isUsed = true;
@@ -194,10 +200,13 @@ export class RunnerGuard {
     this.#rollbacks.requireNoOrphan(statement);
   }
 
-  /** Resolves when the statement has the turn and is prepared. Undefined when there is nothing to wait for, as in the next two methods. */
+  /**
+   * Resolves when the statement is first in its runner's queue, its fences are raised and its transaction is prepared.
+   * Like the next two methods, it returns undefined if there is nothing to wait for.
+   */
   #awaitTurn(statement: Statement): Promise<unknown> | undefined {
     if (statement.isBystander) {
-      // It may have to wait for the end of the open transaction, so it must not block the queue meanwhile.
+      // Raising the fence may wait for the open transaction to end, so this statement joins the queue only afterwards.
       const ready = this.#raiseFence(statement);
       return ready ? ready.then(() => statement.takeTurn()) : statement.takeTurn();
     }
@@ -206,14 +215,17 @@ export class RunnerGuard {
     return turn.then(() => {
       const { transactions } = this.shared;
       statement.refresh();
-      // An earlier statement may have voided the transaction meanwhile.
+      // Check again: an earlier statement in the queue may have failed the transaction in the meantime.
       transactions.requireIntact(statement);
       transactions.requireCommittable(statement);
       return this.#raiseFence(statement);
     });
   }
 
-  /** Until the fence is raised, the former owner may still write. So what is read before that may be stale. */
+  /**
+   * Raises the fences of the statement's locks, if that has not happened yet. Until then the former owner may still
+   * write, so a read could be stale.
+   */
   #raiseFence(statement: Statement): Promise<unknown> | undefined {
     const { runner, control, leases } = statement;
     const rising = control === null || control === 'begin' ? this.shared.fence.upFor(leases) : undefined;
@@ -250,7 +262,10 @@ export class RunnerGuard {
     });
   }
 
-  /** A statement may have to wait for others: on SQLite for the connection, elsewhere for rows that another owner has locked. */
+  /**
+   * Sends the statement. On SQLite it waits for the single connection. Elsewhere, sessions of stale owners that block
+   * it with row locks are terminated.
+   */
   #send(statement: Statement, send: Query): Promise<unknown> {
     const { sqlite, idleLimits, staleSessions } = this.options;
     const { runner, sql, control, transaction } = statement;
@@ -282,15 +297,16 @@ export class RunnerGuard {
     const connection = transactions.connectionOf(runner);
     if (connection.hasConnected) return original();
     connection.hasConnected = true;
-    // TypeORM connects its own runners from within their first statement. Those say nothing about the caller's
-    // transaction.
+    // Only a connect() by the application hints at a transaction of the caller. TypeORM connects its own runners from
+    // within their first statement.
     if (!connection.isUsed && !this.options.sqlite) fence.resumeRules.guesses?.context.beforeConnect(runner);
     connection.isUsed = true;
-    // The runner keeps this promise and its async context. In a loop, that would chain each transaction to the one before.
+    // Connect outside the transaction's async context, which the runner would keep through this promise. In a loop,
+    // each transaction would keep the previous one in memory.
     return transactions.hasContext ? transactions.runApart(original) : original();
   }
 
-  // Not an async function: it has to mark the call chain of the caller.
+  // Not an async function, because it has to change the async context of its caller.
   #startTransaction(runner: QueryRunner, original: Start, isolation?: Isolation): Promise<void> {
     const { transactions } = this.shared;
     const outer = transactions.of(runner);
@@ -302,8 +318,8 @@ export class RunnerGuard {
   }
 
   /**
-   * A release is queued too: statements that were issued before it still get the connection, and later ones fail as in
-   * TypeORM.
+   * Queues the release of the runner like a statement, so that statements issued before it still get the connection.
+   * Later ones fail as they do in TypeORM.
    */
   #release(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
     const { transactions } = this.shared;
@@ -311,7 +327,7 @@ export class RunnerGuard {
     if (this.options.sqlite || bypassesQueue(runner)) return this.#releaseNow(runner, original);
     const { queue } = transactions.connectionOf(runner);
     const release = (): Promise<void> => {
-      // The pool would give the open transaction, with its row locks, to the next caller.
+      // Roll back first, or the pool would give the open transaction, with its row locks, to the next caller.
       if (transactions.of(runner))
         return this.#rollBackAndRelease(runner, original).finally(() => queue.pass());
       queue.pass(); // the next statement continues only after this call
@@ -330,7 +346,7 @@ export class RunnerGuard {
   async #rollBackAndRelease(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
     const { transactions } = this.shared;
     transactions.mayEnd(runner);
-    // On a broken connection, the server has rolled back.
+    // Ignore a failure: if the connection is broken, the server has already rolled back.
     await bypassQueue(runner, () => runner.query('ROLLBACK')).catch(() => undefined);
     transactions.ended(runner);
     return original();

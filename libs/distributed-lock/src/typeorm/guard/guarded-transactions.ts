@@ -22,7 +22,11 @@ import {
 import { dialectOf, realDataSource } from '../database/index.js';
 import { pinnedTransaction, type TransactionGuard } from './pinned-transaction.js';
 
-/** @param tenant the tenant that owns the database */
+/**
+ * Creates the store for the commit markers of `attempt.transaction()` in this DataSource.
+ *
+ * @param tenant the tenant that owns the database
+ */
 export function markersOf(guard: TransactionGuard, tenant: string | undefined): SqlMarkers {
   const { dataSource, fence } = guard;
   return new SqlMarkers({
@@ -48,7 +52,8 @@ export class GuardedTransactions extends SqlRecordTransactions {
   }
 
   /**
-   * A renewal writes a newer version of the record, which a transaction with one snapshot could then no longer update.
+   * Whether the record's lease can be renewed during a transaction at this isolation level. A renewal updates the
+   * record's row, which a transaction with one snapshot could then no longer update.
    */
   renewable(isolation: IsolationLevel | undefined): boolean {
     const level = isolation ?? this.dataSource.options.isolationLevel;
@@ -64,7 +69,8 @@ export class GuardedTransactions extends SqlRecordTransactions {
     claim?: Claim,
   ): Promise<T> {
     const guard = this.#guard();
-    // Locks that were taken before this call may belong to another call: a queue may have started it in their chain.
+    // Use only the locks that this call has acquired. Earlier ones may belong to another call, if a queue has started
+    // this one in that call's async context.
     const { callBegunAt } = guard.transactions;
     const leases = contextLeases().filter(
       (lease) =>

@@ -31,10 +31,14 @@ export function advisoryLockStore(database: SqlDatabase, table = DEFAULT_LEASE_T
 
 const CHANNEL = 'nestjs_distributed_lock';
 /**
- * This name and the role distinguish our sessions, which may be terminated, from others that use the same lock number.
+ * The `application_name` of our sessions. Together with the role, it tells them, which may be terminated, from other
+ * sessions that use the same lock number.
  */
 const SESSION_NAME = 'nestjs-distributed-lock session';
-/** OpenTelemetry's `enableTraceContextPropagation` replaces the name of each session with a W3C `traceparent`. */
+/**
+ * The condition for one of our sessions. It also accepts a W3C `traceparent`, with which OpenTelemetry's
+ * `enableTraceContextPropagation` replaces the name of each session.
+ */
 const HAS_OUR_NAME = `(activity.application_name = '${SESSION_NAME}'
   OR activity.application_name ~ '^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$')`;
 /** A session that has been idle for this long, although its lease has expired, belongs to a frozen process. */
@@ -109,13 +113,19 @@ export class AdvisoryLocks implements SessionLocks {
   }
 }
 
-/** An idle timeout would end this session. So would a serialization failure, which even a read can get under SERIALIZABLE. */
+/**
+ * Sets up the lock session. It turns off the idle timeout and uses READ COMMITTED, because a timeout or a serialization
+ * failure, which even a read can get under SERIALIZABLE, would end the session.
+ */
 const PREPARE = `
   SELECT set_config('application_name', $1::text, false),
     set_config('default_transaction_isolation', 'read committed', false),
     (SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout')`;
 
-/** Does not try the lock while another owner has the row, because a successful attempt would block that owner. */
+/**
+ * Reads the lease row and tries the advisory lock. It skips the lock while another owner has the lease, because taking
+ * it would block that owner.
+ */
 function lookStatement(table: string): string {
   return `
     SELECT held.owner_id, held.remaining_ms, current_setting('transaction_read_only') AS read_only,

@@ -31,9 +31,9 @@ export interface Reading {
 /** One read of one row. */
 export interface RowSnapshot {
   readonly reading: Reading;
-  /** In the order of the entity's columns. */
+  /** The row's values, in the order of the entity's columns. */
   readonly values: readonly unknown[];
-  /** The entity whose columns `values` has. Undefined if the values are not known. */
+  /** The entity whose columns `values` belongs to. Undefined if the values are not known. */
   readonly entity?: FencedEntity | undefined;
   readonly rowId?: string | undefined;
   /** The JSON of each object among the values, taken at the read, because the application may edit the object later. */
@@ -54,21 +54,26 @@ export interface RowSnapshot {
   mayBeForeign?: boolean;
 }
 
-/** Values as the application gave them. The database may store them in another form, such as `20` as `'20.00'`. */
+/**
+ * The values that a request has written, as the application gave them. The database may store them in another form,
+ * such as `20` as `'20.00'`.
+ */
 export interface OwnWrite {
   /** In the order of the entity's columns. Undefined for a column that was not written. */
   readonly values: readonly unknown[];
-  /** The token that the row got. While it has that token, no other owner has written it. */
+  /**
+   * The fencing token that the write stored in the row. While the row has that token, no other owner has written it.
+   */
   readonly token: number | undefined;
 }
 
 /** The reads of one row that the current code can see. */
 export interface RowReads {
-  /** The latest last. */
+  /** All visible reads of the row, oldest first. */
   readonly all: readonly RowSnapshot[];
-  /** Those that the log of the current job has. */
+  /** The reads that the current job has made. */
   readonly ofJob: readonly RowSnapshot[];
-  /** Those that the log of the request has, or else the logs of the queries that this code continues from. */
+  /** The reads of the current request. Outside a request: those of the earlier queries in this async context. */
   readonly ofContext: readonly RowSnapshot[];
 }
 
@@ -76,16 +81,19 @@ export interface RowReads {
 class ReadLog {
   readonly rows = new Map<string, RowSnapshot[]>();
   readonly createdAtMs = performance.now();
-  /** For the log of a query: the job that has sent it. */
+  /** The job that sent the query, if this log belongs to a single query. */
   readonly job = currentJob();
   over = false;
-  /** True once other work has started in the async context of its query, without waiting for the result. */
+  /**
+   * True once other work has started in the query's async context before the query returned. Its rows may then belong
+   * to another job.
+   */
   isShared = false;
 
   add(rowId: string, snapshot: RowSnapshot): void {
     if (this.isShared) snapshot.mayBeForeign = true;
     const reads = this.rows.get(rowId) ?? [];
-    // The first read is the one most likely to precede the lock.
+    // Over the limit, drop the second read and keep the first, which is the most likely to precede the lock.
     if (reads.push(snapshot) > MOST_READS_OF_ROW) reads.splice(1, 1);
     this.rows.set(rowId, reads);
     if (this.rows.size > MOST_ROWS) this.rows.delete(this.rows.keys().next().value as string);
@@ -99,21 +107,22 @@ class ReadLog {
 
 interface ReadContext {
   readonly http: ReadLog | undefined;
-  /** Outside a request: one log for each query that this code continues from, the latest last. */
+  /** Outside a request: one log for each earlier query in this async context, oldest first. */
   readonly queries: readonly ReadLog[];
-  /** Set while a query runs, in the context of that query. */
+  /** The call site of the running query. Set only in that query's own async context. */
   site?: CallSite | undefined;
 }
 
 const contexts = new ContextSlot<ReadContext>();
-/** By request scope, or by the key of a job. */
+/** The read log of each request scope or job key. */
 const scopeLogs = new WeakMap<object, ReadLog>();
 const httpRequests = channel('http.server.request.start');
 let trackers = 0;
 
 /** Starts a log for each HTTP request, before middleware and guards can read. Returns the function that stops it. */
 export function trackHttpRequests(): () => void {
-  // Node propagates a storage only from its first use on. Without this, unrelated code would see the first read.
+  // Node propagates an AsyncLocalStorage only from its first use on, so use it once now. Otherwise unrelated code would
+  // see the first read.
   contexts.run({ http: undefined, queries: [] }, () => undefined);
   if (trackers++ === 0) httpRequests.subscribe(onHttpRequest);
   let stopped = false;
@@ -127,7 +136,7 @@ function onHttpRequest(message: unknown): void {
   const http = new ReadLog();
   const { response } = message as { readonly response: ServerResponse };
   response.once('close', () => {
-    // If the client has disconnected, the handler still runs. It may be waiting for its lock.
+    // After a client disconnects, its handler still runs and may be waiting for its lock, so keep the log for a while.
     if (response.writableEnded) http.close();
     else setTimeout(() => http.close(), LONGEST_AGE_MS).unref();
   });
@@ -205,7 +214,7 @@ function requestLog(): ReadLog | undefined {
   return handler && !handler.over ? logOf(handler) : undefined;
 }
 
-/** Undefined in a request, whose log has all its reads. */
+/** The read log of the current job. Undefined in a request, because the request's log has all reads. */
 function jobLog(): ReadLog | undefined {
   const key = requestLog() ? undefined : currentJob()?.key;
   return key && logOf(key);

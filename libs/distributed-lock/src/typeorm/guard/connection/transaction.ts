@@ -10,16 +10,22 @@ import type { PipelinedTransaction } from './pipelined-transaction.js';
 
 export type Isolation = NonNullable<Parameters<QueryRunner['startTransaction']>[0]>;
 
-/** `complete`: the call is done, so COMMIT may come. `ending`: COMMIT or ROLLBACK was issued, and has no response yet. */
+/**
+ * The progress of a transactional idempotent call's transaction. `complete`: the call is done, so COMMIT is allowed.
+ * `ending`: COMMIT or ROLLBACK was issued, and has no response yet.
+ */
 type RecordStage = 'open' | 'complete' | 'ending' | 'committed' | 'rolled back';
 
-/** What the session shows of the transaction's locks. See `TransactionOwners`. */
+/**
+ * The state of the mark in the PostgreSQL session's `application_name`, which names the transaction's locks. See
+ * `TransactionOwners`.
+ */
 interface SessionMark {
-  /** False while the session does not show all of `owners`. */
+  /** False while the mark does not yet name all of the transaction's `owners`. */
   isCurrent: boolean;
   /**
-   * The list that was last added to `owners`. Under many keys, each statement has the same list, so it is added only
-   * once.
+   * The list of leases that was last added to `owners`. Under a multi-key lock each statement has the same list, so it
+   * is added only once.
    */
   lastTracked?: readonly Lease[];
   /** How many of `leases` have been added to `owners`. */
@@ -32,66 +38,81 @@ interface SessionMark {
   isOverwritten?: boolean;
 }
 
-/** See `NewRows`. */
+/** A row that the transaction has inserted, and may therefore write without its lock. See `NewRows`. */
 export interface NewRow {
   readonly table: string;
   readonly primaryKey: readonly string[];
-  /** The key of its lock. */
+  /** The key of the lock that protects the row. */
   readonly key: string | null;
   readonly insertedAt: number;
 }
 
 export class GuardedTransaction extends Transaction {
   /**
-   * The rejection after which it must not commit, even if user code has caught the error. In contrast, `failure` means
-   * that it has already rolled back.
+   * Set once a write was rejected as stale. The transaction must then not commit, even if user code has caught the
+   * error. In contrast, `failure` means that it has already rolled back.
    */
   rejection: FencedOutError | undefined;
   /** The guard's own rollback, after the loss of a lock. Never rejects. */
   aborting: Promise<unknown> | undefined;
 
-  // Who uses it
+  // Who uses the transaction
 
-  /** True when `save()` or the like has begun it only for its own statements. */
+  /** True if TypeORM has begun the transaction only for the statements of one `save()` or similar call. */
   implicit = false;
-  /** True when its manager was passed to a locked call. */
+  /** True if the transaction's manager was passed to a locked call. */
   isPassed = false;
   /** True once a concurrent job was seen to have this transaction in its async context. */
   isLeaked = false;
-  /** Set when it belongs to a transactional idempotent call. All writes of that call have to go into it. */
+  /** Set if the transaction belongs to a transactional idempotent call. All writes of that call must go into it. */
   recordStage: RecordStage | undefined;
 
-  // Its locks
+  // Locks
 
-  /** The locks of its writes, and those that pin a fence. It commits only while all of them are held. */
+  /**
+   * The locks that the transaction has written under, or whose fence it pins. It commits only while all of them are
+   * held.
+   */
   readonly leases = new Set<Lease>();
   /** The list that was last added to `leases`, kept so that the same list is not added for each statement. */
   lastNeeded: readonly Lease[] | undefined;
   readonly mark: SessionMark = { isCurrent: true };
-  /** True when it keeps a fence from being raised. */
+  /** True if the transaction has locked a fence row, so that no new owner can start until it ends. */
   isPinned = false;
-  /** Set on PostgreSQL if it was begun to claim a record or a marker. */
+  /**
+   * Sends several statements per round trip. Set on PostgreSQL if the transaction was begun to claim an idempotency
+   * record or a marker.
+   */
   pipeline: PipelinedTransaction | undefined;
-  /** PostgreSQL's response to the statement that ended it. For the COMMIT of a failed transaction, that is `ROLLBACK`. */
+  /**
+   * PostgreSQL's command tag for the statement that ended the transaction. It is `ROLLBACK` for the COMMIT of a failed
+   * transaction.
+   */
   endTag: unknown;
-  /** The multi-key locks whose fences it has share-locked. */
+  /** The multi-key locks whose fence rows the transaction has already checked and share-locked. */
   checkedLocks: Set<LocksTogether | undefined> | undefined;
 
-  // Its data
+  // Data
 
-  /** The rows that it has inserted, by row id. */
+  /** The rows that the transaction has inserted, by row id. */
   newRows: Map<string, NewRow> | undefined;
 
-  // Its idle limit
+  // Idle limit
 
-  /** The server may end it after this long without a statement. `IdleLimits` also looks at the locks. */
+  /**
+   * The server may end the transaction after this long without a statement. `IdleLimits` shortens the limit if its
+   * locks require that.
+   */
   maxIdleMs = Infinity;
   heartbeatMs = Infinity;
   isWatched = false;
 
   /**
-   * @param heldAtBegin the locks that the call chain showed at BEGIN. A queue may have started it, so they may be another caller's
-   * @param isolation as BEGIN requested it. Undefined: the default of the database, or a BEGIN in SQL
+   * @param heldAtBegin the locks in the async context at BEGIN. If a queue started the transaction, they may be another
+   * caller's
+   *
+   * @param isolation the level that BEGIN requested. Undefined for the database's default, or a BEGIN in raw SQL
+   *
    * @param isObserved true in observing mode
    */
   constructor(
@@ -103,12 +124,15 @@ export class GuardedTransaction extends Transaction {
     super();
   }
 
-  /** A write was fenced out. From now on it does not commit. */
+  /** Notes that a write was rejected as stale, so that the transaction can no longer commit. */
   reject(error: FencedOutError): void {
     this.rejection ??= error;
   }
 
-  /** One of its statements has failed. After a rollback by the server, later ones would commit one by one, so they are rejected. */
+  /**
+   * Notes a failed statement. If its error means that the server has rolled the transaction back, later statements are
+   * rejected, because they would autocommit.
+   */
   noteFailure(error: unknown): void {
     if (UNDOES_ALL.test(driverCode(error))) this.fail(error);
   }

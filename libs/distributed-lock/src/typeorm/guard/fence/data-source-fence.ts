@@ -58,7 +58,10 @@ interface DataSourceFenceOptions extends ResumeOptions {
   readonly idleLimits: IdleLimits;
   readonly staleSessions: StaleSessions;
   readonly poolSize: number;
-  /** True: the fence is raised before the body of the lock runs. False: before its first statement here. */
+  /**
+   * True: the fence is raised at acquisition, before the locked work runs. False: before the work's first statement to
+   * this DataSource.
+   */
   readonly onAcquire: boolean;
   /** Called with each lease that protects rows of this DataSource. */
   readonly onConcern: (lease: Lease) => void;
@@ -94,7 +97,11 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     this.#selfTest = new SelfTest({ ...options, rows: this.rows });
   }
 
-  /** Call it before {@link pin}. @throws {LockInsideTransactionError} the snapshot of the transaction is older than the lock */
+  /**
+   * Raises the fence if necessary, and checks the transaction's snapshot. Call it before {@link pin}.
+   *
+   * @throws {LockInsideTransactionError} the snapshot of the transaction is older than the lock
+   */
   async beforePin(runner: QueryRunner, lease: Lease): Promise<void> {
     await this.upFor([lease]);
     await this.outer.requireFresh(runner, lease, lease.template);
@@ -144,15 +151,16 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * As {@link requireNewest}, after a write of the application that changed nothing. Another branch of a `Promise.all()` may fail the
-   * transaction before the check is sent. The write then keeps its own result.
+   * As {@link requireNewest}, after a write of the application that changed no row. If another branch of a
+   * `Promise.all()` has already failed the transaction, the check is skipped and the write keeps its own result.
    */
   async checkEmptyWrite(
     runner: QueryRunner,
     entity: FencedEntity,
     tokens: readonly WriteToken[],
   ): Promise<void> {
-    // On SQLite, the ROLLBACK also undoes a fence that was raised inside the transaction. A lower token shows no newer owner.
+    // On SQLite, a ROLLBACK also undoes a fence that was raised inside the transaction. So a lower stored token is
+    // tolerated: it does not mean a newer owner.
     const mayBeRolledBack = this.options.dialect === 'sqlite';
     await this.requireNewest(runner, entity, tokens, { mayBeRolledBack }).catch((error: unknown) => {
       const isReleased = (error as Error).name === 'QueryRunnerAlreadyReleasedError';
@@ -174,8 +182,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     await this.#selfTest.passed().catch((error: unknown) => {
       throw isMissingTable(error) ? noFenceTable(entity, error) : error;
     });
-    // In development, each start may use another lock store. In production, a change of store needs an explicit
-    // migration.
+    // With `synchronize`, drop the fence rows of other lock stores, since each start in development may use another
+    // store. In production, a change of store needs an explicit migration.
     if (synchronize)
       await this.own.run(STEP_MS, (session) =>
         this.rows.forgetOtherStores(session, this.options.locks.storeIds),
@@ -209,8 +217,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * On SQLite an open transaction is the only writer, so it has to raise the fence itself. All calls share its query runner, so only a
-   * passed manager shows that the call belongs to it.
+   * Raises the fence inside an open SQLite transaction, which is the file's only writer. All calls share one query
+   * runner, so only a passed manager shows that the call belongs to this transaction.
    */
   async #raiseInside({ runner, end }: Transaction, lease: Lease): Promise<void> {
     const session = unguarded(runner);
@@ -223,7 +231,10 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     this.emitRaised(lease);
   }
 
-  /** SQLite has one writer for the whole file. So the fence of a lock that is taken inside a transaction waits for that transaction. */
+  /**
+   * Explains a busy error of SQLite. It has one writer for the whole file, so a fence cannot be raised while a
+   * transaction is open.
+   */
   #explainedRaise(lease: Lease, error: unknown): unknown {
     const { dataSource, dialect, transactions } = this.options;
     if (dialect !== 'sqlite' || !isTransient(error)) return error;
@@ -241,7 +252,10 @@ function transactionOpen({ key, store }: Lease, cause: unknown): LockInsideTrans
   );
 }
 
-/** The transaction may be that of another call, and then a retry succeeds. */
+/**
+ * The error if an open SQLite transaction blocks the fence. It is retryable, because that transaction may belong to
+ * another call.
+ */
 function connectionBusy({ key, store }: Lease, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
     `The fence of "${key}" could not be raised, because an open transaction of this process is the only writer of SQLite. The work did ` +

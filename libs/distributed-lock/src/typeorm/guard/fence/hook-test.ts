@@ -32,7 +32,7 @@ const BUILDER_METHODS = {
 
 const CACHE_METHODS = ['getFromCache', 'storeInCache'] as const;
 
-/** What is lost without each hook. */
+/** The TypeORM hooks that the guard needs, and the guarantee that is lost without each group. */
 const GUARANTEES: readonly { readonly hooks: readonly string[]; readonly consequence: string }[] = [
   {
     hooks: [
@@ -70,7 +70,7 @@ const GUARANTEES: readonly { readonly hooks: readonly string[]; readonly consequ
   },
 ];
 
-/** Returns a warning for each guarantee that is lost. */
+/** Returns a warning for each guarantee that is lost because this version of TypeORM does not call a hook. */
 export async function missingHooks(dataSource: DataSource): Promise<Warning[]> {
   // A DataSource without a query cache needs no hooks in it.
   const called = new Set<string>(dataSource.queryResultCache ? [] : CACHE_METHODS);
@@ -100,7 +100,7 @@ async function useEveryHook(manager: EntityManager): Promise<void> {
   await relation.remove(2);
 }
 
-/** A manager whose database has one row. Each hook that TypeORM calls is added to `called`. */
+/** Creates a manager on a fake database that returns one row. Each hook that TypeORM calls is added to `called`. */
 async function scratchManager(real: DataSource, called: Set<string>): Promise<EntityManager> {
   const dataSource = await scratchDataSource(real);
   const record = (object: object, method: string, hook = method): void => {
@@ -155,7 +155,7 @@ async function scratchDataSource(real: DataSource): Promise<DataSource> {
   return dataSource;
 }
 
-/** An event counts only if it has the members that `WriteGuard` reads. */
+/** A subscriber that adds each hook to `called`, provided that its event has the members that `WriteGuard` reads. */
 function recordingSubscriber(called: Set<string>): EntitySubscriberInterface {
   const needs =
     (hook: string, ...members: string[]) =>

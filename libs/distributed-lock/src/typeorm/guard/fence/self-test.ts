@@ -45,8 +45,9 @@ const STATEMENTS_UNSEEN = {
 class RollbackSignal extends Error {}
 
 /**
- * Real guards must evaluate to NULL for stale tokens, and each token column must be NOT NULL. Checking the two separately needs no failing
- * statement, which would show as an error in logs and traces. The fence row is rolled back.
+ * Checks that the guard expressions evaluate to NULL for stale tokens, and that each token column is NOT NULL. Together
+ * these make a stale write fail. Checking them separately needs no failing statement, which would show as an error in
+ * logs and traces. The test's fence row is rolled back.
  */
 export class SelfTest {
   readonly #passed = new Opening(() => this.#run());

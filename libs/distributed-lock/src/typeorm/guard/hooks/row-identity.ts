@@ -11,7 +11,10 @@ import type { StatementBuilder } from './typeorm-hooks.js';
 /** A fenced entity, or a junction table. */
 type HasMetadata = Pick<FencedEntity, 'metadata'>;
 
-/** Undefined for a lazy relation: reading its property would send a query. */
+/**
+ * The value of a column in an entity object. Undefined for a lazy relation, because reading its property would send a
+ * query.
+ */
 export function columnValue(column: ColumnMetadata, row: object): unknown {
   return column.relationMetadata?.isLazy ? undefined : column.getEntityValue(row);
 }
@@ -35,7 +38,7 @@ export function operatorOf(value: unknown): string | undefined {
 
 function storedValue(column: ColumnMetadata, row: object): unknown {
   const value = columnValue(column, row);
-  // TypeORM would transform an operator in place.
+  // Return a find operator as it is, because TypeORM would transform it in place.
   if (!column.transformer || value == null || operatorOf(value)) return value;
   try {
     return column.getEntityValue(row, true);
@@ -75,7 +78,10 @@ export function rowsNamedBy(
   return rows.length > 0 && rows.every((row) => primaryKeyOf(entity, row)) ? rows : undefined;
 }
 
-/** One condition of a conjunction: its column, its operator unless that is a lower bound, and its parameter if it has only one. */
+/**
+ * Matches one condition of a WHERE clause that has only ANDs. It captures the column, the operator, and the parameter
+ * if there is only one. Lower bounds such as `>` do not match.
+ */
 const CONDITION =
   /\b(?:WHERE|AND)[\s(]+(?:["`]?\w+["`]?\.)?["`]?(\w+)["`]?\s*(=|<|!=|(?:NOT\s+)?IN\b|IS\b)\s*(?:\(?\s*:(\w+)\b(?!\s*,))?/gi;
 const NO_CONJUNCTION = /\b(?:OR\b|SELECT\b|NOT\s*\()/i;
@@ -105,7 +111,7 @@ export function whereOf(builder: StatementBuilder): string {
   return (Object.getPrototypeOf(builder) as StatementBuilder).createWhereExpression.call(builder);
 }
 
-/** TypeORM turns ids into `Equal(id)` or `In(ids)`. */
+/** Expands criteria into one entry per id, since TypeORM turns ids into `Equal(id)` or `In(ids)`. */
 function expanded({ metadata }: HasMetadata, criteria: ObjectLiteral): ObjectLiteral[] {
   const property = metadata.primaryColumns[0]?.propertyName ?? '';
   const { type, value } = (criteria[property] ?? {}) as { readonly type?: string; readonly value?: unknown };

@@ -30,9 +30,11 @@ const BULK_ADVICE =
 const NEW_ROW_ADVICE = ' If you have just inserted the row, do both writes in one transaction instead.';
 
 /**
- * If the call holds other locks, the advice names them, because a different spelling of the key is the usual cause.
+ * The fix to suggest for a write without its lock. If the call holds other locks, the advice names them, because a
+ * different spelling of the key is the usual cause.
  *
- * @param ofProcess all leases of this process. If the row's lock is among them, a queue has probably lost its context
+ * @param ofProcess all leases of this process. If the row's lock is among them, a queue has probably lost the async
+ * context
  */
 export function missingLockAdvice(
   { entity, key, path, isBulk, namedKeys }: UnlockedWrite,

@@ -31,9 +31,9 @@ export interface AttemptedWrite {
 }
 
 /**
- * A method that does not return an error consults the policy, and throws if the rule is enforced.
- *
- * Each error says what was written, whether it was sent, and what to do. Most of them are also emitted as events.
+ * Builds the errors for violations of the guard's rules. Some methods return the error. The others consult the policy,
+ * and throw if the rule is enforced. Each error says what was written, whether it was sent, and what to do. Most of
+ * them are also emitted as events.
  */
 export class Violations {
   /**
@@ -52,7 +52,7 @@ export class Violations {
     ) => Promise<{ readonly token: number; readonly ownerId: string } | null>,
   ) {}
 
-  /** The write needs a token, and carries none. */
+  /** Rejects or reports a write that needs a fencing token and carries none. */
   withoutToken(write: AttemptedWrite): void {
     this.policy.enforce(missingLock(write), () => this.noToken(write));
   }
@@ -70,7 +70,7 @@ export class Violations {
     );
   }
 
-  /** The write uses a method or SQL to which no guard can be added. */
+  /** Rejects or reports a write through a method or SQL to which no guard can be added. */
   unguarded(write: AttemptedWrite, fix: string): void {
     this.policy.enforce({ ...write, kind: 'unguardable', problem: 'cannot be guarded', fix }, () =>
       this.#unfenced(
@@ -80,7 +80,7 @@ export class Violations {
     );
   }
 
-  /** A new row lacks a part of its key. */
+  /** Rejects or reports the insert of a row that lacks a part of its lock key. */
   incompleteKey(write: AttemptedWrite): void {
     this.unguarded(
       write,
@@ -88,12 +88,15 @@ export class Violations {
     );
   }
 
-  /** The write needs an UPDATE of the token before its own statement, and only a transaction makes the two atomic. */
+  /**
+   * Rejects or reports a write outside a transaction that needs one: an UPDATE of the token must precede it, and the
+   * two must be atomic.
+   */
   noTransaction(write: AttemptedWrite): void {
     this.unguarded(write, 'It takes two statements, which need a transaction: omit { transaction: false }.');
   }
 
-  /** The write would put the row under another lock. */
+  /** Rejects or reports a write that changes a column of the lock key, which would move the row to another lock. */
   keyChange({ entity, path, key }: AttemptedWrite): void {
     this.unguarded(
       { entity, path, key },
@@ -102,7 +105,7 @@ export class Violations {
     );
   }
 
-  /** Another writer has deleted the row since this owner read it. */
+  /** The error for a row that another writer has deleted since this owner read it. */
   rowIsGone(entity: FencedEntity, tokens: readonly WriteToken[]): FencedOutError {
     for (const writeToken of tokens) this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
@@ -112,7 +115,7 @@ export class Violations {
     );
   }
 
-  /** The fence knows a newer owner. */
+  /** The error for a lock whose fence row shows a newer owner. */
   stale(entity: FencedEntity, writeToken: WriteToken): FencedOutError {
     this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
@@ -122,7 +125,10 @@ export class Violations {
     );
   }
 
-  /** The row was read under an earlier lock on the same key. Another owner may have changed it since, and that would be lost. */
+  /**
+   * Rejects or reports the write of a row that was read under an earlier lock on the same key. Another owner may have
+   * changed it since, and that update would be lost.
+   */
   readUnderAnotherHold(write: AttemptedWrite, lease: Lease, read: CallSite | undefined): void {
     const { entity, path } = write;
     const fix =
@@ -139,7 +145,7 @@ export class Violations {
   }
 
   /**
-   * The row was read before the current lock on its key.
+   * Rejects or reports the write of a row that was read before the current lock on its key.
    *
    * @param changed the indexes of the columns that are known to have changed since
    */
@@ -158,12 +164,12 @@ export class Violations {
     );
   }
 
-  /** As {@link readBeforeLock}, for a write that passes under every policy. */
+  /** As {@link readBeforeLock}, but only reports the write, whatever the policy. */
   reportReadBeforeLock(write: AttemptedWrite, read: CallSite | undefined): void {
     this.policy.report(earlyRead(write, read));
   }
 
-  /** The guard in the statement made the database reject it. */
+  /** The error for a statement that the database has rejected because its guard failed. */
   byDatabase(
     entity: FencedEntity,
     tokens: readonly WriteToken[],
@@ -185,7 +191,10 @@ export class Violations {
     );
   }
 
-  /** Without a strict `sql_mode`, MySQL stores 0 for the NULL by which the guard rejects a stale write. */
+  /**
+   * The error for a MySQL session without a strict `sql_mode`. MySQL would then store 0 for the NULL by which the guard
+   * rejects a stale write.
+   */
   laxSession({ name }: FencedEntity, cause: unknown): LockConfigInvalidError {
     return new LockConfigInvalidError(
       `A write to ${name} was rejected: the sql_mode of this session is not strict, so the database would correct values that ` +
@@ -194,7 +203,10 @@ export class Violations {
     );
   }
 
-  /** The database has rejected an insert without a lock: its key has been locked before, or an upsert has met an existing row. */
+  /**
+   * The error for an insert without a lock that the database has rejected: its key has been locked before, or an upsert
+   * has met an existing row.
+   */
   keyWasLocked(entity: FencedEntity, cause: unknown): UnfencedWriteError {
     if (currentWriteCall()?.path === 'upsert()')
       return this.#unfenced(

@@ -42,9 +42,11 @@ export class WriteTokens {
   }
 
   /**
-   * For a row whose lock has this key. Null when the lock is not held here, and no token was received.
+   * The token for a row whose lock has this key. Null if the lock is not held here, and no token was received.
    *
-   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the lock was released or lost, or its lease is uncertain
+   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the lock was released or lost, or its lease is
+   * uncertain
+   *
    * @throws {FencedOutError} the expected token differs from that of the lock
    */
   forKey(entity: FencedEntity, key: string): WriteToken | null {
@@ -53,7 +55,8 @@ export class WriteTokens {
     const live = leases.find(isNotReleased);
     if (live) return this.#agreeing(entity, this.#tokenOf(live, entity), expected);
     if (expected !== undefined) return this.#received(key, expected);
-    // The error says which lock has ended. Where no token is demanded, such a lock counts as none.
+    // If the entity requires a token, a released lock throws an error that names it. Otherwise a released lock counts
+    // as no lock.
     const outlived = demandsToken(entity) ? leases[0] : undefined;
     return outlived ? this.#tokenOf(outlived, entity) : null;
   }
@@ -74,7 +77,10 @@ export class WriteTokens {
     return live.length > 0 || !outlived ? live : [this.#tokenOf(outlived, entity)];
   }
 
-  /** A shortcut for {@link forEntity} under many keys: the tokens of just these. Undefined unless all are held and reliable. */
+  /**
+   * A faster {@link forEntity} for a call that holds many keys: it returns the tokens of only these keys. Undefined
+   * unless all of them are certainly held.
+   */
   forKeys(entity: FencedEntity, keys: readonly string[]): readonly WriteToken[] | undefined {
     if (contextLeases().length < MANY_KEYS || receivedTokens().length > 0) return undefined;
     const isUsable = reliability();
@@ -84,8 +90,8 @@ export class WriteTokens {
   }
 
   /**
-   * The tokens that a write to `entity` carries here, including those of locks that have ended. It ignores lost leases,
-   * because it serves errors and waits.
+   * The tokens that a write to `entity` carries here, including those of locks that have ended. It never throws for a
+   * lost lease, because it is only used for error messages and waits.
    */
   carriedTo(entity: FencedEntity): readonly WriteToken[] {
     const held = this.#leasesOf(entity).map(writeTokenOf);
@@ -114,7 +120,7 @@ export class WriteTokens {
   }
 
   #tokenOf(lease: Lease, entity: FencedEntity): WriteToken {
-    // In observing mode, the probe of the statement reports a lock that has ended.
+    // In observing mode, skip this check: a separate query before the statement reports a lock that has ended.
     for (const needed of this.policy.observing ? [] : assertedWith(lease)) {
       try {
         assertWritable(needed);
@@ -130,7 +136,8 @@ export class WriteTokens {
     const writeToken = writeTokenOf(lease);
     if (!lease.hold.together) return writeToken;
     const needed = neededWith(lease);
-    // Many keys share one list, at the cost of checking the row's own fence twice.
+    // With many keys, all tokens share one list instead of a filtered copy each, at the cost of checking the row's own
+    // fence twice.
     const others = needed.length < MANY_KEYS ? needed.filter((one) => one !== lease) : needed;
     return { ...writeToken, beside: this.#fencedTokens(others) };
   }

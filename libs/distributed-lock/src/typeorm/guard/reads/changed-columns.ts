@@ -10,11 +10,11 @@ import type { RowSnapshot } from '../calls/request-reads.js';
 import { positional } from '../hooks/typeorm-hooks.js';
 import { isAsRead, isAsWritten } from './value-comparison.js';
 
-/** Indexes of columns. If the row is gone, all its columns have changed. */
+/** The changed columns of a row, by index. If the row is gone, all its columns have changed. */
 interface RowChanges {
   /** The columns that differ from what the object had when it was loaded or inserted. */
   readonly all: readonly number[];
-  /** Those of them that the reader's own write, under the lock of its read, does not explain. */
+  /** The changed columns, without those that the reader itself has written under the lock of its read. */
   readonly byOthers: readonly number[];
 }
 
@@ -58,13 +58,17 @@ function compare(
       continue;
     const isOwn = isLastWriter || isAsWritten(driver, column, ownWrite?.values[index], current[index]);
     if (!isOwn) byOthers.push(index);
-    // An inserted object has the values that were written, whatever form the database has given them.
+    // The object of an insert holds the values that were written, so it is not stale if the database has only changed
+    // their form.
     if (!isOwn || ownWrite?.values !== values) all.push(index);
   }
   return { all, byOthers };
 }
 
-/** Reads with plain SQL, so that no listener or subscriber of the entity runs. Empty if there is no such row. */
+/**
+ * Reads the row's current values with plain SQL, so that no listener or subscriber of the entity runs. Empty if there
+ * is no such row.
+ */
 async function storedValues(
   runner: QueryRunner,
   entity: FencedEntity,
@@ -92,7 +96,10 @@ async function storedValues(
   );
 }
 
-/** TypeORM selects some types through a function. The same one is needed here, or an unchanged value would differ. */
+/**
+ * The SELECT expression for a column. TypeORM selects some types through a SQL function, and without the same function
+ * an unchanged value would differ.
+ */
 function selectionOf(dataSource: DataSource, { databaseName, type, precision }: ColumnMetadata): string {
   const name = dataSource.driver.escape(databaseName);
   const dialect = dialectOf(dataSource);
@@ -102,7 +109,10 @@ function selectionOf(dataSource: DataSource, { databaseName, type, precision }: 
   return `CAST(ST_AsGeoJSON(${name}${precision ? `, ${precision}` : ''}) AS json) AS ${name}`;
 }
 
-/** False for a column that the read lacks, for the token, and for a `@VirtualColumn()`, which is not in the table. */
+/**
+ * True if the read has a value of this column to compare. The token column is excluded, and so is a `@VirtualColumn()`,
+ * which is not in the table.
+ */
 function isLoaded({ metadata, tokenColumn }: FencedEntity, { values }: RowSnapshot, index: number): boolean {
   const column = metadata.columns[index];
   return values[index] !== undefined && column !== tokenColumn && !column?.isVirtualProperty;

@@ -15,16 +15,22 @@ import { type Exposure, hasColumn, type WrittenValues } from './stale-values.js'
 /** The option `readBeforeLock`, or the strict set whose default applies. */
 export type EarlyReadRule = 'warn' | 'refuse' | StrictVersion;
 
-/** What the rules differ in. */
+/** The settings in which the rules for reads before a lock differ. */
 export interface RuleParameters {
-  /** True: a write is compared with the row before it is rejected. False: an unprotected write is rejected at once. */
+  /**
+   * True: a write is rejected only if the stored row has changed since the read. False: a write that nothing protects
+   * is rejected without reading the row.
+   */
   readonly comparesFirst: boolean;
   /**
-   * `latest`: each column is judged by its latest read, wherever the request or job has made it. `every`: all reads count
-   * until one is superseded, but only those of the same entity class and async context can reject a write.
+   * Which reads count. `latest`: the latest read of each column, wherever the request or job has made it. `every`: all
+   * reads until they are superseded, but only those of the same entity class and async context can reject a write.
    */
   readonly reads: 'latest' | 'every';
-  /** Which unprotected writes are also rejected after the change of a column that they do not set. See {@link WriteDetails.isIndirect}. */
+  /**
+   * Which unprotected writes are rejected after a change of any column, even one that they do not set. `direct`
+   * excludes those with {@link WriteDetails.isIndirect}.
+   */
   readonly anyColumn: 'none' | 'direct' | 'all';
 }
 
@@ -55,11 +61,14 @@ export interface WriteAfterRead extends WriteDetails {
   readonly early: readonly RowSnapshot[];
   /** The values of the reads under the lock. */
   readonly rereads: readonly RowSnapshot['values'][];
-  /** True if the values are an object that another query has loaded. Only a shared `Date` or JSON value then ties it to these reads. */
+  /**
+   * True if the values are an entity object that another query has loaded. It then counts as a copy of these reads only
+   * if it shares a `Date` or JSON object with them.
+   */
   readonly isLoadedObject: boolean;
 }
 
-/** One early read, and what its changes would mean for a write. */
+/** A read before the lock, and the columns whose change since then would make the write stale. */
 interface ReadCheck {
   readonly read: RowSnapshot;
   readonly exposure: Exposure;
@@ -67,13 +76,18 @@ interface ReadCheck {
   readonly columns: readonly number[];
 }
 
-/** By read: the columns that its own request has written since. Only the rules that judge every read need them. */
+/**
+ * For each read, the columns that its own request has written since. Only the rules with `reads: 'every'` need them.
+ */
 const ownColumns = new WeakMap<RowSnapshot, ReadonlySet<number>>();
 
-/** By read: the locks under which a compare-and-set has followed it. */
+/** For each read, the locks under which a compare-and-set write to its row has already passed. */
 const comparedUnder = new WeakMap<RowSnapshot, readonly Lease[]>();
 
-/** A comparison needs a query, so it is added to the current write call, which runs it before its first write is sent. */
+/**
+ * Rejects or reports writes that may use a read from before their lock. Comparing such a read with the row needs a
+ * query, so it is queued on the current write call, which runs it before its first write is sent.
+ */
 export class EarlyReads {
   readonly #parameters: RuleParameters;
 
@@ -85,7 +99,8 @@ export class EarlyReads {
   }
 
   /**
-   * For an object that was loaded before the lock, and is now saved or removed. That counts as setting all its columns.
+   * Checks an entity object that was loaded before the lock, and is now saved or removed. That counts as setting all
+   * its columns.
    *
    * @throws {UnfencedWriteError}
    */
@@ -114,7 +129,8 @@ export class EarlyReads {
   }
 
   /**
-   * For a copy, a DTO or constants. Returns whether the write may use one of the early reads.
+   * Checks a write of plain values, such as a copy, a DTO or constants. Returns whether it may use one of the reads
+   * from before the lock.
    *
    * @throws {UnfencedWriteError}
    */
@@ -140,13 +156,15 @@ export class EarlyReads {
     );
   }
 
-  /** A copy comes first, so that a report names the read that was copied. */
+  /**
+   * One check for each read before the lock. A read that the write has copied comes first, so that a report names it.
+   */
   #checksOf(attempt: WriteAfterRead): readonly ReadCheck[] {
     const { written, early, rereads, isLoadedObject } = attempt;
     const checks = early.flatMap((read, position) => {
       const sharesObject = written.sharesObjectWith(read);
       if (isLoadedObject && !sharesObject) return [];
-      // `refuse` asks for rejections on suspicion.
+      // With `refuse`, a write that only looks like a stale copy also counts as one.
       const isCopy =
         sharesObject || (this.rule === 'refuse' && !read.mayBeForeign && written.reverts(read, rereads));
       const exposure = written.exposureTo(read, rereads, isCopy);
@@ -156,7 +174,11 @@ export class EarlyReads {
     return checks.sort((a, b) => Number(b.exposure.isCopy) - Number(a.exposure.isCopy));
   }
 
-  /** @param newer the values of the reads between `read` and the lock */
+  /**
+   * The columns whose change since `read` makes the write stale.
+   *
+   * @param newer the values of the reads between `read` and the lock
+   */
   #judgedColumns(
     { leases, written, isIndirect }: WriteAfterRead,
     read: RowSnapshot,
@@ -164,13 +186,15 @@ export class EarlyReads {
     newer: WriteAfterRead['rereads'],
   ): readonly number[] {
     const { reads, anyColumn } = this.#parameters;
-    // The first call has already used a replayed result, and has perhaps changed its row.
+    // Skip a read that the write does not seem to use. This includes a replayed result: the original call has already
+    // used it, and may have changed its row.
     if (!mayUseRead && (reads === 'every' || read.isReplayed)) return [];
     const own = ownColumns.get(read);
     const isReloaded = (index: number): boolean =>
       !isCopy && hasColumn(newer, index) && (reads === 'latest' || own?.has(index) === true);
     const overwritten = columns.filter((index) => !isReloaded(index));
-    // After a compare-and-set, a rejection would leave the method half done. Only a lost update is worth that.
+    // After a compare-and-set write, a rejection would leave the method half done. So from then on, only the columns
+    // that the write would overwrite count.
     const hasBegun = leases.every((lease) => comparedUnder.get(read)?.includes(lease));
     const countsAny = anyColumn === 'all' || (anyColumn === 'direct' && !isIndirect);
     if (!countsAny || !isUnprotected || hasBegun) return overwritten;
@@ -180,7 +204,10 @@ export class EarlyReads {
     return [...overwritten, ...untouched];
   }
 
-  /** False if the read may be another job's, or if the rule only warns of such reads. */
+  /**
+   * Whether this read may cause the write to be rejected. False if the read may be another job's, or if the rule only
+   * warns of such reads.
+   */
   #mayReject({ reads }: WriteAfterRead, { read, exposure }: ReadCheck): boolean {
     if (this.rule === 'warn') return false;
     const isOwn = exposure.isCopy || !read.mayBeForeign;
@@ -197,7 +224,8 @@ export class EarlyReads {
   #needsComparison({ written, rereads }: WriteAfterRead, { read, exposure, columns }: ReadCheck): boolean {
     if (columns.length > 0) return true;
     const { comparesFirst, reads } = this.#parameters;
-    // A write such as increment() is safe itself. But a later one under this lock would take its change for another owner's.
+    // A write such as increment() is safe, but compare the row before it anyway. Otherwise a later write under this
+    // lock would mistake its change for another owner's.
     return (
       comparesFirst &&
       (reads === 'latest' || exposure.mayUseRead) &&
@@ -210,7 +238,7 @@ export class EarlyReads {
     const reads = checks.map(({ read }) => read);
     const changes = await changedColumns(runner, write.entity, reads, leases);
     for (const { read, exposure, columns } of checks) {
-      // A copy of the read lacks what the request itself has written since.
+      // For a copy of the read, the request's own later writes count as changes too, because the copy would undo them.
       const changed = changes.get(read)?.[exposure.isCopy ? 'all' : 'byOthers'] ?? [];
       const conflicts = changed.filter((index) => columns.includes(index));
       if (conflicts.length > 0 && (await matchesRow?.(runner)) !== false)
@@ -222,7 +250,10 @@ export class EarlyReads {
   }
 }
 
-/** True if saving `row` also writes which rows of other tables belong to it. Its own columns do not show whether those have changed. */
+/**
+ * True if saving `row` also writes a loaded to-many or inverse relation. Comparing the row's own columns cannot show
+ * whether that relation has changed.
+ */
 function writesRelatedRows({ entity }: AttemptedWrite, row: object): boolean {
   return entity.metadata.relations.some(
     (relation) => !relation.isWithJoinColumn && relation.getEntityValue(row) !== undefined,

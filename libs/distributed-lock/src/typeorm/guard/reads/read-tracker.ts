@@ -37,14 +37,17 @@ interface LatestQuery {
   readonly sent?: ReadPoint;
   /** A snapshot without values, shared by the rows of this query whose values are not remembered. */
   readonly read: RowSnapshot;
-  /** True for what TypeORM loads during a write: the rows that `save()` compares, or generated columns on MySQL. */
+  /**
+   * True if TypeORM has sent the query itself during a write: to load the rows that `save()` compares, or generated
+   * columns on MySQL.
+   */
   readonly isOfTypeOrm: boolean;
 }
 
 /** The latest read of each row object. All DataSources share the map, because `reload()` is intercepted on the entity class. */
 const readings = new WeakMap<object, RowSnapshot>();
 const BEFORE_ANY_LOCK: Reading = { at: 0, under: [], atWork: [], site: undefined };
-/** For an object whose values at the time of its reading are not known. */
+/** The snapshot values of an object whose values at the time of its read are not known. */
 const NO_VALUES: RowSnapshot['values'] = [];
 /** The token of a row that was inserted without a lock. */
 const TOKEN_OF_NEW_ROW = 0;
@@ -64,12 +67,12 @@ const intercepted = new WeakSet<object>();
 export class ReadTracker {
   /** Distinguishes the rows of different DataSources. */
   readonly #source = nextSequenceNumber();
-  /** Cached, so that all rows of one query share one reading. */
+  /** The most recent query, cached so that all its rows share one `Reading`. */
   #latest: LatestQuery = { read: { reading: readingAt(0), values: NO_VALUES }, isOfTypeOrm: false };
   readonly #earlyReads: EarlyReads;
-  /** True if a write after an early read is judged by whether the row has changed. */
+  /** True if a write after a read from before the lock is rejected only if the row has changed since. */
   readonly comparesEarlyReads: boolean;
-  /** True if the rule judges the latest read, wherever the request or job has made it. */
+  /** True if the rule considers only the latest read of each column, wherever the request or job has made it. */
   readonly judgesLatestRead: boolean;
   /** How many subscribers the DataSource had when they were last searched for `afterLoad()`. */
   #subscriberCount = -1;
@@ -91,7 +94,8 @@ export class ReadTracker {
   track(entity: string, builder: ReadBuilder, query: () => Promise<LoadedRows>): Promise<LoadedRows> {
     if (!this.comparesEarlyReads) return trackQuery(entity, query);
     this.#watchLoadHooks();
-    // A join to a soft-deletable entity has a condition, too.
+    // A join condition can hide a foreign key, which then has to be restored. A join to a soft-deletable entity has a
+    // condition, too.
     if (!builder.expressionMap.joinAttributes.some(({ condition }) => condition))
       return trackQuery(entity, query);
     return trackQuery(entity, async () => {
@@ -101,12 +105,15 @@ export class ReadTracker {
     });
   }
 
-  /** An `afterLoad` hook may change a row before its snapshot is taken. Subscribers can be added at any time. */
+  /**
+   * Makes snapshots ignore `afterLoad` hooks, which may change a row before its snapshot is taken. It runs for each
+   * query, because subscribers can be added at any time.
+   */
   #watchLoadHooks(): void {
     const { subscribers } = this.dataSource;
     if (subscribers.length === this.#subscriberCount) return;
     this.#subscriberCount = subscribers.length;
-    // Each fenced entity has one subscriber of the guard.
+    // The guard has one subscriber for each fenced entity, so any further ones are the application's.
     const hasOthers = subscribers.filter((one) => 'afterLoad' in one).length > this.entities.length;
     for (const entity of this.entities)
       if (hasOthers || entity.metadata.afterLoadListeners.length > 0) ignoreLoadHooks(entity);
@@ -123,14 +130,17 @@ export class ReadTracker {
     }
   }
 
-  /** Called before each statement. Its rows are as old as the statement, or as the transaction if that has one snapshot. */
+  /**
+   * Records, before each statement, how old its rows will be: as old as the statement, or as the transaction's snapshot
+   * if that has only one.
+   */
   beforeStatement({ runner, connection }: Statement): void {
     const { transaction } = connection;
     const isOld = transaction && seesOneSnapshot(dataSourceOf(runner), transaction);
     connection.readPoint = { at: (isOld ? transaction.snapshotAt : undefined) ?? nextSequenceNumber() };
   }
 
-  /** `row` has just been updated through `runner`. */
+  /** Marks `row` as freshly read, because it has just been updated through `runner`. */
   updated(row: object, runner: QueryRunner): void {
     readings.set(row, this.#latestQuery(runner).read);
   }
@@ -163,12 +173,18 @@ export class ReadTracker {
     this.#remember(entity, row, read);
   }
 
-  /** A replayed result is as old as the first call, so it counts as read before any lock. That call has already used it. */
+  /**
+   * Records a row from a replayed idempotent result. It is as old as the original call, so it counts as read before any
+   * lock, and as already used by that call.
+   */
   replayed(entity: FencedEntity, row: object): void {
     this.#remember(entity, row, { reading: BEFORE_ANY_LOCK, isReplayed: true, isSuperseded: true });
   }
 
-  /** Undefined if the query has named that subclass, whose own subscriber then reports the row. */
+  /**
+   * The fenced subclass of a row that was loaded through its base class. Undefined if the query has named that
+   * subclass, whose own subscriber then reports the row.
+   */
   #subclassOf({ metadata }: FencedEntity, row: object): FencedEntity | undefined {
     if (metadata.childEntityMetadatas.length === 0) return undefined;
     const subclass = this.entities.find(({ target }) => target === row.constructor);
@@ -209,10 +225,12 @@ export class ReadTracker {
   }
 
   /**
-   * Called before `row` is saved.
+   * Checks, before `row` is saved, that it was read under the current lock.
    *
-   * @param tokens one; several where the key of the row is not known
+   * @param tokens the token of the row's lock, or several if its key is not known
+   *
    * @throws {FencedOutError} the row was read under an earlier lock on its key
+   *
    * @throws {UnfencedWriteError} it was read before its lock was taken, and the rule for early reads rejects that
    */
   requireFresh(row: object, tokens: readonly WriteToken[], write: AttemptedWrite): void {
@@ -225,7 +243,7 @@ export class ReadTracker {
     else this.#earlyReads.checkObject(write, leases, row, read);
   }
 
-  /** False if `row`, and each other read of that row, came after all locks of the current call. */
+  /** True if `row`, or another read of the same row, may predate one of the current call's locks. */
   mayBeReadEarly(entity: FencedEntity, row: object): boolean {
     const leases = contextLeases();
     const id = leases.length > 0 ? this.#idOf(entity, row) : undefined;
@@ -235,7 +253,7 @@ export class ReadTracker {
   }
 
   /**
-   * For an object that is saved, whether or not it gets an UPDATE.
+   * Compares a saved object with its stored row, whether or not the object gets an UPDATE.
    *
    * @throws {UnfencedWriteError} it was loaded before its lock, and its row has been changed or deleted since
    */
@@ -272,7 +290,7 @@ export class ReadTracker {
     const early = reads.all.filter(({ reading }) => !this.#isFresh(reading, leases)).reverse();
     const later = early.flatMap((read) => leases.flatMap((lease) => read.rereads?.get(lease) ?? []));
     const fresh = [...later, ...reads.all].filter(({ reading }) => this.#isFresh(reading, leases));
-    // A loaded object has a reading of its own, which requireFresh() checks when it is saved.
+    // If `values` is a loaded entity object, skip its own read, which requireFresh() checks when the object is saved.
     const own = readings.get(values);
     const others = early.filter(({ reading }) => reading !== own?.reading);
     const mayUseEarlyRead =
@@ -306,7 +324,10 @@ export class ReadTracker {
   }
 }
 
-/** A request knows what it writes to a row that it has loaded under the same lock, so a later lock does not take that for a change. */
+/**
+ * Records what a request writes to a row that it has loaded under the same lock, so that under a later lock this is not
+ * mistaken for another owner's change.
+ */
 function noteOwnWrite(
   { metadata }: FencedEntity,
   written: object,
@@ -350,11 +371,12 @@ function readingAt(at: number): Reading {
 }
 
 /**
- * False when an earlier owner of the key has read the row. That owner may have continued after losing its lock, so its
- * read can come after the new lock was acquired and still before the new owner's write.
+ * False if the row was read under an earlier lock on the same key. That owner may have continued after losing its lock,
+ * so its read can come after the new lock was acquired and still before the new owner's write.
  */
 function isOwn({ atWork }: Reading, lease: Lease): boolean {
-  // The innermost lock is the reader's own. One around it may belong to another call, in which a queue has started the reader.
+  // The innermost lock is the reader's own. An outer one may belong to another call, in whose async context a queue has
+  // started the reader.
   const reader = leasesOn(atWork, lease.key).find(({ qualifiedKey }) => qualifiedKey === lease.qualifiedKey);
   return !reader || !isEarlier(reader, lease);
 }
@@ -383,7 +405,10 @@ function seesOneSnapshot(dataSource: DataSource, { isolation, oneSnapshot }: Tra
   return oneSnapshot ?? !(isolation ?? dataSource.options.isolationLevel ?? usual).startsWith('READ');
 }
 
-/** `row.reload()` of TypeORM's BaseEntity puts new values into an old object, so from then on the row is as new as they are. */
+/**
+ * Intercepts `row.reload()` of TypeORM's BaseEntity. It puts new values into an old object, which from then on counts
+ * as freshly read.
+ */
 export function interceptReload({ target }: FencedEntity): void {
   const prototype = (typeof target === 'function' ? target.prototype : {}) as {
     reload?: () => Promise<void>;

@@ -9,7 +9,10 @@ import { watchAllColumns } from '../hooks/accessors.js';
 import type { ReadBuilder } from '../hooks/typeorm-hooks.js';
 import { isObject, textOf } from './value-comparison.js';
 
-/** By object value of a watched column: its text when TypeORM assigned it, before a listener could edit it. */
+/**
+ * The text of each object value at the moment when TypeORM assigned it to a watched column, before a listener could
+ * edit it.
+ */
 const assignedTexts = new WeakMap<object, string | undefined>();
 
 /** From now on, the snapshots of this entity ignore what listeners and subscribers do to a loaded row. */

@@ -7,12 +7,18 @@ import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
 import type { RowSnapshot } from '../calls/request-reads.js';
 import { columnValue, operatorOf } from '../hooks/row-identity.js';
 
-/** One old value may reappear by coincidence, as when a status is set back. */
+/**
+ * How many values of an earlier read a write must repeat to look like a copy of it. One may reappear by coincidence, as
+ * when a status is set back.
+ */
 const VALUES_THAT_SHOW_A_COPY = 2;
-/** These operators protect nothing: `balance >= amount` still matches after a concurrent change. */
+/**
+ * Lower bounds in the criteria do not prevent a stale write: `balance >= amount` may still match after a concurrent
+ * change.
+ */
 const LOWER_BOUND = /^(?:moreThan|between)/;
 
-/** In the order of the entity's columns. Undefined for a column that was not loaded. */
+/** A row's values, in the order of the entity's columns. Undefined for a column that was not loaded. */
 type RowValues = RowSnapshot['values'];
 
 interface WrittenColumn {
@@ -21,13 +27,16 @@ interface WrittenColumn {
   readonly value: unknown;
 }
 
-/** How a write relates to one read that came before its lock. */
+/** How far a write risks a lost update, given one read that came before its lock. */
 export interface Exposure {
   /** The columns that the read has and the write sets, unless the criteria or a read under the lock protect them. */
   readonly columns: readonly number[];
   /** True if the write contains a `Date` or JSON object of that read, which proves that it is a copy. */
   readonly isCopy: boolean;
-  /** False if the read is superseded, and the write does not repeat its values. */
+  /**
+   * False if the request has since loaded and written the row under one lock, and this write does not repeat the values
+   * of the old read.
+   */
   readonly mayUseRead: boolean;
   /** True if the write may use the read, and neither its criteria nor a read under the lock protect any column. */
   readonly isUnprotected: boolean;
@@ -41,9 +50,14 @@ export class WrittenValues {
   readonly columns: readonly number[];
   /** The columns whose values the application has computed. */
   readonly #given: readonly WrittenColumn[];
-  /** Those of {@link #given} that the criteria do not compare. None if the criteria compare the version. */
+  /**
+   * The columns of {@link #given} that the criteria do not compare. Empty if the criteria compare the version column.
+   */
   readonly #unchecked: readonly WrittenColumn[];
-  /** Comparing the update date makes a stale write unlikely. It is no proof, because two writes can have the same date. */
+  /**
+   * True if the criteria compare the update date. That makes a stale write unlikely but not impossible, because two
+   * writes can have the same date.
+   */
   readonly #comparesUpdateDate: boolean;
 
   constructor(entity: FencedEntity, values: object, criteria: object) {
@@ -75,7 +89,7 @@ export class WrittenValues {
 
   /** True if the write contains a `Date` or JSON object of this read. Such a value keeps its identity through shallow copies. */
   sharesObjectWith({ values }: RowSnapshot): boolean {
-    // A transformer may return the same object for all reads.
+    // Skip columns with a transformer, which may return the same object for all reads.
     return this.#unchecked.some(
       ({ column, index, value }) =>
         !column.transformer && typeof value === 'object' && value !== null && value === values[index],
@@ -83,8 +97,8 @@ export class WrittenValues {
   }
 
   /**
-   * True if the write undoes a change between the two reads, and also changes another column. A stale copy does that, but so
-   * does a refund.
+   * True if the write undoes a change between the early read and a read under the lock, and also changes another
+   * column. A stale copy does that, but so does a legitimate refund.
    */
   reverts({ values: early, isSuperseded }: RowSnapshot, rereads: readonly RowValues[]): boolean {
     const current = (index: number): unknown => rereads.find((row) => row[index] !== undefined)?.[index];
@@ -98,7 +112,10 @@ export class WrittenValues {
   }
 
   /**
+   * How far this write risks a lost update because of `read`.
+   *
    * @param rereads the reads of the row under the lock
+   *
    * @param isCopy true if the write counts as a copy of `read`, so that no later read protects it
    */
   exposureTo(read: RowSnapshot, rereads: readonly RowValues[], isCopy: boolean): Exposure {

@@ -7,7 +7,7 @@ import type { Driver } from 'typeorm';
 
 import type { ColumnMetadata } from '../../fence/index.js';
 
-/** A column without fractional seconds rounds or truncates a date. */
+/** Dates closer than this count as equal, because a column without fractional seconds rounds or truncates them. */
 const DATE_PRECISION_MS = 1_000;
 
 /** The content of a date, array or JSON value as it is now. Undefined for a primitive, a buffer, or a value without JSON form. */
@@ -21,7 +21,12 @@ export function textOf({ transformer }: ColumnMetadata, value: unknown): string 
   }
 }
 
-/** @param text what {@link textOf} returned at the read. It is used if the application has edited the value in place since */
+/**
+ * True if the column still has the value that was read.
+ *
+ * @param text what {@link textOf} returned at the read. It is used if the application has edited the value in place
+ * since
+ */
 export function isAsRead(
   column: ColumnMetadata,
   read: unknown,
@@ -32,7 +37,10 @@ export function isAsRead(
   return isEdited ? text === textOf(column, current) : isSameValue(column, read, current);
 }
 
-/** Tolerates the form in which the database returns a value, such as `'20.00'` for `20`. */
+/**
+ * True if the column still has the value that was written. It tolerates the form in which the database returns a value,
+ * such as `'20.00'` for `20`.
+ */
 export function isAsWritten(
   driver: Driver,
   column: ColumnMetadata,
@@ -50,7 +58,10 @@ export function isAsWritten(
   return isNumeric ? Number(given) === Number(stored) : isDeepStrictEqual(given, stored);
 }
 
-/** An instance that a transformer returns may keep its value in private fields, so its stored form is compared too. */
+/**
+ * Deep equality of two column values. An instance that a transformer returns may keep its value in private fields, so
+ * its stored form is compared too.
+ */
 function isSameValue({ transformer }: ColumnMetadata, read: unknown, current: unknown): boolean {
   if (!isDeepStrictEqual(read, current)) return false;
   if (!transformer || !isInstance(read)) return true;
@@ -59,7 +70,7 @@ function isSameValue({ transformer }: ColumnMetadata, read: unknown, current: un
   return isDeepStrictEqual(stored(read), stored(current));
 }
 
-/** A replacer for what a transformer may return, and JSON would drop or reject. */
+/** A JSON replacer for bigints, maps and sets. A transformer may return them, and JSON would drop or reject them. */
 function withCollections(_key: string, value: unknown): unknown {
   if (typeof value === 'bigint') return String(value);
   return isMap(value) || isSet(value) ? [...value] : value;

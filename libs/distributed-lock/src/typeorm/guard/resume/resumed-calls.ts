@@ -36,17 +36,19 @@ const OVERWRITES: Hazard = {
     'an update whose criteria name the primary key and the current value, if you test `affected`.',
 };
 
-/** A call that waits for its own transaction must not wait forever. */
+/**
+ * The longest wait for a retaining transaction. That transaction may itself be awaiting the call, and then never ends.
+ */
 const LONGEST_WAIT_MS = 60_000;
 
 /** A transaction that retains locks. */
 export interface Retaining {
   readonly transaction: Transaction;
-  /** The tables written since the first of these locks, in lower case. */
+  /** The tables that the transaction has written since it first retained a lock, in lower case. */
   readonly written: Set<string>;
-  /** True once it has a guarded write or a pin under one of these locks. */
+  /** True once the transaction has made a guarded write, or pinned a fence, under one of its retained locks. */
   isGuarded: boolean;
-  /** True once a statement has timed out waiting for its end. */
+  /** True once a statement has timed out while waiting for the transaction to end. */
   isOverdue: boolean;
 }
 
@@ -63,10 +65,13 @@ export class ResumedCalls {
   constructor(private readonly dependencies: Dependencies) {}
 
   /**
-   * Confirms the call of `lease` if `own` retains its lock. Undefined when there is nothing to wait for.
+   * Checks a statement of a call that has resumed a retained lock. Running in the retaining transaction confirms that
+   * the call belongs to it. Returns undefined if there is nothing to wait for.
    *
    * @param own the transaction that the statement runs in
+   *
    * @throws {OutsideTransactionError} the statement must not bypass a retaining transaction
+   *
    * @throws {LockInsideTransactionError} it may overwrite a fenced change of that transaction
    */
   beforeStatement(
@@ -151,8 +156,8 @@ export class ResumedCalls {
   }
 
   /**
-   * A call that is probably unrelated waits as long as it would have for the lock, unless a call of the transaction
-   * needs that lock.
+   * Waits a limited time for the transaction to end. A call that is probably unrelated to it waits as long as it would
+   * have for the lock, but stops once a call of the transaction needs that lock.
    */
   async #waitForEnd(transaction: Transaction, hold: Hold, isUnrelated: boolean): Promise<void> {
     const unrelatedWaitMs = isUnrelated ? Math.min(hold.resumption?.waitMs ?? 0, LONGEST_WAIT_MS) : 0;
@@ -182,7 +187,10 @@ export class ResumedCalls {
   }
 }
 
-/** Errs towards true: a column or an alias may have the name of a table. */
+/**
+ * True if the SQL may read or write one of these tables. It can give false positives, because a column or an alias may
+ * have the name of a table.
+ */
 function mentionsAny(sql: ClassifiedSql, tables: ReadonlySet<string>): boolean {
   if (tables.size === 0 || isPlainInsert(sql)) return false;
   const words = (text: string): string => ` ${text.replace(/[^\p{L}\p{N}_$]+/gu, ' ').trim()} `;
@@ -190,7 +198,7 @@ function mentionsAny(sql: ClassifiedSql, tables: ReadonlySet<string>): boolean {
   return [...tables].some((table) => statement.includes(words(table)));
 }
 
-/** It reads no row. */
+/** True for an INSERT that reads no row: it has no SELECT and no conflict clause. */
 function isPlainInsert({ verb, writes: [write, another], tokens }: ClassifiedSql): boolean {
   return (
     verb === 'insert' && !write?.onConflict && !another && tokens.every((token) => wordOf(token) !== 'select')

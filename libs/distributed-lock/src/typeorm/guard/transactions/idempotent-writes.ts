@@ -11,7 +11,10 @@ const INSTEAD =
   "Write through the parameter `@CurrentManager() manager`, or the argument in attempt.transaction(). If this write may happen more than once, use unfenced('why', () => …). " +
   KEEP_CONTEXT_ADVICE;
 
-/** A write elsewhere would survive the rollback of the call, and a retry would repeat it. */
+/**
+ * Rejects writes that bypass the transaction of an idempotent call. They would survive its rollback, and a retry would
+ * repeat them.
+ */
 export class IdempotentWrites {
   readonly #warned = new WarnOnce();
 
@@ -60,7 +63,10 @@ export class IdempotentWrites {
       );
   }
 
-  /** Ties the record to the end of an older transaction that the call may write in. */
+  /**
+   * If an idempotent call may write in a transaction that began before it, makes the call's record wait for the end of
+   * that transaction.
+   */
   #trackOuter({ transaction, classified, isUnfenced }: Statement): void {
     const calls = transaction ? this.transactions.callsInside(transaction) : [];
     if (!transaction || calls.length === 0) return;
@@ -69,7 +75,10 @@ export class IdempotentWrites {
     tieRecords(transaction, { effect, calls, enclosing, mayRepeat: isUnfenced }, this.#warned);
   }
 
-  /** Such a write may be intended. But a mistake here can cost money, so it gets one warning. */
+  /**
+   * Warns once of a write under its own lock or transaction inside a transactional call. It may be intended, but a
+   * mistake here can cost money.
+   */
   #warnOnce(statement: Statement): void {
     const [write] = this.#warned.isDue('apart') ? statement.writes : [];
     if (!write || statement.isUnfenced || !this.#warned.isFirst('apart')) return;

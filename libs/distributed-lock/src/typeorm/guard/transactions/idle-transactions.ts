@@ -45,7 +45,10 @@ export function usualIdleLimitMs(limits: IdleLimits | undefined): number | undef
  * | SQLite                | none, as it has no such limit                                             |
  */
 export class IdleLimits {
-  /** The limits that PostgreSQL has now, in milliseconds; 0 is none. Empty without a pooler. */
+  /**
+   * The server's own idle timeout settings, in milliseconds, where 0 means none. They are read only behind a pooler,
+   * and are empty otherwise.
+   */
   #pooled: readonly { readonly name: string; readonly setting: string }[] = [];
   #isDirect = false;
 
@@ -72,7 +75,10 @@ export class IdleLimits {
     return this.#pooled.length > 0;
   }
 
-  /** True when there is no pooler, so each connection knows its session on the server. False until {@link detectSupport} has looked for one. */
+  /**
+   * True if there is no connection pooler, so each connection has its own session on the server. False until {@link
+   * detectSupport} has checked.
+   */
   get isDirect(): boolean {
     return this.#isDirect;
   }
@@ -118,14 +124,15 @@ export class IdleLimits {
     this.#noteActivity(transaction, limitMs);
     const isShorter = this.#keepAlive(transaction, limitMs / 3);
     if (this.dialect === 'mysql') return this.#limitOnMysql(runner, transaction, limitMs);
-    // A lock that was taken after BEGIN has no limit yet.
+    // BEGIN has set the limit only for the locks that were held then. A lock that was taken later needs it to be set
+    // now.
     const isLate = isShorter && contextLeases().some(({ hold }) => hold.takenAt > transaction.begunAt);
     return isLate ? driverQuery(runner, this.#pooledLimits(limitMs)) : undefined;
   }
 
   /**
-   * Limits a transaction whose session mark is overwritten, because the next owner cannot prove that it is stale.
-   * Undefined when there is nothing to wait for.
+   * Sets an idle limit on a transaction whose session mark (in `application_name`) gets overwritten. Without the mark,
+   * the next owner cannot prove that it is stale and terminate it. Undefined when there is nothing to wait for.
    */
   limitIfUnmarked(transaction: Transaction): Promise<unknown> | undefined {
     const limitMs = transaction.mark.isOverwritten ? this.#limitOf(transaction) : undefined;
@@ -170,11 +177,12 @@ export class IdleLimits {
 
   #needsHeartbeat({ owners, isActive, maxIdleMs: pinnedMs, mark }: Transaction): boolean {
     if (!isActive || pinnedMs !== Infinity || ![...owners].every(({ state }) => isLive(state))) return false;
-    // Without the tracing agent this transaction would have no limit, so only a frozen or stale owner may reach it.
+    // If the limit exists only because a tracing agent overwrites the mark, always send heartbeats, so that only a
+    // frozen or stale owner reaches the limit.
     return mark.isOverwritten === true || (owners.size > 0 && this.limitMs === undefined);
   }
 
-  /** Limits a transaction that pins its fence, and so keeps the next owner out. */
+  /** Sets the idle limit of a transaction that pins its fence, because such a transaction blocks the next owner. */
   async pinned(runner: QueryRunner, idleMs: number, session: SqlSession): Promise<void> {
     const transaction = this.transactions.of(runner);
     if (!transaction) return;
@@ -190,7 +198,9 @@ export class IdleLimits {
     transaction.oneSnapshot = !found?.level.startsWith('read');
   }
 
-  /** Undefined: no limit, because there is no lock, or because the application has turned limits off. */
+  /**
+   * The idle limit for this transaction. Undefined if it runs under no lock, or the application has turned limits off.
+   */
   #limitOf(transaction: Transaction | undefined): number | undefined {
     const neededMs = Math.min(
       transaction?.maxIdleMs ?? Infinity,
@@ -231,7 +241,8 @@ function leasesOf(transaction: Transaction | undefined): readonly Lease[] {
 }
 
 /**
- * The limit that is tried at boot. Most servers have a longer one, and the session is not idle for this long meanwhile.
+ * The idle limit that is set on trial at boot, to see whether MySQL applies it. It is below the default of most
+ * servers, and too long for the trial to reach.
  */
 const TRIAL_MS = 60_000;
 
@@ -260,7 +271,10 @@ function requireNoLock(policy: GuardPolicy, [lease]: readonly Lease[], sql: stri
   );
 }
 
-/** Released programs may pass null for the default, or a text that JavaScript reads as a number, such as `'1e4'`. */
+/**
+ * Validates `idleLimitMs`. For compatibility it accepts null for the default, and text that JavaScript reads as a
+ * number, such as `'1e4'`.
+ */
 function checkLimit(limitMs: unknown): void {
   if (limitMs === undefined || limitMs === null || limitMs === false) return;
   IDLE_LIMIT_RULE.check(typeof limitMs === 'string' ? Number(limitMs) || limitMs : limitMs);

@@ -40,7 +40,7 @@ export class PoolWaits {
     connect: (runner, original: () => Promise<unknown>) =>
       this.transactions.connectionOf(runner).poolWait ?? this.#connect(runner, original),
   });
-  /** Runs while all connections seem to be in a deadlock. */
+  /** The timer that rejects the newest statement. It runs while all connections seem to be in a deadlock. */
   #suspicion: NodeJS.Timeout | undefined;
   #rejectedAtMs = -Infinity;
 
@@ -82,7 +82,7 @@ export class PoolWaits {
     return waiting;
   }
 
-  /** Called whenever a wait begins or ends. */
+  /** Starts or cancels the deadlock timer. Called whenever a wait for a connection begins or ends. */
   #watch(): void {
     const blocking = this.#transactionsThatWait();
     if (blocking.length < this.#poolSize) {
@@ -90,7 +90,8 @@ export class PoolWaits {
       this.#suspicion = undefined;
       return;
     }
-    // The connection that a rejection has freed may go to the next transaction of the same kind. Then there is no need to wait again.
+    // Right after a rejection, reject again without delay: the freed connection may have gone to another transaction
+    // with the same mistake.
     const isKnown = performance.now() - this.#rejectedAtMs < TIMEOUT_MS;
     const { policy } = this.transactions;
     const isStuck = (): boolean => blocking.every(({ over }) => !over);
@@ -120,7 +121,7 @@ export class PoolWaits {
     newest.reject();
   }
 
-  /** Each of them has a connection, and waits for another one. */
+  /** The open transactions that hold one connection and wait for a second. */
   #transactionsThatWait(): readonly Transaction[] {
     const transactions = new Set([...this.#waits].flatMap(({ beside }) => beside));
     return [...transactions].filter(({ over }) => !over);
@@ -138,7 +139,7 @@ export class PoolWaits {
   }
 }
 
-/** The pool still delivers the requested connection, and no other code would release it. */
+/** Releases the connection of a rejected statement. The pool still delivers it, and no other code would release it. */
 function releaseWhenConnected(runner: QueryRunner, connecting: Promise<unknown>): void {
   const release = runner.release.bind(runner);
   override(runner, 'release', () => Promise.resolve());

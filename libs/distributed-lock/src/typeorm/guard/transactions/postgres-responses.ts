@@ -59,7 +59,7 @@ export class PostgresResponses {
         ? transaction.pipeline.send(client, query as ClientQuery, sql, rest)
         : query(sql, ...rest);
       const response = sent as Partial<Promise<unknown>> | undefined;
-      // Neither a mark nor the end of a transaction has parameters.
+      // Skip statements with parameters: neither a session mark nor COMMIT or ROLLBACK has any.
       if (!response?.then || (rest[0] as unknown[] | undefined)?.length) return response;
       const note = this.#noteFor(transaction, textOf('postgres', sql));
       if (note) void response.then(note, () => undefined); // the caller gets the error

@@ -13,7 +13,7 @@ const FIX =
 export class Rollbacks {
   constructor(private readonly policy: GuardPolicy) {}
 
-  /** If `statement` rolls a transaction back, returns the record of that. */
+  /** If `statement` rolls a transaction back, remembers that on its connection and returns the entry. */
   begin({ connection, control, dialect, transaction, leases }: Statement): Rollback | undefined {
     // On SQLite, the runner does not show which transaction a write was meant for.
     if (control !== 'rollback' || !transaction || dialect === 'sqlite') return undefined;

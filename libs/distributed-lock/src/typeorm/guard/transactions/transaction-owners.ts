@@ -16,7 +16,10 @@ import { representativesOf } from '../policy/multi-key-writes.js';
 import type { IdleLimits } from './idle-transactions.js';
 import type { Transaction } from './transactions.js';
 
-/** The losses that roll a transaction back at once. A forced release in another process is seen here as `taken-over`. */
+/**
+ * The reasons for a lost lock that roll its transaction back at once. A forced release in another process is seen here
+ * as `taken-over`.
+ */
 const ENDS_WORK: readonly LossReason[] = ['max-hold', 'released-by-hand', 'taken-over'];
 
 export class TransactionOwners {
@@ -29,7 +32,7 @@ export class TransactionOwners {
     private readonly observing: boolean,
   ) {}
 
-  /** Adds the mark to BEGIN, where it costs no round trip. */
+  /** Appends the SQL that marks the session with its locks to BEGIN, where it costs no round trip. */
   beginning(transaction: Transaction, sql: string, leases: readonly Lease[]): string {
     this.#track(transaction, leases);
     if (transaction.mark.isCurrent || !this.sessions.enabled || transaction.pipeline) return sql;
@@ -39,8 +42,8 @@ export class TransactionOwners {
   }
 
   /**
-   * Call it after the response to a mark. If the session had another name than assumed, this marks it again with that
-   * name. Otherwise it returns undefined.
+   * Call it after the response to a session mark. If the session's real `application_name` differed from the assumed
+   * one, this marks it again with the real name. Otherwise it returns undefined.
    */
   restoreName(transaction: Transaction): Promise<unknown> | undefined {
     const { runner, mark, over } = transaction;
@@ -51,20 +54,24 @@ export class TransactionOwners {
     return driverQuery(runner, sql)
       .catch(() => undefined) // the application's next statement fails for the same reason
       .finally(() => {
-        // The previous statement has set a mark, so this one must have found it.
+        // The previous statement has set a mark. If this one did not find it, something overwrites `application_name`.
         if (mark.replaced?.hadMark === false) mark.isOverwritten = true;
         mark.replaced = undefined;
       });
   }
 
-  /** Marks the session, or gives it an idle limit if marks do not last. Undefined when there is nothing to wait for. */
+  /**
+   * Marks the session with its locks, or sets an idle limit if something overwrites the mark. Undefined when there is
+   * nothing to wait for.
+   */
   beforeStatement(
     transaction: Transaction,
     { usesData, verb }: ClassifiedSql,
     leases: readonly Lease[],
   ): Promise<unknown> | undefined {
     this.#track(transaction, leases);
-    // Marks wait for a statement that can lock rows: a SELECT before `SET TRANSACTION` would make that fail.
+    // Mark only before a statement that can lock rows. Marking may send a SELECT, after which `SET TRANSACTION` would
+    // fail.
     if (!usesData || verb === 'set') return undefined;
     const marking = transaction.mark.isCurrent ? undefined : this.#mark(transaction);
     return marking
@@ -115,7 +122,8 @@ export class TransactionOwners {
     const { state, hold } = lease;
     if (isLive(state) || !transaction.isActive) return;
     if (state.kind === 'released') {
-      // The transaction outlives the lock, so a queue may have started it there. It must not look like a stale owner.
+      // The transaction outlives the lock, perhaps because a queue started it in the lock's async context. Remove the
+      // lock from its mark, so that it is not taken for a stale owner.
       transaction.owners.delete(lease);
       void this.#mark(transaction);
     } else if (state.kind === 'lease-lost') {
@@ -136,7 +144,8 @@ export class TransactionOwners {
     transaction.fail(loss);
     if (this.dialect === 'sqlite') return; // its only connection is shared with other calls
     const cancelEviction = this.sessions.evictAfterGrace(lease);
-    // With CHAIN, a statement that is already on its way cannot commit by itself. A broken connection has rolled back.
+    // AND CHAIN opens a new transaction, so a statement that is already on its way cannot autocommit. A failure is
+    // ignored: on a broken connection the server has rolled back.
     const rollback = driverQuery(transaction.runner, 'ROLLBACK AND CHAIN').catch(() => undefined);
     transaction.aborting = rollback;
     await rollback;

@@ -102,7 +102,10 @@ interface Arguments extends SaveArguments {
   readonly rows: readonly object[];
 }
 
-/** `save(rows, options?)` or `save(Invoice, rows, options?)`, as TypeORM tells them apart. */
+/**
+ * Parses the arguments of `save(rows, options?)` or `save(Invoice, rows, options?)`, telling them apart as TypeORM
+ * does.
+ */
 function argumentsOf(args: readonly unknown[]): Arguments {
   const [first] = args;
   const hasTarget =
@@ -117,7 +120,7 @@ function argumentsOf(args: readonly unknown[]): Arguments {
   };
 }
 
-/** Of an entity class, an `EntitySchema` or an entity name. */
+/** The entity name of a target, which is an entity class, an `EntitySchema` or a name. */
 function nameOf(target: unknown): string | undefined {
   if (typeof target === 'string') return target;
   const { name, options } = (target ?? {}) as {

@@ -29,8 +29,9 @@ export class SavesWithoutUpdate {
   constructor(private readonly shared: GuardDependencies) {}
 
   /**
-   * If two owners withdraw the same amount from the same early read, the second `save()` finds nothing to change. So early
-   * reads are compared before the call's first write, whichever row that is for, or else in {@link after}.
+   * Schedules a check of the objects that were read before their lock, including those that get no UPDATE. If two
+   * owners withdraw the same amount based on the same old read, the second `save()` finds nothing to change. The check
+   * runs before the call's first write, whichever row that is for, or else in {@link after}.
    */
   before({ target, call, persist }: Save): void {
     const { readings } = this.shared;
@@ -53,8 +54,9 @@ export class SavesWithoutUpdate {
   }
 
   /**
-   * Compares the early objects that the call reaches through a cascade. They may get no UPDATE either, while the rows
-   * around them are not fenced. So this must be awaited before the call begins. Undefined if there are none.
+   * Checks the objects that `save()` reaches through a cascade and that were read before their lock. They may get no
+   * UPDATE, and their parent rows may not be fenced, so await this before the `save()` begins. Undefined if there are
+   * none.
    *
    * @throws {UnfencedWriteError} such a row has changed since it was read before its lock
    */

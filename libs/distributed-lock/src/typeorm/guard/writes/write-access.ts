@@ -14,18 +14,18 @@ import type { GuardDependencies } from './guard-dependencies.js';
 import { type NewRow, NewRows } from './new-rows.js';
 import { WriteProbes } from './write-probes.js';
 
-/** Limits the probes per statement, so a bulk insert is only sampled. */
+/** Limits the probes (extra queries that look for violations) per statement, so a bulk insert is only sampled. */
 const MOST_PROBES = 20;
 
 /** The value of the token column. */
 export interface TokenValue {
-  /** The guard. */
+  /** The guard: a SQL expression that yields the token, or NULL for a stale write. */
   readonly sql: string;
   /** The token that the row will have. Null when only the database knows it. */
   readonly token: number | null;
 }
 
-/** What entitles a statement that selects its rows by criteria. */
+/** The tokens and the newly inserted rows that permit a write which selects its rows by criteria. */
 interface Entitlement {
   readonly tokens: readonly WriteToken[];
   readonly newRows: readonly NewRow[];
@@ -33,7 +33,10 @@ interface Entitlement {
   readonly keys: readonly string[] | undefined;
 }
 
-/** In observing mode the returned guard checks nothing, and a probe reports what it would have rejected. */
+/**
+ * Builds the guard expression of each write. In observing mode the guard checks nothing, and a separate query (a probe)
+ * reports what it would have rejected.
+ */
 export class WriteAccess {
   readonly newRows: NewRows;
   readonly probes: WriteProbes;
@@ -158,8 +161,8 @@ export class WriteAccess {
   }
 
   /**
-   * The guard for the existing row that an upsert meets when its own row has no token: the database generates its key, or this transaction
-   * inserted it. Null if nothing entitles such a write.
+   * The guard for the UPDATE part of an upsert whose inserted row has no token, because the database generates its key
+   * or this transaction inserted it. Null if no lock or new row permits that update.
    */
   forConflict(
     entity: FencedEntity,
@@ -219,7 +222,8 @@ export class WriteAccess {
     if (policy.observing) return expressions.unchanged(entity);
     const { tokens, newRows, keys } = entitlement;
     statement.tokens = tokens;
-    // Under a lenient policy other rows pass, but not those of a lock that this call has lost.
+    // With `warn` or `allow`, rows without a held lock may be written, unless this call has lost a lock that may
+    // protect them.
     const lost = action === 'refuse' ? [] : this.shared.writeTokens.lostFor(entity, keys);
     return expressions.forUpdate(entity, tokens, {
       newRows: listed(entity, newRows),
@@ -234,7 +238,8 @@ export class WriteAccess {
   ): void {
     const { policy } = this.shared;
     const covered = [...tokens, ...newRows].map(({ key }) => key);
-    // Criteria may refer to a common table expression, which may write and must not run twice.
+    // Do not query which rows the criteria reach if the statement has a common table expression, which may write and
+    // must not run twice.
     const known = keys ?? (builder.expressionMap.commonTableExpressions.length > 0 ? covered : undefined);
     probe(async (runner) => {
       const reached = known ?? (await this.probes.keysReached(runner, entity, builder, covered.length + 1));
@@ -271,7 +276,7 @@ function probe(read: WriteStatement['probes'][number]): void {
   if (probes && probes.length < MOST_PROBES) probes.push(read);
 }
 
-/** Undefined unless the primary key of each row determines its lock. */
+/** The lock keys of these rows. Undefined unless the primary key of each row determines its lock. */
 function keysOf(entity: FencedEntity, rows: readonly object[] | undefined): readonly string[] | undefined {
   if (!entity.keyColumns.every(({ isPrimary }) => isPrimary)) return undefined;
   try {
@@ -282,7 +287,10 @@ function keysOf(entity: FencedEntity, rows: readonly object[] | undefined): read
   }
 }
 
-/** The first guard of a call checks and share-locks the fences of all its keys. Repeating that for each row would be quadratic. */
+/**
+ * Under a multi-key lock, only the first guard of a call checks and share-locks the fences of all keys. Repeating that
+ * for each row would be quadratic.
+ */
 function onceForAllKeys(tokens: readonly WriteToken[]): readonly WriteToken[] {
   const checked = currentWriteCall()?.checkedLocks;
   return tokens.map((writeToken) => {

@@ -24,7 +24,8 @@ import type { RowStamps } from './row-stamps.js';
 import type { TokenValue, WriteAccess } from './write-access.js';
 
 /**
- * INSERT and UPDATE get the guard as the value of their token column. DELETE has no values, so the row is stamped before it.
+ * INSERT and UPDATE get the guard as the value of their token column. DELETE has no values, so a guarded UPDATE of the
+ * token (a stamp) is sent before it.
  */
 export class WriteGuard implements EntitySubscriberInterface {
   constructor(
@@ -55,7 +56,10 @@ export class WriteGuard implements EntitySubscriberInterface {
     currentPersistCall()?.guardedRows.add(row);
   }
 
-  /** `save()` gives the row as it was read. `update()` and query builders give only the new values. */
+  /**
+   * Guards the UPDATEs of `save()`, whose event has the row as it was read. Events of `update()` and query builders
+   * have only the new values, and are skipped.
+   */
   beforeUpdate({
     entity: values,
     databaseEntity: row,
@@ -90,7 +94,7 @@ export class WriteGuard implements EntitySubscriberInterface {
     this.shared.readings.inserted(this.entity, row, queryRunner);
   }
 
-  /** After `update()` there is no row, only the new values. */
+  /** Handles only `save()`. After `update()`, the event has no row, only the new values. */
   afterUpdate({ entity: row, databaseEntity, queryRunner }: UpdateEvent<ObjectLiteral>): void {
     if (!row || !databaseEntity) return;
     this.tokenValues.showToken(this.entity, row);
@@ -98,8 +102,8 @@ export class WriteGuard implements EntitySubscriberInterface {
   }
 
   /**
-   * Plans a guarded UPDATE of the row before it is removed or recovered. That needs the entity and a transaction.
-   * Otherwise, as for `delete()` and orphans, the statement itself gets the guard.
+   * Plans a guarded UPDATE of the row's token before the row is removed or recovered. That needs the entity object and
+   * a transaction. Without them, as for `delete()` and orphans, the statement itself gets the guard.
    */
   #stampRow(
     { metadata, entity: row, databaseEntity, queryRunner }: RowEvent,
@@ -109,7 +113,8 @@ export class WriteGuard implements EntitySubscriberInterface {
     const { entity, access } = this;
     const call = currentPersistCall();
     if (metadata !== entity.metadata || !row || !call || isUnfenced()) return;
-    // TypeORM has read the row again, but without its relations, and the key may need one.
+    // Take the key from the row that TypeORM has reloaded. That row lacks its relations, so fall back to the given
+    // object if the key needs one.
     const key = (databaseEntity && access.keyOf(entity, databaseEntity)) ?? access.keyOf(entity, row);
     const write = { entity, path, key };
     const tokens = access.toRow(write, row, row, queryRunner);
@@ -150,7 +155,7 @@ interface Pending {
   readonly subject: object;
 }
 
-/** TypeORM puts what a function returns into the statement as SQL. */
+/** A column value that is a function. TypeORM inserts its result into the statement as raw SQL. */
 type SqlFunction = (() => string) & { [PENDING]?: Pending };
 
 /** Marks the functions that write a guard. A property is much cheaper than an entry in a `WeakMap`. */
@@ -193,7 +198,10 @@ export class TokenValues {
     this.#waiting.delete(subject);
   }
 
-  /** For `update()`, where TypeORM looks only at columns that the values name. `values` is a copy, see {@link copyUpdatedValues}. */
+  /**
+   * Adds the guard to the values of an `update()`, where TypeORM looks only at the columns that the values name.
+   * `values` must be a copy: see {@link copyUpdatedValues}.
+   */
   addTo(values: object, { tokenColumn }: FencedEntity, make: MakeTokenValue): void {
     tokenColumn.setEntityValue(values, this.#sqlFunction({ make, subject: values }));
   }
@@ -251,7 +259,7 @@ export function copyUpdatedValues(builder: StatementBuilder, { tokenColumn }: Fe
   const { expressionMap } = builder;
   const copied = (values: object): object => Object.assign({ [tokenColumn.propertyName]: undefined }, values);
   const { valuesSet } = expressionMap;
-  // After `update(Invoice)` it is the class itself, until `set()` is called.
+  // After `update(Invoice)`, `valuesSet` is the entity class itself, until `set()` is called.
   expressionMap.valuesSet = valuesSet && typeof valuesSet === 'object' ? copied(valuesSet) : undefined;
   const set = builder.set.bind(builder);
   builder.set = (values) => set(copied(values));
