@@ -31,13 +31,13 @@ const TESTED_VERSIONS = { bullmq: 5, '@nestjs/bullmq': 12, bull: 4, '@golevelup/
 export class QueueWorkers {
   /** For each worker, the function that stops it. The drain waits for its result. */
   readonly #stops = new Map<object, () => unknown>();
-  /** The libraries' objects that lack a member which we wrap. */
+  /** The workers, queues and connections that lack a member which this class wraps, each with its warning. */
   readonly #unhooked = new Map<object, Warning>();
   #isChecked = false;
 
   constructor(private readonly lifecycle: Lifecycle) {}
 
-  /** Call it when all providers exist. */
+  /** Hooks into the workers of the queue libraries. Call it when all providers exist. */
   watch(modules: ModulesContainer): void {
     onBullMqWorkers(modules, (worker) => this.#adoptBullMq(worker));
     for (const queue of bullQueuesOf(modules)) this.#adoptBull(queue);
@@ -62,7 +62,7 @@ export class QueueWorkers {
   stop(): void {
     for (const stop of this.#stops.values()) {
       const untrack = this.lifecycle.track();
-      // Its own library closes the worker later, and reports a failure then.
+      // A failure is ignored here: the queue library closes the worker again later, and reports it then.
       promiseOf(stop).then(untrack, untrack);
     }
   }
@@ -72,17 +72,21 @@ export class QueueWorkers {
     if (!worker.processFn) return this.#noteMissing(worker, 'bullmq', 'processFn');
     this.#stops.set(worker, () => worker.close());
     worker.processFn = this.#admitted(worker.processFn.bind(worker));
-    // An event handler, such as `@OnWorkerEvent('completed')`, is part of its job.
+    // Event handlers, such as `@OnWorkerEvent('completed')`, belong to the job, so they may acquire locks during the
+    // drain too.
     worker.emit = this.#admitted(worker.emit.bind(worker));
   }
 
-  /** The queue is only paused in this process, not closed, because running calls may still add jobs to it. */
+  /**
+   * Hooks into a Bull queue. At shutdown it is paused in this process, not closed, because running calls may still add
+   * jobs.
+   */
   #adoptBull(queue: BullQueue): void {
     if (this.#stops.has(queue)) return;
     const { handlers: registered } = queue;
     if (!registered) return this.#noteMissing(queue, 'bull', 'handlers');
     this.#stops.set(queue, () => Object.keys(registered).length > 0 && queue.pause(true));
-    // Nest may register the handlers before or after this hook.
+    // A proxy, because Nest may register the job handlers before or after this runs.
     queue.handlers = new Proxy(registered, {
       get: (handlers, name: string) => handlers[name] && this.#admitted(handlers[name]),
     });

@@ -42,7 +42,10 @@ import { MessageConsumers } from './transports/message-consumers.js';
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
 /** How long after the boot `main.ts` may still enable the shutdown hooks. */
 const ENABLE_HOOKS_WITHIN_MS = 10_000;
-/** Disconnect handlers get this long even if earlier work has used up the grace period. */
+/**
+ * The minimum grace period of the second drain, so that disconnect handlers can run even if the first drain used it all
+ * up.
+ */
 const MIN_FINAL_GRACE_MS = 1_000;
 
 /**
@@ -106,7 +109,10 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
     });
   }
 
-  /** Allows recoveries when the last of `SHUTDOWN_MODULES` calls it, and so after all bootstrap hooks of the application. */
+  /**
+   * Starts recoveries once all `SHUTDOWN_MODULES` have called it, which is after all bootstrap hooks of the
+   * application.
+   */
   recoverAfter(module: object): void {
     if (this.#modulesBooted.add(module).size === SHUTDOWN_MODULES.length)
       this.#pauseRecovery(!this.campaigns.isEnabled);
@@ -117,7 +123,10 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
     if (sweeps) sweeps.isPaused = isPaused;
   }
 
-  /** Drains when the last of `SHUTDOWN_MODULES` calls it. An application with microservices may call its hooks several times. */
+  /**
+   * Drains once all `SHUTDOWN_MODULES` have called it. It drains only once, although an application with microservices
+   * may call its hooks several times.
+   */
   async drainAfter(module: object): Promise<void> {
     if (this.#modulesReached.add(module).size < SHUTDOWN_MODULES.length) return;
     await (this.#drained ??= this.#drain());
@@ -153,8 +162,9 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
 }
 
 /**
- * These run step 1, and start steps 2 and 5. Nest orders hooks by the distance of their module from the root, ascending
- * or descending depending on its version. With one module at each extreme, one always runs first and the other last.
+ * Two modules whose hooks start the phases of the shutdown. Nest orders hooks by the distance of their module from the
+ * root, ascending or descending depending on its version. With one module at each extreme, one always runs first and
+ * the other last.
  */
 export const SHUTDOWN_MODULES: readonly Type[] = [
   shutdownModuleAt(-Infinity, 'LockShutdownOuterModule'),

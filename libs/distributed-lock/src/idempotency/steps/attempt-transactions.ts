@@ -1,5 +1,5 @@
-// Runs the calls of `attempt.transaction()` in one attempt. Each commits with a marker, and a rerun finds that instead of
-// running the transaction again.
+// Runs the calls of `attempt.transaction()` in one attempt. Each transaction commits a marker row with its result. A
+// rerun that finds the marker returns that result instead of running the transaction again.
 
 import { contextLeases, newOwnerId } from '../../core/index.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
@@ -14,14 +14,20 @@ const CODEC = 'typed-json/1';
 const ENCRYPTED_CODEC = 'typed-json/1+encrypted';
 
 interface TransactionWork<T> {
-  /** Called before a transaction that is not known to be committed. It throws or rejects if that must not run. */
+  /**
+   * Called before a transaction that is not known to be committed. Throws or rejects if the transaction must not run.
+   */
   checkPath(): Promise<void> | undefined;
-  /** Called when such a transaction has its turn. Its changes of the journal are stored before BEGIN. */
+  /**
+   * Called when that transaction is next in the queue. Changes that it makes to the journal are stored before BEGIN.
+   */
   beforeBegin(): void;
   work(manager: unknown): PromiseLike<T> | T;
 }
 
-/** The store held the entry of an earlier attempt, whose transactions must be checked first. */
+/**
+ * Tells `run()` to start again: the journal had the entry of an earlier attempt, whose markers must be looked up first.
+ */
 const RESTART = Symbol('restart');
 
 export class AttemptTransactions {
@@ -33,7 +39,10 @@ export class AttemptTransactions {
   readonly #inDoubt = new Set<string>();
   /** The id of the call whose markers were looked up. */
   #foundCallId: string | undefined;
-  /** The markers of a call share a database lock, so its transactions run one after the other. */
+  /**
+   * The most recently queued transaction. Those of one call run one after the other, because their markers share a
+   * database lock.
+   */
   #latest: Promise<unknown> = Promise.resolve();
 
   constructor(
@@ -62,7 +71,9 @@ export class AttemptTransactions {
     );
   }
 
-  /** Asks the databases which transactions earlier attempts have committed. Returns undefined if that is known. */
+  /**
+   * Asks the databases which transactions earlier attempts have committed. Returns undefined if no lookup is needed.
+   */
   findCommitted(): Promise<void> | undefined {
     const { call, journal, ownCallId } = this.progress;
     const saved = journal.call;
@@ -92,7 +103,10 @@ export class AttemptTransactions {
     return value;
   }
 
-  /** Call it only when the store has confirmed that the entry is closed. A marker that stays only takes up space. */
+  /**
+   * Starts the expiry of the call's markers. Call it only after the store has confirmed that the journal entry is
+   * closed. Failures are ignored: a leftover marker only takes up space.
+   */
   async expireMarkers(): Promise<void> {
     const { retentionMs } = this.progress.call.options;
     const idsIn = (database: MarkerDatabase): string[] =>
@@ -114,7 +128,7 @@ export class AttemptTransactions {
     progress.requireOwner();
     const isContinued = journal.call !== undefined && journal.call.callId !== progress.ownCallId;
     if (isContinued || isReplay) this.#inDoubt.add(name);
-    // An earlier attempt's commit may still be under way, until a granted claim proves that it is not.
+    // An earlier attempt's COMMIT may still be in flight. Only a granted claim on the marker proves that it is not.
     let mayBeCommitted = journal.call?.mayHaveCommitted === true;
     let value!: T;
     let id = '';
@@ -133,7 +147,8 @@ export class AttemptTransactions {
       response = await database.claimWithin(claim, isolation, async (_, manager) => {
         mayBeCommitted = false;
         this.#noteNotCommitted(name, id);
-        // A successor may have finished the call, and its marker may have expired. Then our lease has expired by now.
+        // A newer attempt may have finished the call so long ago that its marker has expired. Our lease has then
+        // expired too, so this check prevents a second commit.
         progress.requireOwner();
         value = await given.work(manager);
         const ending = await this.#endingWith(id, value);
@@ -172,7 +187,8 @@ export class AttemptTransactions {
     const callId = progress.begin();
     given.beforeBegin();
     journal.update({ mayHaveCommitted: true });
-    // The transaction may act on a caught refusal, as by releasing stock. Then a retry must not charge.
+    // A caught refusal or error must be stored before BEGIN. The transaction may act on it, as by releasing stock, and
+    // a retry must then not charge.
     if (isStored && !journal.hasUnstoredDecision) return callId;
     await progress.save();
     return journal.call?.callId === callId ? callId : undefined;

@@ -34,15 +34,18 @@ const CALL_ID_LENGTH = 22;
 
 export class CallProgress {
   readonly journal: CallJournal;
-  /** Set once nothing more may run in this attempt, not even if the method catches this error. */
+  /** Once set, no further step or transaction runs in this attempt, even if the method catches this error. */
   blockedBy: Error | undefined;
-  /** True if the attempt is over. Its work may still run, as behind a decorator with a timeout. */
+  /** True if the attempt is over. The method may still be running, as when an outer decorator has timed out. */
   hasEnded = false;
   /** The locks under which the work began. */
   leases: readonly Lease[] = [];
-  /** The method and its arguments, as they were before it ran. */
+  /**
+   * The method's name, arguments and parameter names for the journal, captured before the method could change the
+   * arguments.
+   */
   source: Pick<SavedCall, 'method' | 'args' | 'parameters'> | undefined;
-  /** The id of the call, if this attempt has begun it. */
+  /** The `callId`, if this attempt has created it. Undefined if it continues the call of an earlier attempt. */
   ownCallId: string | undefined;
   /** False if the entry belongs to a call with other arguments, or already waits for an operator. */
   #mayChangeEntry = true;
@@ -72,8 +75,8 @@ export class CallProgress {
   }
 
   /**
-   * Takes over the entry of an unfinished call, and returns whether there is one. A first attempt need not call it,
-   * because its first write would show the entry.
+   * Takes over the journal entry of an unfinished call, and returns whether there is one. A first attempt need not call
+   * it, because the response to its first write would reveal an existing entry.
    */
   async load(): Promise<boolean> {
     const { call, record, journal } = this;
@@ -141,7 +144,7 @@ export class CallProgress {
     if (shape) this.journal.update({ expected: { step, shape } });
   }
 
-  /** A step has ended, so the counts of crashes and of misses start again. */
+  /** Resets the counts of crashes and of missed steps, after a step has got a known outcome. */
   noteProgress(): void {
     this.journal.update({
       earlierAttempts: this.record.attempt - 1,
@@ -158,7 +161,10 @@ export class CallProgress {
     });
   }
 
-  /** A recovery passes the stored arguments by position. So it is reported if a parameter now has another position. */
+  /**
+   * Reports a parameter that has changed its position since the call began, because a recovery passes the stored
+   * arguments by position.
+   */
   checkParameters(): void {
     if (!this.call.options.steps?.recovery) return;
     const now = this.source?.parameters ?? [];
@@ -177,10 +183,12 @@ export class CallProgress {
   }
 
   /**
-   * Writes the entry. Returns false if that has shown an earlier attempt's entry instead, which has replaced the changes.
+   * Writes the journal entry. Returns false if the store had an earlier attempt's entry, which has then replaced the
+   * local changes.
    *
    * @throws {StoreUnavailableError} the write may have happened or not
-   * @throws {IdempotencyLeaseLostError} a newer attempt has the entry
+   *
+   * @throws {IdempotencyLeaseLostError} a newer attempt owns the entry
    */
   async save(dueInMs = this.call.options.leaseMs): Promise<boolean> {
     const outcome = await this.journal.write(dueInMs).catch((cause: unknown) => {
@@ -216,9 +224,10 @@ export class CallProgress {
     }
     const saved = journal.call;
     const reason = saved && reasonToWait(saved);
-    // If this fails, the entry stays due after its lease, and the next attempt finds out the rest.
+    // If this write fails, the entry still becomes due after the lease, and the next attempt continues from the stored
+    // state.
     await this.save(reason ? REMINDER_MS : saved ? pauseMs(saved) : 0).catch((failure: unknown) => {
-      // A successor has the entry. That must not hide the error of this attempt, such as `FENCED_OUT`.
+      // A newer attempt owns the entry. That failure must not replace this attempt's own error, such as `FENCED_OUT`.
       if (failure === this.blockedBy) this.blockedBy = blockedBy;
     });
     if (!saved || !journal.isOpen || !this.#mayChangeEntry) return;
@@ -257,7 +266,8 @@ export class CallProgress {
     const obstacle = obstacleOf(saved);
     if (obstacle) return void this.#leaveAlone(waitsForOperator(call, obstacle, saved.waiting?.step));
     if (matchesRequest(call, saved.fingerprint)) return;
-    // Its done steps still compare their input. A transaction cannot, so it must not have used the old arguments.
+    // A refused call may be retried with other arguments, because its done steps still compare their input. A
+    // transaction has no such check, so the retry is rejected if one may have committed.
     if (saved.waiting?.reason === 'refused' && !saved.mayHaveCommitted) this.#hasOtherArguments = true;
     else this.#rejectOtherArguments();
   }
@@ -280,7 +290,10 @@ export class CallProgress {
   }
 }
 
-/** True for an error in the options. Its status is 500, so an unfinished call wraps it to tell the client to retry. */
+/**
+ * True for a configuration error. Its status is 500, so an unfinished call wraps it in an error that tells the client
+ * to retry.
+ */
 function isMistake(error: unknown): boolean {
   return hasCode(error, 'LOCK_CONFIG_INVALID');
 }

@@ -24,12 +24,14 @@ const NESTED = ['cause', 'driverError'];
 const BUILT_IN: readonly ErrorClass[] = [Error, RangeError, TypeError];
 
 export class CaughtErrors {
-  /** True if a run got a stored error, and has then left out work that it owes, or has failed again without `UndoneError`. */
+  /**
+   * True if a run got a stored error, and then skipped the earlier compensation, or failed again without `UndoneError`.
+   */
   isStuck = false;
   /** The failures whose error is in the journal. */
   readonly #saved = new Map<Failure, Omit<CaughtError, 'caughtAt'>>();
   readonly #copies = new Set<unknown>();
-  /** The runs that have waited in vain once. Each further stored error would wait as long. */
+  /** The runs in which waiting for parallel branches has timed out. They do not wait again at further stored errors. */
   readonly #timedOut = new Set<Run>();
 
   constructor(
@@ -37,7 +39,10 @@ export class CaughtErrors {
     private readonly path: PathCheck,
   ) {}
 
-  /** Puts into the journal that `next` follows the errors of these transactions. Those that have no error now are left out. */
+  /**
+   * Records in the journal that `next` begins after these transactions have failed. Those without an error in this run
+   * are skipped.
+   */
   note(run: Run, transactions: readonly string[], next: Operation): void {
     const { journal } = this.progress;
     const errors = transactions.flatMap((name) => run.failures.get(name) ?? []).map((one) => this.#save(one));
@@ -65,24 +70,29 @@ export class CaughtErrors {
     throw copy;
   }
 
-  /** Called before the transaction runs again. */
+  /** Removes the stored error of a transaction, before that transaction runs again. */
   forget(name: string): void {
     const { journal } = this.progress;
     if (journal.call && this.#storedFor(name)) journal.call = withoutCaughtError(journal.call, name);
   }
 
-  /** Decides about the stored errors of a run that has ended with `thrown` in place of `UndoneError`. */
+  /**
+   * After a run has failed without `UndoneError`, decides for each stored error whether to drop it, to mark it as
+   * `mayBeParallel`, or to set `isStuck`.
+   */
   review(run: Run, thrown: unknown): void {
     const failures = [...run.failures.values()];
     const unstored = failures.filter(({ name }) => !this.#storedFor(name));
-    // A transaction of the compensation may have failed. The rerun tries that one again.
+    // The method threw an error that is not stored, maybe from a transaction of the compensation. Keep the stored
+    // errors, so that the rerun tries that transaction again.
     if (unstored.some(({ error }) => isOrWraps(thrown, error))) return;
     const hasNoOtherFault = unstored.length === 0 && run.refused.size === 0;
     const { journal } = this.progress;
     for (const { name, error } of failures) {
       const stored = this.#storedFor(name);
       if (!stored) continue;
-      // Under `strict` the error stays. A rerun without it would be stopped as changed code, for passing over the compensation.
+      // Under `strict` the error is never dropped: a rerun without it would skip the compensation, and be stopped as
+      // `code-changed`.
       const isUncaught = !this.path.stopsCalls && hasNoOtherFault && isOrWraps(thrown, error);
       if (isUncaught && this.#hasReachedSuccessors(run, stored)) this.forget(name);
       else if (stored.mayBeParallel) this.isStuck = true;
@@ -95,8 +105,9 @@ export class CaughtErrors {
   }
 
   /**
-   * Whether a method that returns after this transaction has failed may complete. Under `strict` it may if a done step has
-   * followed the error, because no rerun could run the transaction. A step of a parallel branch must first be ruled out by a rerun.
+   * Whether the call may complete although this transaction has failed. Under `strict` it may if a step that began
+   * after the error is done, because no rerun could run the transaction. With parallel branches, a rerun must first
+   * show that the step depends on the error.
    */
   isHandled(run: Run, name: string): boolean {
     const stored = this.#storedFor(name);
@@ -108,7 +119,10 @@ export class CaughtErrors {
     );
   }
 
-  /** Gives slower branches the time to reach the work that the run owes. */
+  /**
+   * Waits until slower parallel branches have called the steps and transactions that followed the same error in an
+   * earlier run.
+   */
   async untilNothingOwed(run: Run): Promise<void> {
     const { progress, path } = this;
     while (this.#owedBy(run) && !progress.blockedBy && !path.hasPassedOver(run))
@@ -125,7 +139,10 @@ export class CaughtErrors {
     throw unfinished(this.progress.call, why);
   }
 
-  /** Returns the error to report for a run that has made no progress. It names the fix if a stored error may be the cause. */
+  /**
+   * Returns the error to report for a run that has made no progress. If a stored error may be the cause, the message
+   * names the fix.
+   */
   explain(run: Run, error: unknown): unknown {
     const replayed = this.#replayedIn(run);
     const className =
@@ -148,7 +165,10 @@ export class CaughtErrors {
     );
   }
 
-  /** The first step or transaction that has followed an error of this run before, and that the run has not called. */
+  /**
+   * The first step or transaction that an earlier run began after one of this run's errors, and that this run has not
+   * called.
+   */
   #owedBy(run: Run): Operation | undefined {
     if (run.replayedErrors.size === 0 && run.refused.size === 0) return undefined;
     const { call, steps } = this.progress.journal;
@@ -157,17 +177,21 @@ export class CaughtErrors {
       .filter(([kind, name]) => kind === 'step' && steps.get(name)?.state === 'refused');
     const afterErrors = this.#replayedIn(run).flatMap((stored) => this.#successorsOf(stored));
     const covered = this.path.coveredBy(run);
-    // A step that the provider or an operator has refused is settled.
+    // A step that the provider or an operator has refused need not be called again.
     return [...afterErrors, ...afterLostClass].find(
       ([kind, name]) => !covered[kind].has(name) && !(kind === 'step' && steps.get(name)?.refusal),
     );
   }
 
-  /** True if the method calls the transaction again after its error, or has called all successors without any error. */
+  /**
+   * True if a transaction with a stored error may run again: the method has called everything that followed the error,
+   * and either retries the transaction itself, or got there without any error.
+   */
   #mayRunAgain(run: Run, stored: CaughtError): boolean {
     if (!this.#hasReachedSuccessors(run, stored)) return false;
     if (run.replayedErrors.has(stored.transaction) || this.#hasFailedHere(stored.transaction)) return true;
-    // The error of a faster branch may have led to the same compensation.
+    // If this run got another error or a refusal, that may have caused the same compensation, so reaching it proves
+    // nothing.
     return run.replayedErrors.size === 0 && (run.refused.size === 0 || stored.mayBeParallel === true);
   }
 

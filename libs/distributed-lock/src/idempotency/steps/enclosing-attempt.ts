@@ -1,5 +1,5 @@
-// Finds the idempotent call that the running code belongs to, through the async context. That may be the context of
-// another caller, so these functions only serve to warn or to reject.
+// Finds the idempotent call that the running code belongs to, through the async context. An in-process queue may run
+// code in another caller's context, so these functions are only used to warn or to reject.
 
 import { contextChain } from '../../core/index.js';
 import { AttemptBody } from '../claims/attempt-body.js';
@@ -14,8 +14,8 @@ export function currentRecovery(): Recovery | undefined {
 }
 
 /**
- * The steps in whose request the running code is. If a queue or a callback has lost the async context of the attempt, it may be in
- * any of the running requests.
+ * The names of the steps whose request function has called the running code. If a queue or a callback has lost the
+ * attempt's async context, all steps with a running request are returned.
  */
 export function enclosingSteps(
   attempt: AttemptBody['steps'],
@@ -32,9 +32,10 @@ export function isInRecoverableCall(): boolean {
 }
 
 /**
- * Tells the innermost idempotent call of a statement. It warns if a step follows a write, since a rerun would repeat it.
+ * Reports a SQL statement to the innermost idempotent call. That call warns if a step follows a write, because a rerun
+ * would repeat the write.
  *
- * @param table returns the table that the statement writes, if any
+ * @param table returns the table that the statement writes to, if any
  */
 export function noteWrite(table: () => string | undefined): void {
   for (let frame = contextChain.current; frame; frame = frame.outer) {

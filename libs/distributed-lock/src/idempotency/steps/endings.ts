@@ -20,9 +20,11 @@ export interface FailedRun {
   readonly hasCommitted: boolean;
   /** The latest step that has failed, if its `onUnknown` is `'reject'`. */
   readonly rejectedStep: string | undefined;
-  /** It has failed before it got as far as an earlier run, and not by a fault of a step or a transaction. */
+  /**
+   * True if the run failed before it reached the work of earlier runs, and not because a step or a transaction failed.
+   */
   readonly hasFallenShort: boolean;
-  /** The method has returned, and the library has failed the run. */
+  /** True if the method returned normally, and the library then failed the run. */
   readonly hasReturned: boolean;
   /** The method has thrown `UndoneError`. */
   readonly isUndone: boolean;
@@ -33,7 +35,7 @@ export interface FailedRun {
 interface RunRefusal {
   readonly step: string;
   readonly likeness: Likeness;
-  /** The method has thrown this refusal, or an error with it as its cause. */
+  /** True if the method threw this refusal, or an error with the refusal as its cause. */
   readonly isThrown: boolean;
 }
 
@@ -55,7 +57,8 @@ export function endingOf(state: CallState, run: FailedRun): Ending {
   const unknown = [...state.steps.keys()].filter((name) => state.steps.get(name)?.state === 'unknown');
   const rejected = unknown.find((name) => name === run.rejectedStep);
   if (rejected !== undefined) return { kind: 'unknown-step', step: rejected };
-  // A step that has failed again may have ended the method before a parallel branch got to the others.
+  // The run retried an unknown step, which failed again. That may have ended the method before a parallel branch
+  // reached the other unknown steps, so they do not count as missed.
   if (unknown.some((name) => run.reachedSteps.has(name))) return UNFINISHED;
   if (unknown.length > 0) return { kind: 'step-missed', step: unknown[0], isCertain: run.hasReturned };
   if (run.isUndone) return { kind: 'undone' };
@@ -67,29 +70,40 @@ export function endingOf(state: CallState, run: FailedRun): Ending {
 }
 
 interface RefusalFacts {
-  /** After the refusal, a step is done, or a transaction has begun that this run has not passed. */
+  /**
+   * True if a fallback may have succeeded: since the refusal, a step is done, or a transaction has begun that this run
+   * has not completed.
+   */
   readonly mayHavePaidInstead: boolean;
   readonly hasDoneStep: boolean;
   readonly hasCommitted: boolean;
   readonly wasActedOn: boolean;
-  /** The method got a copy of the refusal, which its `catch` may not have recognized. */
+  /**
+   * True if a transaction is committed, and the method got a copy of the refusal without its exact class. Its `catch`
+   * may then have skipped releasing a reservation.
+   */
   readonly mayHaveMissedRelease: boolean;
   readonly isThrown: boolean;
 }
 
-/** The first row that applies decides. If none does, the call waits as `refused`, and a retry sends the step again. */
+/**
+ * Decides the ending of a call after a refusal: the first row that applies wins. If none does, the call waits as
+ * `refused`, and a retry sends the step again.
+ */
 const AFTER_REFUSAL: readonly (readonly [
   applies: (facts: RefusalFacts) => boolean,
   Exclude<Ending['kind'], 'step-missed'>,
 ])[] = [
-  // Ending the call, or sending the step again, could pay a second time.
+  // A fallback may have paid. Ending the call, or sending the refused step again, could pay a second time.
   [(facts) => facts.mayHavePaidInstead && facts.isThrown, 'refusal-final'],
   [(facts) => facts.mayHavePaidInstead, 'unfinished'],
-  // Nothing has happened outside the database. Any error counts, because methods map a decline to their own.
+  // No step has had an effect, so the call ends. It does not matter which error was thrown, because methods convert a
+  // decline to their own errors.
   [(facts) => !facts.hasDoneStep && !facts.mayHaveMissedRelease, 'declined'],
-  // The error may have cut the release short, so the method must run again.
+  // The method threw another error, which may have interrupted the release of a reservation. So it must run again.
   [(facts) => facts.hasCommitted && !facts.isThrown, 'unfinished'],
-  // The reservation may be released, so the step would pay without it.
+  // A transaction may have released the reservation, so sending the step again would pay for something that is not
+  // reserved.
   [(facts) => facts.wasActedOn, 'refusal-final'],
 ];
 
@@ -120,7 +134,10 @@ export function mayKeepReservation(state: CallState, run: FailedRun): boolean {
   return facts !== undefined && facts.hasCommitted && !facts.wasActedOn && !facts.isThrown;
 }
 
-/** The state to store for an ending. The entry closes if no step has an effect and no transaction counts. */
+/**
+ * The journal state to store for an ending. The entry closes if no step has an effect and `mayHaveCommitted` is
+ * cleared.
+ */
 export function stateAfter(state: CallState, ending: Ending): CallState {
   const change = (changes: Partial<SavedCall>, steps = state.steps): CallState => ({
     call: state.call && { ...state.call, misses: undefined, missedStep: undefined, ...changes },
@@ -145,7 +162,7 @@ export function stateAfter(state: CallState, ending: Ending): CallState {
   }
 }
 
-/** Lets a retry send the refused steps again, except those that something with an effect has followed. */
+/** Lets a retry send the refused steps again, unless a transaction or a done step has followed the refusal. */
 function withRefusalsReopened(state: CallState): CallState['steps'] {
   return mapSteps(state.steps, (step) =>
     wasActedOn(state.call, step) || isFollowedByDoneStep(state, step)

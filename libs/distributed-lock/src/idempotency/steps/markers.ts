@@ -14,14 +14,14 @@ export const KEEP_MARKER_MS = 100 * 365 * 24 * 60 * 60 * 1_000;
 
 /** A database of the application, with its table of markers. */
 export interface MarkerDatabase extends Pick<RecordTransactions, 'claimWithin'> {
-  /** Whether this is the DataSource or `FencedDatabase` that the application knows. */
+  /** Whether `given`, the application's DataSource or `FencedDatabase`, is this database. */
   is(given: object): boolean;
-  /** The tenant that owns it. Undefined if all share it. */
+  /** The tenant that owns this database. Undefined if all tenants share it. */
   readonly tenant: string | undefined;
-  /** The error classes of its ORM. A rerun gets a caught error with such a class. */
+  /** The error classes of the database's ORM. A stored transaction error of such a class keeps its class in a rerun. */
   readonly errors?: readonly ErrorClass[] | undefined;
   isProtectedBy(lease: Lease): boolean;
-  /** For an error of `claimWithin()` after its work has returned: whether it is proven that nothing was committed. */
+  /** Whether this error, thrown by `claimWithin()` after its work had returned, proves that nothing was committed. */
   provesRollback?(error: unknown): boolean;
   /** Returns the ids of the markers that begin with `prefix`, and cancels their expiry. None if the table is missing. */
   findAndKeep(prefix: string): Promise<readonly string[]>;
@@ -53,7 +53,11 @@ export class MarkerDatabases {
     return () => void this.#databases.delete(database);
   }
 
-  /** @throws {LockConfigInvalidError} there is none, or it is not clear which one is meant */
+  /**
+   * Picks the database for `attempt.transaction()`. Among several, it prefers the one that `leases` protect.
+   *
+   * @throws {LockConfigInvalidError} no database matches, or several do
+   */
   choose(
     given: object | undefined,
     tenant: string | null | undefined,
@@ -71,7 +75,10 @@ export class MarkerDatabases {
     );
   }
 
-  /** Returns the markers of an unfinished call, by database. They then stay until the call has ended. */
+  /**
+   * Returns the marker ids of an unfinished call, by database, and keeps those markers from expiring until the call has
+   * ended.
+   */
   async findAndKeep({ callId, tenant }: CallOfMarkers): Promise<[MarkerDatabase, readonly string[]][]> {
     const found = this.#of(tenant).map(async (one) => [one, await one.findAndKeep(callId)] as const);
     return (await Promise.all(found)).flatMap(([one, ids]) => (ids.length > 0 ? [[one, ids]] : []));

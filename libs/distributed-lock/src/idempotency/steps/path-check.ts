@@ -1,8 +1,9 @@
-// Compares a rerun with the work of earlier runs. A rerun that passes over a done step or a committed transaction takes another
-// path, as after a deploy, and its new steps could repeat a payment. `Steps` asks here before anything new begins.
+// Compares a rerun with the work of earlier runs. A rerun that skips a done step or a committed transaction takes
+// another path, as after a deploy, and its new steps could repeat a payment. `Steps` asks here before anything new
+// begins.
 //
-// A parallel branch may only be slower, and nothing shows that in advance. So new work waits until the run has called all earlier
-// work. The reasons are in docs/adr/0039-a-method-names-its-steps.md.
+// A skipped step cannot be told from one in a slower parallel branch. So new work waits until the run has called all
+// earlier work. The reasons are in docs/adr/0039-a-method-names-its-steps.md.
 
 import { warningOf } from '../../core/index.js';
 import type { Operation } from '../journal/saved-call.js';
@@ -11,12 +12,12 @@ import type { AttemptTransactions } from './attempt-transactions.js';
 import type { CallProgress } from './call-progress.js';
 import type { Names, Run } from './run.js';
 
-/** A short `leaseMs` says nothing about how long the reads of a method take. */
+/** The shortest wait for a slower branch. A method's reads may take much longer than a short `leaseMs`. */
 const MIN_PATIENCE_MS = 5_000;
 
-/** The new steps and transactions of one run that wait together. */
+/** Holds back the new steps and transactions of one run until it has reached the work of earlier runs. */
 interface Gate {
-  /** Their names, and those of the steps that have called them and so cannot end either. */
+  /** The names of the waiting steps and transactions, and of the steps that enclose them and so cannot end either. */
   readonly blocked: Names;
   readonly opened: Promise<void>;
 }
@@ -32,15 +33,17 @@ export class PathCheck {
     private readonly transactions: AttemptTransactions,
   ) {}
 
-  /** How long a run may go without any step or transaction before a wait for it ends. */
+  /** How long to wait for a slower branch while no step or transaction of the run begins or ends. */
   get patienceMs(): number {
     return Math.max(this.progress.call.options.leaseMs / 2, MIN_PATIENCE_MS);
   }
 
   /**
-   * Waits until a new step or transaction may begin, or the method has failed. Returns undefined if there is nothing to wait for.
+   * Waits until a new step or transaction may begin, or the method has failed. Returns undefined if there is nothing to
+   * wait for.
    *
-   * @param enclosing the steps in whose request it was called
+   * @param enclosing the steps in whose request `operation` is nested
+   *
    * @throws as {@link check}
    */
   beforeNew(run: Run, operation: Operation, enclosing: readonly string[]): Promise<void> | undefined {
@@ -62,7 +65,8 @@ export class PathCheck {
     while (!this.#isCaughtUp(run) && !isCancelled() && !this.progress.blockedBy) {
       if (this.#timeouts.get(run) === this.#countUnreachedSteps(run)) return;
       const outcome = await run.nextChange(this.progress.call.clock, this.patienceMs);
-      // A running request or transaction may have earlier work behind it.
+      // Keep waiting while a request or transaction is running, because its branch may reach the earlier work
+      // afterwards.
       if (outcome === 'timeout' && run.pending.size <= countBlocked())
         this.#timeouts.set(run, this.#countUnreachedSteps(run));
     }
@@ -86,7 +90,8 @@ export class PathCheck {
         `a step or a transaction has failed before this attempt reached ${what}`,
       );
     const [saved, passedOver] = [progress.journal.call, passed.step ?? ''];
-    // A branch may have failed at a read, which `Promise.allSettled()` hides. Then the next rerun gets past that.
+    // A parallel branch may have failed at a read, hidden by `Promise.allSettled()`. So report changed code only if the
+    // next rerun skips the same work.
     if (this.stopsCalls && (run.hasBranches || saved?.hasBranches) && saved?.passedOver !== passedOver) {
       progress.journal.update({ passedOver });
       throw (progress.blockedBy ??= unfinished(progress.call, `this attempt has not reached ${what}`));
@@ -99,7 +104,10 @@ export class PathCheck {
     return this.#passedOver(run) !== undefined;
   }
 
-  /** What the run has called, and what is inside those steps. That does not run again when its step is replayed. */
+  /**
+   * The steps and transactions that the run has called, plus those nested in its steps, which a replayed step does not
+   * run again.
+   */
   coveredBy({ reached }: Run): Names {
     const { steps } = this.progress.journal;
     const covered = { step: new Set(reached.step), transaction: new Set(reached.transaction) };
@@ -121,14 +129,20 @@ export class PathCheck {
     return { blocked, opened };
   }
 
-  /** Without `strict`, done work is not waited for. It is only checked when the call ends. */
+  /**
+   * Whether the run has reached all unknown steps and, under `strict`, all done work. Without `strict`, done work is
+   * only checked when the call ends.
+   */
   #isCaughtUp(run: Run): boolean {
     for (const [name, { state }] of this.progress.journal.steps)
       if (state === 'unknown' && !run.reached.step.has(name)) return false;
     return !this.stopsCalls || !this.hasPassedOver(run);
   }
 
-  /** True if an error with an unknown outcome may have ended a branch before its earlier work. */
+  /**
+   * True if a step or a transaction has failed with an unknown outcome, which may have ended a branch before it reached
+   * its earlier work.
+   */
   #hasFault({ reached, used }: Run): boolean {
     const { steps } = this.progress.journal;
     const hasFailed = (name: string): boolean =>
@@ -146,7 +160,10 @@ export class PathCheck {
     return steps.filter(([name, { state }]) => state !== 'refused' && !reached.step.has(name)).length;
   }
 
-  /** A marker does not show the name of its transaction, so that is returned without a `step`. */
+  /**
+   * The first done work that the run has skipped. For a transaction the result has no `step`, because a marker does not
+   * store its name.
+   */
   #passedOver(run: Run): { readonly step?: string } | undefined {
     const covered = this.coveredBy(run);
     for (const [step, { state }] of this.progress.journal.steps)

@@ -12,7 +12,7 @@ export interface Refusal {
   readonly step: string;
   readonly error: unknown;
   readonly likeness: Likeness;
-  /** The class that a rerun could not restore, if there is one. */
+  /** The name of the error's class, if a rerun cannot restore that class. */
   readonly lostClass: string | undefined;
 }
 
@@ -25,26 +25,26 @@ export interface Failure {
 export class Run {
   /** The steps and transactions that have not ended. */
   readonly pending = new Set<Promise<unknown>>();
-  /** The names that the method has called. */
+  /** The names of the steps and transactions that the method has called. */
   readonly reached: Names = { step: new Set(), transaction: new Set() };
-  /** The names that are running or have returned. */
+  /** The names of the steps and transactions that are running or have succeeded. */
   readonly used: Names = { step: new Set(), transaction: new Set() };
   /** The transactions that the method has called, and that have not ended. */
   readonly runningTransactions = new Set<string>();
-  /** The steps whose request is running, each with the part that marks its request in the async context. */
+  /** The steps whose request is running, each with the object that identifies that request in the async context. */
   readonly requesting = new Map<string, { over: boolean }>();
   /** The steps that have thrown a refusal. */
   readonly refused = new Map<string, Refusal>();
   /** The latest refusal, unless another error has followed it, or its step has succeeded since. */
   refusal: Refusal | undefined;
   /**
-   * The steps that have thrown although they are neither unknown nor refused, as when the store was unavailable. A rerun
-   * would get their result, so the method must not go on without it.
+   * The errors of steps that failed for a reason other than their request, such as an unavailable store. A rerun may
+   * get their result, so the method must not go on without it.
    */
   readonly interrupted = new Map<string, unknown>();
   /** The latest step that has failed, if its `onUnknown` is `'reject'`. */
   rejectedStep: string | undefined;
-  /** A transaction that has failed, unless another has begun since. */
+  /** The latest transaction that has failed, unless another has begun since. */
   failedTransaction: Failure | undefined;
   /** The transactions that have failed, and that the method has not called again. */
   readonly failures = new Map<string, Failure>();
@@ -56,7 +56,7 @@ export class Run {
   plainWrite: string | undefined;
   isUndone = false;
   isOver = false;
-  /** What the method has thrown. Its other branches may still run. */
+  /** Whether the method has thrown `UndoneError` or another error. Its parallel branches may still be running. */
   #thrown: 'undone' | 'error' | undefined;
   readonly #changeListeners = new Set<() => void>();
 
@@ -78,7 +78,7 @@ export class Run {
     return this.failures.size > 0 || this.refused.size > 0;
   }
 
-  /** Calls `begin`, and follows the step or transaction until it has ended. */
+  /** Starts a step or a transaction with `begin`, and tracks its state until it has ended. */
   track<T>([kind, name]: Operation, begin: () => Promise<T>): Promise<T> {
     this.reached[kind].add(name);
     this.used[kind].add(name);

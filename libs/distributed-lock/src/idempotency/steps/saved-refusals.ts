@@ -4,9 +4,12 @@ import type { SavedError } from '../journal/saved-call.js';
 import type { ErrorClass } from '../options/step-options.js';
 import { fromTypedJson, isReturnable, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
 
-/** An error of an SDK may contain the whole response. Its codes and messages are short. */
+/**
+ * Longer properties are not stored. An SDK's error may contain the whole response, whereas its codes and messages are
+ * short.
+ */
 const MAX_PROPERTY_LENGTH = 1_000;
-/** A method may pass the message to a step, whose input must be the same in a rerun. */
+/** Generous, because a method may pass the message to a step, whose input must be the same in a rerun. */
 const MAX_MESSAGE_LENGTH = 10_000;
 
 /**
@@ -20,8 +23,9 @@ export type Likeness = 'same-class' | 'listed-class' | 'plain-error';
 
 export class SavedRefusals {
   /**
-   * @param classes the option of the call
-   * @param listed the option `refusals` of the step
+   * @param classes the call's option `classes`
+   *
+   * @param listed further classes that can be restored, such as those in the step's option `refusals`
    */
   constructor(
     private readonly classes: ResultClasses,
@@ -32,7 +36,7 @@ export class SavedRefusals {
     const { classes } = this;
     const { constructor, message, name } = Object(error) as Partial<Error>;
     const text = typeof message === 'string' ? message.slice(0, MAX_MESSAGE_LENGTH) : undefined;
-    // A property may repeat the message, as the response of Nest's exceptions does.
+    // Leave room for a property that repeats the message, as `response` of Nest's exceptions does.
     const maxLength = MAX_PROPERTY_LENGTH + JSON.stringify(text ?? '').length;
     const properties = Object.entries({ ...(error as object), name, message: text ?? message })
       .filter(([, value]) => isReturnable(value, classes))
@@ -54,7 +58,7 @@ export class SavedRefusals {
     return prototype ? (Object.setPrototypeOf(error, prototype) as Error) : error;
   }
 
-  /** Describes what {@link revive} returns. */
+  /** How closely the error that {@link revive} would return matches the class of the original. */
   likenessOf(saved: SavedError): Likeness {
     const { className } = saved;
     if (className === Error.name || Object.hasOwn(this.classes, className) || this.#ownClassOf(saved))
@@ -70,7 +74,7 @@ export class SavedRefusals {
     return isByOperator ? this.listed[0] : this.#listedAs(listedClass);
   }
 
-  /** Undefined also if two classes have that name, as after minification. */
+  /** The listed class with this name. Undefined if there is none, or if two have the name, as after minification. */
   #listedAs(name: string | undefined): ErrorClass | undefined {
     const [only, another] = new Set(this.listed.filter((type) => name && type.name === name));
     return another ? undefined : only;

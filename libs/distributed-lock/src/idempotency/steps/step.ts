@@ -27,7 +27,7 @@ import type { SavedValues } from './saved-values.js';
 
 /** Payment providers accept 255 characters. The rest is left for the count of refusals. */
 const MAX_KEY_LENGTH = 250;
-/** The results of all steps share one entry. */
+/** The limit for the results of all steps together, because they share one journal entry. */
 const MAX_RESULTS_BYTES = 1_024 * 1_024;
 
 type Request<T> = (key: string) => Promise<T> | T;
@@ -37,13 +37,15 @@ interface StepContext {
   readonly progress: CallProgress;
   readonly values: SavedValues;
   readonly run: Run;
-  /** These two are called in this order before a step gets a new key. They throw if it must not be sent. */
+  /**
+   * Called before a step gets a new key, followed by `beforeFirstRequest()`. Each throws if the step must not be sent.
+   */
   checkPath(): Promise<void> | undefined;
   beforeFirstRequest(): void;
 }
 
 export class Step<T> {
-  /** Where the outcome has come from. Undefined while the provider has not been asked, and none was replayed. */
+  /** Where the step's outcome came from. Undefined until the provider is asked or a stored outcome is replayed. */
   #source: 'provider' | 'journal' | undefined;
 
   /** @param input the fingerprint of the input */
@@ -101,7 +103,7 @@ export class Step<T> {
       this.#source = 'provider';
       return await request(saved.key as string);
     } catch (cause) {
-      // The method must not take this for a refusal, or go on without the result.
+      // The method must not mistake this failure for a refusal, or continue without the step's result.
       const why = `its step "${this.name}" is done, but its result could not be fetched again`;
       const error = progress.blockedBy ?? unfinished(progress.call, why, cause);
       run.interrupted.set(this.name, error);
@@ -109,7 +111,10 @@ export class Step<T> {
     }
   }
 
-  /** The method has read what the copy of the result lacks. This ends the attempt, and the next one asks the provider. */
+  /**
+   * Handles a read of a member that the stored copy of the result lacks: drops the copy and ends the attempt, so that
+   * the next attempt asks the provider. Returns the error to throw.
+   */
   #dropCopy(what: string): Error {
     const { progress } = this.context;
     const why = `only the data of the result of its step "${this.name}" is stored, and not ${what}`;
@@ -119,7 +124,10 @@ export class Step<T> {
     return (progress.blockedBy ??= unfinished(progress.call, why));
   }
 
-  /** A look-up that finds no effect counts only once the request can no longer be on its way, by the store's clock. */
+  /**
+   * Applies `onUnknown` to a step with an unknown outcome. A look-up that finds no effect is trusted only after
+   * `inFlightMs`, by the store's clock, when the request can no longer be in flight.
+   */
   async #verdictOn(saved: SavedStep): Promise<StepVerdict<T>> {
     if (!this.#looksUp) return this.#ask(saved);
     const { progress } = this.context;
@@ -163,21 +171,26 @@ export class Step<T> {
       progress.noteExpectedResult(this.name);
       await progress.save();
       if (this.#saved !== begun) return undefined;
-      // The write may have arrived after a successor had finished. Then our lease has expired by now.
+      // The write may have been delayed until after a newer attempt had finished. Our lease has then expired, so check
+      // it again.
       progress.requireOwner();
       return begun;
     } catch (error) {
       if (isNew) context.run.interrupted.set(this.name, error);
       if (!begun || this.#saved !== begun) throw error;
       this.#saved = unsent(saved);
-      // Otherwise the end of the attempt writes it. If this fails, the step stays unknown, which is safe.
+      // An attempt that is still running stores this change when it ends. If this write fails, the step stays unknown,
+      // which is safe.
       if (progress.hasEnded) progress.save().catch(() => undefined);
       throw error;
     }
   }
 
   /**
-   * @param before the step as it was before `begun`
+   * Sends the request, and stores its result or refusal.
+   *
+   * @param before the step's state before it was saved as `begun`
+   *
    * @param beganAtMs the monotonic time before `begun` got its `lastSentAtMs`
    */
   async #send(
@@ -214,10 +227,12 @@ export class Step<T> {
     const { refusals, isRefusal, isStoredRefusal, onUnknown, key } = this.options;
     if (isLockError(error) && error.outcome === 'unknown') return false;
     if (isStoredRefusal?.(error) === true) return true;
-    // If the method passes its own key, an earlier version without steps may have sent that key already.
+    // If the method passes its own key, an earlier deployment of the method, without steps, may have sent that key
+    // already.
     const { attempt, takenOver } = this.context.progress.record;
     const mayFollowOldCode = key !== undefined && !before?.refusals && (attempt > 1 || takenOver);
-    // Without `'rerun'`, a request is only repeated after a look-up has proven that the earlier ones had no effect.
+    // With `'rerun'`, a refusal proves nothing about an earlier request with this key. With any other `onUnknown`, a
+    // request is only repeated once the earlier ones are proven to have had no effect.
     const wasSent = before?.state === 'unknown' || before?.isForgotten === true || mayFollowOldCode;
     const followsUnknown = onUnknown === 'rerun' && wasSent;
     if (followsUnknown) return false;
@@ -229,7 +244,7 @@ export class Step<T> {
     progress.call.journals.resultShapes.note(progress.journal.call?.method ?? '', this.name, value);
     this.#saved = done(this.#saved as SavedStep, this.input, this.#resultOf(value));
     progress.noteProgress();
-    // The method goes on if the store does not respond, because its database write matters more.
+    // The method continues even if the result could not be stored, because its following database write matters more.
     await progress.save().catch((error: unknown) => {
       if (progress.blockedBy) throw error;
     });
@@ -244,7 +259,7 @@ export class Step<T> {
     try {
       return { result: values.ofStep(value, leftBytes) };
     } catch (cause) {
-      // If the step is done already, its copy has been dropped.
+      // A step that is already done gets here because its copy was not enough, so do not store a copy again.
       const mayCopy = cause instanceof UnstorableError && this.#saved?.state !== 'done';
       const copy = mayCopy ? values.copyOfStep(value, leftBytes) : undefined;
       if (copy !== undefined) return { copy };
@@ -254,7 +269,7 @@ export class Step<T> {
     }
   }
 
-  /** The method sees the refusal only once it is stored. Otherwise a recovery could charge a client that was told "declined". */
+  /** Stores a refusal, and only then throws it. Otherwise a recovery could charge a client that was told "declined". */
   async #refused(error: unknown): Promise<never> {
     const { progress } = this.context;
     const begun = this.#saved as SavedStep;
@@ -293,7 +308,10 @@ export class Step<T> {
     raiseOnce(mistake);
   }
 
-  /** The provider's idempotency key. It has a counter and nothing random. So if the store loses the journal, the provider gets the same keys again. */
+  /**
+   * The idempotency key for the provider. It is deterministic, so the provider gets the same keys again if the store
+   * loses the journal.
+   */
   #key(refusals: number): string {
     const { idempotencyKey } = this.context.progress.call.identity;
     const base = this.options.key ?? `${idempotencyKey}:${encodeURIComponent(this.name)}`;

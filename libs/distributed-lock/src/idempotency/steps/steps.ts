@@ -30,9 +30,12 @@ import { Step } from './step.js';
 interface Invocation {
   readonly run: Run;
   readonly operation: Operation;
-  /** The steps in whose request it was called. */
+  /** The steps in whose request this one is nested. */
   readonly enclosing: readonly string[];
-  /** The transactions that it may compensate for: those that had failed, and those that were running beside a failure. */
+  /**
+   * The transactions that this one may compensate for: those that had failed, and those still running after a failure
+   * or refusal.
+   */
   readonly follows: readonly string[];
 }
 
@@ -163,7 +166,8 @@ export class Steps implements AttemptSteps {
   async failed(error: unknown): Promise<unknown> {
     const { progress } = this;
     progress.hasEnded = true;
-    // Behind a decorator with a timeout, the method may still be running. If this fails, the call stays unfinished.
+    // The method may still be running if an outer decorator has timed out. Then, or if `#noteEnding` fails, the call
+    // stays unfinished.
     const run = this.#run?.isOver && !progress.blockedBy ? this.#run : undefined;
     const ending = run && (await this.#noteEnding(run, error).catch(() => undefined));
     await progress.leave(run && ending === 'step-missed' ? this.#errors.explain(run, error) : error);
@@ -182,12 +186,16 @@ export class Steps implements AttemptSteps {
     });
   }
 
-  /** After the method has thrown: lets its other branches end, and decides about `UndoneError` and the caught errors. */
+  /**
+   * After the method has thrown: waits for its parallel branches, then accepts `UndoneError` or reviews the stored
+   * errors.
+   */
   async #windUp(run: Run, error: unknown): Promise<void> {
     const isUndone = error instanceof UndoneError;
     run.noteThrown(isUndone ? 'undone' : 'error');
     while (run.pending.size > 0) await Promise.allSettled(run.pending);
-    // Each rerun would throw this again, so a slower branch would never get to its earlier work.
+    // Every rerun would throw the same error at the same point, so wait: a slower branch would otherwise never reach
+    // its earlier work.
     if (isUndone || run.refusal || run.replayedErrors.size > 0) await this.#path.untilCaughtUp(run);
     if (isUndone) await this.#errors.untilNothingOwed(run);
     while (run.pending.size > 0) await Promise.allSettled(run.pending);
@@ -195,7 +203,10 @@ export class Steps implements AttemptSteps {
     else this.#reviewErrors(run, error);
   }
 
-  /** While an outcome is unknown, the method may only have been cut short in its compensation. */
+  /**
+   * Reviews the stored transaction errors, unless an outcome is unknown: the method's compensation may then only have
+   * been interrupted.
+   */
   #reviewErrors(run: Run, thrown: unknown): void {
     const isCutShort = this.progress.blockedBy ?? this.#stepIn('unknown') ?? this.#transactions.inDoubt();
     if (isCutShort === undefined && run.interrupted.size === 0) this.#errors.review(run, thrown);
@@ -262,14 +273,14 @@ export class Steps implements AttemptSteps {
   }
 
   /**
-   * Before a new step or transaction. Returns undefined if it may begin at once.
+   * Waits until a new step or transaction may begin. Returns undefined if it may begin at once.
    *
-   * @throws the method has failed in another branch, or the run has passed over earlier work
+   * @throws the method has failed in another branch, or the run has skipped earlier work
    */
   #awaitTurn(invocation: Invocation): Promise<void> | undefined {
     const { run, operation, enclosing, follows } = invocation;
-    // A concurrency limit starts the next branch when one fails. In the rerun, the failed branch would wait for the work of that
-    // one, and keep its slot.
+    // Begin nothing new once the method has thrown. A concurrency limiter would start the next branch, and in the rerun
+    // the failed branch would wait for that branch's work while holding the slot that it needs.
     const requireRunning = (): void => {
       if (run.isFailing && enclosing.length === 0) throw this.progress.branchFailed();
     };
@@ -280,8 +291,8 @@ export class Steps implements AttemptSteps {
   }
 
   /**
-   * Before what may be a compensation: lets the open transactions end, so that their errors are stored with it. Otherwise a
-   * rerun would commit one of them after the refund.
+   * Waits for the open transactions before a possible compensation begins, so that their errors are stored with it.
+   * Otherwise a rerun would commit one of them after the refund.
    */
   async #awaitErrors({ run, operation, enclosing, follows }: Invocation): Promise<void> {
     const hasOpenTransaction = follows.some((name) => run.runningTransactions.has(name));
@@ -304,8 +315,8 @@ export class Steps implements AttemptSteps {
   }
 
   /**
-   * Throws if the method has gone past a step or a commit with an unknown outcome. It may be about to pay by other means, or to
-   * refund what is booked.
+   * Throws if the method has continued past a step or a commit with an unknown outcome. It may be about to pay by other
+   * means, or to refund a payment that is in fact booked.
    */
   #requireKnownOutcomes(run: Run, name: string): void {
     const skipped = this.#stepIn('unknown', run.used.step);

@@ -60,8 +60,8 @@ export interface KnownLock {
 }
 
 /**
- * Besides checking the providers, this binds the `LockService` to the objects into which Nest injects nothing: those
- * from `useFactory` and `useValue`, overrides in tests, and classes with static methods.
+ * Checks the decorated methods at boot. It also binds the `LockService` to the objects into which Nest injects nothing:
+ * those from `useFactory` and `useValue`, overrides in tests, and classes with static methods.
  */
 @Injectable()
 export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap {
@@ -112,7 +112,10 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
       for (const warning of this.#audit().flatMap(({ warnings }) => warnings)) raise(warning);
   }
 
-  /** Runs the checks that need GraphQL schemas, registered jobs and migrated tables. `audit` does not run it. */
+  /**
+   * Runs the checks that need GraphQL schemas, registered jobs and migrated tables. The `audit` command does not call
+   * this hook.
+   */
   async onApplicationBootstrap(): Promise<void> {
     this.strict.check(...unarmedJobs(this.modules));
     wrapFieldResolvers(this.modules, this.#checked);
@@ -135,12 +138,18 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     return this.#audit().map((method) => ({ ...method, warnings: method.warnings.map(warningText) }));
   }
 
-  /** Only for the `audit` command. A running application has `UnguardedEntities`. */
+  /**
+   * The warnings about entities without a guard, for the `audit` command. A running application gets them from
+   * `UnguardedEntities`.
+   */
   get applicationWarnings(): readonly string[] {
     return this.#missingGuards().map(warningText);
   }
 
-  /** Only for the `audit` command. It runs no lifecycle hook, so the checks of `onModuleInit()` have not run. */
+  /**
+   * The mistakes that `strict` rejects or tolerates, for the `audit` command. That runs no lifecycle hook, so the
+   * checks of `onModuleInit()` are repeated here.
+   */
   get strictAudit(): StrictAudit {
     const mistakes = [
       ...this.strict.findings,
@@ -180,7 +189,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     return auditOf(this.#checked, this.locks, unguardedEntitiesIn(this.modules));
   }
 
-  /** Queues are instance properties, so this check needs the constructed instance. */
+  /** Warns of in-process queues in the instance's properties, which exist only after construction. */
   #warnOfQueues(instance: unknown): void {
     if (typeof instance !== 'object' || instance === null) return;
     for (const warning of queuedFunctions(instance, { isContextKept, contextWasKept })) raise(warning);
@@ -194,7 +203,10 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     }
   }
 
-  /** A factory may create more objects later, e.g. one for each request. They are visited when it returns them. */
+  /**
+   * Wraps a provider's factory, to check each object that it returns. It may create more later, e.g. one for each
+   * request.
+   */
   #watchFactory(provider: NestProvider): void {
     if (!provider.inject || typeof provider.metatype !== 'function') return;
     const factory = provider.metatype as unknown as Factory;

@@ -69,7 +69,10 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
   all.push(declared);
   markArmed(instance, name);
   const scheduled = toCallback(asOuterCall(target));
-  /** Set once a call has arrived after its decorators had returned. They defer the call, and do not drop it. */
+  /**
+   * True once a call has reached `@Locked` after the outer decorators had returned. That shows that they defer calls,
+   * and do not drop them.
+   */
   let isDeferred = false;
   const job = new Job(locks, {
     everyMs: intervalMsOf(method),
@@ -123,8 +126,8 @@ export function requireCronForCatchUp(methods: readonly LockedMethod[]): void {
 }
 
 /**
- * Wraps the method with all its decorators, so that a run sees the outer call settle. The scheduler's own callback would
- * hide its error. Tracing agents read the name and the metadata.
+ * Wraps the method with all its decorators, so that a run sees the outermost call succeed or fail. The scheduler's own
+ * callback would swallow the error. The wrapper keeps the name and the metadata, which tracing agents read.
  */
 function asOuterCall(target: Method): Method {
   const wrapper = function (this: unknown, ...args: unknown[]): unknown {
@@ -137,8 +140,8 @@ function asOuterCall(target: Method): Method {
 }
 
 /**
- * A job is identified by its keys and its schedule. Its method and provider are used only if another job has the same
- * keys and schedule.
+ * Names a job's ticks by its lock keys and its schedule. The method and provider are used only if another job has the
+ * same keys and schedule.
  */
 function identityOf(
   job: DeclaredJob,
@@ -180,13 +183,13 @@ function withDate(
 ): readonly unknown[] {
   const types = Reflect.getMetadata('design:paramtypes', owner, name) as
     { readonly name?: string }[] | undefined;
-  // Fake timers replace the global Date after the class has been loaded.
+  // Compare by name too, because fake timers may replace the global Date after the class has been loaded.
   return types?.[0] === Date || types?.[0]?.name === 'Date' ? [plannedAt, ...args.slice(1)] : args;
 }
 
 /**
- * Finds the class that declares a scheduled method. A class decorator may have put a wrapper of an inherited method on a
- * subclass. That has the inherited schedule, whereas an override declares its own.
+ * Finds the class that declares a scheduled method. A class decorator may have put a wrapper of an inherited method on
+ * a subclass. Such a wrapper has the inherited schedule, whereas an override declares its own.
  */
 function placeOf(instance: object, name: string): Place | undefined {
   const places = chainOf(Object.getPrototypeOf(instance))
@@ -219,7 +222,10 @@ function warnIfOnlyCallsLocked(place: Place, instance: object): void {
   warn('JOB_NOT_LOCKED', { method: labelOf(place.owner, place.name), callee: first.label });
 }
 
-/** A schedule passes no useful arguments, so only a function can give each run of an `@Idempotent` job its own key. */
+/**
+ * Warns of a scheduled `@Idempotent` method whose key is the same in every run. A schedule passes no useful arguments,
+ * so only a function can vary the key.
+ */
 function warnIfKeyIsFixed({ owner, name }: Place): void {
   const method = decoratedMethodsOf(owner, name).find(isIdempotent);
   if (!method || method.options.fingerprint || (method.keyOf && !method.keyOf.parsedTemplate)) return;

@@ -9,7 +9,10 @@ import type { AppIdempotency, CallerOfRequest } from '../methods/app-services.js
 import type { CallerRequest } from '../transports/transport.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
-/** The module's `caller`, or else the user's id. Undefined if neither identifies the sender. */
+/**
+ * Identifies the sender by the module's `caller` function, or without one by the user's id. Undefined if that yields no
+ * name.
+ */
 export function senderOf({ caller }: AppIdempotency, request: CallerRequest): string | undefined {
   if (!caller) return userIdOf(request);
   const name = tryCaller(caller, request);
@@ -37,7 +40,7 @@ function tryCaller(caller: CallerOfRequest, request: CallerRequest): string | un
 /**
  * The sender of an HTTP or GraphQL request with a client key. Undefined if there is no user and no `caller` function.
  *
- * @throws {LockConfigInvalidError} there is one of them, and it yields no name
+ * @throws {LockConfigInvalidError} the `caller` function returns no name, or the user has no id
  */
 export function requireSender(
   method: IdempotentMethod,
@@ -123,7 +126,10 @@ export function nameByFunction(
   throw notIdentified(method, `The caller function in ${place} returned ${describeWithFix(result)}`);
 }
 
-/** Names what a `caller` function has returned instead of an id, and the fix. It omits objects, which may contain secrets. */
+/**
+ * Describes what a `caller` function has returned instead of an id, and the fix. It never prints an object, which may
+ * contain secrets.
+ */
 function describeWithFix(result: unknown): string {
   if (types.isPromise(result))
     return 'a promise. Make it synchronous: look the user up in a guard, and read the id from the request.';
@@ -147,7 +153,7 @@ function nameFromResult(result: unknown): string | undefined {
   return nameFrom(result);
 }
 
-/** Undefined for values that two callers may have in common, such as '' and NaN. */
+/** Converts an id to a caller's name. Undefined for values that two callers may have in common, such as '' and NaN. */
 function nameFrom(value: unknown): string | undefined {
   if (typeof value === 'string' && value !== '') return value;
   return Number.isFinite(value) ? String(value) : undefined;

@@ -21,7 +21,7 @@ interface UploadedFile {
   readonly path?: string;
 }
 
-/** A part that `@fastify/multipart` has attached to the body. `fields` is the body again. */
+/** A part that `@fastify/multipart` has attached to the body. Its `fields` is a circular reference to that body. */
 interface AttachedPart {
   readonly fields?: unknown;
   readonly filename?: string;
@@ -44,7 +44,7 @@ export function inspectUploads(request: HttpRequest, label: string): Promise<Fil
 
 const isIntercepted = oncePerMethod(hasInterceptors);
 
-/** Whether the handler can get at the request itself, and so at its files. */
+/** Whether the handler may have access to the request object, and so to its uploaded files. */
 function isReachable(
   { nestParameters }: IdempotentMethod,
   request: HttpRequest,
@@ -67,7 +67,7 @@ export function mayHaveUploads(
   return isMultipart(request) || isReachable(method, request, args);
 }
 
-/** Reads them as streams, so memory use does not depend on their size. */
+/** Hashes uploads that are on disk. It reads them as streams, so memory use does not depend on their size. */
 async function hashStoredFiles(files: readonly UploadedFile[], label: string): Promise<FileHashes> {
   const hashes = new Map<object, string>();
   for (const file of files) {
@@ -84,7 +84,7 @@ async function hashStoredFiles(files: readonly UploadedFile[], label: string): P
   return hashes;
 }
 
-/** @param hashes without them, files on disk count by name and size, as in version 0.2 */
+/** @param hashes the content hashes of uploads on disk. Without them, those are compared by name and size, as in 0.2 */
 export function fingerprintOfHttpRequest(
   { keyOf, nestParameters, label }: IdempotentMethod,
   request: HttpRequest,
@@ -106,7 +106,10 @@ export function fingerprintOfHttpRequest(
   return files.length === 0 ? fingerprintOf(data) : fingerprintOfRequest([data, files]);
 }
 
-/** With `@fastify/multipart`, `file` is a method. It stays in the list, because stored fingerprints have an empty entry for it. */
+/**
+ * The uploads that multer has put on the request. With `@fastify/multipart`, `file` is a method. That stays in the
+ * list, because stored fingerprints have an empty entry for it.
+ */
 function filesOf({ file, files }: HttpRequest): readonly UploadedFile[] {
   if (!file && !files) return [];
   return [file, ...Object.values<unknown>({ ...files }).flat()].filter(Boolean) as UploadedFile[];

@@ -16,25 +16,25 @@ export interface HttpRequest {
   readonly file?: unknown;
   readonly files?: object;
   readonly user?: unknown;
-  /** Express. */
+  /** Only in Express. */
   readonly route?: { readonly path?: unknown };
-  /** Fastify. */
+  /** Only in Fastify. */
   readonly raw?: unknown;
   readonly routeOptions?: { readonly url?: unknown };
 }
 
 /** The part of a response of Express or Fastify that is used here. */
 export interface HttpResponse {
-  /** Express. */
+  /** Only in Express. */
   readonly headersSent?: boolean;
-  /** Fastify. */
+  /** Only in Fastify. */
   readonly sent?: boolean;
   readonly raw?: { readonly headersSent: boolean };
   readonly statusCode: number;
   status(code: number): unknown;
   header(name: string, value: unknown): unknown;
   getHeader(name: string): unknown;
-  /** Its names are lowercase. A mock in a unit test may have no such method. */
+  /** Returns all headers, with lowercase names. Optional, because a mock in a unit test may lack it. */
   getHeaders?(): Readonly<Record<string, unknown>>;
   removeHeader(name: string): unknown;
   send(body?: unknown): unknown;
@@ -74,7 +74,7 @@ function isResponse(value: unknown): value is HttpResponse {
   return typeof value === 'object' && value !== null && 'header' in value && 'getHeader' in value;
 }
 
-/** `POST /invoices/:id/pay`. It stays the same if you rename the class or the method. */
+/** The request's route, such as `POST /invoices/:id/pay`. It stays the same if the class or the method is renamed. */
 export function routeOf({ method, route, routeOptions }: HttpRequest): string | undefined {
   const path = route?.path ?? routeOptions?.url;
   return typeof path === 'string' && method ? `${method} ${path}` : undefined;

@@ -87,7 +87,7 @@ export interface IdempotentMethod extends DecoratedMethod {
    * The position of the request argument: after the method's own parameters, and after the header of a fencing token.
    */
   readonly requestIndex: number;
-  /** Whether the method, as its class declares it, begins with one call and nothing else. Other decorators do not change this. */
+  /** Whether the method's own source, ignoring decorators, begins with one call and nothing else. */
   readonly startsWithOneCall: boolean;
 }
 

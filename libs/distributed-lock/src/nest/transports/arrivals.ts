@@ -7,7 +7,10 @@ import type { ExecutionContext } from '@nestjs/common';
 
 import { systemClock } from '../../core/index.js';
 
-/** A property of the request costs less than an entry in a `WeakMap`, and every request of the process gets one. */
+/**
+ * The key of a request's arrival time. A property costs less than a `WeakMap` entry, and every request of the process
+ * gets one.
+ */
 const ARRIVED_AT_MS = Symbol('arrivedAtMs');
 
 interface HttpRequest {
@@ -26,7 +29,7 @@ export function watchArrivals(): void {
   });
 }
 
-/** By the system's monotonic clock. For other transports, it is the time of this call. */
+/** When the HTTP request arrived, by the system's monotonic clock. For other transports, the current time. */
 export function arrivalMsOf(host: ExecutionContext): number {
   const request =
     host.getType<string>() === 'graphql'
