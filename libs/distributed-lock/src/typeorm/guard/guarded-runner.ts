@@ -206,7 +206,8 @@ export class RunnerGuard {
    */
   #awaitTurn(statement: Statement): Promise<unknown> | undefined {
     if (statement.isBystander) {
-      // Raising the fence may wait for the open transaction to end, so this statement joins the queue only afterwards.
+      // On SQLite, raising the fence may wait for another call's open transaction to end, so this statement joins the
+      // queue only afterwards.
       const ready = this.#raiseFence(statement);
       return ready ? ready.then(() => statement.takeTurn()) : statement.takeTurn();
     }
@@ -263,8 +264,8 @@ export class RunnerGuard {
   }
 
   /**
-   * Sends the statement. On SQLite it waits for the single connection. Elsewhere, sessions of stale owners that block
-   * it with row locks are terminated.
+   * Sends the statement. On SQLite it waits for the single connection. On PostgreSQL, the sessions of stale owners that
+   * block it with row locks are terminated.
    */
   #send(statement: Statement, send: Query): Promise<unknown> {
     const { sqlite, idleLimits, staleSessions } = this.options;

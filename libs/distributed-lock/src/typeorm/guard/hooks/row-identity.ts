@@ -87,9 +87,9 @@ const CONDITION =
 const NO_CONJUNCTION = /\b(?:OR\b|SELECT\b|NOT\s*\()/i;
 
 /**
- * For a statement of which {@link rowsNamedBy} finds no rows, as after `andWhere()`: the criteria that its SQL shows, if they
- * include the primary key. Any other compared column has the value `true`. A pattern on SQL is no proof, so it may only find a
- * row to compare.
+ * Extracts the criteria from the SQL text of a statement in which {@link rowsNamedBy} finds no rows, as after
+ * `andWhere()`. Undefined unless they include the primary key. Any other compared column has the value `true`. Pattern
+ * matching on SQL is unreliable, so use the result only to pick a row to compare.
  */
 export function criteriaInSql(
   { metadata }: HasMetadata,
