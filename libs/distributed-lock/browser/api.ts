@@ -7,7 +7,7 @@ import { PAGE_SIZE, state, update, type CallQuery } from './state.js';
 
 const STREAM_TIMEOUT_MS = 5_000;
 
-/** Relative to the script, because a proxy may change the path. */
+/** Resolves a route relative to this script's URL, because a proxy may change the path. */
 const urlOf = (path: string): URL => new URL(path, import.meta.url);
 const isWatching = (): boolean => !state.paused && !document.hidden;
 
@@ -32,7 +32,10 @@ export function connect(): void {
   };
 }
 
-/** An unfinished call comes before the lock with its key. A pasted log line opens only what has exactly its key. */
+/**
+ * Opens the best match of the search. An unfinished call wins over the lock with its key. A pasted log line opens only
+ * an exact match.
+ */
 async function openMatch({ rows }: DashboardView): Promise<void> {
   const { find } = state.query;
   const calls = await searchCalls();
@@ -126,7 +129,10 @@ export function repeatTick(
   });
 }
 
-/** Never rejects. The application's guards and filters may respond with any body, so the status decides. */
+/**
+ * Calls a route of the dashboard, and never rejects. The status tells success from failure, because the application's
+ * guards and filters may send any body.
+ */
 async function request<Result>(
   path: string,
   noResponse: string,

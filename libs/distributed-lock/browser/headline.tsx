@@ -23,7 +23,7 @@ import { remainingSeconds, state } from './state.js';
 import { Time } from './widgets.js';
 
 interface Status {
-  /** Screen readers announce the title when this changes, not each second. */
+  /** Identifies the status. Screen readers announce the title only when this id changes, not each second. */
   readonly id: string;
   readonly tone?: 'look' | 'away';
   readonly title: ComponentChildren;
@@ -80,7 +80,7 @@ function currentStatus(): Status {
     };
   if (!view) return { id: 'loading', title: 'Loading…' };
   if (view.awayMs === null) {
-    // A lock that is not renewed expires by itself, and an unfinished call may not end by itself.
+    // In order of urgency: a hanging lock, unfinished calls, and then an unrenewed lock, which expires by itself.
     if (view.worst?.condition === 'long') return stuck(view, view.worst);
     const ofCalls = view.calls && unfinished(view.calls);
     if (ofCalls) return ofCalls;

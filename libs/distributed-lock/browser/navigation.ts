@@ -12,7 +12,10 @@ export function search(find: string, only = state.query.only): void {
   changeQuery({ find, only });
 }
 
-/** It waits for the view of this search, because the rows may still be those of an earlier one. */
+/**
+ * Opens the first match once the server has sent the results of this search. The rows shown may still be those of an
+ * earlier one.
+ */
 export function openFirstMatch(): void {
   changeQuery({ find: searchField().value });
   update({ opensFirstMatch: true });

@@ -4,7 +4,10 @@ import { markOutcomeUnknown, type LockService } from '../src/core/index.js';
 import { CallWatch } from '../src/dashboard/call-watch.js';
 import type { CallView, IdempotencyService } from '../src/idempotency/index.js';
 
-/** Tells the enclosing idempotent calls what a transaction tells them when its COMMIT gets no response. */
+/**
+ * Marks the outcome of the enclosing idempotent calls as unknown, as a transaction does when its COMMIT gets no
+ * response.
+ */
 export function reportUnknownCommit(): void {
   markOutcomeUnknown(new Error('COMMIT got no response'));
 }

@@ -66,7 +66,7 @@ export class PayoutsController {
     return pendingPaymentDto(row);
   }
 
-  /** It does not trust its caller: it only makes the application ask the bank. */
+  /** The bank's webhook. Its payload is not trusted: it only makes the application ask the bank for the result. */
   @Post('webhooks/transfers')
   @HttpCode(204)
   @ApiExcludeEndpoint()

@@ -50,7 +50,10 @@ export function statusReaderFor(header: string): StatusReader | undefined {
   };
 }
 
-/** Symbols stay, so that a check mark does not count as an empty cell. */
+/**
+ * Lowercases, and strips spaces and punctuation. Other symbols stay, so that a check mark does not count as an empty
+ * cell.
+ */
 function normalized(text: string): string {
   return text
     .normalize('NFKC')

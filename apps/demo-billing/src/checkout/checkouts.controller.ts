@@ -95,14 +95,16 @@ export class CheckoutResultsController {
     return { url: pendingPaymentDto(row).url ?? `/checkouts/${row.id}` };
   }
 
-  /** After an error response, a provider delivers it again. */
+  /** The provider's webhook. If it gets an error response, the provider delivers it again. */
   @Post('webhooks/checkouts')
   @HttpCode(204)
   async notified(@Body() body: { readonly reference: string }): Promise<void> {
     await this.checkouts.settle(textField(body, 'reference'));
   }
 
-  /** If the look-up fails, it returns the stored row. The poller tries again. */
+  /**
+   * Asks the provider for the checkout's state. If that fails, it returns the stored row, and the poller tries again.
+   */
   async #current(id: string): Promise<Checkout> {
     const row = await this.checkouts.settle(id).catch(() => this.checkouts.read(id));
     if (!row) throw new NotFoundException(`There is no checkout ${id}.`);

@@ -45,7 +45,7 @@ export function resultPage(checkout: Checkout, invoiceStatus: InvoiceStatus): st
   return page(reason, `<form method="post" action="${path}/retry"><button>Try again</button></form>`);
 }
 
-/** Money may have moved that is not booked, or the reverse. */
+/** True if an operator must check the payment: money may have moved without being booked, or the reverse. */
 export function isInReview({ problem }: Checkout): boolean {
   return problem === 'conflict' || problem === 'unknown-status';
 }

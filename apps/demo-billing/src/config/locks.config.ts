@@ -13,7 +13,8 @@ export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
   const inDatabase = storesIn(databaseUrl());
   const records = envText('RECORD_STORE');
   return {
-    // 0.6 rejects steps whose records are not in SQL, because a failover or a restart can lose them.
+    // From '0.6' on, `strict` rejects steps whose records are not in SQL, because a failover or a restart can lose
+    // them.
     strict: /^(redis|memory)/.test(records ?? '') ? '0.5' : '0.7',
     store: envText('LOCK_STORE') ?? inDatabase.locks,
     idempotency: {

@@ -45,7 +45,7 @@ export function paymentProblemDto(row: PendingPayment): PaymentProblemDto {
   };
 }
 
-/** The row recognises a retry by this header, so the route needs no `@Idempotent()`. */
+/** The `Idempotency-Key` header. The payment's row recognises a retry by it, so the route needs no `@Idempotent()`. */
 export const RequestId = createParamDecorator((_: unknown, context: ExecutionContext): string => {
   const { headers } = context.switchToHttp().getRequest<{ headers: Record<string, string | undefined> }>();
   const key = headers['idempotency-key'];

@@ -15,7 +15,7 @@ import { GATEWAY_TIMEOUT_MS, type AppOptions } from './app-options.js';
 
 /** A worker that starts while the database is unavailable waits for it. */
 const RECONNECT = { retryAttempts: 20, retryDelay: 500 };
-/** An overloaded machine loses the short leases of a run often, through no fault of the call. */
+/** High, because an overloaded machine often loses the short leases of a run, and each loss counts as an attempt. */
 const MAX_ATTEMPTS = 100;
 const RATE_INTERVAL_MS = 400;
 
@@ -24,7 +24,7 @@ export interface Additions extends Pick<ModuleMetadata, 'controllers' | 'provide
   readonly onEvent?: IdempotencyListener;
 }
 
-/** Call `compile()` on the result. */
+/** Returns the builder of the application's testing module. Call `compile()` on it. */
 export function billingApplication(
   options: AppOptions,
   { onEvent, ...more }: Additions = {},
@@ -68,7 +68,7 @@ function lockSettings(
     defaults: { ttlMs: leaseMs, waitMs },
     idempotency: {
       store: () => recordStore(storage),
-      // If it is in progress elsewhere, the queue redelivers or the client retries.
+      // A duplicate does not wait for a call in progress, because the queue redelivers it or the client retries.
       defaults: { leaseMs, waitMs: 0, maxAttempts: MAX_ATTEMPTS },
       onEvent,
     },

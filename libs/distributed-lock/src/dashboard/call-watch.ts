@@ -25,7 +25,7 @@ export const NO_CALLS: CallsSnapshot = {
   isUnavailable: false,
 };
 export const CALLS_PER_PAGE = 20;
-/** A record that needed no attention is read again after this time, or when another retry has failed. */
+/** A reported record that needed no attention is read again after this time, or sooner if another retry has failed. */
 const RECHECK_MS = 30_000;
 
 /** A record that a process has reported, and that may need an operator. */
@@ -33,7 +33,7 @@ interface Suspect extends ReportedRecord {
   readonly failedRetries: number;
   /** True if a process has reported an unknown outcome for the record, and not only failed retries. */
   readonly hasUnknownOutcome: boolean;
-  /** When a check last found that the record needs no row of its own. */
+  /** When a check last found that the record needs no attention. */
   clearedAtMs?: number | undefined;
 }
 
@@ -112,7 +112,8 @@ export class CallWatch {
     if (nowMs - (suspect.clearedAtMs ?? -Infinity) < RECHECK_MS) return null;
     const call = await (inspector.hasSteps ? inspector.show(suspect) : inspector.showRecord(suspect));
     const state = call?.record?.state;
-    // A crash counts as an attempt, and a busy lock does not. So this record only waits for the client's next retry.
+    // A lapsed record with no counted attempt has failed on a busy lock, not by a crash. It only waits for the client's
+    // retry.
     const hadBusyLock = state === 'lapsed' && call?.record?.attempt === 0 && !suspect.hasUnknownOutcome;
     const isCleared = !call?.record || state === 'done' || state === 'absent' || hadBusyLock;
     suspect.clearedAtMs = isCleared ? nowMs : undefined;

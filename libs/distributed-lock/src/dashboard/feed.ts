@@ -40,7 +40,7 @@ const PROBE_KEY = 'distributed-lock:page';
 @Injectable()
 export class LockFeed {
   readonly #closed = new ReplaySubject<void>(1);
-  /** The last response, and when it arrived. */
+  /** The last snapshot that the store has returned, and when it arrived. */
   #last: { readonly snapshot: ClusterSnapshot & Pick<Snapshot, 'only'>; readonly atMs: number } | undefined;
   #unavailableSinceMs: number | undefined;
   #calls: CallWatch | undefined;
@@ -50,8 +50,8 @@ export class LockFeed {
   readonly #warned = new WarnOnce();
 
   /**
-   * Polling continues for one interval after the last subscriber has left, so that a search or a reload causes no extra
-   * query.
+   * The snapshots, once a second. Polling continues for one interval after the last subscriber has left, so that a
+   * search or a reload causes no extra query.
    */
   readonly snapshots: Observable<Snapshot> = defer(() => {
     this.#last = this.#jobs = undefined;
@@ -87,7 +87,10 @@ export class LockFeed {
     this.#closed.next();
   }
 
-  /** Snapshots do not wait for this read, so that many jobs cannot delay the locks. */
+  /**
+   * Reads the scheduled jobs if that is due. Snapshots do not wait for it, so that many jobs cannot delay the list of
+   * locks.
+   */
   async #readJobs(): Promise<void> {
     const { clock } = this.locks;
     if (clock.monotonicMs() < this.#jobsDueAtMs) return;
@@ -97,7 +100,10 @@ export class LockFeed {
     this.#jobsDueAtMs = clock.monotonicMs() + JOBS_INTERVAL_MS;
   }
 
-  /** The records may be on another server than the locks, so they have a timeout of their own. */
+  /**
+   * Adds the calls that need attention. They have their own timeout, because the records may be on another server than
+   * the locks.
+   */
   async #withCalls(snapshot: Snapshot): Promise<Snapshot> {
     const watch = this.calls;
     if (!watch) return snapshot;

@@ -37,13 +37,16 @@ export interface LockRow {
   readonly ttlMs: number;
   readonly remainingMs: number;
   readonly usualMs?: number;
-  /** Calls that wait for it. */
+  /** How many calls are waiting for the lock. */
   readonly waiting: number;
-  /** Calls that timed out on it in the last few minutes. They may be retried. */
+  /** How many calls timed out on the lock in the last few minutes. They may be retried. */
   readonly failed: number;
-  /** The record of the idempotent call that holds it. */
+  /** The record id of the idempotent call that holds the lock. */
   readonly recordId?: string | undefined;
-  /** Retries of that call that failed in the last few minutes. They wait at its record, and never reach the lock. */
+  /**
+   * How many retries of the idempotent call that holds the lock failed in the last few minutes. They wait for its
+   * record, so they are not counted as the lock's waiters.
+   */
   readonly retries: number;
   readonly condition: LockCondition;
 }
@@ -79,7 +82,7 @@ export interface DashboardView
   readonly total: number;
   /** The number of locks that need an operator's attention. */
   readonly troubled: number;
-  /** The most urgent of those locks. */
+  /** The most urgent of the locks that need an operator's attention. */
   readonly worst: LockDetails | null;
   /** The most urgent lock that calls wait for or have timed out on. Null if there is none. */
   readonly contended: LockDetails | null;
@@ -211,7 +214,10 @@ export function viewOf(
   };
 }
 
-/** Also matches the bare and the decoded key: a log line omits the tenant, and an operator types ids unencoded. */
+/**
+ * Finds a row by its id. It also matches the bare and the decoded key: a log line omits the tenant, and an operator
+ * types ids unencoded.
+ */
 function rowNamed(name: string, rows: readonly LockRow[]): LockRow | undefined {
   if (name === '') return undefined;
   return (

@@ -4,10 +4,16 @@ import { withinTime, type Clock } from '../core/index.js';
 import type { JobStatus, ScheduledJobs } from '../nest/index.js';
 import type { LockState } from './signals.js';
 
-/** It is short, because the other metrics wait for it. A later response is used for the next collection. */
+/**
+ * How long a scrape waits for the job list. Short, because the other metrics wait too. A later response serves the next
+ * scrape.
+ */
 const TIMEOUT_MS = 1_000;
 
-/** If the read fails, the gauge keeps its values, so that an outage does not end an alert. */
+/**
+ * Returns the function that lists the jobs for the gauge. If a read fails, it returns the last list, so that an outage
+ * does not end an alert.
+ */
 export function jobStatesOf(jobs: ScheduledJobs, clock: Clock): LockState['jobs'] {
   let reading: Promise<readonly JobStatus[]> | undefined;
   let last: readonly JobStatus[] = [];

@@ -43,7 +43,7 @@ interface Series {
   readonly add: Add;
 }
 
-/** If the backend throws, the first error is logged, and locks are not affected. */
+/** Records the metrics. If the backend throws, the first error is logged, and locks are not affected. */
 export class SignalRecorder {
   readonly #recordings = new Map<string, Recording[]>();
   readonly #stops: (() => void)[] = [];
@@ -54,7 +54,7 @@ export class SignalRecorder {
   constructor(
     private readonly backend: MetricsBackend,
     state: () => LockState,
-    /** Their series start at 0 on boot, so that a dashboard does not show "no data". */
+    /** The locks of `@Locked` methods. Their series start at 0 on boot, so that a dashboard does not show "no data". */
     private readonly known: readonly KnownLock[],
     hasTenants = false,
   ) {

@@ -24,9 +24,9 @@ type EventsByType = { readonly [T in ApplicationEvent['type']]: Extract<Applicat
  */
 export interface LockState extends LockOverview {
   readonly roles: readonly LeaderStatus[];
-  /** Asks the idempotency store. Empty if the application has no steps. */
+  /** Reads the overdue calls from the idempotency store. Empty if the application has no steps. */
   readonly overdueCalls: () => Promise<readonly (OverdueCalls & { readonly store: string })[]>;
-  /** Asks the lock store. */
+  /** Reads the scheduled jobs and their recent ticks from the lock store. */
   readonly jobs: () => Promise<readonly JobStatus[]>;
 }
 

@@ -25,7 +25,9 @@ interface Attempt {
   readonly reject: (error: unknown) => void;
 }
 
-/** An idle tick is held at least this long, because the delay of a retry may be longer than the job's `maxHoldMs`. */
+/**
+ * The shortest time for which a tick is held while waiting for a retry, whose delay may exceed the job's `maxHoldMs`.
+ */
 const MIN_IDLE_LIMIT_MS = 3_600_000;
 
 /**
@@ -37,7 +39,7 @@ export class WrappedRun {
   readonly #ticks = new Map<string, TickAttempts>();
   #hasSettled = false;
 
-  /** @param maxHoldMs the option of the job */
+  /** @param maxHoldMs the job's option of that name */
   constructor(
     private readonly clock: Clock,
     private readonly maxHoldMs = 0,
@@ -48,7 +50,10 @@ export class WrappedRun {
     return this.#hasSettled;
   }
 
-  /** Runs the outer call. Rethrows its error, unless that is an interruption, which has its own warning. */
+  /**
+   * Runs the method with all its decorators. Rethrows its error, unless that is an interruption of the tick, which is
+   * logged separately.
+   */
   async outerCall(call: () => unknown): Promise<void> {
     let failure: Failure | undefined;
     try {
@@ -71,7 +76,8 @@ export class WrappedRun {
   attempt(tickId: string, runTick: RunTick, args: readonly unknown[], proceed: Proceed): Promise<unknown> {
     let tick = this.#ticks.get(tickId);
     if (!tick) {
-      // The call has moved on. Holding an idle tick while it waits for the next could deadlock two replicas.
+      // The decorators have gone on to another tick, so release the idle ones. Holding one while waiting for the next
+      // could deadlock two replicas.
       for (const earlier of this.#ticks.values()) if (earlier.isIdle) earlier.close();
       const maxIdleMs = Math.max(this.maxHoldMs, MIN_IDLE_LIMIT_MS);
       tick = new TickAttempts(this.clock, runTick, maxIdleMs, () => this.#hasSeveralOpenTicks());
@@ -97,7 +103,7 @@ export class WrappedRun {
 
 /** The attempts of one tick on this replica. They run one after another, and only while it holds the tick. */
 class TickAttempts {
-  /** Resolves when the tick has ended, with a failure if no attempt has reported it. */
+  /** Resolves when the tick has ended. The value is the tick's failure, unless an attempt has already thrown that. */
   readonly ended: Promise<Failure | undefined>;
   readonly #waiting: Attempt[] = [];
   readonly #interruptions = new Set<unknown>();
@@ -138,13 +144,14 @@ class TickAttempts {
 
   async add(args: readonly unknown[], proceed: Proceed): Promise<unknown> {
     if (this.#state === 'ended') {
-      // A late retry must not look like a success.
+      // A retry that comes after the tick has ended gets its failure, so that it does not look like a success.
       if (this.#failure) throw this.#failure.error;
       return undefined;
     }
     // The attempt keeps the async context that its decorators have set, such as a transaction.
     const start = AsyncResource.bind<Start, undefined>((held, check) => held.enter(() => proceed(check)));
-    // A timeout may expire several times while a standby waits. If that takes over, it runs only the newest attempt.
+    // A timeout decorator may retry several times while this replica waits for the tick. If the replica then gets the
+    // tick, only the newest attempt runs.
     const earlier = this.#state === 'standby' && this.#waiting.find((one) => areSame(one.args, args));
     if (earlier) {
       earlier.start = start;
@@ -172,13 +179,15 @@ class TickAttempts {
   async #runAll(held: HeldTick): Promise<void> {
     for (let attempt = this.#waiting.shift(); attempt; attempt = await this.#next(held))
       await this.#run(attempt, held);
-    // After an attempt has started, the tick must not be released as if none had.
+    // The outcome must not be `not-started` once an attempt has begun, or the tick would be released for another
+    // replica.
     if (this.#failure) throw errorOfStartedWork(this.#failure.error);
   }
 
   async #run(attempt: Attempt, held: HeldTick): Promise<void> {
     const isRetry = this.#state === 'idle';
-    // A retry may wait for the job's lock, and another replica may take the tick meanwhile. So it checks twice.
+    // Another replica may take the tick while a retry waits for the job's lock. So the retry checks before and after
+    // that wait.
     const check = isRetry ? (): void => held.assertHeld() : undefined;
     this.#state = 'running';
     try {
@@ -194,7 +203,8 @@ class TickAttempts {
       }
       const isInterrupted = held.isInterruptedBy(error);
       if (isInterrupted) this.#interruptions.add(error);
-      // An interrupted retry does not undo an earlier success, and one that did not start changes nothing.
+      // An interrupted retry does not turn an earlier success into a failure. A retry that did not start leaves the
+      // result as it is.
       if (isInterrupted ? !isRetry || this.#failure : !didNotRun(error)) this.#failure = { error };
       attempt.reject(error);
     }
@@ -204,7 +214,8 @@ class TickAttempts {
   /** Waits for another attempt. Returns undefined if the tick is to end. */
   async #next(held: HeldTick): Promise<Attempt | undefined> {
     if (this.#waiting.length === 0 && !this.#isClosed) {
-      // The outer call may be waiting for a tick of a replica that waits for this one. So that wait is short.
+      // With other open ticks, wait only briefly: the outer call may be waiting for a tick whose replica waits for this
+      // one.
       const timeoutMs = !this.hasSiblings() ? this.maxIdleMs : this.#failure ? held.ttlMs : 0;
       this.#wake = new AbortController();
       if (timeoutMs > 0)

@@ -18,7 +18,10 @@ import { isLocked } from '../locked/locked-call.js';
 import { chainOf, isStaticOwner } from '../methods/method-source.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 
-/** It is metadata, so that another copy of the package finds it too. */
+/**
+ * Marks a method for which a `Job` was created. It is reflect metadata, so that another copy of the package finds it
+ * too.
+ */
 const HAS_JOB = Symbol.for('nestjs-distributed-lock/has-job');
 
 export function markArmed(instance: object, name: string | symbol): void {

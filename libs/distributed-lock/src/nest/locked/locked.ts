@@ -91,7 +91,7 @@ const RUN = {
 } as const satisfies Record<LockedMethod['kind'], (call: LockedCall) => unknown>;
 
 /**
- * A method may have several locks. Then `@CurrentLease()` is the lease of the innermost one.
+ * Adapts a `@Locked` to others below it on the same method: only the innermost one fills `@CurrentLease()`.
  *
  * @throws {LockConfigInvalidError} two locks have the same key, so the inner one would wait for the outer one
  */

@@ -34,7 +34,7 @@ const DAY_MS = 86_400_000;
 const SEED = 45;
 const RANDOM_WRITES = 300;
 
-/** One connection's view of one space. */
+/** The journal commands of one store connection, bound to one space (the hashed namespace). */
 class Journal {
   constructor(
     readonly store: IdempotencyStore,
