@@ -54,7 +54,7 @@ export type LockedDecorator<K, Busy extends OnBusy> = <M extends Method>(
  * - a function of the method's parameters that returns the key
  * - a list of templates, or a function that returns a list: `['account:<from>', 'account:<to>']`. The method runs when it has all of them
  *
- * A call without a value for the key is rejected. The default value of a parameter does not count.
+ * A call without a value for the key is rejected. A parameter's default counts only if it is a literal.
  * @param options how long to wait, what to do when the lock stays busy, and so on
  * @throws {LockTimeoutError} from a call: the lock was busy for all of `waitMs`. The method did not run; see `onBusy`
  * @throws {StoreUnavailableError | ShuttingDownError} from a call: no lock can be acquired now. The method did not run
