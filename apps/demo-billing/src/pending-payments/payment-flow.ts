@@ -10,15 +10,18 @@ import type { PaymentProblem, PaymentStatus, PendingPayment } from './pending-pa
 
 /** What the provider says about one try. */
 export interface ProviderReport {
-  /** `UNKNOWN`, like any other unexpected value, books nothing and lists the row. */
+  /** `UNKNOWN`, like any other unexpected value, books nothing, and lists the row for an operator. */
   readonly status: PaymentStatus | 'UNKNOWN';
   readonly providerId?: string | undefined;
   readonly detail?: string | undefined;
-  /** Replaces the flow's value for this try, as for a direct debit. */
+  /** Overrides the flow's `overdueAfterMs` for this try, as for a slow direct debit. */
   readonly overdueAfterMs?: number | undefined;
 }
 
-/** The subject, the request's id, and the columns that the flow's entity adds. */
+/**
+ * What `start()` takes: the id of the invoice or account, the request's id, and the columns that the flow's entity
+ * adds.
+ */
 export type PaymentRequest<Row> = Pick<PendingPayment, 'subjectId' | 'requestId'> &
   Omit<Row, keyof PendingPayment>;
 
@@ -28,7 +31,10 @@ const HOUR = 3_600_000;
 const HOSTED_VISIBLE_AFTER_MS = 5_000;
 const STATUSES: unknown[] = ['PENDING', 'SUCCEEDED', 'FAILED', 'NOT_RECEIVED'];
 
-/** Extend it once per entity. Call its methods outside the subject's lock, and outside transactions. */
+/**
+ * The base class of a payment flow. Extend it once per entity. Call its methods outside the lock of the subject (the
+ * invoice or account), and outside transactions.
+ */
 export abstract class PaymentFlow<Row extends PendingPayment> {
   @Inject(DataSource) protected readonly db!: DataSource;
   @Inject(LockService) private readonly locks!: LockService;
@@ -38,19 +44,27 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   readonly lookUpsPerSecond: number = 5;
   /** The wait before the first look-up. Later waits grow with the row's age. */
   protected readonly pollMs: number = 5_000;
-  /** The longest delay until `find()` shows a request. A lost request keeps its reservation for this long. */
+  /**
+   * The longest time until `find()` shows a request that was sent. A lost request keeps its reservation for this long.
+   */
   protected readonly visibleAfterMs: number = HOUR / 6;
   protected readonly overdueAfterMs: number = HOUR;
   /** How long a finished row is still looked up, to notice money that comes back or moves late. */
   protected readonly watchMs: number = 30 * 24 * HOUR;
-  /** Set it if a customer sees `NOT_RECEIVED` and tries again. Such rows are then only logged. Never for jobs. */
+  /**
+   * Set it if a customer sees `NOT_RECEIVED` and tries again. Such rows are then logged, and not listed for an
+   * operator. Never set it for payments that a job starts.
+   */
   protected readonly callerRetries: boolean = false;
 
   #recentRequests = 0;
 
-  /** The key in the entity's `@FencedBy`. */
+  /** Returns the subject's lock key, which must match the entity's `@FencedBy`. */
   protected abstract lockOf(subjectId: string): KeyInput;
-  /** Checks and marks the subject, or throws. It and the next three run in the row's transaction, under the lock. */
+  /**
+   * Checks and reserves the subject, or throws. Like `confirm()`, `release()` and `reverse()`, it runs in the row's
+   * transaction, under the lock.
+   */
   protected abstract reserve(manager: EntityManager, row: Row): Promise<unknown>;
   protected abstract confirm(manager: EntityManager, row: Row): Promise<unknown>;
   /** Undoes `reserve()`. `row.status` says why. */
@@ -63,7 +77,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   protected abstract find(row: Row): Promise<ProviderReport | null>;
   /** Asks the provider to stop a pending payment. */
   protected abort?(row: Row): Promise<unknown>;
-  /** True if `send()` only creates a page, so that no money can move until the row has given out its URL. */
+  /** True if `send()` only creates a checkout page, so that no money can move until the customer has got its URL. */
   protected isHosted?(row: Row): boolean;
 
   /**
@@ -118,7 +132,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   }
 
   /**
-   * Books an operator's decision. `DISMISSED` takes a finished row off the list, and books nothing.
+   * Books an operator's decision. `DISMISSED` removes a finished row from `problems()`, and books nothing.
    *
    * @throws {ConflictException} the provider has reported another result, or the subject does not allow the booking
    */
@@ -160,13 +174,14 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   }
 
   /**
-   * For the poller: returns the ids of up to `limit` due rows, pending ones first. Requests that `start()` has
-   * sent since the last call count against the limit, but leave a fifth of it.
+   * For the poller: returns the ids of up to `limit` due rows, pending ones first. Requests that `start()` has sent
+   * since the last call count against the limit, but at least a fifth of it stays for look-ups.
    */
   async takeDue(limit: number): Promise<string[]> {
     const free = Math.max(Math.ceil(limit / 5), limit - this.#recentRequests);
     this.#recentRequests = 0;
-    // One look-up is left for finished rows, so that a backlog of pending ones hides no returned money.
+    // One look-up is reserved for finished rows, so that a backlog of pending ones cannot hide money that has come
+    // back.
     const ids = await this.#claimDue(true, Math.max(1, free - 1));
     return ids.length < free ? [...ids, ...(await this.#claimDue(false, free - ids.length))] : ids;
   }
@@ -217,7 +232,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     );
   }
 
-  /** A new try takes one `not-received` try with the same data off the list. If it is lost too, it is listed itself. */
+  /** Removes one earlier `not-received` try with the same data from `problems()`, because this new try replaces it. */
   async #unlistRetried(manager: EntityManager, request: PaymentRequest<Row>): Promise<void> {
     const { subjectId } = request;
     const listed = await this.#rows(manager).findBy({ subjectId, problem: 'not-received' });
@@ -250,7 +265,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
         const status = row.providerStatus ?? (isLost ? 'NOT_RECEIVED' : 'PENDING');
         if (status !== 'PENDING') await this.#book(manager, row, status);
       }
-      // A finished row is listed only when a status changes, so a dismissed problem does not return.
+      // A finished row gets a new `problem` only when a status changes, so that a dismissed one does not return.
       const hasChanged = isNewUnknown || before !== `${row.status} ${row.providerStatus}`;
       if (hasChanged || (row.status === 'PENDING' && report !== null)) {
         row.problem = isUnknown ? 'unknown-status' : this.#problemOf(row);
@@ -260,7 +275,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return this.#change(asked, apply, unknownReport);
   }
 
-  /** The waits grow with the row's age. Null ends the look-ups. */
+  /** When to ask the provider next. The waits grow with the row's age. Null ends the look-ups. */
   #nextCheckAtMs({ createdAtMs, finishedAtMs, providerStatus }: Row, askedAtMs: number) {
     const now = this.#now();
     if (finishedAtMs === null) return now + Math.min(this.pollMs + (now - createdAtMs) / 4, HOUR);
@@ -339,7 +354,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
 function storeReport(row: PendingPayment, { status, providerId, detail }: ProviderReport): void {
   if (isFinal(row.providerStatus) && !isFinal(status)) return; // it is older than the stored report
   row.providerId = providerId ?? row.providerId;
-  // A finished row takes no URL, because the customer could pay there without a reservation.
+  // A finished row stores no checkout URL, because the customer could pay there without a reservation.
   if (status !== 'PENDING' || row.status === 'PENDING') {
     row.detail = detail ?? (status === row.providerStatus ? row.detail : null);
   }

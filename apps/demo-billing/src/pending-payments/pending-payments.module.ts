@@ -56,7 +56,7 @@ export class PendingPayments implements OnModuleInit, OnModuleDestroy {
     this.#isStopped = true;
   }
 
-  /** One replica runs each tick. It does not wait for the look-ups, so those that hang delay no others. */
+  /** Starts the due look-ups, on one replica per tick. It does not await them, so one that hangs delays no others. */
   @Cron(`*/${TICK_SECONDS} * * * * *`)
   @Locked('pending payments', { onBusy: 'skip' })
   async poll(): Promise<void> {
