@@ -12,7 +12,7 @@ import {
   type Warning,
 } from '../../core/index.js';
 import { missedPlaceholder } from '../diagnostics/likely-mistakes.js';
-import { changesData, isCronJob, isHttpHandler } from '../framework/nest-internals.js';
+import { changesData, isCronJob, isHttpHandler, scheduleOf } from '../framework/nest-internals.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { filledParametersOf } from '../methods/filled-parameters.js';
 import { readMethodSource } from '../methods/method-source.js';
@@ -134,7 +134,7 @@ function oneLockForAll({ method, filled }: Facts): Warning | undefined {
     permits === undefined &&
     templates.length > 0 &&
     templates.every(({ placeholders }) => placeholders.length === 0);
-  if (!isSame || own <= 0 || isCronJob(method)) return undefined;
+  if (!isSame || own <= 0 || scheduleOf(method) !== undefined) return undefined;
   // A missed placeholder has its own warning, with better advice.
   if (templates.some((template) => missedPlaceholder(template, method))) return undefined;
   return warningOf('ONE_LOCK_FOR_ALL', { method: method.label, key: templates[0]?.text ?? '' });
