@@ -5,15 +5,16 @@ const HISTORY = { ...JOBS, file: 'core/scheduling/tick-history.ts' };
 export const JOB_MISTAKES = [
   {
     name: 'a tick that nobody expected counts as missed',
-    ...HISTORY,
-    instead: 'unproven.length > 0 && (await markers.wasExpected())',
-    write: 'true',
+    ...JOBS,
+    file: 'core/scheduling/tick-markers.ts',
+    instead: 'return this.#has(this.#key, `expected ${this.tick.scheduleId}`);',
+    write: 'return Promise.resolve(true);',
     test: 'after an emptied store',
   },
   {
     name: 'each booting replica catches up another tick',
     ...HISTORY,
-    instead: 'await new TickMarkers(locks, newer).wasMissed()',
+    instead: 'latest.plannedAt < newest.plannedAt',
     write: 'false',
     test: 'only the latest of several ticks',
   },

@@ -1,7 +1,7 @@
 import { Logger, type Provider } from '@nestjs/common';
 import { Cron, Interval, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
 import { Test, type TestingModule } from '@nestjs/testing';
-import { CronJob } from 'cron';
+import { CronJob, CronTime } from 'cron';
 import {
   DistributedLockModule,
   Idempotent,
@@ -89,6 +89,17 @@ function report(options: LockedOptions<'throw' | 'skip'> = {}, time = DAILY, cro
   return Reports;
 }
 
+function dynamicReport(time: string): Provider {
+  return {
+    provide: 'dynamic',
+    inject: [ScheduledJobs, SchedulerRegistry],
+    useFactory(jobs: ScheduledJobs, registry: SchedulerRegistry) {
+      const onTick = jobs.oncePerTick('report', (at) => runs.push(short(at)), CATCH_UP);
+      registry.addCronJob('other name', new CronJob(time, onTick, null, true, 'UTC'));
+    },
+  };
+}
+
 async function lastTick({ jobs }: { jobs: ScheduledJobs }) {
   const tick = (await jobs.list())[0]?.lastTick;
   return tick && `${short(tick.plannedAt)} ${tick.state}`;
@@ -99,9 +110,9 @@ function emptyStore() {
 }
 
 /** Writes the markers that release 0.6 leaves after a run. */
-async function ranOnEarlierRelease(time: string) {
+async function ranOnEarlierRelease(time: string, schedule = DAILY) {
   for (const marker of ['due', 'done']) {
-    const key = `shop:report (${DAILY}) @ ${utc(time).toISOString()} ${marker}`;
+    const key = `shop:report (${schedule}) @ ${utc(time).toISOString()} ${marker}`;
     await store.tryAcquire({ key, ownerId: 'a'.repeat(32), ttlMs: 24 * HOUR }, 1_000);
   }
 }
@@ -142,6 +153,47 @@ describe('catch-up', () => {
     await bootAt('03-01T10:40', job);
     expect(runs).toEqual(['03-01T06:00', '03-01T10:00']);
     expect(log).toEqual([expect.stringMatching(/RUN_MISSED.*T09:00.*2 more.*T07:00/)]);
+  });
+
+  it('only reports a tick if a newer one starts during the boot', async () => {
+    const job = report(CATCH_UP, '0 * * * *');
+    await upAt('03-01T06:00', job);
+    await bootAt('03-01T07:59:59.500', job, 2);
+    expect(runs).toEqual(['03-01T06:00', '03-01T08:00']);
+    expect(log).toEqual([expect.stringMatching(/RUN_MISSED.*T07:00/)]);
+  });
+
+  it.each([
+    ['a method', report(CATCH_UP, '0 * * * *'), 'report'],
+    ['a dynamic job', dynamicReport('0 * * * *'), 'report (job)'],
+  ])('of %s is missed if a newer tick starts while it waits for the lock', async (_, job, key) => {
+    await upAt('03-01T06:00', job);
+    await until('03-01T07:59:40');
+    const busy = await (await replica()).get(LockService).acquire(key);
+    const app = await bootAt('03-01T07:59:50', job, 2);
+    await advance(10_000);
+    await busy.release();
+    await advance(10_000);
+    await bootAt('03-01T08:01', job);
+    expect(runs).toEqual(['03-01T06:00', '03-01T08:00']);
+    expect(missed()).toEqual([expect.stringMatching(/T07:00/)]);
+    await app.jobs.repeat('report', utc('03-01T07:00'));
+    expect(runs).toHaveLength(3);
+  });
+
+  it('does not start after a replica with a faster clock has run the next tick', async () => {
+    const job = report(CATCH_UP, '0 * * * *');
+    await upAt('03-01T06:00', job);
+    await until('03-01T07:59:40');
+    await ranOnEarlierRelease('03-01T08:00', '0 * * * *');
+    await bootAt('03-01T07:59:41', job);
+    expect([runs, missed().length]).toEqual([['03-01T06:00'], 1]);
+  });
+
+  it('says so if one more tick was missed', async () => {
+    await upAt('03-01T06:00', report({}, '0 * * * *'));
+    await bootAt('03-01T08:30', report({}, '0 * * * *'));
+    expect(log).toEqual([expect.stringContaining('1 more was missed, at 2026-03-01T07:00')]);
   });
 
   it('works for a job that is never up at its time', async () => {
@@ -223,14 +275,7 @@ describe('catch-up', () => {
   });
 
   it('works for a dynamic job', async () => {
-    const dynamic = {
-      provide: 'dynamic',
-      inject: [ScheduledJobs, SchedulerRegistry],
-      useFactory(jobs: ScheduledJobs, registry: SchedulerRegistry) {
-        const onTick = jobs.oncePerTick('report', (at) => runs.push(short(at)), CATCH_UP);
-        registry.addCronJob('other name', new CronJob(DAILY, onTick, null, true, 'UTC'));
-      },
-    };
+    const dynamic = dynamicReport(DAILY);
     await upAt('03-01T06:00', dynamic);
     const { jobs } = await bootAt('03-02T07:00', dynamic, 2);
     expect(runs).toEqual(['03-01T06:00', '03-02T06:00']);
@@ -332,8 +377,9 @@ describe('repeat()', () => {
 
   it.each([
     ['nothing', TICK, 'No job is named "nothing". The jobs are: "report"'],
-    ['report', utc('03-01T06:01'), 'has no tick at'],
-    ['report', utc('03-02T06:00'), 'is not recorded'],
+    ['report', utc('03-01T05:59'), 'has no tick at'],
+    ['report', utc('03-02T06:00'), 'is in the future'],
+    ['report', utc('02-28T06:00'), 'is not recorded'],
     ['report', '2026-03-01', 'valid Date'],
   ])('rejects %s at %s', async (name, time, message) => {
     const { jobs } = await failedOn(report());
@@ -388,6 +434,7 @@ describe('repeat()', () => {
     await app.get(SchedulerRegistry).getCronJob('payouts').fireOnTick();
     await advance(100);
     expect([runs, log]).toEqual([['03-01T05:00'], [expect.stringContaining('outside a scheduled run')]]);
+    expect(log[0]).toContain('A direct call of a job is no scheduled run');
   });
 
   it('goes through a retry above @Locked, as catch-up does, even if that swallows the error', async () => {
@@ -415,6 +462,39 @@ describe('repeat()', () => {
     await app.jobs.repeat('report', utc('03-02T06:00'));
     expect([runs.length, await lastTick(app)]).toEqual([7, '03-02T06:00 done']);
   });
+});
+
+describe('a job without history', () => {
+  it.each(['*/15 * * * * *', '* * * * *', '0 * * * *', DAILY])('at %s needs few lookups', async (time) => {
+    const [lookups, reads] = [jest.spyOn(CronTime.prototype, 'getNextDateFrom'), jest.spyOn(store, 'look')];
+    const expectFew = (mostLookups: number, mostReads: number) => {
+      expect(lookups.mock.calls.length).toBeLessThanOrEqual(mostLookups);
+      expect(reads.mock.calls.length).toBeLessThanOrEqual(mostReads);
+      for (const spy of [lookups, reads]) spy.mockClear();
+    };
+    const { jobs } = await bootAt('03-01T07:00:01', report(CATCH_UP, time));
+    expectFew(15, 230);
+    await jobs.list();
+    expectFew(10, 130);
+    await expect(jobs.repeat('report', utc('03-01T06:00'))).rejects.toThrow('not recorded');
+    expectFew(10, 130);
+    await expect(jobs.repeat('report', utc('03-02T06:00'))).rejects.toThrow('future');
+    expectFew(3, 0);
+  });
+});
+
+it('an interval may take its planned time without a warning', async () => {
+  class Poller {
+    @Interval(MINUTE)
+    @Locked('poll')
+    async poll(plannedAt: Date) {
+      runs.push(short(plannedAt));
+    }
+  }
+  const app = await replica(Poller);
+  await advance(MINUTE + 1_000);
+  expect(runs).toEqual(['03-01T00:01']);
+  expect(app.get(Symbol.for('nestjs-distributed-lock/audit')).audit).toMatchObject([{ warnings: [] }]);
 });
 
 describe('list()', () => {

@@ -88,7 +88,7 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
         await post(url, request, 'cross-site'),
         await post(url, { ...request, reason: ' ' }),
         await post(url, { ...request, plannedAt: 'yesterday' }),
-      ]).toEqual([403, 403, 400, 409]);
+      ]).toEqual([403, 403, 400, 400]);
 
       await page.goto(url);
       await shows('h1', /^The last run of report <img src=x> has failed\.$/);

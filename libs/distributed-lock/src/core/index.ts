@@ -166,6 +166,7 @@ export {
   runOncePerTick,
   skipCurrentTick,
   TickQueue,
+  unlessSuperseded,
   type HeldTick,
   type Tick,
 } from './scheduling/ticks.js';

@@ -20,7 +20,7 @@ import {
   warn,
 } from '../core/index.js';
 import { CALL_ACTIONS, type CallAddress, type CallInspector } from '../idempotency/index.js';
-import { DecoratedProviders, idempotencyOf } from '../nest/index.js';
+import { DecoratedProviders, escapingLogger, idempotencyOf } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { CALLS_PER_PAGE } from './call-watch.js';
 import { LockFeed } from './feed.js';
@@ -200,26 +200,41 @@ export class DashboardRoutes {
     if (!this.#mayChange(headers))
       return sendJson(response, 403, { error: 'This page only reads. Nothing ran.' });
     const body = (given ?? {}) as Readonly<Record<string, unknown>>;
-    const [job, plannedAt, reason] = [body['name'], body['plannedAt'], body['reason']].map(textOf);
-    if (!job || !plannedAt || !reason?.trim())
-      return sendJson(response, 400, { error: 'The job, the tick or the reason is missing. Nothing ran.' });
-    warn('RUN_REPEAT_REQUESTED', { job, plannedAt, reason: reason.trim() });
-    const repeated = this.feed.scheduledJobs.repeat(job, new Date(plannedAt));
-    const [status, result] = await new Promise<[number, object]>((resolve) => {
-      const timer = this.locks.clock.schedule(REPEAT_RESPONSE_MS, () => resolve([202, { state: 'running' }]));
-      void repeated
-        .then(
-          () => resolve([200, { state: 'done' }]),
-          (error: unknown) =>
-            resolve(
-              isLockError(error) && didNotRun(error)
-                ? [409, { error: error.message }]
-                : [500, { error: `${job} has failed: ${String(error)}` }],
-            ),
-        )
-        .finally(() => timer.cancel());
+    const [job, time = '', reason] = [body['name'], body['plannedAt'], body['reason']].map(textOf);
+    const plannedAt = new Date(time);
+    const reject = (error: string): void => sendJson(response, 400, { error: `${error} Nothing ran.` });
+    if (!job) return reject("The field name must be the job's name.");
+    if (Number.isNaN(plannedAt.getTime()))
+      return reject('The field plannedAt must be a string such as 2026-03-01T06:00:00Z.');
+    if (!reason?.trim()) return reject('The field reason must be a non-empty string.');
+    sendJson(response, ...(await this.#startRepeat(job, plannedAt, reason.trim())));
+  }
+
+  /** Resolves with the status and body of the response. 202 means that the tick was checked under its lock, and is held. */
+  #startRepeat(job: string, plannedAt: Date, reason: string): Promise<[number, object]> {
+    const time = plannedAt.toISOString();
+    let timer: { cancel(): void } | undefined;
+    let hasResponded = false;
+    return new Promise((resolve) => {
+      const onAccepted = (): void => {
+        if (timer) return;
+        warn('RUN_REPEAT_REQUESTED', { job, plannedAt: time, reason });
+        timer = this.locks.clock.schedule(REPEAT_RESPONSE_MS, () => {
+          hasResponded = true;
+          resolve([202, { state: 'running' }]);
+        });
+      };
+      const onError = (error: unknown): void => {
+        if (hasResponded)
+          escapingLogger.error(`The repeat of "${job}" planned for ${time} has failed: ${String(error)}`);
+        else if (isLockError(error) && didNotRun(error)) resolve([409, { error: error.message }]);
+        else resolve([500, { error: `${job} has failed: ${String(error)}` }]);
+      };
+      void this.feed.scheduledJobs
+        .repeatObserved(job, plannedAt, onAccepted)
+        .then(() => resolve([200, { state: 'done' }]), onError)
+        .finally(() => timer?.cancel());
     });
-    sendJson(response, status, result);
   }
 
   #mayChange(headers: HttpRequest['headers']): boolean {

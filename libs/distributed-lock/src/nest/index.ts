@@ -1,4 +1,5 @@
 export { AUDIT, type LockAudit } from './diagnostics/audit.js';
+export { escapingLogger } from './framework/loggers.js';
 export { DecoratedProviders, type KnownLock } from './boot/providers.js';
 export type { JobStatus } from './boot/job-list.js';
 export { ScheduledJobs, type ScheduledJobOptions } from './boot/scheduled-jobs.js';

@@ -28,13 +28,11 @@ const MAX_SEARCHED = 200;
 async function findUnstartedTicks<T extends Tick>(locks: LockService, past: PastTicks<T>): Promise<T[]> {
   const proven: T[] = [];
   const unproven: T[] = [];
-  let [searched, passed] = [0, 0];
-  for (const tick of past()) {
-    const markers = new TickMarkers(locks, tick);
-    // Only the ticks of a cron expression are marked as expected.
-    if (!tick.scheduleId || (searched += 1) > MAX_SEARCHED || markers.ageMs > markers.historyMs) break;
+  let passed = 0;
+  for (const [tick, markers] of searchable(locks, past)) {
     if (passed < MAX_PASSED && markers.areRetained) {
       if (await markers.wasStarted()) passed += 1;
+      else if (unproven.length === 0 && !(await wasAnyExpected(locks, past, tick))) break;
       else if (markers.areRetained) unproven.push(tick);
     } else if (unproven.length === 0) break;
     if (unproven.length > 0 && (await markers.wasExpected())) proven.push(...unproven.splice(0));
@@ -42,8 +40,25 @@ async function findUnstartedTicks<T extends Tick>(locks: LockService, past: Past
   return proven;
 }
 
+/** Whether `latest` or an earlier tick is marked as expected. If none is, their other markers need not be read. */
+async function wasAnyExpected(locks: LockService, past: PastTicks, latest: Tick): Promise<boolean> {
+  for (const [tick, markers] of searchable(locks, past))
+    if (tick.plannedAt <= latest.plannedAt && (await markers.wasExpected())) return true;
+  return false;
+}
+
+/** The past ticks that may still be marked as expected. Only those of a cron expression ever are. */
+function* searchable<T extends Tick>(locks: LockService, past: PastTicks<T>): Iterable<[T, TickMarkers]> {
+  let searched = 0;
+  for (const tick of past()) {
+    const markers = new TickMarkers(locks, tick);
+    if (!tick.scheduleId || (searched += 1) > MAX_SEARCHED || markers.ageMs > markers.historyMs) return;
+    yield [tick, markers];
+  }
+}
+
 /**
- * Marks the latest tick for which no replica was up as due, if it is at most `catchUpMs` old. The caller recovers it like
+ * Marks the job's latest tick as due, if no replica was up for it and it is at most `catchUpMs` old. The caller recovers it like
  * any unfinished tick.
  *
  * @param next the job's next tick, which is marked as expected
@@ -55,12 +70,8 @@ export async function claimCatchUp<T extends Tick>(
   next: Tick | undefined,
 ): Promise<T | undefined> {
   const [latest] = await findUnstartedTicks(locks, past);
-  if (!latest) return undefined;
-  for (const newer of past()) {
-    if (newer.plannedAt <= latest.plannedAt) break;
-    // Another replica has already handled a later missed tick. Several missed ticks get only one catch-up run.
-    if (await new TickMarkers(locks, newer).wasMissed()) return undefined;
-  }
+  const [newest] = past();
+  if (!latest || !newest || latest.plannedAt < newest.plannedAt) return undefined;
   const markers = new TickMarkers(locks, { ...latest, next });
   if (markers.ageMs > catchUpMs || !markers.mayStartLate) return undefined;
   await markers.markCaughtUp();

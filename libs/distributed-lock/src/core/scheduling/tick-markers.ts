@@ -29,6 +29,8 @@ export interface Tick extends LockLocation {
   readonly scheduleId?: string | undefined;
   /** The next tick of a cron job. It is marked as expected when the current tick is marked as due. */
   readonly next?: Tick | undefined;
+  /** For a recovery: lists the job's later ticks, up to the next planned one. A catch-up is dropped if one of them has started. */
+  readonly newer?: (() => Iterable<Tick>) | undefined;
   readonly ttlMs?: number | undefined;
   /**
    * Why the tick runs. `timer`: its schedule fired; it is marked as due, so that a replica that starts later can run
@@ -152,9 +154,8 @@ export class TickMarkers {
     return (await this.isDue()) || (await this.state()) !== 'open';
   }
 
-  /** Whether the tick was found to be missed, even if it has run since. */
-  async wasMissed(): Promise<boolean> {
-    return (await this.#has(this.#key, 'caught up')) || this.#has(this.#key, 'missed');
+  isCatchUp(): Promise<boolean> {
+    return this.#has(this.#key, 'caught up');
   }
 
   /** Records that no replica was up for this tick. Returns false if that was already recorded. */
@@ -164,10 +165,10 @@ export class TickMarkers {
 
   /**
    * Marks the tick as missed because this replica could not run it. Another replica still may, so this marker expires
-   * sooner than a `done` marker would.
+   * sooner than a `done` marker would. Returns false if it was already marked.
    */
-  async markAbandoned(): Promise<void> {
-    await this.#set(this.#key, 'missed', this.retentionMs * LATE_SHARE);
+  markAbandoned(): Promise<boolean> {
+    return this.#set(this.#key, 'missed', this.retentionMs * LATE_SHARE);
   }
 
   /**

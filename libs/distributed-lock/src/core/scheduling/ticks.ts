@@ -45,6 +45,8 @@ const MAX_TURN_MS = 3_600_000;
 export const MAX_PASSED = 10;
 
 const skippedTicks = new WeakSet<object>();
+/** For each catch-up that has not started yet, the check whether a newer tick has. */
+const catchUpChecks = new WeakMap<object, () => Promise<boolean>>();
 
 /**
  * Runs `work` once for the tick, across all replicas. Resolves when the tick is done, missed, or left to other replicas.
@@ -91,6 +93,22 @@ export function requireRepeatable({ name, plannedAt }: Tick, state: TickState): 
 export function skipCurrentTick(): void {
   const tick = currentExecution()?.scheduledRun;
   if (tick) skippedTicks.add(tick);
+}
+
+/**
+ * Runs `work`, unless the current run is a catch-up and a newer tick has started. Call it while `lease`, the job's own
+ * lock, is held, so that no newer tick can run between the check and the work.
+ */
+export function unlessSuperseded<T>(lease: Lease, work: () => T, instead: () => T): T | Promise<T> {
+  const tick = currentExecution()?.scheduledRun;
+  const check = tick && catchUpChecks.get(tick);
+  if (!check) return work();
+  return check().then((isSuperseded) => {
+    if (isSuperseded) return instead();
+    lease.assertHeld();
+    catchUpChecks.delete(tick);
+    return work();
+  });
 }
 
 /** Runs the ticks of one job in order. Otherwise all late ticks would poll the store at once, which delays renewals. */
@@ -144,6 +162,7 @@ class TickRun {
   readonly #closing: AbortSignal;
   readonly #retryUntilMs: number;
   #isUncountedRecovery: boolean;
+  #isSuperseded = false;
 
   constructor(
     private readonly locks: LockService,
@@ -209,6 +228,10 @@ class TickRun {
     if (state === 'done-as-renamed')
       reportTick(locks, tick, { type: 'tick-shared', plannedAt: tick.plannedAt });
     if (state !== 'open' || this.#closing.aborted) return false;
+    if (tick.newer && (await this.#retryCommand(leases, () => this.#markers.isCatchUp()))) {
+      if (await this.#dropIfSuperseded(leases)) return false;
+      catchUpChecks.set(tick, () => this.#dropIfSuperseded(leases));
+    }
     if (!this.#isUncountedRecovery) return true;
     // If `due` has vanished since it was found, the store has lost its data, and perhaps `done` with it.
     if (!(await this.#retryCommand(leases, () => this.#markers.isDue()))) return false;
@@ -216,6 +239,20 @@ class TickRun {
     this.#isUncountedRecovery = false;
     if (!mayRun) await abandon(locks, tick, 'recovery-limit');
     return mayRun;
+  }
+
+  /** Reports this catch-up as missed if a newer tick has started, because its older result could overwrite the newer one. */
+  async #dropIfSuperseded(leases: readonly Lease[]): Promise<boolean> {
+    const { locks, tick } = this;
+    if (this.#isSuperseded) return true;
+    for (const newer of tick.newer?.() ?? []) {
+      if (!(await this.#retryCommand(leases, () => new TickMarkers(locks, newer).wasStarted()))) continue;
+      this.#isSuperseded = true;
+      const isFirst = await this.#markers.markAbandoned().catch(() => true);
+      if (isFirst) reportMissed(locks, tick, 'no-replica');
+      break;
+    }
+    return this.#isSuperseded;
   }
 
   async #execute(leases: readonly Lease[]): Promise<Failure | undefined> {
@@ -232,6 +269,7 @@ class TickRun {
       isInterruptedBy: (error) => isShutDownBy(error) || leases.some(({ state }) => !isLive(state)),
     };
     const failure = await failureOf(execution.run(() => this.work(held)));
+    if (this.#isSuperseded) return undefined;
     if (failure && !isShutDownBy(failure.error) && didNotRun(failure.error)) return failure;
     const isSkipped = !failure && skippedTicks.has(tick);
     const isRepeat = tick.origin === 'repeat';

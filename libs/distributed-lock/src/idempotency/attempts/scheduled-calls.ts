@@ -39,8 +39,9 @@ export function keyedByTick(
   const tick = recoveredKey?.split('@').at(-1) ?? run?.plannedAt.toISOString();
   if (tick === undefined) {
     throw new IdempotencyKeyInvalidError(
-      `${operation ?? `"${key}"`} has perTick, and was called outside a scheduled run. The work did not start. Put @Locked on the ` +
-        '@Cron or @Interval method that calls it. If other code calls it too, remove perTick, and put the period into the key.',
+      `${operation ?? `"${key}"`} has perTick, and was called outside a scheduled run. The work did not start. A direct call ` +
+        'of a job is no scheduled run, and neither is a @Cron or @Interval method without @Locked. To allow direct calls, remove ' +
+        'perTick, and put the period into the key.',
     );
   }
   return {

@@ -69,7 +69,7 @@ export class JobList {
     return statuses;
   }
 
-  async repeat(name: string, plannedAt: Date): Promise<void> {
+  async repeat(name: string, plannedAt: Date, onAccepted?: () => void): Promise<void> {
     const plannedMs =
       typeof (plannedAt as Date | undefined)?.getTime === 'function' ? plannedAt.getTime() : NaN;
     if (Number.isNaN(plannedMs))
@@ -79,9 +79,13 @@ export class JobList {
     const named = exact.length > 0 ? exact : all.filter(({ job }) => job.definition.names().includes(name));
     if (named.length === 0)
       throw new LockConfigInvalidError(`No job is named "${name}". The jobs are: ${namesOf(all)}.`);
-    const matches = named.filter(
-      (one) => firstRunAfter(one, plannedMs - 1).plannedAt.getTime() === plannedMs,
-    );
+    if (plannedMs > systemClock.wallMs())
+      throw new LockConfigInvalidError(
+        `${plannedAt.toISOString()} is in the future. Only a failed or missed tick of "${name}" can be repeated, so nothing ran.`,
+      );
+    const matches = named
+      .map((one) => ({ ...one, planned: firstRunAfter(one, plannedMs - 1) }))
+      .filter(({ planned }) => planned.plannedAt.getTime() === plannedMs);
     const [match] = matches;
     if (!match)
       throw new LockConfigInvalidError(
@@ -91,7 +95,7 @@ export class JobList {
       throw new LockConfigInvalidError(
         `Several jobs are named "${name}": ${namesOf(matches)}. Use a name that only one has.`,
       );
-    await match.job.repeat(firstRunAfter(match, plannedMs - 1), match.cronTime);
+    await match.job.repeat(match.planned, match.cronTime, onAccepted);
   }
 
   /** Each job gets the first of its names that no other job has. Stopped jobs count, because other replicas may run them. */

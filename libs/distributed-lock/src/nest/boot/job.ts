@@ -100,7 +100,7 @@ export class Job {
     const { locks } = this;
     const { catchUpMs } = this.definition;
     const past = this.#pastTicks(cronTime);
-    const run = (planned: PlannedRun): Promise<void> => this.#run(planned, TIMER_ARGS, 'recovery');
+    const run = (planned: PlannedRun): Promise<void> => this.#run(planned, TIMER_ARGS, 'recovery', cronTime);
     const catchUp = async (): Promise<void> => {
       const tick =
         catchUpMs === undefined
@@ -117,17 +117,26 @@ export class Job {
     return readRecentTicks(this.locks, this.#pastTicks(cronTime));
   }
 
-  /** Runs a failed or missed tick through the same decorators as a timer does. Rejects unless it succeeds. */
-  async repeat(planned: PlannedRun, cronTime: CronTime | undefined): Promise<void> {
+  /**
+   * Runs a failed or missed tick through the same decorators as a timer does. Rejects unless it succeeds.
+   *
+   * @param onAccepted called once the tick has been checked under its lock
+   */
+  async repeat(planned: PlannedRun, cronTime: CronTime | undefined, onAccepted?: () => void): Promise<void> {
     const { locks } = this;
-    await recordMissedTicks(locks, this.#pastTicks(cronTime));
-    // The check that counts is made under the tick's lock. This one keeps a rejection from retries and monitors.
     const tick = this.#tickOf(planned, TIMER_ARGS);
-    requireRepeatable(tick, await new TickMarkers(locks, tick).currentState());
+    const markers = new TickMarkers(locks, tick);
+    if ((await markers.currentState()) === 'unknown')
+      await recordMissedTicks(locks, this.#pastTicks(cronTime));
+    // The tick is checked again under its lock. This early check hides a rejection from retry and monitor decorators.
+    requireRepeatable(tick, await markers.currentState());
     // The result is taken from the tick, because the scheduler and other decorators may swallow the error.
     const runs: Promise<void>[] = [];
     await this.#compete(planned, TIMER_ARGS, { origin: 'repeat' }, (one, work) => {
-      const run = repeatTick(locks, one, work);
+      const run = repeatTick(locks, one, (held) => {
+        onAccepted?.();
+        return work(held);
+      });
       runs.push(run);
       return run;
     });
@@ -143,12 +152,34 @@ export class Job {
     const { everyMs = 0 } = this.definition;
     const scheduleId = cronTime && !cronTime.realDate ? scheduleIdOf(cronTime) : undefined;
     const tickOf = (planned: PlannedRun): PlannedTick => ({ ...this.#tickOf(planned, []), scheduleId });
-    return function* () {
-      if (!cronTime) for (const slot of pastSlots(everyMs, nowMs)) yield tickOf(slot);
-      else if (!cronTime.realDate) for (const run of pastRuns(cronTime, nowMs)) yield tickOf(run);
-      else if (currentRun(cronTime, nowMs).plannedAt.getTime() <= nowMs)
-        yield tickOf(currentRun(cronTime, nowMs));
+    const runsOf = function* (): Iterable<PlannedRun> {
+      if (!cronTime) yield* pastSlots(everyMs, nowMs);
+      else if (!cronTime.realDate) yield* pastRuns(cronTime, nowMs);
+      else if (currentRun(cronTime, nowMs).plannedAt.getTime() <= nowMs) yield currentRun(cronTime, nowMs);
     };
+    // Several searches read the same ticks, and each is computed only once.
+    const runs = runsOf()[Symbol.iterator]();
+    const known: PlannedRun[] = [];
+    return function* () {
+      for (let index = 0; ; index += 1) {
+        if (index === known.length) {
+          const next = runs.next();
+          if (next.done) return;
+          known.push(next.value);
+        }
+        yield tickOf(known[index] as PlannedRun);
+      }
+    };
+  }
+
+  /** Includes the next tick, which a replica with a faster clock may have started. */
+  *#ticksAfter(plannedAt: Date, cronTime: CronTime): Iterable<Tick> {
+    const next = this.#nextTick(cronTime, []);
+    if (next) yield next;
+    for (const tick of this.#pastTicks(cronTime)()) {
+      if (tick.plannedAt <= plannedAt) return;
+      yield tick;
+    }
   }
 
   #nextTick(cronTime: CronTime, args: Args): Tick | undefined {
@@ -197,7 +228,8 @@ export class Job {
       const tick = {
         ...this.#tickOf(planned, given),
         origin,
-        next: cronTime && this.#nextTick(cronTime, given),
+        next: cronTime && origin === 'timer' ? this.#nextTick(cronTime, given) : undefined,
+        newer: cronTime && origin === 'recovery' ? () => this.#ticksAfter(plannedAt, cronTime) : undefined,
       };
       return {
         id: this.locks.qualify(`${tick.name} @ ${plannedAt.toISOString()}`, tick.tenant),

@@ -1,5 +1,6 @@
 import { CronTime } from 'cron';
 
+import type { PlannedRun } from '../methods/scheduled-call.js';
 import { currentRun, pastRuns } from './planned-runs.js';
 
 const MINUTE = 60_000;
@@ -22,6 +23,28 @@ describe('the planned time', () => {
     const lookups = jest.spyOn(time, 'getNextDateFrom');
     expect(currentRun(time, Date.now()).plannedAt).toEqual(new Date(planned));
     expect(lookups.mock.calls.length).toBeLessThanOrEqual(most);
+  });
+
+  it.each([
+    ['*/20 0-58 * * * *', 'UTC', '2026-03-02T00:10:07Z'],
+    ['0 0-22 * * *', 'Asia/Kathmandu', '2026-03-02T09:00:00Z'],
+    ['15,45 9-17 * * 0-5', 'America/New_York', '2026-03-09T20:00:00Z'],
+    ['0 6,18 1-30 * *', 'Europe/Berlin', '2026-04-03T09:00:00Z'],
+    ['30 2 * * *', 'Europe/Berlin', '2026-04-03T09:00:00Z'],
+    ['30 2 * * *', 'Europe/Berlin', '2026-10-30T09:00:00Z'],
+    ['0 * * * *', 'Europe/Berlin', '2026-03-30T00:00:00Z'],
+    ['0 0 * 1-11 *', 'UTC', '2026-01-05T00:00:00Z'],
+  ])('of earlier runs of %s in %s before %s is what cron finds', (source, zone, now) => {
+    const time = new CronTime(source, zone);
+    const runs: PlannedRun[] = [];
+    for (const run of pastRuns(time, Date.parse(now))) if (runs.unshift(run) === 40) break;
+    let date = runs[0]!.plannedAt;
+    for (const run of runs) {
+      const next = time.getNextDateFrom(date, zone).toJSDate();
+      expect(run).toEqual({ plannedAt: date, everyMs: next.getTime() - date.getTime() });
+      date = next;
+    }
+    expect(date).toEqual(time.getNextDateFrom(new Date(now), zone).toJSDate());
   });
 
   it('of earlier runs is found before a long gap', () => {

@@ -15,6 +15,11 @@ export interface CronTime {
   getNextDateFrom(start: object): CronDate;
 }
 
+/** The parsed fields of a `CronTime`, each with its allowed values as keys. They are private in `cron`, so they may be absent. */
+type CronFields = Partial<
+  Record<'second' | 'minute' | 'hour' | 'dayOfMonth' | 'month' | 'dayOfWeek', object>
+>;
+
 /** A luxon date in the time zone of the job. */
 interface CronDate {
   readonly offset: number;
@@ -28,6 +33,7 @@ const SECOND_MS = 1_000;
 const MINUTE_MS = 60_000;
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
+const OFFSET_SAMPLE_MS = 6 * HOUR_MS;
 /** More than the longest gap of a schedule, that between two leap days. */
 const MAX_GAP_MS = 20 * 365 * DAY_MS;
 
@@ -56,21 +62,64 @@ export function* pastRuns(cronTime: CronTime, nowMs: number): Iterable<PlannedRu
   if (cronTime.realDate) return;
   const next = cronTime.sendAt();
   const after = (ms: number): number => cronTime.getNextDateFrom(at(next, ms)).toMillis();
+  const runBefore = runBeforeByFields(cronTime as CronFields, next);
   let followingMs = after(nowMs);
-  let everyMs = after(followingMs) - followingMs;
   for (;;) {
-    // Most schedules are regular, and checking a guess is cheaper than searching.
-    const guessMs = followingMs - everyMs;
-    const isRegular = everyMs > 0 && after(guessMs - SECOND_MS) === guessMs && after(guessMs) === followingMs;
-    const foundMs = isRegular
-      ? guessMs
-      : lastDateMs(cronTime, at(next, Math.min(nowMs, followingMs - 1)), MAX_GAP_MS);
-    if (foundMs === -Infinity) return;
-    const plannedMs = withoutRepeatedHour(cronTime, at(next, foundMs));
-    everyMs = (isRegular && plannedMs === guessMs ? followingMs : after(plannedMs)) - plannedMs;
-    if (plannedMs <= nowMs) yield { plannedAt: new Date(plannedMs), everyMs };
+    let plannedMs = runBefore(followingMs);
+    let nextMs = followingMs;
+    if (plannedMs === undefined) {
+      const foundMs = lastDateMs(cronTime, at(next, Math.min(nowMs, followingMs - 1)), MAX_GAP_MS);
+      if (foundMs === -Infinity) return;
+      plannedMs = withoutRepeatedHour(cronTime, at(next, foundMs));
+      nextMs = after(plannedMs);
+    }
+    if (plannedMs <= nowMs) yield { plannedAt: new Date(plannedMs), everyMs: nextMs - plannedMs };
     followingMs = plannedMs;
   }
+}
+
+/**
+ * Returns a function that computes the run before a given run from the fields of the expression, because each search of
+ * `cron` takes milliseconds. The function returns undefined near a clock change, and if it would have to know the calendar.
+ *
+ * @param zoned any date in the time zone of the job
+ */
+function runBeforeByFields(fields: CronFields, zoned: CronDate): (runMs: number) => number | undefined {
+  const valuesOf = (field = {}): number[] =>
+    Object.keys(field)
+      .map(Number)
+      .sort((a, b) => b - a);
+  const [hours, minutes, seconds] = [valuesOf(fields.hour), valuesOf(fields.minute), valuesOf(fields.second)];
+  const runsEveryDay =
+    valuesOf(fields.dayOfMonth).length === 31 &&
+    valuesOf(fields.month).length === 12 &&
+    valuesOf(fields.dayOfWeek).length === 7;
+  const timeOfDayBefore = (limitMs: number): number | undefined => {
+    for (const hour of hours)
+      for (const minute of minutes) {
+        const startMs = hour * HOUR_MS + minute * MINUTE_MS;
+        const second =
+          startMs < limitMs ? seconds.find((one) => startMs + one * SECOND_MS < limitMs) : undefined;
+        if (second !== undefined) return startMs + second * SECOND_MS;
+      }
+    return undefined;
+  };
+  const offsets = new Map<number, number>();
+  /** The UTC offset, sampled between three and nine hours after or before `ms`. */
+  const offsetMsNear = (ms: number, direction: 1 | -1): number => {
+    const sampleMs = (Math.round(ms / OFFSET_SAMPLE_MS) + direction) * OFFSET_SAMPLE_MS;
+    if (!offsets.has(sampleMs)) offsets.set(sampleMs, at(zoned, sampleMs).offset * MINUTE_MS);
+    return offsets.get(sampleMs) as number;
+  };
+  return (runMs) => {
+    const offsetMs = offsetMsNear(runMs, 1);
+    const timeOfDayMs = (runMs + offsetMs) % DAY_MS;
+    const sameDayMs = timeOfDayBefore(timeOfDayMs);
+    const foundMs = sameDayMs ?? (runsEveryDay ? timeOfDayBefore(DAY_MS) : undefined);
+    if (foundMs === undefined) return undefined;
+    const beforeMs = runMs - timeOfDayMs + foundMs - (sameDayMs === undefined ? DAY_MS : 0);
+    return offsetMsNear(beforeMs, -1) === offsetMs ? beforeMs : undefined;
+  };
 }
 
 /**

@@ -21,6 +21,7 @@ import {
   type LockOptions,
   type LockTimeoutError,
   type OptionRules,
+  unlessSuperseded,
   warn,
   WarnOnce,
 } from '../../core/index.js';
@@ -112,6 +113,15 @@ export class ScheduledJobs implements OnApplicationBootstrap {
   }
 
   /**
+   * As {@link repeat}, for the dashboard. `onAccepted` is called once the tick has been checked under its lock.
+   *
+   * @internal
+   */
+  repeatObserved(name: string, plannedAt: Date, onAccepted: () => void): Promise<void> {
+    return runOutside(() => this.jobs.repeat(name, plannedAt, onAccepted));
+  }
+
+  /**
    * Returns the callback for `new CronJob(time, callback)`. Errors of `work` are logged.
    *
    * @param name identifies the job on all replicas, so each job needs its own. A run holds the lock `<name> (job)`, so `work` may itself lock `name`
@@ -137,7 +147,13 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     const run = async (plannedAt: Date, onSkip?: () => void): Promise<void> => {
       const wait = { waitMs: onBusy ? 0 : Infinity, signal: locks.lifecycle.closing };
       await locks
-        .withLock(key, { ...lock, ...wait }, () => work(plannedAt))
+        .withLock(key, { ...lock, ...wait }, (lease) =>
+          unlessSuperseded(
+            lease,
+            () => work(plannedAt),
+            () => undefined,
+          ),
+        )
         .catch((error: unknown) => {
           if (!isLockError(error) || error.code !== 'LOCK_TIMEOUT' || error.key !== key) throw error;
           const { retryAfterMs } = error as LockTimeoutError;
@@ -255,10 +271,13 @@ function logTick(event: LockEvent): void {
   const run = { job: event.key, plannedAt: event.plannedAt.toISOString() };
   const cause = 'cause' in event && event.cause instanceof Error ? ` ${event.cause.message}` : '';
   const earlier = ('earlier' in event && event.earlier) || [];
+  const first = earlier.at(-1)?.toISOString();
   const more =
-    earlier.length > 0
-      ? ` ${earlier.length} more were missed, from ${earlier.at(-1)?.toISOString()} on.`
-      : '';
+    earlier.length > 1
+      ? ` ${earlier.length} more were missed, from ${first} on.`
+      : first
+        ? ` 1 more was missed, at ${first}.`
+        : '';
   if (event.type === 'tick-missed')
     warn('RUN_MISSED', { ...run, reason: WHY_MISSED[event.reason] + cause + more });
   else if (event.type === 'tick-interrupted') warn('RUN_INTERRUPTED', { ...run, reason: cause });

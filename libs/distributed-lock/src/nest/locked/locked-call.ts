@@ -14,6 +14,7 @@ import {
   NumberRule,
   parseKeyTemplate,
   skipCurrentTick,
+  unlessSuperseded,
   valueRule,
   type KeysInput,
   type KeyTemplate,
@@ -165,7 +166,12 @@ export async function underLock<T>(
     return await locks.withLock(keys, options, (lease) => {
       hasLock = true;
       for (const { hold } of lease.each) hold.takenBy ??= method;
-      return work(lease);
+      if (!isTick) return work(lease);
+      return unlessSuperseded(
+        lease,
+        () => work(lease),
+        () => resultOf(undefined),
+      ) as Promise<T> | T;
     });
   } catch (error) {
     // If this lock was acquired, the timeout comes from another lock that the method tried to acquire.

@@ -1,0 +1,95 @@
+import { Logger } from '@nestjs/common';
+import { ModulesContainer } from '@nestjs/core';
+import { Cron, ScheduleModule } from '@nestjs/schedule';
+import { Test, type TestingModule } from '@nestjs/testing';
+import { DistributedLockModule, Locked, LockService, memoryStore } from 'nestjs-distributed-lock';
+import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
+
+const TICK = '2026-03-01T06:00:00.000Z';
+const advance = (ms: number) => jest.advanceTimersByTimeAsync(ms);
+
+let app: TestingModule;
+let runs: number;
+let log: string[];
+const requested = () => log.filter((line) => line.includes('RUN_REPEAT_REQUESTED'));
+
+/** Its first run fails at once. The others succeed after 20 seconds. */
+class Reports {
+  @Cron('0 6 * * *', { timeZone: 'UTC' })
+  @Locked('report', { waitMs: 8_000 })
+  async write() {
+    if ((runs += 1) === 1) throw new Error('no paper');
+    await new Promise((resolve) => setTimeout(resolve, 20_000));
+  }
+}
+
+/** Calls the route with all requests together, and returns the responses after a minute. */
+async function post(...changes: object[]) {
+  const [controller] = [...app.get(ModulesContainer).values()].flatMap((one) => [
+    ...one.controllers.values(),
+  ]);
+  const routes = controller!.instance as { repeat(...args: object[]): Promise<void> };
+  const responses = changes.map(async (change) => {
+    const payload = { name: 'report', plannedAt: TICK, reason: 'test', ...change };
+    const sent: unknown[] = [];
+    const record = (part: unknown) => sent.push(part);
+    await routes.repeat({ headers: {} }, payload, { header() {}, status: record, send: record });
+    return sent.join(' ');
+  });
+  for (let i = 0; i < 60; i += 1) await advance(1_000);
+  return (await Promise.all(responses)).sort();
+}
+
+beforeEach(async () => {
+  jest.useFakeTimers({
+    now: Date.parse(TICK) - 5_000,
+    doNotFake: ['nextTick', 'queueMicrotask'],
+  });
+  [runs, log] = [0, []];
+  for (const level of ['warn', 'error'] as const)
+    jest
+      .spyOn(Logger.prototype, level)
+      .mockImplementation((...[text]: unknown[]) => void log.push(String(text)));
+  const module = await Test.createTestingModule({
+    imports: [
+      ScheduleModule.forRoot(),
+      DistributedLockModule.forRoot({ store: memoryStore(), namespace: 'shop' }),
+      LockDashboardModule.forRoot({ allowRelease: true }),
+    ],
+    providers: [Reports],
+  }).compile();
+  app = await module.init();
+  await advance(10_000);
+  log = [];
+});
+
+afterEach(async () => {
+  await app.close();
+  jest.useRealTimers();
+  jest.restoreAllMocks();
+});
+
+describe('POST /locks/repeat', () => {
+  it('accepts and logs only one of three concurrent repeats', async () => {
+    const statuses = (await post({}, {}, {})).map((response) => response.slice(0, 3));
+    expect([statuses, runs, requested().length]).toEqual([['202', '409', '409'], 2, 1]);
+  });
+
+  it('logs an accepted repeat that then cannot start', async () => {
+    const busy = await app.get(LockService).acquire('report');
+    expect(await post({})).toEqual(['202 {"state":"running"}']);
+    await busy.release();
+    expect(runs).toBe(1);
+    expect(log).toContainEqual(expect.stringContaining(`The repeat of "report" planned for ${TICK}`));
+  });
+
+  it.each([
+    [{ name: 'nothing' }, /^409 .*No job is named/],
+    [{ name: undefined }, /^400 .*name must be/],
+    [{ plannedAt: Date.parse(TICK) }, /^400 .*plannedAt must be a string/],
+    [{ plannedAt: 'yesterday' }, /^400 .*plannedAt must be a string/],
+    [{ reason: ' ' }, /^400 .*reason must be/],
+  ])('rejects %j, and logs no repeat', async (change, response) => {
+    expect([await post(change), runs, requested()]).toEqual([[expect.stringMatching(response)], 1, []]);
+  });
+});
