@@ -48,7 +48,10 @@ const CONTENT_SECURITY_POLICY =
   "form-action 'none'; frame-ancestors 'self'";
 /** The stream ends after this time. The browser then reconnects, so the guards authorize it again. */
 const MAX_STREAM_MS = 600_000;
-/** A repeat that takes longer continues after its response, because a proxy may time the request out. */
+/**
+ * How long the `repeat` route waits for the job. A longer job continues after a 202 response, because a proxy may time
+ * the request out.
+ */
 const REPEAT_RESPONSE_MS = 5_000;
 
 /** The routes write their responses directly, so that the application's interceptors cannot change them. */
@@ -250,7 +253,7 @@ export class DashboardRoutes {
     return { key, operation, caller, tenant, keyOfId: this.feed.calls?.keyOf(key) };
   }
 
-  /** Here an invalid option or key is the operator's input, so it is no server error. */
+  /** Runs a command on the `CallInspector`. An invalid option or key gets a 400, because it is the operator's input. */
   #respondOnCalls(
     response: HttpResponse,
     command: (inspector: CallInspector) => Promise<unknown>,

@@ -22,7 +22,7 @@ export interface JobStatus {
   readonly schedule: string;
   /** Null if the job runs once, and that date has passed. */
   readonly nextTickAt: Date | null;
-  /** Null if there has been none, or if the job's key or tenant is known only inside a run. */
+  /** The most recent tick. Null if there has been none, or if the job's key or tenant is known only inside a run. */
   readonly lastTick: TickStatus | null;
   /** The ticks since the last success that failed, were missed, or were expected and left no record. Newest first, at most ten. */
   readonly unsuccessfulTicks: readonly TickStatus[];
@@ -35,10 +35,13 @@ interface ListedJob {
   readonly cronTime: CronTime | undefined;
 }
 
-/** No registry knows the callback of an interval. Its timer keeps the job alive, so a cleared one can be collected. */
+/**
+ * The interval jobs of each application, which Nest's registry does not expose. The references are weak: only its timer
+ * keeps a job alive, so a cleared one can be collected.
+ */
 const intervalJobs = new WeakMap<LockService, Map<string, WeakRef<Job>>>();
 
-/** Lists the job if it is an interval. It replaces one with the same names. */
+/** Registers an interval job for `list()` and `repeat()`, replacing one with the same names. It ignores a cron job. */
 export function addIntervalJob(locks: LockService, job: Job): void {
   if (job.definition.everyMs === undefined) return;
   const jobs = intervalJobs.get(locks) ?? new Map<string, WeakRef<Job>>();
@@ -98,7 +101,10 @@ export class JobList {
     await match.job.repeat(match.planned, match.cronTime, onAccepted);
   }
 
-  /** Each job gets the first of its names that no other job has. Stopped jobs count, because other replicas may run them. */
+  /**
+   * All jobs, each under the first of its names that no other job has. Stopped jobs are included, because other
+   * replicas may run them.
+   */
   #jobs(): ListedJob[] {
     const found = [
       ...(cronJobsOf(this.modules) ?? []).map(([callback, cron]) => ({
@@ -122,7 +128,7 @@ export class JobList {
   }
 }
 
-/** For a job that runs once, this is its only run, even if that has passed. */
+/** The job's first planned run after `ms`. For a job that runs once, this is its only run, even if that has passed. */
 function firstRunAfter({ job, cronTime }: ListedJob, ms: number): PlannedRun {
   const { everyMs = 0 } = job.definition;
   if (!cronTime) return currentSlot(everyMs, ms + everyMs);

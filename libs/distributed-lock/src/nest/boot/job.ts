@@ -62,13 +62,13 @@ interface JobDefinition {
 
 /** A tick that this replica is about to compete for. */
 export interface JobTick {
-  /** Unique within its store, across tenants. */
+  /** Identifies the tick within its store, across all tenants. */
   readonly id: string;
   /** Runs `work` if this replica gets the tick. */
   readonly run: (work: (held: HeldTick) => Promise<unknown>) => Promise<void>;
 }
 
-/** `cron` passes one argument to its callbacks. */
+/** The arguments for a run that no timer started. They imitate `cron`, which passes one argument to its callbacks. */
 const TIMER_ARGS: Args = [undefined];
 const JOB = Symbol.for('nestjs-distributed-lock/job');
 
@@ -94,7 +94,10 @@ export class Job {
     this.onTick = Object.assign(onTick, { [JOB]: this });
   }
 
-  /** Runs the ticks that other replicas left unfinished before this one started, and deals with those that none started. */
+  /**
+   * Runs the ticks that other replicas left unfinished before this one started. Ticks that no replica started are
+   * caught up or reported as missed.
+   */
   async recover({ cronTime }: CronJob): Promise<void> {
     if (cronTime.realDate) return;
     const { locks } = this;
@@ -199,8 +202,9 @@ export class Job {
   }
 
   /**
-   * Only a timer changes `lastDate()`. If `cron` misses its next deadline while it handles a timer, it calls the job
-   * twice in a row with one date. So a date counts as seen only after the current call stack has ended.
+   * Tells a timer's call from a direct `fireOnTick()`: only a timer changes `lastDate()`. If `cron` misses its next
+   * deadline while it handles a timer, it calls the job twice in a row with one date. So a date counts as seen only
+   * after the current call stack has ended.
    */
   #isFiredByTimer(job: CronJob): boolean {
     const lastDate = job.lastDate() ?? null;
@@ -216,7 +220,10 @@ export class Job {
     );
   }
 
-  /** Calls the job. `run` is called with its tick once the call has reached our lock. */
+  /**
+   * Calls the job through its decorators. Once the call has reached `@Locked`, `run` is called with the tick to compete
+   * for.
+   */
   #compete(
     { plannedAt, everyMs }: PlannedRun,
     args: Args,

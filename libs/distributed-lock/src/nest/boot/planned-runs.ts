@@ -34,7 +34,7 @@ const MINUTE_MS = 60_000;
 const HOUR_MS = 3_600_000;
 const DAY_MS = 24 * HOUR_MS;
 const OFFSET_SAMPLE_MS = 6 * HOUR_MS;
-/** More than the longest gap of a schedule, that between two leap days. */
+/** How far back to search for a run. It exceeds the longest gap of any schedule, which is between two leap days. */
 const MAX_GAP_MS = 20 * 365 * DAY_MS;
 
 /** The run for which a timer has fired. All replicas find the same one, even if their timers are late. */
@@ -123,8 +123,8 @@ function runBeforeByFields(fields: CronFields, zoned: CronDate): (runMs: number)
 }
 
 /**
- * Interval timers start with their process, so replicas fire at different times. Time is therefore divided into slots
- * of one run each.
+ * The slot of an interval that contains `nowMs`. Replicas start their timers at different times, so time is divided
+ * into fixed slots of one run each.
  */
 export function currentSlot(everyMs: number, nowMs: number): PlannedRun {
   return { plannedAt: new Date(Math.floor(nowMs / everyMs) * everyMs), everyMs };

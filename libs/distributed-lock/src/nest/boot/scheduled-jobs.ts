@@ -54,7 +54,10 @@ const RULES = {
   everyMs: new NumberRule('everyMs', { type: 'duration', default: undefined, atLeast: 1 }),
 } satisfies OptionRules<ScheduledJobOptions>;
 
-/** Gives the application time to register, start or stop its jobs. */
+/**
+ * The delay before looking for unfinished and missed ticks. It gives the application time to register, start or stop
+ * its jobs.
+ */
 const RECOVERY_DELAY_MS = 1_000;
 const MAX_RECOVERY_DELAY_MS = 600_000;
 
@@ -166,7 +169,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
           });
         });
     };
-    // A timer keeps the async context of the call that created it, which may hold locks.
+    // Runs outside the async context, because a timer keeps that of the call that created it, which may hold locks.
     const logged = (start: () => Promise<void>): Promise<void> =>
       runOutside(start).catch((error: unknown) =>
         isLockError(error) ? logger.error(withCode(error), error.stack) : logger.error(error),
@@ -195,8 +198,8 @@ export class ScheduledJobs implements OnApplicationBootstrap {
 const TIMER_SPREAD_MS = 60_000;
 
 /**
- * Reports two jobs of this process that compete for one tick, because only one of them will run. A name alone proves
- * nothing: a new job may replace an old one.
+ * Warns if two jobs of this process compete for one tick, because only one of them will run. An equal name alone is not
+ * reported: a new job may replace an old one.
  */
 class SharedNames {
   readonly #jobsByTick = new Map<string, object>();
@@ -244,7 +247,7 @@ class Recovery {
 
   #recover(job: Job, cronJob: CronJob, backoff: Backoff): void {
     job.recover(cronJob).catch((error: unknown) => {
-      // Its key or tenant is known only inside a call, so its markers cannot be found from here.
+      // The job's key or tenant is known only inside a call, so its past ticks cannot be looked up from here.
       if (hasCode(error, 'LOCK_KEY_INVALID')) return;
       const retryMs = backoff.nextMs();
       if (retryMs < MAX_RECOVERY_DELAY_MS) this.#after(retryMs, () => this.#recover(job, cronJob, backoff));
