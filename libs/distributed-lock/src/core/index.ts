@@ -177,6 +177,7 @@ export {
   recordMissedTicks,
   reportMissedTicks,
   type TickStatus,
+  type PastTicks,
 } from './scheduling/tick-history.js';
 export { ConcurrencyLimit, TurnQueue } from './runtime/concurrency-limit.js';
 export { markUnsent, wasUnsent } from './store/unsent.js';

@@ -7,7 +7,11 @@ import { TickMarkers, type Tick, type TickState } from './tick-markers.js';
 import { MAX_PASSED, reportTick } from './ticks.js';
 
 /** Lists the earlier ticks of one job, newest first. Each call starts at the same tick. */
-type PastTicks<T extends Tick = Tick> = () => Iterable<T>;
+export interface PastTicks<T extends Tick = Tick> {
+  (): Iterable<T>;
+  /** For each schedule of the job, the time up to which no tick is marked as expected. The job keeps it between searches. */
+  readonly unexpectedUntilMs: Map<string, number>;
+}
 
 /** A tick of a scheduled job, and what the store knows of it. */
 export interface TickStatus {
@@ -40,10 +44,22 @@ async function findUnstartedTicks<T extends Tick>(locks: LockService, past: Past
   return proven;
 }
 
-/** Whether `latest` or an earlier tick is marked as expected. If none is, their other markers need not be read. */
+/**
+ * Whether `latest` or an earlier tick is marked as expected. If none is, their other markers need not be read. Only a
+ * future tick gets that marker, so an overdue tick without it is not read again.
+ */
 async function wasAnyExpected(locks: LockService, past: PastTicks, latest: Tick): Promise<boolean> {
-  for (const [tick, markers] of searchable(locks, past))
-    if (tick.plannedAt <= latest.plannedAt && (await markers.wasExpected())) return true;
+  const nowMs = locks.clock.wallMs();
+  const id = locks.qualify(String(latest.scheduleId), latest.tenant);
+  const knownMs = past.unexpectedUntilMs.get(id) ?? -Infinity;
+  let untilMs = knownMs;
+  for (const [tick, markers] of searchable(locks, past)) {
+    if (tick.plannedAt > latest.plannedAt) continue;
+    if (tick.plannedAt.getTime() <= knownMs) break;
+    if (await markers.wasExpected()) return true;
+    if (overdueAtMs(tick) <= nowMs) untilMs = Math.max(untilMs, tick.plannedAt.getTime());
+  }
+  past.unexpectedUntilMs.set(id, untilMs);
   return false;
 }
 

@@ -16,6 +16,7 @@ import {
   TickQueue,
   type HeldTick,
   type LockService,
+  type PastTicks,
   type Tick,
 } from '../../core/index.js';
 import type { ScheduledFunction } from '../framework/nest-internals.js';
@@ -80,6 +81,7 @@ export class Job {
   }
 
   readonly onTick: ScheduledFunction;
+  readonly #unexpectedUntilMs = new Map<string, number>();
   readonly #queue = new TickQueue();
   readonly #lastDates = new WeakMap<CronJob, Date | null>();
 
@@ -150,7 +152,7 @@ export class Job {
     await Promise.all(runs);
   }
 
-  #pastTicks(cronTime: CronTime | undefined): () => Iterable<PlannedTick> {
+  #pastTicks(cronTime: CronTime | undefined): PastTicks<PlannedTick> {
     const nowMs = systemClock.wallMs();
     const { everyMs = 0 } = this.definition;
     const scheduleId = cronTime && !cronTime.realDate ? scheduleIdOf(cronTime) : undefined;
@@ -163,7 +165,7 @@ export class Job {
     // Several searches read the same ticks, and each is computed only once.
     const runs = runsOf()[Symbol.iterator]();
     const known: PlannedRun[] = [];
-    return function* () {
+    const past = function* (): Iterable<PlannedTick> {
       for (let index = 0; ; index += 1) {
         if (index === known.length) {
           const next = runs.next();
@@ -173,6 +175,7 @@ export class Job {
         yield tickOf(known[index] as PlannedRun);
       }
     };
+    return Object.assign(past, { unexpectedUntilMs: this.#unexpectedUntilMs });
   }
 
   /** Includes the next tick, which a replica with a faster clock may have started. */
