@@ -12,11 +12,12 @@ export const JOB_MISTAKES = [
     test: 'after an emptied store',
   },
   {
-    name: 'each booting replica catches up another tick',
-    ...HISTORY,
-    instead: 'latest.plannedAt < newest.plannedAt',
-    write: 'false',
-    test: 'only the latest of several ticks',
+    name: 'a catch-up is not checked under the lock of its job',
+    ...JOBS,
+    file: 'core/scheduling/ticks.ts',
+    instead: 'catchUpChecks.set(tick, () => this.#dropIfSuperseded(leases));',
+    write: '',
+    test: 'while it waits for the lock',
   },
   {
     name: 'a tick is reported before a slower replica could start it',

@@ -473,11 +473,11 @@ describe('a job without history', () => {
       for (const spy of [lookups, reads]) spy.mockClear();
     };
     const { jobs } = await bootAt('03-01T07:00:01', report(CATCH_UP, time));
-    expectFew(15, 140);
+    expectFew(6, 140);
     await jobs.list();
-    expectFew(10, 30);
+    expectFew(4, 30);
     await expect(jobs.repeat('report', utc('03-01T06:00'))).rejects.toThrow('not recorded');
-    expectFew(10, 30);
+    expectFew(4, 30);
     await expect(jobs.repeat('report', utc('03-02T06:00'))).rejects.toThrow('future');
     expectFew(3, 0);
   });

@@ -52,7 +52,7 @@ export function currentRun(cronTime: CronTime, nowMs: number): PlannedRun {
 
 /** The first run of a recurring schedule after `ms`. */
 export function runAfter(cronTime: CronTime, ms: number): PlannedRun {
-  const date = cronTime.getNextDateFrom(at(cronTime.sendAt(), ms));
+  const date = cronTime.getNextDateFrom(at(zonedDateOf(cronTime), ms));
   const plannedMs = date.toMillis();
   return { plannedAt: new Date(plannedMs), everyMs: cronTime.getNextDateFrom(date).toMillis() - plannedMs };
 }
@@ -60,17 +60,17 @@ export function runAfter(cronTime: CronTime, ms: number): PlannedRun {
 /** Yields the runs of a recurring schedule up to `nowMs`, newest first. */
 export function* pastRuns(cronTime: CronTime, nowMs: number): Iterable<PlannedRun> {
   if (cronTime.realDate) return;
-  const next = cronTime.sendAt();
-  const after = (ms: number): number => cronTime.getNextDateFrom(at(next, ms)).toMillis();
-  const runBefore = runBeforeByFields(cronTime as CronFields, next);
+  const zoned = zonedDateOf(cronTime);
+  const after = (ms: number): number => cronTime.getNextDateFrom(at(zoned, ms)).toMillis();
+  const runBefore = runBeforeByFields(cronTime as CronFields, zoned);
   let followingMs = after(nowMs);
   for (;;) {
     let plannedMs = runBefore(followingMs);
     let nextMs = followingMs;
     if (plannedMs === undefined) {
-      const foundMs = lastDateMs(cronTime, at(next, Math.min(nowMs, followingMs - 1)), MAX_GAP_MS);
+      const foundMs = lastDateMs(cronTime, at(zoned, Math.min(nowMs, followingMs - 1)), MAX_GAP_MS);
       if (foundMs === -Infinity) return;
-      plannedMs = withoutRepeatedHour(cronTime, at(next, foundMs));
+      plannedMs = withoutRepeatedHour(cronTime, at(zoned, foundMs));
       nextMs = after(plannedMs);
     }
     if (plannedMs <= nowMs) yield { plannedAt: new Date(plannedMs), everyMs: nextMs - plannedMs };
@@ -152,7 +152,7 @@ export function timesOf(
 
 /** The expression and time zone of a recurring schedule, as in `0 6 * * * Europe/Berlin`. */
 export function scheduleTextOf(cronTime: CronTime): string {
-  return `${String(cronTime.source)} ${cronTime.sendAt().zoneName}`;
+  return `${String(cronTime.source)} ${zonedDateOf(cronTime).zoneName}`;
 }
 
 export function scheduleIdOf(cronTime: CronTime): string {
@@ -172,6 +172,15 @@ function withoutRepeatedHour(cronTime: CronTime, date: CronDate): number {
   const firstMs = lastDateMs(cronTime, beforeChange, 2 * HOUR_MS);
   const isSkipped = firstMs > -Infinity && cronTime.getNextDateFrom(at(date, firstMs)).toMillis() > dateMs;
   return isSkipped ? firstMs : dateMs;
+}
+
+const zonedDates = new WeakMap<CronTime, CronDate>();
+
+/** Any date in the time zone of a recurring schedule. It is kept, because `sendAt()` searches on each call. */
+function zonedDateOf(cronTime: CronTime): CronDate {
+  const date = zonedDates.get(cronTime) ?? cronTime.sendAt();
+  zonedDates.set(cronTime, date);
+  return date;
 }
 
 /** Returns `ms`, rounded down to a second, as a date in the time zone of `date`. */
