@@ -47,7 +47,7 @@ function isLarge(file: string): boolean {
   try {
     return statSync(file).size >= LARGE_FILE_BYTES;
   } catch {
-    return false; // the reader says why the file cannot be read
+    return false; // readInvoiceFile() reports why the file cannot be read
   }
 }
 

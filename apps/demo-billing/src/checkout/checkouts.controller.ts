@@ -90,7 +90,8 @@ export class CheckoutResultsController {
     try {
       row = await this.checkouts.open(row.subjectId, `retry-of-${id}`);
     } catch (error) {
-      if (!(error instanceof ConflictException)) throw error; // otherwise the page says why the invoice is not due
+      // On a conflict, redirect to the old checkout, whose page says why the invoice is not due.
+      if (!(error instanceof ConflictException)) throw error;
     }
     return { url: pendingPaymentDto(row).url ?? `/checkouts/${row.id}` };
   }

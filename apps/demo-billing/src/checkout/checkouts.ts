@@ -29,11 +29,14 @@ export class Checkouts extends PaymentFlow<Checkout> {
    * @throws {ConflictException} the invoice is paid, void or still reserved
    */
   async open(subjectId: string, requestId: string): Promise<Checkout> {
-    const pending = await this.pendingOf(subjectId); // read first, so that a double click cannot cancel its own checkout
+    // Read this before checking `requestId`, so that a double click cannot cancel the checkout that it has just
+    // created.
+    const pending = await this.pendingOf(subjectId);
     if (pending && !(await this.db.manager.existsBy(Checkout, { subjectId, requestId })))
       await this.cancel(pending.id);
     const { amountMinor, currency } = await this.db.manager.findOneByOrFail(Invoice, { id: subjectId });
-    return this.start({ subjectId, requestId, amountMinor, currency }); // the amount of an invoice never changes
+    // An invoice's amount never changes, so it is safe to read it without the lock.
+    return this.start({ subjectId, requestId, amountMinor, currency });
   }
 
   pendingOf(subjectId: string): Promise<Checkout | null> {

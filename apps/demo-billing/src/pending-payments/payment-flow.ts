@@ -121,7 +121,8 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
       if ((await this.read(id))?.providerStatus !== asked.providerStatus) return null;
       return this.#record(asked, report, askedAtMs);
     });
-    return settled ?? this.settle(id); // another report was stored meanwhile, and this one may be older
+    // Null means that another provider report was stored meanwhile. Ours may be older, so ask again.
+    return settled ?? this.settle(id);
   }
 
   /** Asks the provider to stop a try. Check the returned status: it may have succeeded, or still be pending. */
@@ -156,7 +157,8 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   }
 
   async read(id: string): Promise<Row | null> {
-    if (typeof id !== 'string' || !/^[\da-f-]{36}$/.test(id)) return null; // it may come from a webhook
+    // The id may come from a webhook, so validate it before the query.
+    if (typeof id !== 'string' || !/^[\da-f-]{36}$/.test(id)) return null;
     return (await this.#rows().findOneBy({ id })) as Row | null;
   }
 
@@ -221,7 +223,9 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
       await this.#unlistRetried(manager, request);
     });
     this.#log('log', row, 'PENDING');
-    lease.assertHeld(); // after a pause, the lock's next owner may have released the reservation
+    // If this process was paused, the lock's next owner may have released the reservation. Then do not send the
+    // request.
+    lease.assertHeld();
     this.#recentRequests++;
     return this.send(row).then(
       (report) => this.#record(row, report ?? { status: 'UNKNOWN' }, now),
@@ -324,7 +328,8 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
       await apply(manager, row);
       return { before, row: await this.#rows(manager).save(row) };
     });
-    const reason = row.detail && row.providerStatus !== 'PENDING' ? ` (${row.detail})` : ''; // never the URL
+    // While the provider reports PENDING, `detail` holds the checkout URL, which must not be logged.
+    const reason = row.detail && row.providerStatus !== 'PENDING' ? ` (${row.detail})` : '';
     if (row.problem && row.problem !== before.problem) {
       const reported = unknownReport ?? `${row.providerStatus ?? 'nothing'}${reason}`;
       this.#log('warn', row, `${row.problem}: it is ${row.status}, and the provider reports ${reported}`);
@@ -352,7 +357,8 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
 }
 
 function storeReport(row: PendingPayment, { status, providerId, detail }: ProviderReport): void {
-  if (isFinal(row.providerStatus) && !isFinal(status)) return; // it is older than the stored report
+  // A non-final report that arrives after a final one is outdated.
+  if (isFinal(row.providerStatus) && !isFinal(status)) return;
   row.providerId = providerId ?? row.providerId;
   // A finished row stores no checkout URL, because the customer could pay there without a reservation.
   if (status !== 'PENDING' || row.status === 'PENDING') {

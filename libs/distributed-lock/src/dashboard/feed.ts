@@ -110,7 +110,8 @@ export class LockFeed {
     const unavailable = { ...NO_CALLS, isUnavailable: true };
     const read = withinTime(this.locks.clock, RESPONSE_TIMEOUT_MS, () => watch.read(snapshot.past));
     const calls = await read.catch(() => unavailable);
-    if (snapshot.awayMs !== null) watch.restart(); // The outage may also have failed the check for calls with steps.
+    // The store was unavailable, which may also have failed the check for calls with steps. Restart that check.
+    if (snapshot.awayMs !== null) watch.restart();
     return { ...snapshot, calls };
   }
 
@@ -135,12 +136,14 @@ export class LockFeed {
     const { store } = this.options;
     const snapshot = await this.locks.inspector.snapshot(store).catch((error: unknown) => {
       if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
-      if (this.#warned.isFirst()) warn('DASHBOARD_LOCAL_ONLY', { advice: (error as Error).message }); // the table for reports is missing
+      // The table in which the replicas publish their reports is missing.
+      if (this.#warned.isFirst()) warn('DASHBOARD_LOCAL_ONLY', { advice: (error as Error).message });
       return null;
     });
     if (snapshot) return { ...snapshot, only: null };
     await this.locks.show(PROBE_KEY, { store, tenant: null }).catch((error: unknown) => {
-      if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error; // this kind of store does not support lookups
+      // LOCK_CONFIG_INVALID only means that this kind of store cannot look up a lock.
+      if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
     });
     return this.#localSnapshot();
   }

@@ -268,7 +268,8 @@ export class IdempotencyService {
    * @throws {StoreUnavailableError} the store did not respond; `work` did not run
    */
   runOnce<T>(key: string | IdempotentCall, options: RunOnceOptions<T>, work: IdempotentWork<T>): Promise<T> {
-    const around = options?.around; // Missing options must reject the promise, and not throw here.
+    // If `options` is missing, the returned promise must reject, so do not throw synchronously here.
+    const around = options?.around;
     return this.runProcedure(key, options, {
       proceed: (claim) => (around ? around(() => claim.run(work)) : claim.run(work)),
     });

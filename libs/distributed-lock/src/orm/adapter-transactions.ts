@@ -1,6 +1,6 @@
 // Runs the transactions of a `FencedDatabase` through its adapter. Each one takes these steps:
 // 1. Check that the locks are held and their fences are raised.
-// 2. Begin, set the idle limit of the session, and pin the fences.
+// 2. Begin, set the idle limit of the session, and check and lock each lock's row in the fence table ("pin" it).
 // 3. Run the work.
 // 4. Check that the transaction is intact and the locks are still held. Then commit.
 
@@ -181,7 +181,7 @@ export class AdapterTransactions<Tx> {
     });
     scope.oneSnapshot = oneSnapshot ?? (isolation && !isolation.startsWith('READ'));
     for (const owner of owners) await this.fence.pin(session, owner, () => isNeeded(owner, request));
-    // Check the locks again: pinning the fence of a lock that was released in the meantime proves nothing.
+    // Check the locks again: locking the fence row of a lock that was released in the meantime proves nothing.
     await assertNotLost(request.inherited ?? []);
     assertHeld(request);
   }
@@ -237,7 +237,8 @@ export class AdapterTransactions<Tx> {
         const open = this.#open(tx, scope, query, !isWatched);
         const inner = this.#innerCalls(open, request);
         result = scope.run(() => body(open));
-        result.catch(() => undefined); // the scope has the error
+        // Avoid an unhandled rejection. scope.run() has recorded the error, and it is thrown below.
+        result.catch(() => undefined);
         return this.#end(open, inner, request);
       });
       if (!scope.failure) scope.finish('committed');
@@ -301,7 +302,7 @@ export class AdapterTransactions<Tx> {
       if (scope.failure) throw scope.failure.error;
       assertHeld(request);
       scope.end.beforeCommit();
-      scope.requestEnd('commit'); // from here on only the database decides
+      scope.requestEnd('commit'); // From here on, only the database decides whether the transaction commits.
       if (!this.protocol.end) return;
       await this.protocol.end(ownSession, 'COMMIT');
       scope.finish('committed');

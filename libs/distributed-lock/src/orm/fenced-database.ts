@@ -85,7 +85,7 @@ export interface TransactionControl<Tx> {
   /** Whether transactional idempotent calls run in this database. */
   readonly hasRecords: boolean;
   readonly branches: Branches<Tx>;
-  /** Begins a separate transaction. It needs no lock, and pins the matching ones that are held. */
+  /** Begins a separate transaction. It needs no lock, but checks and locks the fence rows of matching held locks. */
   begin<T>(isolation: IsolationLevel | undefined, work: (tx: Tx) => Promise<T>): Promise<T>;
   /** Runs the work of the transaction `tx`, and tracks the async code that it starts, which may outlive a rollback. */
   runWork<T>(tx: Tx, work: () => Promise<T>): Promise<T>;

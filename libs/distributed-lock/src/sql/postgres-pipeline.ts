@@ -90,7 +90,8 @@ export class Pipelines {
     try {
       await submit(query, statements, (statement) => this.#name(statement, names));
     } catch (error) {
-      this.#prepared.delete(client); // after an error, the server has not prepared the remaining statements
+      // After an error, the server skips the remaining statements, so forget which ones are prepared.
+      this.#prepared.delete(client);
       if (driverCode(error) !== UNKNOWN_STATEMENT) throw error;
       // The application has dropped our prepared statements with DEALLOCATE ALL or DISCARD ALL. None of its own
       // statements has run in this transaction yet, so it is safe to roll back and start again unprepared.
@@ -206,7 +207,8 @@ function writeMessages(protocol: Protocol, statements: readonly PipelinedStateme
   protocol.stream.cork?.();
   for (const statement of statements) {
     const { name, isPrepared } = nameOf(statement);
-    if (name && !isPrepared) protocol.close({ type: 'S', name }); // it may exist with an expired plan
+    // A prepared statement of this name may still exist, with an outdated plan.
+    if (name && !isPrepared) protocol.close({ type: 'S', name });
     if (!isPrepared) protocol.parse({ name, text: statement.sql });
     protocol.bind({ statement: name, values: statement.parameters?.map(asText) ?? [] });
     protocol.describe({ type: 'P' });

@@ -260,7 +260,8 @@ export class StoreLocks {
     for (const key of this.#keys.values()) {
       const { pending } = key;
       if (!pending) continue;
-      this.#attempts.leaveToNext(pending, key); // no caller will inherit it, so a late grant is released
+      // No later caller will take over this attempt, so the lock is released if the store still grants it.
+      this.#attempts.leaveToNext(pending, key);
       if (pending.sentAt) this.#attempts.releaseUnused(pending.claim, pending.response);
     }
     const held = this.holds;
@@ -301,7 +302,8 @@ export class StoreLocks {
     try {
       await this.shared.fences.raise(lease, signal ? [signal, closing] : [closing], allowedDelayMs);
     } finally {
-      throwIfAborted(request); // an abort may be why a fence has failed, so its error comes first
+      // If the call was aborted, throw the abort error instead of the fence error that it may have caused.
+      throwIfAborted(request);
     }
   }
 
@@ -348,7 +350,8 @@ export class StoreLocks {
     throwIfAborted(request);
     this.#beginWait(policy, key);
     const end = await key.turns.take(this.shared.clock, policy.limit);
-    await this.shared.pace.step(WAIT_ENDED); // thousands of waits may end at once
+    // Thousands of waits may end at once, so resume them in batches that do not block the event loop.
+    await this.shared.pace.step(WAIT_ENDED);
     if (end === 'timed-out')
       throw await this.#timeoutError(
         key.responseWithoutSending(this.shared.clock, policy.attemptTimeoutMs),
@@ -371,7 +374,8 @@ export class StoreLocks {
     const response = await this.#attempts.responseTo(pending, isInherited, policy, key);
     if (!pending.isUnwanted) key.pending = undefined;
     if (response.kind === 'granted') return this.#accept(pending, response, policy, key) ?? 'retry';
-    if (isInherited && !pending.isUnwanted) return 'retry'; // an inherited response may be outdated
+    // An earlier caller sent this attempt, so its response may be outdated.
+    if (isInherited && !pending.isUnwanted) return 'retry';
     if (mayMeetOwnGrant && response.kind === 'busy')
       return (await this.#attempts.discarded.released(policy)) ?? 'retry';
     return response;

@@ -206,7 +206,7 @@ export function beginCall(): ((error: unknown) => void) | undefined {
   for (let frame = contextChain.current; frame; frame = frame.outer) {
     const { execution } = frame.part as ContextPart;
     if (execution && execution === current) break;
-    execution?.noteLateCall?.(); // An older copy of the package may have created it, without this method.
+    execution?.noteLateCall?.(); // An older copy of this package may have created `execution` without this method.
   }
   return current?.beginNestedCall();
 }

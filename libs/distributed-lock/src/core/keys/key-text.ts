@@ -46,7 +46,7 @@ export function unescapeValue(escaped: string): string | null {
   try {
     return decodeURIComponent(escaped);
   } catch {
-    return null; // not escaped by us, so the key was not made from this template
+    return null; // This library did not escape the value, so the key was not built from this template.
   }
 }
 

@@ -186,7 +186,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   assertHeld(): void {
     let { state } = this;
     const doubt = state.kind === 'uncertain' ? this.#monitor.doubt : undefined;
-    if (state.kind === 'uncertain' && !doubt) state = this.state; // it may have ended since the clocks were first read
+    // Read the state again: the lease may have ended between the two reads above.
+    if (state.kind === 'uncertain' && !doubt) state = this.state;
     if (!isLive(state)) throw this.#endError();
     if (doubt === 'clocks')
       throw leaseUncertain(this, 'the clocks of this machine disagree about its deadline');
@@ -400,7 +401,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     const { token, heldMs } = this;
     this.dependencies.events.tellOften(this, () => ({ type: 'renewed', token, lateMs }));
     if (heldMs < this.#longHoldMs) return;
-    this.#longHoldMs = Infinity; // emitted once
+    this.#longHoldMs = Infinity; // emit 'held-long' only once
     this.#emit(() => ({ type: 'held-long', token, heldMs }));
   }
 

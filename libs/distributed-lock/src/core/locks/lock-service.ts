@@ -276,7 +276,7 @@ export class LockService {
     try {
       request = this.#requestFor(key, options, 'library');
     } catch {
-      return undefined; // the call that follows reports it
+      return undefined; // The lock call that follows builds the same request, and throws this error.
     }
     return this.#locksOf(request.store).acquireAhead(request, timeoutMs, command);
   }

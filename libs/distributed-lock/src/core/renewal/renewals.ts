@@ -150,7 +150,7 @@ export class Renewals {
       notify = (lease) => lease.onRenewalFailure(cause);
     }
     leases.forEach((lease, i) => {
-      if (!this.#inFlight.delete(lease)) return; // removed while the renewal was in flight
+      if (!this.#inFlight.delete(lease)) return; // The lease was removed while its renewal was in flight.
       this.#idle.add(lease);
       notify(lease, i);
       if (this.#idle.has(lease)) this.#wakeBy(lease.renewalDueAtMs);

@@ -174,9 +174,10 @@ export class EventLoopPacer {
     for (const [name, queue] of this.#queues) {
       const group = queue.splice(0, GROUP_SIZE);
       this.#queues.delete(name);
-      if (queue.length > 0) this.#queues.set(name, queue); // now at the end of the map, so the other queues come first
+      // Reinserting moves the queue to the end of the map, so the other queues run first.
+      if (queue.length > 0) this.#queues.set(name, queue);
       for (const resume of group) resume();
-      await Promise.resolve(); // lets the group run, so that the check below includes its time
+      await Promise.resolve(); // Let the resumed callers run, so that the time check below includes their work.
       if (this.clock.monotonicMs() >= overAtMs) return;
     }
   }

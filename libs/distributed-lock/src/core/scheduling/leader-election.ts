@@ -233,7 +233,7 @@ class Candidate {
       this.#emit({ type: 'term-overdue', token: lease.token });
       void lease
         .release()
-        .catch(() => undefined) // the lock then expires after its TTL
+        .catch(() => undefined) // if the release fails, the lock expires after its TTL
         .then(() => this.#freed.abort());
     });
   }

@@ -214,7 +214,8 @@ class TickRun {
       }
       return await this.#execute(leases);
     } finally {
-      await Promise.all(leases.map((lease) => failureOf(lease.release()))); // a lock whose release fails expires
+      // Ignore a failed release: that lock expires after its TTL.
+      await Promise.all(leases.map((lease) => failureOf(lease.release())));
     }
   }
 
@@ -338,7 +339,8 @@ type MissReason = Extract<LockEventDetails, { type: 'tick-missed' }>['reason'];
 /** Gives up on a tick in this process, and marks it as missed, so that an operator can repeat it at once. */
 async function abandon(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): Promise<void> {
   reportMissed(locks, tick, reason, cause);
-  await failureOf(new TickMarkers(locks, tick).markAbandoned()); // the store may be why the tick could not start
+  // Ignore a failure: an unavailable store may be the reason why the tick could not start.
+  await failureOf(new TickMarkers(locks, tick).markAbandoned());
 }
 
 function reportMissed(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): void {

@@ -163,7 +163,8 @@ class ClaimedWork<T> implements Claim<T> {
     let value: T;
     try {
       value = await procedure.proceed(this);
-      if (this.#transaction) await this.#transaction; // It may have failed, and the procedure may have dropped the error.
+      // Rethrow a failure of the transaction, which `procedure` may have caught and ignored.
+      if (this.#transaction) await this.#transaction;
       if (this.#hasBegun) this.#steps?.requireComplete();
     } catch (error) {
       if (!this.#committed) return this.#fail(this.#hasBegun ? errorOfStartedWork(error) : error);
@@ -179,7 +180,8 @@ class ClaimedWork<T> implements Claim<T> {
 
   async run(work: IdempotentWork<T>, beginsWithOneCall?: boolean): Promise<T> {
     const { transactional } = this.call.options;
-    if (!this.#hasBegun) this.record.assertOwned(); // The procedure may have waited for a lock until the record was lost.
+    // The claim on the record may have been lost while `procedure` waited for a lock.
+    if (!this.#hasBegun) this.record.assertOwned();
     if (this.#committed) return this.#committed.value;
     if (this.#steps) this.#steps.progress.source ??= this.call.options.steps?.describe();
     const hadBegun = this.#hasBegun;
@@ -197,7 +199,8 @@ class ClaimedWork<T> implements Claim<T> {
   /** Runs the work in a transaction whose last statement marks the record as done. */
   async #runInTransaction({ isolation }: TransactionalOptions, runWork: () => Promise<T>): Promise<T> {
     const { transactions } = this.call.store;
-    if (!transactions) throw new TypeError('the store has no transactions'); // checked with the options
+    // Option validation has already rejected such a store.
+    if (!transactions) throw new TypeError('the store has no transactions');
     if (!transactions.renewable(isolation)) this.record.stopRenewing();
     let value!: T;
     const settlement = await transactions.settleWithin(this.record, isolation, async (manager) => {
@@ -257,7 +260,7 @@ class ClaimedWork<T> implements Claim<T> {
         }
       },
     });
-    await done; // before the caller can change the value
+    await done; // Finish serializing the result before the caller can mutate it.
     return value;
   }
 

@@ -47,7 +47,8 @@ export async function encodeResult(
     const onPlain = (className: string): void => emit?.({ type: 'class-not-registered', className });
     const toReturn = outcome === 'value';
     const known = toReturn && lifecycle ? knownClassesOf({ lifecycle, fences }) : undefined;
-    const maxLength = encryption ? undefined : maxResultBytes; // `encrypt` may also compress.
+    // `encrypt` may also compress, so the size limit does not apply to the plaintext.
+    const maxLength = encryption ? undefined : maxResultBytes;
     const text = toTypedJson(value, {
       classes,
       known,
@@ -162,7 +163,8 @@ export class SentResponseStore {
     classes?: ResultClasses,
   ): Promise<void> {
     const { store, encryption, clock = systemClock } = this.options;
-    const { id, ownerId } = attempt as RecordOwner; // Every attempt has both. The public type does not show them.
+    // Every attempt has both fields, although the public `Attempt` type omits them.
+    const { id, ownerId } = attempt as RecordOwner;
     const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
     const { result } = await encodeResult(id, outcome, value, rules);
     const settlement = await withinTime(clock, TIMEOUT_MS, () =>

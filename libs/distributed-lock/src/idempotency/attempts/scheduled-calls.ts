@@ -93,7 +93,7 @@ export async function warnIfOfEarlierTick(
   const labels = checked.get(run) ?? new Set();
   if (labels.has(label)) return;
   checked.set(run, labels.add(label));
-  const record = await readRecord().catch(() => null); // The next tick checks again.
+  const record = await readRecord().catch(() => null); // If the read fails, the next tick checks again.
   if (record?.state !== 'done') return;
   const storedAtMs = clock.wallMs() - (retentionMs - record.expiresInMs);
   if (storedAtMs < run.plannedAt.getTime() - CLOCK_SKEW_MS) warnOnce('RUN_REPLAYED', { call: label });

@@ -77,7 +77,8 @@ export class TransactionWithClaim<T> implements Claim<T> {
     if (earlier?.result) return this.#replay(earlier.result);
     try {
       const value = await procedure.proceed(this);
-      if (this.#running) return await this.#running; // The procedure may have dropped the error of the work.
+      // Rethrow a failure of the work, which `procedure` may have caught and ignored.
+      if (this.#running) return await this.#running;
       return procedure.onSkipped ? procedure.onSkipped(value) : value;
     } catch (error) {
       if (!this.#committed) throw error;
@@ -117,7 +118,8 @@ export class TransactionWithClaim<T> implements Claim<T> {
   async #transact(work: RunWork<T>): Promise<ClaimAnswer> {
     const { call } = this;
     const claim = claimBy(newOwnerId(), call);
-    const transactions = call.store.transactions as RecordTransactions; // checked with the options
+    // Option validation has ensured that the store supports transactions.
+    const transactions = call.store.transactions as RecordTransactions;
     this.#attempt = undefined;
     try {
       const response = await sendClaim(call, claim, commandTimeoutMs(call.options.leaseMs), (one) =>

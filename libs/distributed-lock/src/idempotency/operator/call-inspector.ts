@@ -278,7 +278,9 @@ export class CallInspector {
       ...(why !== undefined && { reason: why }),
     });
     if (!isRemote) log.noteChange(record, change, why);
-    const isLogged = !isRemote || unlogged !== undefined; // A replica logs what the journal entry carries.
+    // A remote change that is saved in the journal entry (`unlogged`) counts as logged, because a replica logs it
+    // later.
+    const isLogged = !isRemote || unlogged !== undefined;
     return reports.publishChange(record, { change, reason: why ?? 'from code', isLogged });
   }
 

@@ -118,7 +118,8 @@ export class UnfinishedCalls {
     ) {
       const { entries, next } = await this.journals.list(cursor, PAGE_SIZE);
       const matching = entries.map(async (entry) => {
-        const saved = await this.journals.decode(entry).catch(() => undefined); // An unreadable call has no key.
+        // Skip an entry that cannot be decoded: it has no key to match.
+        const saved = await this.journals.decode(entry).catch(() => undefined);
         return saved?.call && matches(saved.call, saved.steps) ? [entry] : [];
       });
       found.push(...(await Promise.all(matching)).flat());
@@ -163,7 +164,8 @@ export class UnfinishedCalls {
     if (entry?.isOpen) {
       const outcome = await this.#change(id, revision, forgotten, { unlogged });
       if (outcome !== 'absent') return outcome;
-      await this.close(entry); // Its record is done. Without the record, a sweep would repeat the call.
+      // The call has completed. Close its journal entry, or recovery would repeat the call once the record is deleted.
+      await this.close(entry);
     }
     if (revision !== undefined) {
       const record = await this.readRecord(id);
@@ -202,7 +204,8 @@ export class UnfinishedCalls {
    * ended, and the store then lost that write.
    */
   async keepMarkers(call: SavedCall): Promise<void> {
-    await this.markers.findAndKeep(call).catch(() => undefined); // The next sweep or attempt tries again.
+    // If this fails, the next recovery sweep or attempt tries again.
+    await this.markers.findAndKeep(call).catch(() => undefined);
   }
 
   readRecord(id: string): Promise<StoredRecord | null> {

@@ -155,7 +155,8 @@ export class Sweeps {
    * @param heldMs the delay that `takeDue` has already set
    */
   async #enqueue(entry: JournalEntry, heldMs: number, takenByMethod: Map<string, number>): Promise<number> {
-    const saved = await this.#decode(entry).catch(() => undefined); // The visit reports it.
+    // A decoding error is reported later, when the queued entry is processed.
+    const saved = await this.#decode(entry).catch(() => undefined);
     const method = saved?.call?.method ?? '';
     const taken = (takenByMethod.get(method) ?? 0) + 1;
     takenByMethod.set(method, taken);

@@ -48,7 +48,7 @@ export function toPartialCopy(
     try {
       return write(part) !== '';
     } catch {
-      return false; // The copy lists it as omitted.
+      return false; // The partial copy lists this part as omitted.
     }
   };
   const isCollection = Array.isArray(value) || types.isMap(value) || types.isSet(value);
@@ -83,7 +83,8 @@ function copies(revived: Parts[] = []): ClassFinder {
     },
   };
   return {
-    classOf: (one) => (types.isProxy(one) ? undefined : copy), // A proxy may have more members than it lists.
+    // Do not copy a proxy: it may have properties that it does not enumerate.
+    classOf: (one) => (types.isProxy(one) ? undefined : copy),
     named: (name) => (name === CLASS_NAME ? copy : undefined),
   };
 }
@@ -115,7 +116,7 @@ function guard({ data, omitted, members }: Parts, onMissing: OnMissing): void {
       get: (target, key, self): unknown =>
         members.includes(String(key)) ? fail(`"${String(key)}"`) : Reflect.get(target, key, self),
       has: (target, key) => members.includes(String(key)) || key in target,
-      getPrototypeOf: () => fail('its class'), // `instanceof` asks for it
+      getPrototypeOf: () => fail('its class'), // `instanceof` triggers this trap
     },
   );
   Object.setPrototypeOf(data, prototype);

@@ -241,7 +241,7 @@ class Writer {
   }
 
   #reuse(text: string): string {
-    this.#count(text.length - 1); // `#visit` has counted one character.
+    this.#count(text.length - 1); // `#visit` has already counted one character for this value.
     return text;
   }
 

@@ -134,7 +134,8 @@ export class CaughtErrors {
     const owed = this.#owedBy(run);
     if (!owed) return;
     this.isStuck = true;
-    run.refusal = undefined; // The call must not end as declined either.
+    // Clear the step's refusal, so that the call stays unfinished instead of ending as declined.
+    run.refusal = undefined;
     const why = `it has left out its ${owed[0]} "${owed[1]}", which an earlier attempt began after the same error`;
     throw unfinished(this.progress.call, why);
   }

@@ -135,7 +135,8 @@ export class Step<T> {
     const askedAtMs = await progress.storeTimeMs();
     const verdict = await this.#ask(saved);
     const isProof = verdict === 'reject' || (verdict !== 'rerun' && 'completed' in verdict);
-    const ageMs = Math.max(askedAtMs - (saved.lastSentAtMs ?? 0), 0); // the time of a failure is rounded up
+    // The saved time of a failed request is rounded up, so the difference can be negative.
+    const ageMs = Math.max(askedAtMs - (saved.lastSentAtMs ?? 0), 0);
     if (isProof || ageMs >= inFlightMs) return verdict;
     throw unfinished(progress.call, `the request of its step "${this.name}" may still reach the provider`);
   }

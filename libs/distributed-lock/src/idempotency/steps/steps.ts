@@ -82,13 +82,16 @@ export class Steps implements AttemptSteps {
       run.isOver = true;
     }
     const { refusal } = run;
-    run.refusal = undefined; // If the attempt still fails, as by losing its lock, that is no decline.
+    // The method has returned. If the attempt still fails, for example by losing its lock, it must not count as
+    // declined.
+    run.refusal = undefined;
     if (run.failedTransaction && this.#errors.isHandled(run, run.failedTransaction.name))
       run.failedTransaction = undefined;
     if (run.failedTransaction) this.#reviewErrors(run, run.failedTransaction.error);
     this.requireComplete();
     this.#errors.requireNothingOwed(run);
-    const findingAgain = this.#transactions.findCommitted(); // A write may have shown the entry of an earlier attempt.
+    // A journal write may have revealed an earlier attempt's entry. If so, look up which transactions it committed.
+    const findingAgain = this.#transactions.findCommitted();
     if (findingAgain) await findingAgain;
     this.#path.check(run);
     if (

@@ -104,7 +104,8 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     requireSamePermits(this.lockedMethods);
     requireCronForCatchUp(this.lockedMethods);
     this.strict.checkOptions();
-    this.strict.checkSilently(...this.#missedPlaceholders()); // checkOwner() has warned of them
+    // checkOwner() has already logged warnings for these placeholders.
+    this.strict.checkSilently(...this.#missedPlaceholders());
     this.strict.check(...this.#idempotentMistakes());
     for (const { instance } of providersOf(this.modules)) this.#warnOfQueues(instance);
     // Audit warnings are for developers, so they are not logged in production or in tests.

@@ -165,7 +165,8 @@ const FENCED_CALLS = new Set(['fencingHeaders', 'fencedTransaction', 'tokenFor',
  * fence.
  */
 function noFence({ guards, unguarded, isObserved, filled, nodes, method }: Facts): Warning | undefined {
-  if (unguarded.length > 0) return undefined; // the entity is right, and the missing guard has a warning of its own
+  // The entity has a matching `@FencedBy`. Its missing guard is reported by a separate warning.
+  if (unguarded.length > 0) return undefined;
   const calls = nodes.flatMap((node) => {
     const name = memberCall(node)?.name ?? (node.type === 'CallExpression' && pathOf(node.callee)?.at(-1));
     return name ? [name] : [];

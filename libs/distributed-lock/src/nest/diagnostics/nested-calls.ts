@@ -119,7 +119,7 @@ function callsDuring(node: AnyNode, variables: Variables): readonly CallExpressi
     case 'ArrowFunctionExpression':
     case 'FunctionExpression':
     case 'FunctionDeclaration':
-      return []; // It may run after the method.
+      return []; // A nested function may run after the method has returned.
     case 'AwaitExpression':
     case 'ReturnStatement':
     case 'YieldExpression':

@@ -148,7 +148,8 @@ export function filterFor(
   config: ApplicationConfig,
 ): LockExceptionFilter {
   const filter = new ReportingFilter(adapterHost, config);
-  const isMicroservice = adapterHost.httpAdapter === null; // Then its message handlers have the filters of the application.
+  // A standalone microservice has no HTTP adapter, and Nest applies the global filters to its message handlers.
+  const isMicroservice = adapterHost.httpAdapter === null;
   for (const { controllers, providers } of modules.values()) {
     for (const { metatype } of providers.values())
       if (isClass(metatype) && isGateway(metatype)) addFilter(filter, metatype);

@@ -368,7 +368,7 @@ function parametersOf({
   owner,
   name,
 }: Place): { readonly kind: string; readonly index: number; readonly data: unknown }[] {
-  if (typeof owner === 'function') return []; // A static method is no handler.
+  if (typeof owner === 'function') return []; // A static method cannot be a handler.
   const metadata = (Reflect.getMetadata(ROUTE_ARGUMENTS, owner.constructor, name) ?? {}) as Record<
     string,
     { readonly data?: unknown }

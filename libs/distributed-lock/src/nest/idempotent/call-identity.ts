@@ -275,8 +275,10 @@ export class CallIdentity {
     withoutCaller?: () => string | undefined,
   ): Iterable<string | undefined> {
     if (withoutCaller) yield ifComparable(withoutCaller);
-    yield ifComparable(() => this.#fingerprint(this.#data)); // without a sender, as an anonymous request stores it
-    if (this.#clientKey !== undefined) yield boundTo(null, undefined); // an anonymous call that compared no data
+    // The fingerprint without a sender, which is what an anonymous request stores.
+    yield ifComparable(() => this.#fingerprint(this.#data));
+    // The fingerprint that an anonymous call stores if it compares no request data.
+    if (this.#clientKey !== undefined) yield boundTo(null, undefined);
     yield fingerprintIn01(this.method, this.#data);
     yield* equivalentFingerprints(this.method, this.#data, current);
   }

@@ -129,7 +129,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     const claim = guardsRetries(this.call) ? untilOutcomeIsUnknown(granted) : granted;
     const unparsed = this.#unparsedBody;
     const runBody: BodyRunner['runBody'] = (body) => {
-      unparsed?.requireUnread(); // it may have arrived while the call waited
+      unparsed?.requireUnread(); // The request body may have arrived while the call waited.
       const work = (attempt: Attempt): Promise<unknown> => this.#resultToStore(body, attempt);
       return claim.run(
         unparsed ? (attempt) => unparsed.withheldFrom(() => work(attempt)) : work,

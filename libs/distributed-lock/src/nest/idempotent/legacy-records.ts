@@ -78,7 +78,8 @@ function clientKeyWithoutCaller(
 ): IdempotentCall['withoutCaller'] {
   const user = isHttpOrGraphQl ? userIdOf(request) : anyUserIdOf(request);
   if ((user === undefined) === (caller === undefined)) return undefined;
-  if (isHttpOrGraphQl && request.user && user === undefined) return undefined; // such a request was rejected
+  // Without `caller`, a request whose user has no id was rejected, so it has no earlier record.
+  if (isHttpOrGraphQl && request.user && user === undefined) return undefined;
   // Routes and methods with their own `caller` function reject an unidentified sender. Other handlers still store its
   // calls there.
   const isStillInUse = caller !== undefined && !isHttpOrGraphQl && !method.options.caller;

@@ -40,7 +40,7 @@ type Head = Omit<CapturedResponse, 'body'>;
 
 /** The current values of the headers in `names`, without those that are not set. */
 export function storedHeadersOf(response: HttpResponse, names: readonly string[]): Headers {
-  const all = response.getHeaders?.(); // One call is cheaper than one for each name.
+  const all = response.getHeaders?.(); // One getHeaders() call is cheaper than a getHeader() call per name.
   const stored: Record<string, unknown> = {};
   for (const name of names) {
     const value = all ? all[name.toLowerCase()] : response.getHeader(name);
@@ -164,7 +164,7 @@ export function sendInstead(response: HttpResponse, replacement: CapturedRespons
     for (const name of DEFAULT_REPLAY_HEADERS) if (!(name in headers)) response.removeHeader(name);
     for (const [name, value] of Object.entries(headers)) {
       if (response.raw) response.header(name, value);
-      else node.setHeader(name, value); // Express would add a charset.
+      else node.setHeader(name, value); // Express's header() would add a charset.
     }
   };
   if (response.raw) {

@@ -173,7 +173,8 @@ export class ResponseRecorder {
       if (isStoredResponse(result)) this.#storeResponse(result);
       return this.#own?.returned;
     }
-    if (!isStoredResponse(result)) return this.#replay({}, result); // The value comes from an operator, or from `onCrash`.
+    // A plain value was supplied by an operator or by `onCrash`, so it has no stored status or headers.
+    if (!isStoredResponse(result)) return this.#replay({}, result);
     const { status, headers, value } = result;
     if (value instanceof PendingBody) throw resultOmitted(this.method);
     if (value instanceof SentBody) {
@@ -386,7 +387,8 @@ const AUTOMATIC_HEADERS = ['Content-Type', 'Content-Disposition', 'ETag'];
  */
 function addsNothing(sent: CapturedResponse, { status, headers, value }: StoredResponse): boolean {
   if (value instanceof PendingBody) return false;
-  if (sent.status === 304) return true; // This client had cached the body. The next one may not have, so a 304 is never stored.
+  // Never store a 304: this client has cached the body, but the client that retries may not have.
+  if (sent.status === 304) return true;
   if (sent.status !== status) return false;
   const names = Object.keys(sent.headers).filter((name) => !AUTOMATIC_HEADERS.includes(name));
   if (names.some((name) => String(sent.headers[name]) !== String(headers[name]))) return false;
@@ -448,7 +450,7 @@ async function readAhead(value: unknown, maxBytes: number): Promise<ReadAhead> {
       bytes += bytesOf(chunk).length;
     }
   } catch (error) {
-    failure = error as Error; // It is thrown again while the response is sent, where the adapter handles it.
+    failure = error as Error; // The error is rethrown while the response is sent, where the HTTP adapter handles it.
   }
   const whole = Readable.from(continued(chunks, source, failure)).once('close', () => stream.destroy());
   if (!file) return { value: whole, failure };

@@ -33,7 +33,7 @@ function tryCaller(caller: CallerOfRequest, request: CallerRequest): string | un
   try {
     return nameFromResult(caller(request));
   } catch {
-    return undefined; // The function expects a user, and this request has none.
+    return undefined; // The application's `caller` function expects a user, and this request has none.
   }
 }
 

@@ -148,7 +148,8 @@ export class PrismaRequests {
     const report = async (sql: string): Promise<void> => await guard(() => Promise.resolve(), sql);
     return report(savepoint).then(() =>
       run().catch(async (error: unknown) => {
-        await report(`ROLLBACK TO ${savepoint}`).catch(() => undefined); // the whole transaction is ending
+        // If this fails, the whole transaction is ending anyway, so throw the original error.
+        await report(`ROLLBACK TO ${savepoint}`).catch(() => undefined);
         throw error;
       }),
     );

@@ -147,7 +147,8 @@ export class FenceRaises {
 
   #readFloor(lease: Lease, timeoutMs: number): Promise<Floor | undefined> {
     const shared = this.#floorReads.get(lease.storeId);
-    if (shared) return shared.catch(() => undefined); // its timeout may have been shorter than ours
+    // Ignore a failure of another caller's read, because its timeout may have been shorter than ours.
+    if (shared) return shared.catch(() => undefined);
     const read = this.own
       .run(timeoutMs, (session, limitMs) => this.rows.readFloorWithin(session, lease, limitMs))
       .finally(() => this.#floorReads.delete(lease.storeId));

@@ -59,7 +59,7 @@ export class RaiseGathering {
       if (timeoutMs >= 1 && !signals.some(({ aborted }) => aborted))
         return this.#wait({ timeoutMs: Math.min(timeoutMs, MAX_DELAY_MS), signals });
     }
-    this.#releaseGroup(); // this raise costs a statement anyway, which the others can share
+    this.#releaseGroup(); // This fence raise sends a statement anyway, so let the waiting raises share it.
     return undefined;
   }
 

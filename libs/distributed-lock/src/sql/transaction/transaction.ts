@@ -161,7 +161,8 @@ export class Transaction {
    */
   finish(outcome?: TransactionOutcome): void {
     if (this.over) return;
-    if (this.#state === 'committing' && outcome === 'rolled-back') this.isCommitRejected = true; // the response was ROLLBACK
+    // The server responded to COMMIT with ROLLBACK.
+    if (this.#state === 'committing' && outcome === 'rolled-back') this.isCommitRejected = true;
     this.#state = outcome ?? (this.#state === 'committing' ? 'unknown' : 'rolled-back');
     this.end.reach(!outcome && this.rolledBack ? this.#outcomeOfRollback() : this.#state);
   }

@@ -230,7 +230,8 @@ class ConsulStore implements LockStore {
     }
     const record = await this.#commands.read(this.#nameOf(claim), signal);
     if (record && !record.leftover) return this.#onExisting(claim, record, signal);
-    if (/exists|stale/.test(why)) return { kind: 'busy', retryAfterMs: 0 }; // it was taken, and is free again
+    // Another owner held the lock and has released it since, so retry at once.
+    if (/exists|stale/.test(why)) return { kind: 'busy', retryAfterMs: 0 };
     throw new Error(`Consul did not make the lock: ${why}`);
   }
 
@@ -396,7 +397,8 @@ async function probeAgent(
   try {
     await commands.probe({ name, sessionId }, signal);
   } finally {
-    await commands.destroySession(sessionId, signal).catch(() => undefined); // it holds nothing, and expires anyway
+    // Ignore a failure: the session holds no lock, and expires by itself.
+    await commands.destroySession(sessionId, signal).catch(() => undefined);
   }
   return limits;
 }

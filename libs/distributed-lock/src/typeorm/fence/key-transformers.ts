@@ -27,7 +27,8 @@ export function changesSample(column: TransformedColumn, type: string): boolean 
     );
     return !hasSameText(sample, loaded) || !keepsText(column, loaded);
   } catch {
-    return false; // a transformer that validates its values need not accept the sample
+    // A transformer that validates its input may reject the sample. That does not show that it changes values.
+    return false;
   }
 }
 

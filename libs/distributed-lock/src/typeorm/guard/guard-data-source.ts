@@ -126,7 +126,7 @@ export interface GuardOptions {
    * `false`: no session is ever marked, limited or terminated.
    *
    * On PostgreSQL, the next owner terminates a stale owner that blocks it, by default after one second. On
-   * MariaDB and MySQL (in whole seconds), behind a pooler, and for transactions that pin a fence, the server
+   * MariaDB and MySQL (in whole seconds), behind a pooler, and for transactions that lock a fence row, the server
    * enforces the limit, by default two thirds of `ttlMs`.
    */
   readonly idleLimitMs?: number | false;

@@ -259,7 +259,8 @@ export class RunnerGuard {
     if (pending.length === 0) return undefined;
     return Promise.all(pending).then(() => {
       statement.refresh();
-      readings.beforeStatement(statement); // its isolation level may be known only now
+      // The transaction's isolation level may only be known now that the pending steps have finished.
+      readings.beforeStatement(statement);
     });
   }
 
@@ -331,7 +332,7 @@ export class RunnerGuard {
       // Roll back first, or the pool would give the open transaction, with its row locks, to the next caller.
       if (transactions.of(runner))
         return this.#rollBackAndRelease(runner, original).finally(() => queue.pass());
-      queue.pass(); // the next statement continues only after this call
+      queue.pass(); // The next queued statement resumes asynchronously, so original() is still called before it.
       return original();
     };
     return queue.take()?.then(release) ?? release();

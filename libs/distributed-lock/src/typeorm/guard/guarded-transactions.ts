@@ -58,7 +58,8 @@ export class GuardedTransactions extends SqlRecordTransactions {
   renewable(isolation: IsolationLevel | undefined): boolean {
     const level = isolation ?? this.dataSource.options.isolationLevel;
     const dialect = dialectOf(this.dataSource);
-    if (dialect === 'sqlite') return false; // the transaction is the file's only writer
+    // SQLite has a single writer, so the open transaction would block the renewal.
+    if (dialect === 'sqlite') return false;
     return level?.startsWith('READ') ?? dialect === 'postgres';
   }
 

@@ -338,7 +338,8 @@ const OWN_CLIENT: RedisOptions = {
   disconnectTimeout: DISCONNECT_TIMEOUT_MS,
   keepAlive: 10_000,
   retryStrategy: reconnectDelayMs,
-  reconnectOnError: (error) => error.message.startsWith('READONLY'), // demoted: find the new master
+  // READONLY means that the master was demoted to a replica, so reconnect to find the new master.
+  reconnectOnError: (error) => error.message.startsWith('READONLY'),
 };
 
 function reconnectDelayMs(attempt: number): number {
@@ -491,7 +492,8 @@ class Connecting {
 
   /** Waits for a connection attempt in progress. After a failed attempt it throws at once. */
   async ready(timeoutMs: number): Promise<void> {
-    if (this.client.status === 'wait') this.client.connect().catch(() => undefined); // reported by the 'error' event
+    // A failed connect is reported by the 'error' event.
+    if (this.client.status === 'wait') this.client.connect().catch(() => undefined);
     if (this.client.status === 'connecting' || this.client.status === 'connect') {
       this.#connecting ??= this.#next(['ready', 'error', 'close', 'end'], timeoutMs).finally(
         () => (this.#connecting = undefined),

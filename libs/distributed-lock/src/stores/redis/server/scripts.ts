@@ -63,7 +63,8 @@ export class ScriptRunner {
     timeoutMs: number,
     minReplicas: number,
   ): Promise<ConfirmedReply> {
-    const waitMs = Math.max(1, Math.min(Math.floor(timeoutMs / 2), LONGEST_WAIT_MS)); // 0 would wait forever
+    // At least 1 ms, because Redis's WAIT blocks forever with a timeout of 0.
+    const waitMs = Math.max(1, Math.min(Math.floor(timeoutMs / 2), LONGEST_WAIT_MS));
     return this.link.send(timeoutMs, (client) =>
       this.#evaluate(script, (command, text) =>
         confirmed(client, [command, text, keys.length, ...keys, ...args], [minReplicas, waitMs]),
@@ -183,7 +184,7 @@ export class ScriptBatches {
       this.#requests.push({ key, args, timeoutMs, read, resolve: settle, reject });
       if (this.#requests.length > 1) return; // the first request has scheduled the flush
       if (this.isUrgent && this.#inFlight === 0 && this.#singles >= LOW_LOAD_STREAK) this.#flush();
-      else nextTurn(() => this.#flush()); // after all sockets of this turn, each of which may resume another caller
+      else nextTurn(() => this.#flush()); // batch with the other requests of this event loop turn
     });
   }
 

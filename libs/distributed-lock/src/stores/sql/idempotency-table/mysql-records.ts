@@ -315,7 +315,8 @@ function stepFor(found: RecordRow | undefined, claim: RecordClaim): ClaimStep | 
   }
   if ((found.lease_ms ?? 0) > 0) return undefined;
   const asFound = `${LIVE} AND state = 'running' AND leased_until_us <= ${NOW} AND fence = ? AND attempt = ?`;
-  const more = [found.fence, found.attempt]; // so it is still the request that was read
+  // Matching the fence and attempt ensures that the record has not changed since it was read.
+  const more = [found.fence, found.attempt];
   if (takeOver && found.attempt < maxAttempts)
     return {
       changes: begin('attempt + 1', sameRequest(found.fingerprint, fingerprint) ? 1 : 2),
@@ -344,7 +345,8 @@ function changesAt(ending: RecordEnding | FinalAnswer): Changes {
       const set =
         `attempt = attempt - ?, state = IF(taken_over, state, 'absent'), fingerprint = IF(taken_over, fingerprint, ''), ` +
         `owner_id = NULL, leased_until_us = IF(taken_over, ${NOW}, NULL), ` +
-        `expires_at_us = IF(attempt > 0 OR taken_over, ${NOW} + ?, ${NOW})`; // `attempt` already has its new value here
+        // MySQL applies assignments from left to right, so `attempt` already has its new value here.
+        `expires_at_us = IF(attempt > 0 OR taken_over, ${NOW} + ?, ${NOW})`;
       return [set, [uncounted, keepUs]];
     }
     case 'lapsed':
@@ -423,7 +425,7 @@ type WithShortestLockWait = <T>(session: Session, work: (prefix: string) => Prom
  * given. On MySQL they wait for up to a second, and setting that limit takes two more statements.
  */
 export function shortestLockWait(): WithShortestLockWait {
-  let onMariaDb: boolean | undefined; // one store is on one server
+  let onMariaDb: boolean | undefined; // Cached, because a store always uses the same server.
   return async (session, work) => {
     onMariaDb ??= await isMariaDb(session);
     if (onMariaDb) return work(WITHOUT_WAITING);

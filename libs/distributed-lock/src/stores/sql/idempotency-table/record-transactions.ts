@@ -47,9 +47,9 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
   abstract renewable(isolation: IsolationLevel | undefined): boolean;
 
   /**
-   * Runs `work` in a new transaction, which pins the fences of the call's locks.
+   * Runs `work` in a new transaction, which first checks and locks the fence rows of the call's locks.
    *
-   * @param claim runs between the pins and `work`. Its first statement may share the round trip of the pins
+   * @param claim runs after the fence checks and before `work`. Its first statement may share their round trip
    */
   protected abstract transaction<T>(
     isolation: IsolationLevel | undefined,
@@ -122,7 +122,8 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
       if (isSettling || entered?.progress?.isCommitRejected) rolledBack.add(Object(error) as object);
       if (entered) throw error;
       if (isSerializationFailure(error)) return null;
-      if (isTransient(error)) return { kind: 'running', retryAfterMs: null }; // another transaction has locked the row, or the SQLite file
+      // Another transaction has locked the row or, on SQLite, the database file.
+      if (isTransient(error)) return { kind: 'running', retryAfterMs: null };
       throw error;
     }
   }

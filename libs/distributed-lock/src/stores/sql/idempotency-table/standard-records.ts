@@ -202,7 +202,8 @@ export function sqliteRecords(table: string, name: string): RecordStatements {
       return primaryKey?.names === 'id' ? null : 'its primary key is not the column id';
     },
     claim,
-    claimWithin: claim, // the transaction has the write lock of the whole file
+    // The plain claim suffices, because a SQLite transaction holds the write lock of the whole file.
+    claimWithin: claim,
   };
 }
 

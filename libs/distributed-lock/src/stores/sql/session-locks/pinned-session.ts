@@ -105,7 +105,8 @@ export class SessionPin {
 
   async close(): Promise<void> {
     this.#closed = true;
-    const live = await this.#live?.catch(() => undefined); // it never opened
+    // If the connection failed to open, there is nothing to close.
+    const live = await this.#live?.catch(() => undefined);
     await live?.end();
   }
 
@@ -148,7 +149,7 @@ export class SessionPin {
     try {
       return await PinnedSession.on(own, this.onLeaseExpired);
     } catch (error) {
-      await own.close().catch(() => undefined); // the first error is the one to report
+      await own.close().catch(() => undefined); // Ignore a failure to close, so that the original error is thrown.
       throw error;
     }
   }
@@ -193,7 +194,8 @@ export class PinnedSession implements LockSession {
    */
   inTurn<T>(remainingMs: () => number, work: () => Promise<T>): Promise<T> {
     const turn = this.#lastTurn.then(() => this.#step(remainingMs(), work));
-    this.#lastTurn = turn.catch(() => undefined); // the caller gets the error
+    // The caller gets the error through `turn`. It must not fail the next step.
+    this.#lastTurn = turn.catch(() => undefined);
     return turn;
   }
 

@@ -62,7 +62,8 @@ export class AdvisoryLocks implements SessionLocks {
 
   async prepare(session: LockSession): Promise<void> {
     const [row] = await rowsOf(session, 'SELECT pg_backend_pid() AS pid');
-    requireOwnBackend(session, Number(row?.['pid'])); // first, because a pooler would pass our settings on to other clients
+    // Check for a connection pooler first, because it would pass our session settings on to other clients.
+    requireOwnBackend(session, Number(row?.['pid']));
     await session.query(PREPARE, [SESSION_NAME]);
     const client = session.connection;
     client.on('notification', (notification: { readonly channel: string; readonly payload?: string }) => {
@@ -109,7 +110,8 @@ export class AdvisoryLocks implements SessionLocks {
   }
 
   close(): Promise<void> {
-    return Promise.resolve(); // notifications arrive on the pinned session, so there is nothing to close
+    // Notifications arrive on the connection that holds the locks, so there is no listener connection to close.
+    return Promise.resolve();
   }
 }
 

@@ -70,8 +70,8 @@ export class GuardedTransaction extends Transaction {
   // Locks
 
   /**
-   * The locks that the transaction has written under, or whose fence it pins. It commits only while all of them are
-   * held.
+   * The locks that the transaction has written under, or whose fence row it has locked. It commits only while all
+   * of them are held.
    */
   readonly leases = new Set<Lease>();
   /** The list that was last added to `leases`, kept so that the same list is not added for each statement. */

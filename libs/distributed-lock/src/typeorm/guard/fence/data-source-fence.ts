@@ -98,7 +98,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * Raises the fence if necessary, and checks the transaction's snapshot. Call it before {@link pin}.
+   * Prepares for {@link pin}, which locks the lock's row in the fence table. Writes the lease's fencing token to that
+   * row if necessary, and checks that the transaction of `runner` cannot read data from before the lock was acquired.
    *
    * @throws {LockInsideTransactionError} the snapshot of the transaction is older than the lock
    */
@@ -108,8 +109,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * Pins the fence: it cannot be raised until the transaction of `runner` has ended, so the next owner cannot begin
-   * before that.
+   * Checks the fencing token, and locks its row in the fence table until the transaction of `runner` ends. The next
+   * owner must write its own token to that row, so it cannot begin before then.
    *
    * @throws {FencedOutError} there is a newer owner; the transaction will not commit
    */
@@ -178,7 +179,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     const [entity] = entities;
     if (!entity) return;
     const { synchronize } = dataSource.options;
-    if (synchronize) await createOnce(this.database, fenceTableSql(this.database)).catch(() => undefined); // it may already exist
+    // Ignore a failure: the table may already exist, and the self-test below reports a missing one.
+    if (synchronize) await createOnce(this.database, fenceTableSql(this.database)).catch(() => undefined);
     await this.#selfTest.passed().catch((error: unknown) => {
       throw isMissingTable(error) ? noFenceTable(entity, error) : error;
     });

@@ -140,7 +140,8 @@ async function scratchDataSource(real: DataSource): Promise<DataSource> {
     deletedAt: { type: Date, deleteDate: true, nullable: true },
   };
   const { type, driver } = real.options as { readonly type: string; readonly driver?: unknown };
-  const connectorPackage = driver ? 'mysql2' : undefined; // otherwise TypeORM logs a warning about a given driver
+  // Without `connectorPackage`, TypeORM logs a warning when it is given a `driver`.
+  const connectorPackage = driver ? 'mysql2' : undefined;
   const entities = [new EntitySchema({ name: ENTITY, columns })];
   const options = {
     type,

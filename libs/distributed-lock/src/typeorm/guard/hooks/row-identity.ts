@@ -43,7 +43,8 @@ function storedValue(column: ColumnMetadata, row: object): unknown {
   try {
     return column.getEntityValue(row, true);
   } catch {
-    return undefined; // a query builder's parameter is not in the form that the transformer expects
+    // The transformer can throw on a query builder's parameter, which is not in the form that it expects.
+    return undefined;
   }
 }
 

@@ -208,7 +208,7 @@ export function isReliable(lease: Lease): boolean {
     for (const needed of assertedWith(lease)) assertWritable(needed);
     return true;
   } catch {
-    return false; // where no other lock is held, the same error is thrown again
+    return false; // If no other lock covers the write, the later check of the write throws the same error.
   }
 }
 

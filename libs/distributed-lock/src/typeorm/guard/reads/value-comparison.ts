@@ -17,7 +17,7 @@ export function textOf({ transformer }: ColumnMetadata, value: unknown): string 
   try {
     return JSON.stringify(value, transformer ? withCollections : undefined);
   } catch {
-    return undefined; // it is circular, or its toJSON() throws; the object itself is compared then
+    return undefined; // The value is circular, or its toJSON() throws. The object itself is compared instead.
   }
 }
 

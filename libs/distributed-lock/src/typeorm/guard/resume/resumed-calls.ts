@@ -46,7 +46,7 @@ export interface Retaining {
   readonly transaction: Transaction;
   /** The tables that the transaction has written since it first retained a lock, in lower case. */
   readonly written: Set<string>;
-  /** True once the transaction has made a guarded write, or pinned a fence, under one of its retained locks. */
+  /** True once the transaction has made a guarded write, or locked a fence row, under one of its retained locks. */
   isGuarded: boolean;
   /** True once a statement has timed out while waiting for the transaction to end. */
   isOverdue: boolean;
@@ -168,7 +168,8 @@ export class ResumedCalls {
         if (isUnrelated) unsubscribe = this.dependencies.guesses?.onDemand(transaction, hold, resolve);
       });
     const waitMs = Math.max(commandTimeoutMs(hold.ttlMs), unrelatedWaitMs);
-    await withinTime(hold.clock, waitMs, ended).catch(() => undefined); // the caller sees that the transaction is still open
+    // Ignore a timeout: the caller checks whether the transaction is still open.
+    await withinTime(hold.clock, waitMs, ended).catch(() => undefined);
     unsubscribe?.();
   }
 

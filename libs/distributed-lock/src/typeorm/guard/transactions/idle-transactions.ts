@@ -1,5 +1,5 @@
 // Makes the server end a transaction under a lock that is idle for too long. `RunnerGuard` calls it before each
-// statement, and `pinnedTransaction()` when it pins a fence.
+// statement, and `pinnedTransaction()` when it locks a row of the fence table.
 
 import type { DataSource, QueryRunner } from 'typeorm';
 
@@ -34,12 +34,12 @@ export function usualIdleLimitMs(limits: IdleLimits | undefined): number | undef
 
 /**
  * The owner of an idle transaction was probably paused or disconnected, and its row locks would block the next owners.
- * A live owner sends heartbeats, unless its transaction pins a fence or the application has set the limit.
+ * A live owner sends heartbeats, unless its transaction has locked a fence row or the application has set the limit.
  *
  * | database              | which transactions have a limit                                           |
  * | --------------------- | ------------------------------------------------------------------------- |
  * | MariaDB, MySQL        | all under a lock                                                          |
- * | PostgreSQL            | pinned ones; the next owner ends the others by itself, see `StaleSessions`|
+ * | PostgreSQL            | those that lock a fence row; the next owner ends others (`StaleSessions`) |
  * | PostgreSQL, pooler    | all under a lock, because a pooler does not show who blocks               |
  * | PostgreSQL, traced    | all under a lock, if a tracing agent overwrites their session mark        |
  * | SQLite                | none, as it has no such limit                                             |
@@ -141,7 +141,7 @@ export class IdleLimits {
     if (!this.#keepAlive(transaction, limitMs / 3)) return undefined;
     return unguarded(transaction.runner)
       .query(...postgresIdleLimit(limitMs))
-      .catch(() => undefined); // the application's statement fails for the same reason
+      .catch(() => undefined); // ignored: the application's own statement will fail with the same cause
   }
 
   /** Listens to the transaction's connection, and ends the transaction if the server closes it. */
@@ -150,7 +150,7 @@ export class IdleLimits {
     transaction.isWatched = true;
     transaction.runner.connect().then(
       (connection: WatchedConnection) => this.sessions.watch(transaction, connection),
-      () => undefined, // the application's statement fails for the same reason
+      () => undefined, // ignored: the application's own statement will fail with the same cause
     );
   }
 
@@ -168,7 +168,7 @@ export class IdleLimits {
       transaction.noteActivity(Infinity);
       driverQuery(transaction.runner, this.dialect === 'mysql' ? 'DO 0' : 'SHOW server_version').then(
         () => transaction.over || timer.refresh(),
-        () => undefined, // the application's next statement fails for the same reason
+        () => undefined, // ignored: the application's next statement will fail with the same cause
       );
     }, everyMs).unref();
     transaction.end.cleanups.push(() => clearTimeout(timer));
@@ -182,7 +182,7 @@ export class IdleLimits {
     return mark.isOverwritten === true || (owners.size > 0 && this.limitMs === undefined);
   }
 
-  /** Sets the idle limit of a transaction that pins its fence, because such a transaction blocks the next owner. */
+  /** Sets the idle limit of a transaction that locks its fence row, because that row lock blocks the next owner. */
   async pinned(runner: QueryRunner, idleMs: number, session: SqlSession): Promise<void> {
     const transaction = this.transactions.of(runner);
     if (!transaction) return;

@@ -53,7 +53,8 @@ export class PoolWaits {
   }
 
   intercept(runner: QueryRunner): void {
-    if (this.#hasReplicas && runner.getReplicationMode() === 'slave') return; // another pool
+    // A read replica's runner uses a different connection pool.
+    if (this.#hasReplicas && runner.getReplicationMode() === 'slave') return;
     this.#interceptors.putOn(runner);
   }
 
@@ -143,7 +144,7 @@ export class PoolWaits {
 function releaseWhenConnected(runner: QueryRunner, connecting: Promise<unknown>): void {
   const release = runner.release.bind(runner);
   override(runner, 'release', () => Promise.resolve());
-  connecting.then(release).catch(() => undefined); // no connection came, so there is none to release
+  connecting.then(release).catch(() => undefined); // If connecting failed, there is no connection to release.
 }
 
 function poolSizeOf({ options }: DataSource): number {

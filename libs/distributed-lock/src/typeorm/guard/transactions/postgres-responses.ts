@@ -33,7 +33,7 @@ export class PostgresResponses {
       connecting.then(
         (client) => this.#observe(client, runner),
         () => undefined,
-      ); // the caller gets the error
+      ); // the caller gets a connection error through `connecting`
       return connecting;
     },
   });
@@ -62,7 +62,7 @@ export class PostgresResponses {
       // Skip statements with parameters: neither a session mark nor COMMIT or ROLLBACK has any.
       if (!response?.then || (rest[0] as unknown[] | undefined)?.length) return response;
       const note = this.#noteFor(transaction, textOf('postgres', sql));
-      if (note) void response.then(note, () => undefined); // the caller gets the error
+      if (note) void response.then(note, () => undefined); // The caller gets a query error through `response`.
       return response;
     });
   }

@@ -52,7 +52,7 @@ export class TransactionOwners {
     mark.replaced = undefined;
     const sql = nameMark(this.#assumeName(transaction), markedOwners(transaction));
     return driverQuery(runner, sql)
-      .catch(() => undefined) // the application's next statement fails for the same reason
+      .catch(() => undefined) // ignored: the application's next statement will fail with the same cause
       .finally(() => {
         // The previous statement has set a mark. If this one did not find it, something overwrites `application_name`.
         if (mark.replaced?.hadMark === false) mark.isOverwritten = true;
@@ -92,7 +92,7 @@ export class TransactionOwners {
     const sql = `${nameMark(this.#assumeName(transaction), owners)}; ${advisory ?? ''}`;
     return driverQuery(transaction.runner, sql).then(
       () => this.restoreName(transaction),
-      () => undefined, // the application's next statement fails for the same reason
+      () => undefined, // ignored: the application's next statement will fail with the same cause
     );
   }
 
@@ -142,7 +142,8 @@ export class TransactionOwners {
     const loss = lease.lossError();
     if (!loss || this.observing || transaction.failure || !transaction.isActive) return;
     transaction.fail(loss);
-    if (this.dialect === 'sqlite') return; // its only connection is shared with other calls
+    // Send no ROLLBACK on SQLite, because its only connection is shared with other calls.
+    if (this.dialect === 'sqlite') return;
     const cancelEviction = this.sessions.evictAfterGrace(lease);
     // AND CHAIN opens a new transaction, so a statement that is already on its way cannot autocommit. A failure is
     // ignored: on a broken connection the server has rolled back.

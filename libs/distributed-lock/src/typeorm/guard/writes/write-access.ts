@@ -283,7 +283,7 @@ function keysOf(entity: FencedEntity, rows: readonly object[] | undefined): read
     const keys = rows?.map((row) => entity.keyOf(row));
     return keys?.every((key) => key !== null) ? keys : undefined;
   } catch {
-    return undefined; // criteria that form no valid key are left to the database
+    return undefined; // These criteria form no valid lock key, so leave the check to the database.
   }
 }
 
