@@ -75,8 +75,10 @@ export class SelfTest {
     if (unmet.length > 0) return void (await this.options.rows.read(dataSource, 'lock self-test'));
     const rollback = new RollbackSignal();
     let seen: Transaction | undefined;
+    let isSavepoint = false;
     await dataSource.manager
       .transaction(async (manager) => {
+        isSavepoint = (manager.queryRunner as { transactionDepth?: number }).transactionDepth! > 1;
         seen = transactions.of(manager.queryRunner as QueryRunner);
         await evaluateGuards(this.options, manager.queryRunner as QueryRunner);
         throw rollback;
@@ -84,6 +86,8 @@ export class SelfTest {
       .catch((error: unknown) => {
         if (error !== rollback) throw error;
       });
+    // On SQLite's only connection, the test may run inside a transaction of the application. It then sends no ROLLBACK.
+    if (isSavepoint) return;
     if (!seen?.hasBegun || !seen.rolledBack)
       this.#report(warningOf('TYPEORM_HOOK_MISSING', STATEMENTS_UNSEEN));
     else if (dialect === 'postgres' && seen.endTag !== 'ROLLBACK')
