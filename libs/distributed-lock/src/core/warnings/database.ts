@@ -37,7 +37,6 @@ export const DATABASE_WARNINGS = {
     level: 'error',
   },
   IDLE_LIMIT_UNAVAILABLE: {
-    title: 'The database does not accept an idle limit',
     message:
       'The application cannot set wait_timeout on this database, perhaps because of a proxy. So an owner that is stopped or ' +
       'cut off inside a transaction blocks its successors until its connection ends.',
@@ -47,32 +46,27 @@ export const DATABASE_WARNINGS = {
     process: { type: 'LockIdleLimit', code: 'LOCK_CONFIG_INVALID' },
   },
   MYSQL_TLS_IGNORED: {
-    title: 'TypeORM connects to MySQL without the TLS that the URL requires',
     message:
       'The URL of a MySQL DataSource requires TLS, but TypeORM ignores its parameters and connects without TLS.',
     fix: 'Write new DataSource({ ...connectionOptions(url) }), or set its ssl option.',
     process: AS_INVALID_CONFIG,
   },
   READ_BEFORE_LOCK: {
-    title: 'A row was read before its lock, and written under it without a new read',
     ...VIOLATION,
   },
   REPLICA_MODE_IGNORED: {
-    title: 'TypeORM ignores the option that sends reads to the primary',
     message:
       'This version of TypeORM ignores replication.defaultMode, so a new lock owner may read stale rows from a replica.',
     fix: 'Upgrade TypeORM.',
     process: AS_INVALID_CONFIG,
   },
   RESUME_BY_CONTEXT: {
-    title: 'A call resumed a lock of a FencedDatabase without its transaction',
     message: ({ template }: Values<'template'>) =>
       `A call resumed "${template}" from an open transaction, only because it runs in the async context of that transaction. ` +
       'If it is unrelated work, two callers shared one lock.',
     fix: 'Pass the tx of the transaction: as an argument of the locked method, or as withLock(key, { transaction: tx }, …).',
   },
   RESUME_GUESSED: {
-    title: 'A call resumed a lock on a guess',
     message: ({ key, site }: Values<'key' | 'site'>) =>
       `A call resumed "${key}" from an open transaction on a guess, and never used that transaction. If it is unrelated work, ` +
       `two callers shared one lock. At: ${site}.`,
@@ -83,7 +77,6 @@ export const DATABASE_WARNINGS = {
   },
   STALE_WRITE_PASSED: { title: 'Observing mode let a stale write pass', ...VIOLATION },
   TRANSACTION_UNPROTECTED: {
-    title: 'A lock or record ended inside an open transaction',
     message: ({ subject, library }: Values<'subject' | 'library'>) =>
       `${subject} ended inside a transaction of ${library} that is still open. So the next owner of a lock can read old rows, ` +
       'and a retry can replay a call that was rolled back.',
@@ -99,7 +92,6 @@ export const DATABASE_WARNINGS = {
     level: 'error',
   },
   VIEW_UNCHECKED: {
-    title: 'The guard cannot check the token column of a view',
     message: ({ view, column }: Values<'view' | 'column'>) =>
       `The guard cannot see where the view ${view} stores its column ${column}. A stale write is rejected only if each write passes ` +
       'that value on to a NOT NULL column.',
@@ -107,14 +99,12 @@ export const DATABASE_WARNINGS = {
     process: AS_INVALID_CONFIG,
   },
   WRITE_IN_OUTER_TRANSACTION: {
-    title: 'A locked call writes in a transaction that began before its lock',
     message: ({ template, problem }: Values<'template' | 'problem'>) =>
       `A write under "${template}" ${problem}. It was not rejected.`,
     fix: ({ fix }: Values<'fix'>) => `Fix: ${fix}`,
     process: AS_UNFENCED_WRITE,
   },
   WRITE_IN_WRONG_TRANSACTION: {
-    title: 'A write went into a transaction that its lock does not protect',
     ...VIOLATION,
   },
   WRITE_UNGUARDABLE: { title: 'A write to a fenced entity could not be guarded', ...VIOLATION },

@@ -7,8 +7,8 @@ export type Values<Name extends string> = Readonly<Record<Name, string | number>
 export type WarningText = string | ((values: never) => string);
 
 export interface WarningEntry {
-  /** The hazard in one short sentence. The reference page shows it if the level is `error`. */
-  readonly title: string;
+  /** For the level `error`: the hazard in one short sentence, which the reference page shows. */
+  readonly title?: string;
   readonly message: WarningText;
   readonly fix: WarningText;
   /** The log level. Default `warn`. */

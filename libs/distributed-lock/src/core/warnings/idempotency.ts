@@ -4,21 +4,18 @@ import type { Values, WarningEntries } from './entry.js';
 
 export const IDEMPOTENCY_WARNINGS = {
   ARGUMENTS_TOO_LARGE: {
-    title: 'The arguments of an idempotent call are very large',
     message: ({ limit }: Values<'limit'>) =>
       `Idempotent arguments have more than ${limit} characters as JSON. Hashing them blocks the event loop, and delays renewals.`,
     fix: 'Select what identifies the call with the option fingerprint.',
     process: { type: 'LockLimit', code: 'LOCK_CONFIG_INVALID' },
   },
   BUSINESS_KEY_SHARED: {
-    title: 'Two methods have one business key',
     message: ({ methods, template }: Values<'methods' | 'template'>) =>
       `${methods} have the same business key '${template}', so they share one record: after one of them has run, the other ` +
       'returns that result and does not run.',
     fix: 'Give each method a key of its own. If they are one operation, set { sharedKey: true } on each.',
   },
   BUSY_LOCK_IN_ROUTE: {
-    title: 'An idempotent route responds to a busy lock with 503',
     message: ({ method }: Values<'method'>) =>
       `${method} met a busy lock after it had started, so it responded with 503 and Retry-After. A retry with the same key ` +
       'runs it again from the start.',
@@ -27,7 +24,6 @@ export const IDEMPOTENCY_WARNINGS = {
       'gives 423, unless another of those calls has started. If it has effects of its own, set onlyDelegates: false.',
   },
   CALLER_MISSING: {
-    title: 'A route has client keys and no caller',
     message: ({ routes }: Values<'routes'>) =>
       `Nothing names the caller of ${routes}. If the user is not in request.user, one user can get the response of another ` +
       'who sent the same key.',
@@ -36,7 +32,6 @@ export const IDEMPOTENCY_WARNINGS = {
       'caller: (request) => request.user.id. A route can set its own caller on @Idempotent.',
   },
   CALLER_UNIDENTIFIED: {
-    title: 'A request has credentials that identify no caller',
     message: ({ method }: Values<'method'>) =>
       `${method} was called with credentials that identify no caller. A retry with a new cookie or token will be rejected ` +
       'instead of replayed.',
@@ -45,7 +40,6 @@ export const IDEMPOTENCY_WARNINGS = {
       'there is no authentication.',
   },
   CALL_AFTER_NOT_STARTED: {
-    title: 'An idempotent call made another call after it had reported not-started',
     message: ({ call }: Values<'call'>) =>
       `The idempotent call ${call} reported not-started, and then made another locked or idempotent call, as a branch of ` +
       'Promise.all() can. Its client was told that nothing had happened, and a retry makes that call again.',
@@ -54,14 +48,12 @@ export const IDEMPOTENCY_WARNINGS = {
       'caller, wrap the queue where it is made: keepContext(queue).',
   },
   ERROR_STORED: {
-    title: 'An error is stored although its cause may pass',
     message: ({ method, status, detail }: Values<'method' | 'status' | 'detail'>) =>
       `${method} failed with status ${status}, which is stored ${detail}. Every call with that key gets this ` +
       'error until retentionMs has passed, even if its cause is gone.',
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   OUTCOME_FROM_SOURCE: {
-    title: 'The source text of a method decided that its call did not start',
     message: ({ call }: Values<'call'>) =>
       `The idempotent call ${call} reported not-started, because its source text begins with a nested call that did not ` +
       'start. An effect outside that text would be repeated by a retry.',
@@ -76,37 +68,31 @@ export const IDEMPOTENCY_WARNINGS = {
     level: 'error',
   },
   RECORDS_NOT_RESET: {
-    title: 'A test has reset its database, and the idempotency records remain',
     message: ({ store }: Values<'store'>) =>
       `LockTesting.resetDatabase() cannot delete the records in ${store}, so a test may get the response of an earlier one.`,
     fix: 'Keep them in memory: overrideProvider(LockService).useValue(LockTesting.install()).',
   },
   RECORDS_NOT_WRITABLE: {
-    title: 'Redis rejects the commands for idempotency records',
     message: ({ reason }: Values<'reason'>) => `Idempotent calls will fail. ${reason}`,
     fix: 'Allow this user the keys and commands of the records, or set idempotency.store.',
     process: { type: 'Warning' },
   },
   RESPONSE_NOT_STORED: {
-    title: 'A response was sent, and storing it failed',
     message: ({ method, reason }: Values<'method' | 'reason'>) =>
       `${method} has sent its response, but it was not stored, so a retry may get a different one: ${reason}.`,
     fix: 'Check the idempotency store.',
   },
   RESULT_NOT_STORED: {
-    title: 'The result of an idempotent call cannot be stored',
     message: ({ method, subject, reason }: Values<'method' | 'subject' | 'reason'>) =>
       `${method} is done, and its ${subject} cannot be stored: ${reason} A retry runs nothing, and gets ` +
       'IDEMPOTENCY_RESULT_OMITTED.',
     fix: 'Return a value that can be stored.',
   },
   ROUTE_NOT_IDEMPOTENT: {
-    title: 'A route of an idempotent controller sends its own response',
     message: ({ method }: Values<'method'>) => `${method} is not idempotent: it sends its own response.`,
     fix: 'Return it, and use @Res({ passthrough: true }).',
   },
   VALUE_TOO_DEEP: {
-    title: 'Arguments or results are nested very deeply',
     message: ({ depth, limit }: Values<'depth' | 'limit'>) =>
       `Idempotent arguments or results are nested deeper than ${depth} levels. Beyond ${limit} levels, arguments are ` +
       'rejected and results are not stored.',
@@ -114,7 +100,6 @@ export const IDEMPOTENCY_WARNINGS = {
     process: { type: 'LockLimit', code: 'LOCK_CONFIG_INVALID' },
   },
   WRITE_BYPASSED_TRANSACTION: {
-    title: 'A write did not use the transaction of its idempotent call',
     message: ({ operation }: Values<'operation'>) =>
       `${operation} went past the transaction of its idempotent call. If the call fails, the write stays, and the next ` +
       'attempt does it again.',
@@ -124,7 +109,6 @@ export const IDEMPOTENCY_WARNINGS = {
     process: { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
   },
   WRITE_IN_OLDER_TRANSACTION: {
-    title: 'A transactional idempotent call may write in a transaction that began before it',
     message:
       'A statement of a transactional idempotent call may write in a transaction that began before the call. A rollback would ' +
       'undo the write and keep the record.',
@@ -132,7 +116,6 @@ export const IDEMPOTENCY_WARNINGS = {
     process: { type: 'BesideIdempotentCall', code: 'LOCK_INSIDE_TRANSACTION' },
   },
   WRITE_IN_OWN_TRANSACTION: {
-    title: 'A write of a transactional idempotent call has a lock or transaction of its own',
     message: ({ table }: Values<'table'>) =>
       `A write to ${table} went past the transaction of its idempotent call, because it has a lock or a transaction of its ` +
       'own. If the call fails, the write stays, and the next attempt does it again.',

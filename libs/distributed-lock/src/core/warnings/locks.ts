@@ -4,27 +4,23 @@ import type { Values, WarningEntries } from './entry.js';
 
 export const LOCK_WARNINGS = {
   FETCH_WITHOUT_TIMEOUT: {
-    title: 'A locked method calls fetch() without a timeout',
     message: ({ method }: Values<'method'>) =>
       `${method}: it calls fetch() without a timeout, so one unresponsive server keeps the lock for an hour.`,
     fix: 'Write fetch(url, { signal: lease.signal }).',
   },
   KEY_DEFAULT_UNKNOWN: {
-    title: 'A key names a parameter whose default value is computed',
     message: ({ place, placeholder }: Values<'place' | 'placeholder'>) =>
       `${place}: <${placeholder}> has a default value that is no literal. The key is made before the method runs, so a call ` +
       'that omits the value fails with LOCK_KEY_INVALID.',
     fix: 'Write the default as a literal, always pass the value, or use a key function with the same default.',
   },
   KEY_NOT_CANONICAL: {
-    title: 'A key spells an integer id differently from its row',
     message: ({ key, column }: Values<'key' | 'column'>) =>
       `The key "${key}" names the integer column ${column}, and is not written as the row has it. So one row has several ` +
       'locks.',
     fix: 'Parse the id before it becomes a key, for example with ParseIntPipe or BigInt().',
   },
   KEY_NUMBER_UNSAFE: {
-    title: 'A number in a key is beyond the safe range',
     message: ({ key }: Values<'key'>) =>
       `The key "${key}" was made from a number beyond Number.MAX_SAFE_INTEGER. It may have been rounded, so different ids can ` +
       'share the key.',
@@ -33,14 +29,12 @@ export const LOCK_WARNINGS = {
       'as a string.',
   },
   KEY_PLACEHOLDER_MISSED: {
-    title: 'Fixed text in a key looks like a placeholder',
     message: ({ place, template }: Values<'place' | 'template'>) =>
       `${place}: the key '${template}' contains fixed text that looks like a placeholder, so calls with different values ` +
       'share one key.',
     fix: ({ meant }: Values<'meant'>) => `Write '${meant}'.`,
   },
   KEY_VALUE_IS_DATE: {
-    title: 'A key names a value that is declared as a Date',
     message: ({ place, placeholder }: Values<'place' | 'placeholder'>) =>
       `${place}: <${placeholder}> is declared as a Date. A key cannot contain one, so such a call fails with LOCK_KEY_INVALID.`,
     fix:
@@ -48,7 +42,6 @@ export const LOCK_WARNINGS = {
       '(day: Date) => `report:${day.toISOString().slice(0, 10)}`.',
   },
   KEY_WRITTEN_BY_HAND: {
-    title: 'A hand-written key and a template give one resource two locks',
     message: ({ key, template, rendered }: Values<'key' | 'template' | 'rendered'>) =>
       `The lock key "${key}" was written by hand, and the template "${template}" makes "${rendered}" of the same values. These are two locks, so ` +
       'two owners may run concurrently.',
@@ -57,57 +50,48 @@ export const LOCK_WARNINGS = {
     process: { type: 'TwoKeys', code: 'LOCK_KEY_INVALID' },
   },
   LOCKED_ROUTE_NOT_IDEMPOTENT: {
-    title: 'A locked route changes data and is not idempotent',
     message: ({ method }: Values<'method'>) =>
       `${method}: a client that got no response retries its request, and the lock lets the second one in after the first.`,
     fix: 'Add @Idempotent().',
   },
   LOCK_FORCE_RELEASED: {
-    title: 'An operator released a lock on the dashboard',
     message: ({ key, holder, reason }: Values<'key' | 'holder' | 'reason'>) =>
       `"${key}" was force-released from ${holder}: ${reason}`,
     fix: '',
   },
   LOCK_LOST: {
-    title: 'This process has lost a lock',
     message: ({ key, duration, reason }: Values<'key' | 'duration' | 'reason'>) =>
       `Lock "${key}" was lost after ${duration}. ${reason} Work under it is notified through lease.signal, and is not ` +
       'stopped.',
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   METHOD_UNFENCED: {
-    title: 'A locked method writes without a fence',
     message: ({ method }: Values<'method'>) =>
       `${method}: it writes, and nothing rejects its stale writes after its lock is lost.`,
     fix: ({ template }: Values<'template'>) =>
       `Put @FencedBy('${template}') on the entity, with its columns as placeholders.`,
   },
   NESTED_CALL_BLOCKED: {
-    title: 'A locked method seems to wait for its own lock',
     message: ({ call }: Values<'call'>) =>
       `${call} That is so unless the other decorator on one of these methods defers or skips the call.`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   NESTED_CALL_WAITS: {
-    title: 'A nested call waits for a key that its caller holds',
     message: ({ key }: Values<'key'>) => `"${key}" waits.`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   ONE_LOCK_FOR_ALL: {
-    title: 'All calls of a method share one key',
     message: ({ method, key }: Values<'method' | 'key'>) =>
       `${method}: all calls wait for each other, because the key "${key}" is the same for all of them.`,
     fix: ({ key }: Values<'key'>) => `Put into the key what the call is about: '${key}:<id>'.`,
   },
   PERMITS_FOR_ROWS: {
-    title: 'A semaphore has the key of a fenced entity',
     message: ({ method, key, entities }: Values<'method' | 'key' | 'entities'>) =>
       `${method}: it has permits, and the key "${key}" protects ${entities}. Concurrent holders cannot protect a row, so its ` +
       'writes there are rejected.',
     fix: 'Give the permits a key of their own.',
   },
   QUEUE_LOSES_CONTEXT: {
-    title: 'A queue may run a function with the lock of another call',
     message: ({ method, add, use }: Values<'method' | 'add' | 'use'>) =>
       `${method} hands a function to ${add}(), and the function ${use}. A queue may start it in the context of another call, ` +
       'and then it works with the lock of that call.',
@@ -115,13 +99,11 @@ export const LOCK_WARNINGS = {
       `Write keepContext(…) around the queue where it is made${alternative}.`,
   },
   SESSION_IDLE: {
-    title: 'The database ended a transaction that was idle under a lock',
     message: ({ pid, key, idleLimitMs }: Values<'pid' | 'key' | 'idleLimitMs'>) =>
       `The database ended session ${pid}: its transaction under lock "${key}" was idle for ${idleLimitMs} ms.`,
     fix: 'Move slow calls out of the transaction, or raise idleLimitMs.',
   },
   SESSION_TERMINATED: {
-    title: 'A new owner terminated the database session of a stale owner',
     message: ({ pid, key, token }: Values<'pid' | 'key' | 'token'>) =>
       `Terminated database session ${pid}, a stale owner of lock "${key}" with token ${token}.`,
     fix: 'Its transaction was rolled back. Find out why its process was paused.',

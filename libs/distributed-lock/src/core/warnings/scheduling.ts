@@ -4,7 +4,6 @@ import type { Values, WarningEntries } from './entry.js';
 
 export const SCHEDULING_WARNINGS = {
   DYNAMIC_JOB_NOT_LOCKED: {
-    title: 'A dynamic cron job only calls a locked method',
     message: ({ callee }: Values<'callee'>) =>
       `A dynamic cron job seems to only call ${callee}, so it runs on every replica, one after another.`,
     fix: 'To run it once per tick, create its callback with ScheduledJobs.oncePerTick().',
@@ -18,7 +17,6 @@ export const SCHEDULING_WARNINGS = {
     level: 'error',
   },
   JOB_IDEMPOTENT_NOT_LOCKED: {
-    title: 'A scheduled method has one idempotency record for all its runs',
     message: ({ method }: Values<'method'>) =>
       `${method} is scheduled, and its @Idempotent key is the same in every run. So it does nothing until its record has expired.`,
     fix: 'To run it once per tick, replace @Idempotent with @Locked.',
@@ -31,19 +29,16 @@ export const SCHEDULING_WARNINGS = {
     level: 'error',
   },
   JOB_NOT_ARMED: {
-    title: 'A scheduled method with @Locked does not run once per tick',
     message: ({ method, reason }: Values<'method' | 'reason'>) =>
       `${method} is scheduled, but will not run once per tick. ${reason}`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   JOB_NOT_LOCKED: {
-    title: 'A scheduled method only calls a locked method',
     message: ({ method, callee }: Values<'method' | 'callee'>) =>
       `${method} is scheduled and only calls ${callee}, so it runs on every replica, one after another.`,
     fix: 'To run it once per tick, add @Locked with a key of its own to the scheduled method.',
   },
   LEADER_ENDED_EARLY: {
-    title: 'The work of a leader returned at once',
     message: ({ role, duration }: Values<'role' | 'duration'>) =>
       `The work of the leader of "${role}" ended after ${duration}.`,
     fix: ({ pause }: Values<'pause'>) =>
@@ -57,7 +52,6 @@ export const SCHEDULING_WARNINGS = {
     level: 'error',
   },
   LEADER_LOST_ROLE: {
-    title: 'A leader has lost its role',
     message: ({ role, duration, pause }: Values<'role' | 'duration' | 'pause'>) =>
       `This process has lost the role "${role}" after ${duration}. The next campaign begins in ${pause}.`,
     fix: 'If this repeats, check the store, or raise ttlMs.',
@@ -71,7 +65,6 @@ export const SCHEDULING_WARNINGS = {
     level: 'error',
   },
   RUN_INTERRUPTED: {
-    title: 'A scheduled run was interrupted',
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `The run of "${job}" planned for ${plannedAt} was interrupted, and is left to another replica.${reason}`,
     fix: 'Make the job safe to repeat.',
@@ -84,24 +77,20 @@ export const SCHEDULING_WARNINGS = {
     level: 'error',
   },
   RUN_RECOVERY_FAILED: {
-    title: 'Unfinished scheduled runs could not be looked up',
     message: ({ reason }: Values<'reason'>) => `Could not look for unfinished scheduled runs: ${reason}.`,
     fix: 'Check the store. The next boot looks again.',
   },
   RUN_REPEAT_REQUESTED: {
-    title: 'An operator asked the dashboard to repeat a scheduled run',
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `A repeat of "${job}" planned for ${plannedAt} was requested: ${reason}`,
     fix: '',
   },
   RUN_REPLAYED: {
-    title: 'A scheduled run got the result of an earlier one',
     message: ({ call }: Values<'call'>) =>
       `A scheduled run called ${call}, which did nothing: it replayed a result from before this tick.`,
     fix: 'If it should work in every tick, give it { perTick: true }, or put the period into its key.',
   },
   RUN_SHARED: {
-    title: 'Two methods share their scheduled runs',
     message: ({ job, plannedAt }: Values<'job' | 'plannedAt'>) =>
       `The run of "${job}" planned for ${plannedAt} was done by a method of another name. That is expected while a rename is ` +
       'deployed.',

@@ -4,17 +4,14 @@ import { AS_INVALID_CONFIG, type Values, type WarningEntries } from './entry.js'
 
 export const SETUP_WARNINGS = {
   DASHBOARD_LOCAL_ONLY: {
-    title: 'The dashboard shows only its own process',
     message: 'The dashboard shows only this process.',
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   DASHBOARD_UNGUARDED: {
-    title: 'The dashboard has no guard',
     message: 'LockDashboardModule has no guard, so any client can see who holds which lock.',
     fix: 'Add a guard: LockDashboardModule.forRoot({ guards: [AdminGuard] }).',
   },
   DEPRECATED: {
-    title: 'A function or option is deprecated',
     message: ({ name }: Values<'name'>) => `${name} is deprecated.`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
     process: { type: 'DeprecationWarning', code: 'LOCK_DEPRECATED' },
@@ -28,19 +25,16 @@ export const SETUP_WARNINGS = {
     level: 'error',
   },
   MESSAGE_NOT_ACKNOWLEDGED: {
-    title: 'The connection to RabbitMQ ended before an acknowledgement',
     message: ({ ending, reason }: Values<'ending' | 'reason'>) =>
       `RabbitMQ got no acknowledgement for a message (${ending}), and will deliver it again: ${reason}.`,
     fix: 'Make the handler @Idempotent.',
   },
   METHOD_IN_SEVERAL_PROVIDERS: {
-    title: 'Several providers share the records or ticks of one method',
     message: ({ method, providers, effect }: Values<'method' | 'providers' | 'effect'>) =>
       `${method} belongs to several providers (${providers}), which share its ${effect}.`,
     fix: ({ advice }: Values<'advice'>) => `If they do different work, give each ${advice}.`,
   },
   METHOD_REPLACED: {
-    title: 'Another decorator has replaced a decorated method',
     message: ({ method, decorator }: Values<'method' | 'decorator'>) =>
       `${method} has ${decorator}, and another decorator has replaced the method. If that one does not call the method it ` +
       `found, ${decorator} does nothing.`,
@@ -61,14 +55,12 @@ export const SETUP_WARNINGS = {
     level: 'error',
   },
   OPTION_UNKNOWN: {
-    title: 'An option is unknown',
     message: ({ owner, option }: Values<'owner' | 'option'>) =>
       `${owner}: the option "${option}" is unknown and has no effect.`,
     fix: ({ suggestion }: Values<'suggestion'>) => `${suggestion}`,
     process: AS_INVALID_CONFIG,
   },
   OPTION_VALUE_INVALID: {
-    title: 'An option has a value of the wrong kind',
     message: ({ owner, option, problem }: Values<'owner' | 'option' | 'problem'>) =>
       `${owner}: "${option}" ${problem}.`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
@@ -83,27 +75,23 @@ export const SETUP_WARNINGS = {
     level: 'error',
   },
   SHUTDOWN_HOOKS_OFF: {
-    title: 'The shutdown hooks are not enabled',
     message: ({ template }: Values<'template'>) =>
       `Nothing closes this application when it gets SIGTERM, so a deploy cuts off running work, and its keys ("${template}") ` +
       'stay taken until their ttl expires.',
     fix: 'Call app.enableShutdownHooks() in main.ts.',
   },
   STORE_LATE: {
-    title: 'The boot waits for a store',
     message: ({ reason, waitMs }: Values<'reason' | 'waitMs'>) =>
       `The boot waits up to ${waitMs} ms for a store. ${reason}`,
     fix: 'To wait for another time, set bootWaitMs.',
   },
   STORE_MISSING: {
-    title: 'No store is set',
     message: 'No store is set, so the locks are in memory, and no other process sees them.',
     fix:
       "Write where to keep them, e.g. store: 'redis://localhost:6379'. If one process runs everything, write store: " +
       "'memory:'. If the address is in .env, read it in forRootAsync(), after ConfigModule has loaded it.",
   },
   TTL_TOO_SHORT: {
-    title: 'A duration in milliseconds was probably meant as seconds',
     message: ({ place, option, value }: Values<'place' | 'option' | 'value'>) =>
       `${place}: ${option} is ${value} milliseconds, so a short pause or a slow renewal loses the lease.`,
     fix: ({ value, option, meant }: Values<'value' | 'option' | 'meant'>) =>

@@ -4,35 +4,29 @@ import type { Values, WarningEntries } from './entry.js';
 
 export const STEP_WARNINGS = {
   ARGUMENT_UNSTORABLE: {
-    title: 'A method with recover has a parameter that cannot be stored',
     message: ({ method, parameter, type }: Values<'method' | 'parameter' | 'type'>) =>
       `The parameter ${parameter} of ${method} is a ${type}, which recover cannot store. Each call that passes one fails.`,
     fix: 'Pass ids, plain data or DTOs. Register a class with private fields in classes, with store and revive functions.',
   },
   CALL_CODE_CHANGED: {
-    title: 'The parameters of a method have moved while a call was unfinished',
     message: ({ key, label, parameter }: Values<'key' | 'label' | 'parameter'>) =>
       `The recovery of "${key}" (${label}) has its arguments in the old order: the parameter "${parameter}" has moved.`,
     fix: 'Check what it has booked. Add a parameter only after the others while calls are unfinished.',
   },
   CALL_FINISHED: {
-    title: 'A call that was unfinished has ended. It is only logged, at the level `log`',
     message: ({ key, outcome }: Values<'key' | 'outcome'>) => `"${key}" is finished${outcome}.`,
     fix: '',
   },
   CALL_PENDING: {
-    title: 'A call is unfinished, and can go on without an operator. It is only logged',
     message: ({ key, error }: Values<'key' | 'error'>) => `"${key}" is unfinished: ${error}.`,
     fix: ({ command }: Values<'command'>) => `A retry or a recovery continues it. Its state: ${command}`,
   },
   CALL_SETTLED: {
-    title: 'An operator has changed a call',
     message: ({ key, change, reason }: Values<'key' | 'change' | 'reason'>) =>
       `An operator has changed "${key}". ${change}. Reason: ${reason}`,
     fix: '',
   },
   CALL_TAKEN_OVER: {
-    title: 'An attempt has taken over a call whose outcome is unknown',
     message: ({ label, key }: Values<'label' | 'key'>) =>
       `A retry or a recovery has taken over "${key}" (${label}). An earlier attempt has crashed, lost its lease, or failed with an unknown outcome.`,
     fix: 'If the method has an effect outside a step, and its receiver ignores the idempotency key, check for a duplicate.',
@@ -45,81 +39,68 @@ export const STEP_WARNINGS = {
     level: 'error',
   },
   ERROR_CLASS_UNKNOWN: {
-    title: 'A method catches the error of a transaction whose class a rerun cannot restore',
     message: ({ label, className }: Values<'label' | 'className'>) =>
       `"${label}" went on after a transaction threw a ${className}. A rerun in another process gets a copy without that class, so instanceof would fail.`,
     fix: ({ className }: Values<'className'>) =>
       `Check its code instead, or register it in the options of the method: classes: { ${className}: { type: ${className} } }.`,
   },
   ERROR_FREES_RECORD: {
-    title: 'An error has freed the record of a method with onCrash',
     message: ({ label }: Values<'label'>) =>
       `"${label}" has failed, and a retry will run it again: onCrash applies only to crashes. After a timeout, the provider may have acted.`,
     fix: 'Call the provider in attempt.step(), with onUnknown. See node_modules/nestjs-distributed-lock/docs/steps.md.',
   },
   MARKER_TABLE_UNUSABLE: {
-    title: 'The table that attempt.transaction() needs cannot be used',
     message: ({ why }: Values<'why'>) =>
       `attempt.transaction() would fail, and leave a payment charged but not booked. ${why}`,
     fix: 'If you do not call attempt.transaction() on this database, ignore this.',
   },
   RECOVERY_FAILED: {
-    title: 'A recovery has failed',
     message: ({ key, label, why }: Values<'key' | 'label' | 'why'>) =>
       `The recovery of "${key}" (${label}) has failed: ${why}`,
     fix: ({ command }: Values<'command'>) => `It is tried again after a pause. Its state: ${command}`,
   },
   RECOVERY_OVERDUE: {
-    title: 'A recovery has run for longer than its lease',
     message: ({ key, method, duration }: Values<'key' | 'method' | 'duration'>) =>
       `The recovery of "${key}" (${method}) has not ended after ${duration}. It goes on, with any locks that it has, and the next call gets its slot.`,
     fix: 'Give each request of the method a timeout. If it usually takes this long, raise its leaseMs.',
   },
   REFUSAL_COUNT_UNREADABLE: {
-    title: 'The count of refusals of an ended call cannot be decrypted',
     message:
       'The count of refusals of an ended call was encrypted with a key that is gone. The next call starts with the first provider key again.',
     fix: 'Nothing is needed if the provider has forgotten that key. Otherwise, restore the old encryption key.',
   },
   REFUSAL_CLASS_UNKNOWN: {
-    title: 'A method catches a refusal whose class a rerun cannot restore',
     message: ({ label, className }: Values<'label' | 'className'>) =>
       `"${label}" caught a ${className} from a step, and went on. A rerun gets that refusal again as a plain Error, so instanceof would fail.`,
     fix: ({ className }: Values<'className'>) =>
       `List the class in the options of the step: refusals: [${className}].`,
   },
   REFUSAL_REPLACED: {
-    title: 'Another error has followed a refusal, so a reservation may not be released',
     message: ({ key }: Values<'key'>) =>
       `"${key}" has ended with another error than its refusal, and no transaction has run since. What it had reserved stays reserved.`,
     fix: 'Check that row, and release first in the catch. If this is your own error for a decline, give it the refusal as its cause.',
   },
   REFUSAL_RETURNED: {
-    title: 'A method returns after a refusal, so the decline is stored as its result',
     message: ({ label }: Values<'label'>) =>
       `"${label}" caught the refusal of a step, and returned. That result is stored, so this key cannot pay with another card until it expires.`,
     fix: 'Throw the refusal, and turn it into a value in the caller. If each try has its own key, or the method has paid by other means, ignore this.',
   },
   STEP_KEY_TTL_MISSING: {
-    title: "A step with onUnknown: 'rerun' does not say how long the provider keeps its key",
     message: ({ label }: Values<'label'>) =>
       `A step of "${label}" has onUnknown: 'rerun' without keyTtlMs. If the provider forgets a key within 23 hours, a late rerun pays twice.`,
     fix: "Set keyTtlMs to a little less than the provider's documentation states, or to Infinity for an effect that may repeat.",
   },
   STEP_RESULT_OMITTED: {
-    title: 'The result of a step cannot be stored',
     message: ({ label, step, why }: Values<'label' | 'step' | 'why'>) =>
       `The result of the step "${step}" of "${label}" cannot be stored, so a rerun has to ask the provider again, or needs an operator: ${why}`,
     fix: 'Return plain data from the step, such as { id }.',
   },
   STEP_SKIPPED: {
-    title: 'A rerun has passed over a done step or a committed transaction',
     message: ({ key, label, what }: Values<'key' | 'label' | 'what'>) =>
       `A rerun of "${key}" (${label}) has passed over ${what}. Either a deploy has changed the method, or it branches on data that has changed.`,
     fix: 'Check what the call has booked. Decide each branch in a transaction or a step, and change their names only under a new key.',
   },
   STEPS_NAMESPACE_MISSING: {
-    title: 'An application with steps has no namespace',
     message:
       "This application has steps and no namespace. Another environment with the same store would finish this one's payments in its own database, " +
       'and one with the same provider account would send the same idempotency keys.',
@@ -128,7 +109,6 @@ export const STEP_WARNINGS = {
       'in a running system, first let all calls finish, and stop the old replicas.',
   },
   STEPS_STORE_VOLATILE: {
-    title: 'The store of the steps can lose writes',
     message: ({ store, loss }: Values<'store' | 'loss'>) =>
       `Steps are stored in ${store}. ${loss}. A payment that was sent is then neither booked nor listed, and a retry can send it again.`,
     fix:
@@ -136,7 +116,6 @@ export const STEP_WARNINGS = {
       'For a running system, see node_modules/nestjs-distributed-lock/docs/upgrading.md.',
   },
   WRITE_BEFORE_STEP: {
-    title: 'A rerun would repeat a write',
     message: ({ label, table }: Values<'label' | 'table'>) =>
       `"${label}" writes to ${table}, and then begins a step. If that step fails, the rerun repeats the write.`,
     fix: 'Write inside attempt.transaction(name, (manager) => …), which commits once.',
