@@ -578,6 +578,8 @@ describeOnDatabases(['postgres'], 'the wiring of @Transactional()', () => {
     expect(emitWarning.mock.calls.map(([message]) => message)).toEqual([
       expect.stringContaining('"timeout" is unknown'),
     ]);
+    // The process remembers the mistake until a strict service is created.
+    await expect(bank.replica()).rejects.toThrow('rejects OPTION_UNKNOWN');
   });
 
   it('needs a manager parameter if the adapter is on another database than the records', () =>
