@@ -5,7 +5,7 @@ import { NestFactory } from '@nestjs/core';
 import { Cron, CronExpression, ScheduleModule } from '@nestjs/schedule';
 import { DistributedLockModule, Locked, type LockStore } from 'nestjs-distributed-lock';
 
-import { plannedTick, RemembersTick } from '../../support/planned-tick.js';
+import { PassThrough } from '../../support/pass-through.js';
 import { lockStoreAt } from '../../support/store-places.js';
 
 /** One run of a job. */
@@ -24,10 +24,10 @@ async function boot(): Promise<void> {
     stores[store] = lockStoreAt({ place });
     class Job {
       @Cron(CronExpression.EVERY_SECOND)
-      @RemembersTick()
+      @PassThrough()
       @Locked(`job on ${store}`, { store }) // two kinds of store may share a table
-      async run(): Promise<void> {
-        process.send?.({ place, tick: plannedTick() } satisfies Run);
+      async run(plannedAt: Date): Promise<void> {
+        process.send?.({ place, tick: plannedAt.getTime() } satisfies Run);
         return Promise.resolve();
       }
     }

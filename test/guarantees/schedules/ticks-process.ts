@@ -8,7 +8,7 @@ import { NestFactory } from '@nestjs/core';
 import { Cron, CronExpression, Interval, ScheduleModule } from '@nestjs/schedule';
 import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
 
-import { plannedTick, RemembersTick } from '../../support/planned-tick.js';
+import { PassThrough } from '../../support/pass-through.js';
 
 /** What a replica reports when it runs a job. */
 export interface Run {
@@ -35,29 +35,29 @@ class Jobs {
   }
 
   @Interval(1_000)
-  @RemembersTick()
+  @PassThrough()
   @Locked('interval')
-  async interval(): Promise<void> {
-    this.#report('interval');
+  async interval(plannedAt: Date): Promise<void> {
+    this.#report('interval', plannedAt.getTime());
     return Promise.resolve();
   }
 
-  @RemembersTick()
+  @PassThrough()
   @Locked('hangs')
   @Cron(CronExpression.EVERY_10_SECONDS)
-  async hangs(): Promise<void> {
-    if (this.#report('hangs') === hangsIn) await once(process, 'message');
+  async hangs(plannedAt: Date): Promise<void> {
+    if (this.#report('hangs', plannedAt.getTime()) === hangsIn) await once(process, 'message');
   }
 
   @Cron(CronExpression.EVERY_10_SECONDS)
-  @RemembersTick()
+  @PassThrough()
   @Locked('comes late')
-  async comesLate(): Promise<void> {
-    this.#report('comes late');
+  async comesLate(plannedAt: Date): Promise<void> {
+    this.#report('comes late', plannedAt.getTime());
     return Promise.resolve();
   }
 
-  #report(job: Run['job'], tick = plannedTick()): number {
+  #report(job: Run['job'], tick: number): number {
     process.send?.({ job, tick } satisfies Run);
     return tick;
   }
