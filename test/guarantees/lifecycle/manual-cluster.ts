@@ -83,6 +83,7 @@ export class Replica {
       store: this.#connect(store),
       defaults: { ttlMs: TTL_MS, waitMs: WAIT_MS },
       idempotency: {
+        caller: 'anybody',
         store: this.#withTransactions(this.#connect(records)),
         defaults: { leaseMs: TTL_MS, waitMs: WAIT_MS },
       },
@@ -148,7 +149,7 @@ export class Replica {
     );
     const body = await text(response);
     if (response.statusCode === 201) return body;
-    if (response.statusCode! < 500 || response.headers['retry-after']) return 'not-started';
+    if (response.statusCode! < 500) return 'not-started';
     return (JSON.parse(body) as { outcome?: string }).outcome ?? 'failed';
   }
 
