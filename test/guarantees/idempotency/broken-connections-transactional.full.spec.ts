@@ -35,11 +35,14 @@ class Replicas {
   }
 
   async #requestsOf(mode: Mode): Promise<number> {
-    const { line, send } = await this.#replica();
+    const replica = await this.#replica();
+    const { line, send } = replica;
     await untilPaid(() => send(mode, `warm ${mode}`));
     line.breakAt(Infinity, 'and stays unresponsive', 0);
     await send(mode, `counted ${mode}`);
-    return line.requests;
+    const { requests } = line;
+    await replica.stop();
+    return requests;
   }
 
   async #replica(): Promise<LinkedReplica> {
@@ -81,9 +84,13 @@ class LinkedReplica {
         effects: await this.#effectsOf(what),
       });
     }
+    await this.stop();
+    return outcomes;
+  }
+
+  async stop(): Promise<void> {
     await this.replica.stop();
     await this.line.stop();
-    return outcomes;
   }
 
   async #effectsOf(key: string): Promise<number> {
