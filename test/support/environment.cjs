@@ -3,8 +3,11 @@
 const { AsyncLocalStorage } = require('node:async_hooks');
 const { TestEnvironment } = require('jest-environment-node');
 const { bindBuiltIns, compileModulesOnce } = require('./fast-sandbox.cjs');
-const { openResources, reportOpenResources } = require('./open-resources.cjs');
+const { lastingResources, resourcesLeftOpen } = require('./open-resources.cjs');
 const { seedChildren } = require('./processes/child-seeds.cjs');
+
+/** What a spec has closed may need time to end. For example, Chromium exits after `browser.close()` has resolved. */
+const CLOSE_LIMIT_MS = 30_000;
 
 compileModulesOnce();
 /** See servers/shared-server.ts. */
@@ -33,11 +36,14 @@ function disableStorages() {
 
 module.exports = class extends TestEnvironment {
   #file;
-  #openBefore = openResources();
+  #closeLimitMs;
+  /** Set only for full specs. @type {string[] | undefined} */
+  #openBefore;
 
   constructor(config, context) {
     super(config, context);
     this.#file = context.testPath.slice(config.projectConfig.rootDir.length);
+    this.#closeLimitMs = config.projectConfig.testEnvironmentOptions.closeLimitMs ?? CLOSE_LIMIT_MS;
     seedChildren(this.#file);
   }
 
@@ -47,17 +53,26 @@ module.exports = class extends TestEnvironment {
     bindBuiltIns(this.context);
     this.global.Error.stackTraceLimit = 20; // Jest sets 100, and drivers capture a stack for each query
     this.global.sharedServerUrls = sharedServerUrls;
+    if (this.#file.endsWith('.full.spec.ts')) this.#openBefore = await lastingResources();
   }
 
-  handleTestEvent({ name, describeBlock }, { rootDescribeBlock }) {
+  handleTestEvent({ name, describeBlock }, { rootDescribeBlock, unhandledErrors }) {
     if (name === 'run_describe_finish' && describeBlock.parent === rootDescribeBlock) disableStorages();
+    return name === 'run_finish' ? this.#failIfLeftOpen(unhandledErrors) : undefined;
+  }
+
+  /** @param {unknown[]} errors Jest fails the file with these */
+  async #failIfLeftOpen(errors) {
+    if (!this.#openBefore) return;
+    const left = await resourcesLeftOpen(this.#openBefore, this.#closeLimitMs);
+    if (left.length === 0) return;
+    const advice = 'To see where they were opened, run it with --detectOpenHandles.';
+    errors.push(new Error(`This file has left open: ${left.join(', ')}. ${advice}`));
   }
 
   /** @override */
   async teardown() {
     disableStorages();
     await super.teardown();
-    if (this.#file.endsWith('.full.spec.ts'))
-      await reportOpenResources(this.#file.slice(1), this.#openBefore);
   }
 };

@@ -1,34 +1,53 @@
-// Names the spec file that leaves a socket, process or timer open. Jest only reports that some worker did not exit.
-const { writeSync } = require('node:fs');
+// Finds what a spec file leaves open. Jest only warns that some worker did not exit.
 const { setTimeout: pause } = require('node:timers/promises');
 
-/** A connection that was closed in `afterAll()` may need a moment to end. */
-const GRACE_MS = 3_000;
-/** Pipes are left out, because Node opens those of the standard streams on first use. */
-const WATCHED = /^(?:TCP|Process|Timeout)/;
+const POLL_INTERVAL_MS = 50;
+/** Together they last longer than the 100 ms timers of Jest's reporter. */
+const SAMPLES = 5;
 
-/** The kinds of the resources that keep this process alive, with one entry for each resource. */
-function openResources() {
-  return process.getActiveResourcesInfo().filter((kind) => WATCHED.test(kind));
-}
-
-/** @param {string[]} before */
-function openedSince(before) {
-  const opened = openResources();
-  for (const kind of before) if (opened.includes(kind)) opened.splice(opened.indexOf(kind), 1);
-  return opened;
+/**
+ * Removes one entry of `kinds` for each entry of `others`.
+ *
+ * @param {readonly string[]} kinds
+ * @param {readonly string[]} others
+ */
+function without(kinds, others) {
+  const rest = [...kinds];
+  for (const kind of others) if (rest.includes(kind)) rest.splice(rest.indexOf(kind), 1);
+  return rest;
 }
 
 /**
- * @param {string} file
- * @param {string[]} before what was open when the file began
+ * The kinds of the resources that keep this process alive, with one entry for each resource. Short-lived resources are
+ * left out: Node reports only kinds, so a timer that is about to fire would hide a leaked one.
  */
-async function reportOpenResources(file, before) {
-  const deadlineMs = performance.now() + GRACE_MS;
-  while (openedSince(before).length > 0 && performance.now() < deadlineMs) await pause(50);
-  const left = openedSince(before);
-  // Not through process.stderr, which the quiet runner holds back.
-  if (left.length > 0) writeSync(2, `${file} has left open: ${left.join(', ')}\n`);
+async function lastingResources() {
+  // Node opens the standard streams on first use, which must not count against a spec.
+  void [process.stdout, process.stderr];
+  let lasting = process.getActiveResourcesInfo();
+  for (let sample = 0; sample < SAMPLES; sample += 1) {
+    await pause(POLL_INTERVAL_MS);
+    const closed = without(lasting, process.getActiveResourcesInfo());
+    lasting = without(lasting, closed);
+  }
+  return lasting;
 }
 
-module.exports = { openResources, reportOpenResources };
+/**
+ * Waits until all resources that were opened since `before` are closed.
+ *
+ * @param {readonly string[]} before a result of {@link lastingResources}
+ * @param {number} limitMs
+ * @returns {Promise<string[]>} the kinds of those that are still open after `limitMs`
+ */
+async function resourcesLeftOpen(before, limitMs) {
+  const deadlineMs = performance.now() + limitMs;
+  for (;;) {
+    // Also before the first look, because a server or a socket opens asynchronously.
+    await pause(POLL_INTERVAL_MS);
+    const left = without(process.getActiveResourcesInfo(), before);
+    if (left.length === 0 || performance.now() > deadlineMs) return left;
+  }
+}
+
+module.exports = { lastingResources, resourcesLeftOpen };
