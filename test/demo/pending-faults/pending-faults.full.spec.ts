@@ -170,7 +170,7 @@ async function start(isGuarded: boolean) {
       );
       open = open.filter((_, i) => isOpen[i]);
       await world.survivor.run('poller.poll');
-      await sleep(open.length * 20);
+      await sleep(open.length * 10);
       expect(open.map(({ id }) => id)).toEqual([]); // each reservation ends
     }, SLOW_MS / 4);
     const verdicts = await Promise.all(cases.map((each) => each.judge()));

@@ -169,13 +169,21 @@ describe('an unknown status', () => {
     },
   );
 
-  it.each([...reports, null])('such as %j from send() releases nothing', async (report) => {
+  it.each(reports.filter(Boolean))('such as %j from send() releases nothing', async (report) => {
     const { withdraw, bank, after, cents, problems } = await start();
     bank.send.mockResolvedValueOnce(report as never);
     // A replica of 0.6 would book any other stored status as a failure.
     expect(await withdraw()).toMatchObject({ status: 'PENDING', providerStatus: 'PENDING' });
     await after(20 * MINUTE);
     expect([await cents(), await problems()]).toEqual([700, ['unknown-status']]);
+  });
+
+  it('is not assumed if send() returns nothing: the provider is asked, as after a timeout', async () => {
+    const { withdraw, bank, transfers, after, cents } = await start();
+    bank.send.mockImplementationOnce(async (id) => void transfers.set(id, 'PENDING') as never);
+    expect(await withdraw()).toMatchObject({ status: 'PENDING', providerStatus: null });
+    await after(20 * MINUTE);
+    expect(await cents()).toBe(700);
   });
 
   it.each([
@@ -285,6 +293,28 @@ describe('a problem', () => {
     expect(await listed()).toEqual(['second']);
     await withdraw('third');
     expect([await listed(), lines.length]).toEqual([[], 2]);
+  });
+
+  it('of a request that was not received outlasts a retry with other data, until it is dismissed', async () => {
+    const { withdraw, bank, flow, after, problems, cents } = await start();
+    bank.send.mockResolvedValueOnce({ status: 'NOT_RECEIVED' });
+    const { id } = await withdraw('first', 300);
+    await withdraw('corrected', 200);
+    expect(await problems()).toEqual(['not-received']);
+    await flow.resolve(id, 'DISMISSED');
+    await flow.settle(id);
+    await after(MINUTE);
+    expect([await problems(), await cents()]).toEqual([[], 800]);
+  });
+});
+
+it('ignores a pending report that follows the result', async () => {
+  const { withdraw, bank, flow } = await start();
+  bank.send.mockResolvedValueOnce({ status: 'SUCCEEDED', providerId: 'charge' } as never);
+  bank.find.mockResolvedValue({ status: 'PENDING', providerId: 'session' } as never);
+  expect(await flow.settle((await withdraw()).id)).toMatchObject({
+    providerStatus: 'SUCCEEDED',
+    providerId: 'charge',
   });
 });
 

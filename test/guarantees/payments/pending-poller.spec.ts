@@ -1,5 +1,8 @@
 /* The poller of the pending-payments module: its check at boot, its rate, and rows that must not stop it. */
-import { Injectable } from '@nestjs/common';
+import { readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+
+import { Injectable, Scope } from '@nestjs/common';
 import { lockKey } from 'nestjs-distributed-lock';
 import { FencedBy } from 'nestjs-distributed-lock/typeorm';
 import { ChildEntity, Column, Entity, TableInheritance } from 'typeorm';
@@ -7,12 +10,19 @@ import { ChildEntity, Column, Entity, TableInheritance } from 'typeorm';
 import { PaymentFlow } from '../../../apps/demo-billing/src/pending-payments/payment-flow.js';
 import { PendingPayment } from '../../../apps/demo-billing/src/pending-payments/pending-payment.js';
 import { PendingPaymentsModule } from '../../../apps/demo-billing/src/pending-payments/pending-payments.module.js';
+import { REPOSITORY } from '../../architecture/repository-files.js';
 import { describeOnEachDialect } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
 import { poll, wallClock } from './recipe-files.js';
 import { afterTest, boot } from './shop.js';
 import { MINUTE, page, start } from './withdrawals.js';
+
+it('is small enough to read before copying', () => {
+  const folder = join(REPOSITORY, 'apps/demo-billing/src/pending-payments');
+  const source = readdirSync(folder).map((name) => readFileSync(join(folder, name), 'utf8'));
+  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(420);
+});
 
 describe('two providers', () => {
   @Entity()
@@ -30,15 +40,11 @@ describe('two providers', () => {
   class Transfer extends PendingPayment {}
 
   /** Each provider charges, times out, and knows only its own payments. */
-  function flowOn(entity: new () => Payment, name: string, fields = {}) {
+  function flowOn(entity: new () => Payment, name: string, scope = Scope.DEFAULT) {
     const charged = new Set<string>();
-    @Injectable()
+    @Injectable({ scope })
     class Flow extends PaymentFlow<Payment> {
       entity = entity;
-      constructor() {
-        super();
-        Object.assign(this, fields);
-      }
       lockOf = (id: string) => lockKey('invoice:<id>')({ id });
       async reserve() {}
       async confirm() {}
@@ -64,9 +70,11 @@ describe('two providers', () => {
   it.each([
     ['one entity', Transfer, Transfer],
     ['an entity and its subtype', Payment, Card],
+    ['a subtype and its entity', Card, Payment],
+    ['one subtype', Card, Card],
   ])('with a flow each on %s fail the boot', async (_, first, second) => {
     await expect(bootWith([flowOn(first, 'Cards'), flowOn(second, 'Debits')])).rejects.toThrow(
-      /Cards and Debits share the table.*by a column.*its own entity/,
+      /(Cards and Debits|Debits and Cards) share the table.*by a column.*its own entity/,
     );
   });
 
@@ -92,9 +100,9 @@ describe('two providers', () => {
     expect(rows).toMatchObject([{ status: 'SUCCEEDED' }, { status: 'SUCCEEDED' }]);
   });
 
-  it.each([0, -1, NaN, Infinity])('fail the boot with %d look-ups per second', async (lookUpsPerSecond) => {
-    await expect(bootWith([flowOn(Transfer, 'Cards', { lookUpsPerSecond })])).rejects.toThrow(
-      'Set Cards.lookUpsPerSecond to 0.5 or more',
+  it('fail the boot if a flow has request scope, because the poller could not use it', async () => {
+    await expect(bootWith([flowOn(Transfer, 'Cards', Scope.REQUEST)])).rejects.toThrow(
+      'Provide Cards as a class, without request scope',
     );
   });
 });
@@ -112,8 +120,8 @@ describe('a tick', () => {
     return { ...shop, ids };
   }
 
-  it('has ten look-ups, nine for pending rows, and the next tick goes on while those hang', async () => {
-    const { bank, flow, tick, ids } = await withDueRows(15);
+  it('has five look-ups, four for pending rows, and the next tick goes on while those hang', async () => {
+    const { bank, flow, tick, ids } = await withDueRows(7);
     const outage = deferred();
     afterTest(() => outage.resolve());
     bank.find.mockImplementation(async (id) => {
@@ -123,10 +131,10 @@ describe('a tick', () => {
     });
     const takeDue = jest.spyOn(flow, 'takeDue');
     await tick();
-    await eventually(() => expect(bank.find.mock.calls.flat()).toEqual(ids.slice(0, 9)));
+    await eventually(() => expect(bank.find.mock.calls.flat()).toEqual(ids.slice(0, 4)));
     await tick();
     await eventually(async () => expect((await flow.read(ids.at(-1))).status).toBe('SUCCEEDED'));
-    expect([takeDue.mock.calls, bank.find.mock.calls.length]).toEqual([[[10], [10]], 15]);
+    expect([takeDue.mock.calls, bank.find.mock.calls.length]).toEqual([[[5], [5]], 7]);
   });
 
   it('yields to the requests of customers, but never stops', async () => {
@@ -137,6 +145,15 @@ describe('a tick', () => {
       taken.push((await flow.takeDue(10)).length);
     }
     expect(taken).toEqual([5, 1, 9]);
+  });
+
+  it.each([
+    [1, 1],
+    [2.5, 1],
+    [20, 19],
+  ])('at %d look-ups per second takes %d pending rows', async (rate, count) => {
+    const { flow } = await withDueRows(20);
+    expect(await flow.takeDue(rate)).toHaveLength(count);
   });
 
   it('takes pending rows before finished ones that have waited longer, but one of those too', async () => {
@@ -151,15 +168,14 @@ describe('a tick', () => {
     expect(taken.map((id) => ids.includes(id))).toEqual([...Array(9).fill(false), true]);
   });
 
-  it('logs a row that keeps failing once', async () => {
-    const { bank, tick, skip, lines } = await withDueRows(1);
+  it('logs a look-up that fails, and repeats it only after a wait', async () => {
+    const { bank, tick, skip, lines, flow } = await withDueRows(1);
     bank.find.mockRejectedValue(new Error('unavailable'));
-    for (let calls = 1; calls <= 3; calls++) {
-      await tick();
-      await eventually(() => expect(bank.find).toHaveBeenCalledTimes(calls));
-      skip(MINUTE);
-    }
-    expect(lines).toEqual([expect.stringContaining('unavailable')]);
+    await tick();
+    await eventually(() => expect(lines).toEqual([expect.stringContaining('unavailable')]));
+    expect(await flow.takeDue(5)).toEqual([]);
+    skip(MINUTE);
+    expect(await flow.takeDue(5)).toHaveLength(1);
   });
 });
 

@@ -69,9 +69,9 @@ describe('a saved card', () => {
   it('is charged with the id of its row as key, after another was declined, and logs nothing', async () => {
     const { mock, pay, invoice, report } = await start();
     await invoice(); // as a controller does, for the amount
-    await expect(pay('pm_visa', 5)).rejects.toThrow('Conflict');
+    await expect(pay('pm_visa', 5)).rejects.toThrow('Wrong invoice or amount');
     const rows = [await pay('pm_declined'), await pay('pm_visa')];
-    await expect(pay('pm_visa')).rejects.toThrow('Conflict');
+    await expect(pay('pm_visa')).rejects.toThrow('The invoice is PAID');
     expect(rows).toMatchObject([{ status: 'FAILED', detail: 'card_declined' }, { status: 'SUCCEEDED' }]);
     expect([mock.keys, mock.charges]).toEqual([rows.map(({ id }) => id), [500]]);
     expect(await invoice()).toMatchObject({ status: 'PAID', intent: 'pi_2' });
@@ -267,6 +267,17 @@ it('takes another card in the same form after a failed challenge, without a webh
     response: { status: 'FAILED' },
   });
   await payments.start({ ...form, requestId: 'renewed', method: 'pm_visa' });
+  expect(mock.charges).toEqual([500]);
+});
+
+it('tells a client with a new request id why it cannot pay, and lets it pay after a cancel', async () => {
+  const { mock, db, pay, payments } = await start();
+  await pay('pm_3ds');
+  await expect(pay('pm_visa')).rejects.toMatchObject({ status: 409, message: 'The invoice is PAYING.' });
+  const where = { subjectId: '1', status: 'PENDING' };
+  const { id } = await db.manager.findOneByOrFail<typeof where & { id: string }>(recipe.Payment, where);
+  await payments.cancel(id);
+  await pay('pm_visa');
   expect(mock.charges).toEqual([500]);
 });
 

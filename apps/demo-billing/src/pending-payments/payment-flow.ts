@@ -18,23 +18,18 @@ export interface ProviderReport {
   readonly overdueAfterMs?: number | undefined;
 }
 
-/**
- * What `start()` takes: the id of the invoice or account, the request's id, and the columns that the flow's entity
- * adds.
- */
+/** What `start()` takes: the subject's id, the request's id, and the columns that the flow's entity adds. */
 export type PaymentRequest<Row> = Pick<PendingPayment, 'subjectId' | 'requestId'> &
   Omit<Row, keyof PendingPayment>;
 
 export type Decision = 'SUCCEEDED' | 'FAILED' | 'DISMISSED';
+type Change<Row> = (manager: EntityManager, row: Row) => Promise<void>;
 
 const HOUR = 3_600_000;
 const HOSTED_VISIBLE_AFTER_MS = 5_000;
 const STATUSES: unknown[] = ['PENDING', 'SUCCEEDED', 'FAILED', 'NOT_RECEIVED'];
 
-/**
- * The base class of a payment flow. Extend it once per entity. Call its methods outside the lock of the subject (the
- * invoice or account), and outside transactions.
- */
+/** The base class of a payment flow. Extend it once per entity. Call its methods outside locks and transactions. */
 export abstract class PaymentFlow<Row extends PendingPayment> {
   @Inject(DataSource) protected readonly db!: DataSource;
   @Inject(LockService) private readonly locks!: LockService;
@@ -44,27 +39,19 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   readonly lookUpsPerSecond: number = 5;
   /** The wait before the first look-up. Later waits grow with the row's age. */
   protected readonly pollMs: number = 5_000;
-  /**
-   * The longest time until `find()` shows a request that was sent. A lost request keeps its reservation for this long.
-   */
+  /** The longest time until `find()` shows a sent request. A lost request stays reserved for this long. */
   protected readonly visibleAfterMs: number = HOUR / 6;
   protected readonly overdueAfterMs: number = HOUR;
   /** How long a finished row is still looked up, to notice money that comes back or moves late. */
   protected readonly watchMs: number = 30 * 24 * HOUR;
-  /**
-   * Set it if a customer sees `NOT_RECEIVED` and tries again. Such rows are then logged, and not listed for an
-   * operator. Never set it for payments that a job starts.
-   */
+  /** Set it if a customer retries `NOT_RECEIVED` rows, so that they are not listed. Never set it for a job. */
   protected readonly callerRetries: boolean = false;
 
   #recentRequests = 0;
 
-  /** Returns the subject's lock key, which must match the entity's `@FencedBy`. */
+  /** Returns the lock key of the subject (the invoice or account). It must match the entity's `@FencedBy`. */
   protected abstract lockOf(subjectId: string): KeyInput;
-  /**
-   * Checks and reserves the subject, or throws. Like `confirm()`, `release()` and `reverse()`, it runs in the row's
-   * transaction, under the lock.
-   */
+  /** Checks and reserves the subject, or throws. All hooks with a `manager` run in a transaction, under the lock. */
   protected abstract reserve(manager: EntityManager, row: Row): Promise<unknown>;
   protected abstract confirm(manager: EntityManager, row: Row): Promise<unknown>;
   /** Undoes `reserve()`. `row.status` says why. */
@@ -80,11 +67,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   /** True if `send()` only creates a checkout page, so that no money can move until the customer has got its URL. */
   protected isHosted?(row: Row): boolean;
 
-  /**
-   * Reserves, sends the request, and returns the row. A repeated `requestId` only returns its row.
-   *
-   * @throws {HttpException} 422 if the `requestId` was used with other data, with that try's `id` and `status`
-   */
+  /** Reserves, sends the request, and returns the row. A repeated `requestId` gets its row, or 422 for other data. */
   async start(request: PaymentRequest<Row>): Promise<Row> {
     const { subjectId, requestId } = request;
     if (typeof requestId !== 'string' || !/^[!-~]{1,255}$/.test(requestId)) {
@@ -107,10 +90,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     throw new HttpException({ statusCode: 422, message, id, status }, 422);
   }
 
-  /**
-   * Asks the provider, and books its result. The webhook, the return page and the poller call it, in any order.
-   * Returns null for an id of another flow or application.
-   */
+  /** Asks the provider, and books its result. Returns null for an id of another flow or application. */
   async settle(id: string): Promise<Row | null> {
     const askedAtMs = this.#now();
     const asked = await this.read(id);
@@ -132,11 +112,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return this.settle(id);
   }
 
-  /**
-   * Books an operator's decision. `DISMISSED` removes a finished row from `problems()`, and books nothing.
-   *
-   * @throws {ConflictException} the provider has reported another result, or the subject does not allow the booking
-   */
+  /** Books an operator's decision, unless the provider has reported otherwise. `DISMISSED` only unlists the row. */
   async resolve(id: string, decision: Decision): Promise<Row | null> {
     if (decision !== 'DISMISSED' && !isFinal(decision)) {
       throw new BadRequestException('A decision must be SUCCEEDED, FAILED or DISMISSED.');
@@ -144,7 +120,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     const found = await this.read(id);
     if (!found) return null;
     await this.settle(id).catch((error: unknown) => this.#log('warn', found, error));
-    const decide = async (manager: EntityManager, row: Row): Promise<void> => {
+    const decide: Change<Row> = async (manager, row) => {
       const { status, providerStatus } = row;
       if (decision === 'DISMISSED') {
         if (status === 'PENDING') throw new ConflictException('A pending payment needs a result.');
@@ -172,18 +148,15 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
 
   /** For the poller: the table that holds this flow's rows. */
   get entityMetadata(): EntityMetadata {
+    if (!this.db) throw new Error(`Provide ${this.constructor.name} as a class, without request scope.`);
     return this.db.getMetadata(this.entity);
   }
 
-  /**
-   * For the poller: returns the ids of up to `limit` due rows, pending ones first. Requests that `start()` has sent
-   * since the last call count against the limit, but at least a fifth of it stays for look-ups.
-   */
+  /** For the poller: the ids of up to `limit` due rows. What `start()` has sent since the last call counts, too. */
   async takeDue(limit: number): Promise<string[]> {
-    const free = Math.max(Math.ceil(limit / 5), limit - this.#recentRequests);
+    // Pending rows go first. But each kind keeps one look-up, so that no load can hide money that has come back.
+    const free = Math.floor(Math.min(limit, Math.max(2, limit - this.#recentRequests)));
     this.#recentRequests = 0;
-    // One look-up is reserved for finished rows, so that a backlog of pending ones cannot hide money that has come
-    // back.
     const ids = await this.#claimDue(true, Math.max(1, free - 1));
     return ids.length < free ? [...ids, ...(await this.#claimDue(false, free - ids.length))] : ids;
   }
@@ -195,11 +168,10 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     const order = { checkAtMs: 'ASC' } as const;
     const postpone = async (rows: PendingPayment[], manager: EntityManager): Promise<string[]> => {
       for (const row of rows) {
-        const isNewlyOverdue = !row.problem && row.overdueAtMs !== null && row.overdueAtMs <= now;
         const changes: Partial<PendingPayment> = { checkAtMs: now + 6 * this.pollMs };
-        if (isNewlyOverdue) changes.problem = 'overdue';
+        if (isPending && !row.problem) changes.problem = this.#problemOf(row as Row);
         await unfenced('books nothing', () => this.#rows(manager).update({ ...where, id: row.id }, changes));
-        if (isNewlyOverdue) this.#log('warn', row, 'overdue');
+        if (changes.problem) this.#log('warn', row, changes.problem);
       }
       return rows.map(({ id }) => id);
     };
@@ -223,17 +195,10 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
       await this.#unlistRetried(manager, request);
     });
     this.#log('log', row, 'PENDING');
-    // If this process was paused, the lock's next owner may have released the reservation. Then do not send the
-    // request.
-    lease.assertHeld();
+    lease.assertHeld(); // after a pause of this process, the lock's next owner may have released the reservation
     this.#recentRequests++;
-    return this.send(row).then(
-      (report) => this.#record(row, report ?? { status: 'UNKNOWN' }, now),
-      (error: unknown) => {
-        this.#log('warn', row, error);
-        return row;
-      },
-    );
+    const report = await this.send(row).catch((error: unknown) => this.#log('warn', row, error));
+    return report ? this.#record(row, report, now) : row;
   }
 
   /** Removes one earlier `not-received` try with the same data from `problems()`, because this new try replaces it. */
@@ -249,34 +214,41 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   /** Stores a report, and books its result. A null report means that the provider has no such payment. */
   #record(asked: Row, report: ProviderReport | null, askedAtMs: number): Promise<Row> {
     const isUnknown = report !== null && !STATUSES.includes(report?.status);
-    const unknownReport = isUnknown ? String(JSON.stringify(report)) : undefined;
-    const apply = async (manager: EntityManager, row: Row): Promise<void> => {
-      const before = `${row.status} ${row.providerStatus}`;
-      // A finished row keeps a hash of an unknown report, so that dismissing one does not hide the next.
-      const hash = isUnknown && row.status !== 'PENDING' && `unknown status ${fingerprintOf(unknownReport)}`;
-      const isNewUnknown = hash && hash !== row.detail;
-      if (isNewUnknown) row.detail = hash;
-      if (isUnknown) {
-        row.providerStatus = 'PENDING'; // the provider knows the request, so it must not count as lost
-        row.providerId = report?.providerId ?? row.providerId;
-      } else if (report) storeReport(row, report);
-
+    const rawReport = isUnknown ? String(JSON.stringify(report)) : undefined;
+    const apply: Change<Row> = async (manager, row) => {
+      if (rawReport) this.#storeUnknown(row, rawReport, report?.providerId);
+      else if (report) this.#storeReport(row, report);
       if (row.status === 'PENDING') {
-        if (report?.overdueAfterMs) row.overdueAtMs = row.createdAtMs + report.overdueAfterMs;
         // A request that the provider has acknowledged is never released, however long its look-up lags.
         const visibleAfterMs = this.isHosted?.(row) ? HOSTED_VISIBLE_AFTER_MS : this.visibleAfterMs;
         const isLost = askedAtMs - row.createdAtMs >= visibleAfterMs;
         const status = row.providerStatus ?? (isLost ? 'NOT_RECEIVED' : 'PENDING');
         if (status !== 'PENDING') await this.#book(manager, row, status);
       }
-      // A finished row gets a new `problem` only when a status changes, so that a dismissed one does not return.
-      const hasChanged = isNewUnknown || before !== `${row.status} ${row.providerStatus}`;
-      if (hasChanged || (row.status === 'PENDING' && report !== null)) {
-        row.problem = isUnknown ? 'unknown-status' : this.#problemOf(row);
-      }
       row.checkAtMs = this.#nextCheckAtMs(row, askedAtMs);
     };
-    return this.#change(asked, apply, unknownReport);
+    return this.#change(asked, apply, rawReport);
+  }
+
+  #storeReport(row: Row, { status, providerId, detail, overdueAfterMs }: ProviderReport): void {
+    if (isFinal(row.providerStatus) && !isFinal(status)) return; // older than the stored result
+    const isPending = row.status === 'PENDING';
+    const isNews = status !== row.providerStatus;
+    row.providerStatus = status as PaymentStatus;
+    row.providerId = providerId ?? row.providerId;
+    // A finished row stores no checkout URL, because the customer could pay there without a reservation.
+    if (isPending || status !== 'PENDING') row.detail = detail ?? (isNews ? null : row.detail);
+    if (isPending && overdueAfterMs) row.overdueAtMs = row.createdAtMs + overdueAfterMs;
+    if (isPending || isNews) row.problem = this.#problemOf(row); // otherwise a dismissed problem would return
+  }
+
+  #storeUnknown(row: Row, report: string, providerId?: string): void {
+    row.providerStatus = 'PENDING'; // the provider knows the request, so it must not count as lost
+    row.providerId = providerId ?? row.providerId;
+    // A finished row keeps a hash of the report, so that dismissing one does not hide the next.
+    const hash = `unknown status ${fingerprintOf(report)}`;
+    if (row.detail !== hash) row.problem = 'unknown-status';
+    if (row.status !== 'PENDING') row.detail = hash;
   }
 
   /** When to ask the provider next. The waits grow with the row's age. Null ends the look-ups. */
@@ -292,6 +264,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     const previous = row.status;
     Object.assign(row, { status, finishedAtMs: this.#now(), overdueAtMs: null });
     row.checkAtMs = this.#now() + 12 * this.pollMs;
+    row.problem = this.#problemOf(row);
     if (status === 'SUCCEEDED') {
       if (previous !== 'PENDING') await this.reserve(manager, row);
       await this.confirm(manager, row);
@@ -304,8 +277,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
 
   #problemOf(row: Row): PaymentProblem | null {
     const { status, providerStatus } = row;
-    const isStillOverdue = row.problem === 'overdue' && row.overdueAtMs! <= this.#now();
-    if (status === 'PENDING') return isStillOverdue ? 'overdue' : null;
+    if (status === 'PENDING') return row.overdueAtMs! <= this.#now() ? 'overdue' : null;
     if (status === 'SUCCEEDED') return providerStatus === 'FAILED' ? 'conflict' : null;
     const isUnusedPage = status === 'NOT_RECEIVED' && this.isHosted?.(row);
     if (providerStatus === 'SUCCEEDED' || (providerStatus === 'PENDING' && !isUnusedPage)) return 'conflict';
@@ -313,11 +285,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   }
 
   /** Changes a row in a transaction, and logs the change. The database rejects it if the lock has a newer owner. */
-  async #change(
-    { id, subjectId, fingerprint }: Row,
-    apply: (manager: EntityManager, row: Row) => Promise<void>,
-    unknownReport?: string,
-  ): Promise<Row> {
+  async #change({ id, subjectId, fingerprint }: Row, apply: Change<Row>, rawReport?: string): Promise<Row> {
     const { before, row } = await this.db.transaction(async (manager) => {
       // PostgreSQL would wait forever for a subject that a frozen replica has locked, and keep the connection.
       if (this.db.options.type === 'postgres') await manager.query(`SET LOCAL lock_timeout = '2s'`);
@@ -331,7 +299,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     // While the provider reports PENDING, `detail` holds the checkout URL, which must not be logged.
     const reason = row.detail && row.providerStatus !== 'PENDING' ? ` (${row.detail})` : '';
     if (row.problem && row.problem !== before.problem) {
-      const reported = unknownReport ?? `${row.providerStatus ?? 'nothing'}${reason}`;
+      const reported = rawReport ?? `${row.providerStatus ?? 'nothing'}${reason}`;
       this.#log('warn', row, `${row.problem}: it is ${row.status}, and the provider reports ${reported}`);
     } else if (row.status !== before.status) {
       this.#log(row.status === 'NOT_RECEIVED' ? 'warn' : 'log', row, row.status + reason);
@@ -354,17 +322,6 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   #log(level: 'log' | 'warn', { id, subjectId }: PendingPayment, message: unknown): void {
     Logger[level](`Payment ${id} for ${subjectId}: ${String(message)}`, this.constructor.name);
   }
-}
-
-function storeReport(row: PendingPayment, { status, providerId, detail }: ProviderReport): void {
-  // A non-final report that arrives after a final one is outdated.
-  if (isFinal(row.providerStatus) && !isFinal(status)) return;
-  row.providerId = providerId ?? row.providerId;
-  // A finished row stores no checkout URL, because the customer could pay there without a reservation.
-  if (status !== 'PENDING' || row.status === 'PENDING') {
-    row.detail = detail ?? (status === row.providerStatus ? row.detail : null);
-  }
-  row.providerStatus = status as PaymentStatus;
 }
 
 function isFinal(status: string | null): boolean {

@@ -2,10 +2,7 @@
 import { LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, Index, PrimaryColumn } from 'typeorm';
 
-/**
- * `FAILED`: the provider has declined it, or it has expired or was cancelled.
- * `NOT_RECEIVED`: the provider has not accepted the request, as after a 429. It is not the customer's fault.
- */
+/** `FAILED`: declined, expired or cancelled. `NOT_RECEIVED`: the provider has not accepted it, as after a 429. */
 export type PaymentStatus = 'PENDING' | 'SUCCEEDED' | 'FAILED' | 'NOT_RECEIVED';
 
 /** Why a row needs an operator. `conflict`: the provider contradicts what is booked. */
