@@ -1,4 +1,4 @@
-// Depth-first traversal without recursion, which writes and reads typed JSON. The call stack then does not limit the
+// Depth-first traversal without recursion, which reads typed JSON. The call stack then does not limit the
 // depth of a value.
 
 /** A node that has children. `join` gets their results, in order. */

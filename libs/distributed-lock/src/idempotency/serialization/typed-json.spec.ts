@@ -163,6 +163,32 @@ describe('a stored result', () => {
     expect(roundTrip([twice, twice])).toEqual([twice, twice]);
   });
 
+  it.each([1, 15, 16, 17, 40])('finds a cycle that begins at depth %d, and no cycle in a repeat', (depth) => {
+    const nest = (inner: unknown, levels: number): unknown =>
+      levels === 0 ? inner : [nest(inner, levels - 1)];
+    const circle: unknown[] = [];
+    circle.push(nest(circle, 20));
+    expect(() => toTypedJson(nest(circle, depth - 1))).toThrow(
+      `"${Array(depth + 20)
+        .fill(0)
+        .join('.')}" is a part of itself`,
+    );
+    const twice = { a: 1 };
+    const value = [nest(twice, depth), twice, nest([twice, twice], depth)];
+    expect(toTypedJson(value)).toBe(JSON.stringify(value));
+  });
+
+  it.each([63, 64, 65, 128, 5_000])('is plain JSON for %d rows whose keys differ', (length) => {
+    const rows = Array.from({ length }, (_, i) => ({ id: i, [`column ${i % 20}`]: 'é', [`only ${i}`]: {} }));
+    expect(toTypedJson(rows)).toBe(JSON.stringify(rows));
+  });
+
+  it('keeps the order of its keys after a fingerprint has sorted them', () => {
+    const value = { b: 1, a: 2 };
+    const texts = [true, false, true].map((toCompare) => toTypedJson(value, { toCompare }));
+    expect(texts).toEqual(['{"a":2,"b":1}', '{"b":1,"a":2}', '{"a":2,"b":1}']);
+  });
+
   it('keeps any graph of objects, with its cycles and shared parts', () => {
     class Node {}
     const graphClasses = { Node: { type: Node } };

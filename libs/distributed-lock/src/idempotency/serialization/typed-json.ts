@@ -5,8 +5,9 @@ import { warnOnce, types } from '../../core/index.js';
 import { adviceFor, classNameOf, consistsOfProperties } from '../result-classes/advice.js';
 import { hasPrivateFields, mayHideState } from '../result-classes/hidden-state.js';
 import type { ClassFinder } from '../result-classes/known-class.js';
+import { decodeBinary, encodeBinary } from './binary-values.js';
 import { Branch, foldTree } from './fold-tree.js';
-import { arrayText, ObjectLayout, stringText } from './json-text.js';
+import { ArrayText, flattened, ObjectLayout, stringText } from './json-text.js';
 
 /**
  * The classes whose instances can be stored. Each entry's name is written into the records.
@@ -92,13 +93,14 @@ export function toTypedJson(value: unknown, options: MarkingOptions = {}): strin
     text = new Writer(options, false, writer.needsReferences ? writer.repeated : undefined).write(value);
   }
   requireLength(text.length, options);
-  return text;
+  return flattened(text);
 }
 
 /** @throws {UnstorableError} the text contains a class that is not registered, or something that only a newer version knows */
 export function fromTypedJson(text: string, classes: ResultClasses = {}, known?: ClassFinder): unknown {
   const json = JSON.parse(text) as Json;
-  return text.includes(MARKED) ? new Reader(classes, known).read(json) : json;
+  // The first search is much faster than the second, which stops at each quote.
+  return text.includes(MARK) && text.includes(MARKED) ? new Reader(classes, known).read(json) : json;
 }
 
 /** The value cannot be stored or revived. The message names the part and the reason. */
@@ -116,6 +118,8 @@ const MAX_LENGTH = 2 ** 29;
  * double the work with each level of shared objects.
  */
 const LENGTH_TO_REUSE = 100_000;
+/** Down to this depth, a search of the enclosing objects finds a cycle. That is faster than a map of all objects. */
+const SEARCHED_DEPTH = 16;
 
 function requireLength(length: number, { maxLength = MAX_LENGTH, limitedBy }: MarkingOptions): void {
   const limit = Math.min(maxLength, MAX_LENGTH);
@@ -124,11 +128,11 @@ function requireLength(length: number, { maxLength = MAX_LENGTH, limitedBy }: Ma
   throw new RangeError(`It has more than ${limit} characters as JSON${option}.`);
 }
 
-/** The text of a value, or an object whose parts have to be written first. */
-type Written = string | Branch<unknown, string>;
+/** The text of a value. Undefined if it is an object that was opened, and whose parts have to be written first. */
+type Written = string | undefined;
 
 /** How the texts of an object's parts are joined: as named properties, as an array, or not at all for a single part. */
-type Form = ObjectLayout | 'array' | 'single';
+type Form = ObjectLayout | ArrayText | 'single';
 
 /** The writer's state for one object that it is serializing, or has serialized. */
 interface Visit {
@@ -139,8 +143,10 @@ interface Visit {
   readonly form: Form;
   /** The opening text of the type tag that wraps the joined parts, such as `{"$":"map"`. */
   readonly tag: string | undefined;
-  /** The texts of the parts that are done. Their number is the index of the current part. */
-  readonly texts: readonly string[];
+  /** The values to write. An array's texts go to its `form`. In the other forms, each text replaces its value here. */
+  readonly parts: unknown[];
+  /** The index of the current part. */
+  index: number;
   /** The id by which later occurrences refer to the object. Undefined if it is written out at each occurrence. */
   readonly id: number | undefined;
   /** True while its parts are being written. If the object occurs again during that time, it contains itself. */
@@ -149,7 +155,7 @@ interface Visit {
   reusableText: string | undefined;
 }
 
-/** Writes the text of one value, in one walk. */
+/** Writes the text of one value, in one walk. It does not recurse, so the call stack does not limit the depth. */
 class Writer {
   /** The objects that occur more than once. If there are any, the text is incomplete, and a second pass is needed. */
   repeated: Set<object> | undefined;
@@ -160,9 +166,10 @@ class Writer {
   #nextId = 0;
   /** The innermost object whose parts are being written. */
   #current: Visit | undefined;
-  readonly #visits = new Map<object, Visit>();
-  /** Caches the latest layout by its first key, so that objects with the same keys share one. */
-  readonly #layouts = new Map<string | undefined, ObjectLayout>();
+  /** The innermost open object within {@link SEARCHED_DEPTH}. */
+  #searchFrom: Visit | undefined;
+  /** The objects that must be recognized when they occur again, and that this search would not find. */
+  #remembered: Map<object, Visit> | undefined;
   /** The instances that are serialized through the `store` function of their class. */
   #stored: Set<object> | undefined;
   /** One instance of each class that has to be registered, by prototype. */
@@ -187,10 +194,19 @@ class Writer {
   }
 
   write(value: unknown): string {
-    const text = foldTree<unknown, string>(value, (part) => this.#visit(part));
+    let text = this.#visit(value);
+    for (let visit = this.#current; visit; visit = this.#current) {
+      const { form, parts } = visit;
+      if (text !== undefined) {
+        if (form instanceof ArrayText) form.add(text);
+        else parts[visit.index] = text;
+        visit.index += 1;
+      }
+      text = visit.index < parts.length ? this.#visit(parts[visit.index]) : this.#close(visit);
+    }
     if (this.#missing)
       throw new UnstorableError(`${this.#firstMissing} ${adviceFor([...this.#missing.values()])}`);
-    return text;
+    return text as string;
   }
 
   #count(characters: number): void {
@@ -210,21 +226,32 @@ class Writer {
   }
 
   #object(value: object): Written {
-    const earlier = this.#visits.get(value);
+    const earlier = this.#earlierVisit(value);
     const repeat = earlier && this.#repeat(earlier);
     if (repeat) return repeat;
     const prototype: unknown = Object.getPrototypeOf(value);
     const registered = this.#classOf(prototype);
     if (registered && (registered[1].store || !this.options.toCompare))
       return this.#instance(value, ...registered);
-    if (Array.isArray(value)) return this.#open(value, value, 'array');
+    if (Array.isArray(value)) return this.#open(value, value, new ArrayText());
     if (prototype === Object.prototype) return this.#plain(value); // The most common case skips the native checks below.
     if (value instanceof Serialized) return this.#reuse(value.text);
     if (types.isDate(value)) return marked('date', JSON.stringify(value.getTime()));
-    if (types.isMap(value)) return this.#open(value, [...value], 'array', tagOf('map'));
-    if (types.isSet(value)) return this.#open(value, [...value], 'array', tagOf('set'));
+    if (types.isMap(value)) return this.#open(value, [...value], new ArrayText(), tagOf('map'));
+    if (types.isSet(value)) return this.#open(value, [...value], new ArrayText(), tagOf('set'));
     if (ArrayBuffer.isView(value) || types.isAnyArrayBuffer(value)) this.#count(value.byteLength);
-    return bytesOf(value) ?? (isPlainObject(value) ? this.#plain(value) : this.#unregistered(value));
+    const binary = encodeBinary(value);
+    if (binary) return marked(binary.kind, `"${binary.base64}"`);
+    return isPlainObject(value) ? this.#plain(value) : this.#unregistered(value);
+  }
+
+  #earlierVisit(value: object): Visit | undefined {
+    for (let visit = this.#searchFrom; visit; visit = visit.parent) if (visit.value === value) return visit;
+    return this.#remembered?.get(value);
+  }
+
+  #remember(visit: Visit): void {
+    (this.#remembered ??= new Map()).set(visit.value, visit);
   }
 
   /** The text of an object that has occurred before. Undefined if it has to be written again. */
@@ -251,39 +278,52 @@ class Writer {
     return this.#stored?.has(value) === true || registered?.[1].revive !== undefined;
   }
 
-  /** Enters `value`. The walk then writes its `parts`, and passes their texts to `#close`. */
-  #open(value: object, parts: readonly unknown[], form: Form, tag?: string): Written {
+  /** Enters `value`. The walk then writes its `parts`, and calls `#close`. */
+  #open(value: object, parts: unknown[], form: Form, tag?: string): Written {
     const parent = this.#current;
     const depth = (parent?.depth ?? 0) + 1;
     if (depth === WARNING_DEPTH + 1) warnOnce('VALUE_TOO_DEEP', { depth: WARNING_DEPTH, limit: MAX_DEPTH });
     if (depth > MAX_DEPTH) throw new UnstorableError(`it is nested deeper than ${MAX_DEPTH} levels.`);
-    if (typeof form === 'object') this.#count(form.keysLength);
+    if (form instanceof ObjectLayout) this.#count(form.keysLength);
     const id = this.shared?.has(value) ? this.#nextId++ : undefined;
-    const branch = new Branch(parts, this.#close);
-    const texts = branch.results;
-    this.#current = { value, parent, depth, form, tag, texts, id, isOpen: true, reusableText: undefined };
-    this.#visits.set(value, this.#current);
-    return branch;
+    const visit = {
+      value,
+      parent,
+      depth,
+      form,
+      tag,
+      parts,
+      index: 0,
+      id,
+      isOpen: true,
+      reusableText: undefined,
+    };
+    this.#current = visit;
+    if (depth <= SEARCHED_DEPTH) this.#searchFrom = visit;
+    if (depth > SEARCHED_DEPTH || this.findsRepeats || id !== undefined) this.#remember(visit);
+    return undefined;
   }
 
   /** Leaves the innermost open object, and returns its text. */
-  readonly #close = (texts: string[]): string => {
-    const visit = this.#current as Visit;
+  #close(visit: Visit): string {
     const { form, tag, id } = visit;
     this.#current = visit.parent;
+    if (visit === this.#searchFrom) this.#searchFrom = visit.parent;
     visit.isOpen = false;
-    let text = texts[0] as string;
-    if (form === 'array') text = arrayText(texts);
-    else if (form !== 'single') text = this.#propertiesText(form, texts);
+    let text = form instanceof ArrayText ? form.text : this.#joined(form, visit.parts as string[]);
     if (tag) text = this.#isCanonical && text === UNDEFINED ? `${tag}}` : `${tag},"v":${text}}`;
     if (id !== undefined) return `${tagOf('shared')},"id":${id},"v":${text}}`;
-    if (this.#length > LENGTH_TO_REUSE) visit.reusableText = text;
+    if (this.#length > LENGTH_TO_REUSE) {
+      visit.reusableText = text;
+      this.#remember(visit);
+    }
     return text;
-  };
+  }
 
-  #propertiesText(layout: ObjectLayout, texts: readonly string[]): string {
-    const text = layout.textOf(texts, this.#isCanonical ? UNDEFINED : undefined);
-    const mark = layout.keys.indexOf(MARK);
+  #joined(form: ObjectLayout | 'single', texts: readonly string[]): string {
+    if (form === 'single') return texts[0] as string;
+    const text = form.textOf(texts, this.#isCanonical, this.#isCanonical ? UNDEFINED : undefined);
+    const mark = form.keys.indexOf(MARK);
     if (mark < 0) return text;
     // For compatibility with stored fingerprints, omit the contents of an object that has the property `$:
     // 'undefined'`.
@@ -294,13 +334,8 @@ class Writer {
 
   #plain(value: object, tag?: string): Written {
     const keys = Object.keys(value);
-    let layout = this.#layouts.get(keys[0]);
-    if (!layout?.hasKeys(keys)) {
-      layout = new ObjectLayout(keys, this.#isCanonical);
-      this.#layouts.set(keys[0], layout);
-    }
     const parts = keys.map((key) => (value as Readonly<Record<string, unknown>>)[key]);
-    return this.#open(value, parts, layout, tag);
+    return this.#open(value, parts, ObjectLayout.of(keys), tag);
   }
 
   /** The registered class with exactly this prototype. A subclass has to be registered itself. */
@@ -360,9 +395,9 @@ class Writer {
   #unstorable(what: string): UnstorableError {
     const path: string[] = [];
     for (let visit = this.#current; visit; visit = visit.parent) {
-      const { form, tag, texts } = visit;
-      if (typeof form === 'object') path.push(form.keys[texts.length] as string);
-      else if (form === 'array' && !tag) path.push(String(texts.length));
+      const { form, tag, index } = visit;
+      if (form instanceof ObjectLayout) path.push(form.keys[index] as string);
+      else if (form instanceof ArrayText && !tag) path.push(String(index));
     }
     const where = path.length === 0 ? 'it' : `"${path.reverse().join('.')}"`;
     return new UnstorableError(
@@ -428,15 +463,6 @@ function numberText(value: number): string {
 export function isPlainObject(value: object): boolean {
   const prototype: unknown = Object.getPrototypeOf(value);
   return prototype === null || prototype === Object.prototype || Object.getPrototypeOf(prototype) === null;
-}
-
-function bytesOf(value: object): string | undefined {
-  const encoded = (kind: string, bytes: Buffer): string => marked(kind, `"${bytes.toString('base64')}"`);
-  if (Buffer.isBuffer(value)) return encoded('Buffer', value);
-  if (types.isAnyArrayBuffer(value)) return encoded('ArrayBuffer', Buffer.from(value));
-  if (!types.isTypedArray(value) && !(value instanceof DataView)) return undefined;
-  const { buffer, byteOffset, byteLength, constructor: type } = value;
-  return encoded(type.name, Buffer.from(buffer, byteOffset, byteLength));
 }
 
 function objectOf<Value>(keys: readonly string[], values: readonly Value[]): Record<string, Value> {
@@ -505,7 +531,7 @@ class Reader {
         if (this.#shared.has(v)) return this.#shared.get(v);
         throw new UnstorableError('The record refers to an object that it does not contain.');
       default:
-        return bytesFrom(kind as string, Buffer.from(v as string, 'base64'));
+        return binaryFrom(kind as string, v as string);
     }
   }
 
@@ -565,30 +591,8 @@ function withProperties(target: object, properties: object): object {
   return Object.defineProperties(target, Object.getOwnPropertyDescriptors(properties));
 }
 
-type View = new (buffer: ArrayBuffer) => object;
-
-const VIEWS: ReadonlyMap<string, View> = new Map<string, View>(
-  [
-    Int8Array,
-    Uint8Array,
-    Uint8ClampedArray,
-    Int16Array,
-    Uint16Array,
-    Int32Array,
-    Uint32Array,
-    Float32Array,
-    Float64Array,
-    BigInt64Array,
-    BigUint64Array,
-    DataView,
-  ].map((view) => [view.name, view as View]),
-);
-
-function bytesFrom(kind: string, bytes: Buffer): unknown {
-  if (kind === 'Buffer') return bytes;
-  const copy = new Uint8Array(bytes).buffer;
-  if (kind === 'ArrayBuffer') return copy;
-  const View = VIEWS.get(kind);
-  if (View) return new View(copy);
+function binaryFrom(kind: string, base64: string): object {
+  const value = decodeBinary(kind, base64);
+  if (value) return value;
   throw new UnstorableError(`The record holds a value of kind "${kind}", which this version cannot read.`);
 }
