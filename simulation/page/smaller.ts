@@ -9,7 +9,7 @@ import type { Plugin } from 'esbuild';
 
 /** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for idempotency, for wait queues, for warnings, for the dashboard, and for metrics. */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/channel|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease|wait-queue))\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease|wait-queue))\.ts$/;
 
 /** In the place of each thing that such a file exports, there is something that does nothing. */
 export const withoutUnused: Plugin = {
@@ -39,14 +39,17 @@ export const withoutUnused: Plugin = {
 /** What is passed to these, or is in them, is only read by people, and the page never shows it. */
 const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT_ADVICE$|^PASS_(?:INNER_)?LEASE$/;
 
-/** Methods for operators, for several keys, for waiting, for failover, for shutdown and for the system clock. A bundler removes no methods. */
+/**
+ * Methods for operators, requests, transactions, warnings, permits, several keys, shared raises, waiting, failover, shutdown and the
+ * system clock. A bundler removes no methods.
+ */
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
-  AcquirePolicy: 'help timedOut waited',
-  AmbientTransactions: 'watchRecord report isInTransaction',
+  AcquirePolicy: 'help timedOut waited raiseDelayMs',
+  AmbientTransactions: 'add track requireOutside onRelease untrackedOf watchRecord report isInTransaction',
   Attempts: 'leaveToNext responseWithin',
   Bank: 'requireFence',
   BaseHold: 'extend abandon requestStop terminate',
-  ChainWarnings: 'beforeJoining once',
+  ChainWarnings: 'beforeTaking beforeJoining ownChain once',
   ConcurrencyLimit: 'inTurn wait',
   Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
   Fences:
@@ -56,21 +59,24 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   KeySpace: 'withinVerbatim qualify owns',
   Lease: 'extend join resume tokenOf isInside release run',
   LeaseMonitor: 'extend',
-  Lifecycle: 'run runAdmitted runFetched afterGrace drain resume close',
+  Lifecycle:
+    'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime noteEffects notePending',
   LocalKey: 'lookUpHolder responseWithoutSending',
   LockServer: 'failOver repeatTo watch',
   LockService:
     'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
-    'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join',
+    'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join ' +
+    'allStores storeNamed kindOf hasTenants contextFor',
   MemoryStore: 'look',
   NodeTimer: 'arm',
   NumberRule: 'named expected',
   Releases: 'close',
   ReplicaClock: 'goBack',
   SharedTimer: 'add remove arm fire',
-  StoreLocks: 'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn',
+  StoreLocks:
+    'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit',
   Terminations: 'terminateIfForced',
-  TransactionTrackers: 'runIdempotent outerTransaction contextFor',
+  TransactionTrackers: 'runIdempotent outerTransaction contextFor isInTransaction resumeRules',
   TurnQueue: 'take',
   Waiters: 'watch',
   Witness: 'judge',
