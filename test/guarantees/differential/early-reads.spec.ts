@@ -148,7 +148,7 @@ describeOnDatabases(
         async () => {
           const differences = [];
           for (let index = FIRST; index < FIRST + PROGRAMS; index++) {
-            const program = generateEarlyRead(index);
+            const program = generateEarlyRead(index, strict);
             const { untouched, written } = await serialRun(program);
             const actual = await run(program);
             const keepsVisit = program.opening === 'counts a visit' && !program.inTransaction;
@@ -172,7 +172,8 @@ describeOnDatabases(
             ...simple,
             entity: 'Wallet',
             reader: 'a job',
-            criteria: 'id and tenant',
+            // A copy also writes the tenant, so comparing it is a compare-and-set, which '0.5' only reports.
+            criteria: strict === '0.5' && write.includes('copy') ? 'id' : 'id and tenant',
             write,
           } as const;
           expect((await run({ ...program, entity: 'RichWallet' })).outcome).toBe('written');

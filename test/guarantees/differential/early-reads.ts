@@ -1,6 +1,7 @@
 // Generates programs that load a row before its lock and write under the lock, as plain data, and has their steps.
 import { Column, Entity, type EntityManager, PrimaryColumn, UpdateDateColumn, VersionColumn } from 'typeorm';
 
+import type { StrictVersion } from 'nestjs-distributed-lock';
 import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 
 import { seededRandom } from '../../support/seed.js';
@@ -137,8 +138,8 @@ export function overwritesChange({ secondWriter, write, opening }: EarlyRead): b
   return /constant|status/.test(write) && secondWriter.includes('freezes');
 }
 
-/** Program number `index` of the current `SEED`. */
-export function generateEarlyRead(index: number): EarlyRead {
+/** Program number `index` of the current `SEED`, without the lost updates that this set does not reject. */
+export function generateEarlyRead(index: number, strict: StrictVersion): EarlyRead {
   const random = seededRandom(`early read ${index}`);
   const pick = <T>(values: readonly T[]): T => values[Math.floor(random() * values.length)] as T;
   const keyOf = <T extends object>(object: T) => pick(Object.keys(object) as (keyof T)[]);
@@ -147,9 +148,10 @@ export function generateEarlyRead(index: number): EarlyRead {
   // After a new read of the balance, the guard cannot tell which of the two reads a computed value comes from.
   // Nor can it tell a copy without a `Date` or JSON value from a write that sets values back on purpose.
   const entity = keyOf(ENTITIES);
-  const hidesSource =
-    opening === 'loads the row' &&
-    (write.includes('from the old balance') || (write.includes('copy') && entity === 'Wallet'));
+  const isUnprovenCopy = write.includes('copy') && entity === 'Wallet';
+  // Under '0.5', a new read or a comparison of any column lets such a write pass.
+  const isReadAgain = opening === 'loads the row' || (opening === 'loads the id' && strict === '0.5');
+  const hidesSource = isReadAgain && (write.includes('from the old balance') || isUnprovenCopy);
   // A copy would undo the method's own visit, with or without the library.
   const undoesOwnWrite = opening === 'counts a visit' && /copy|object/.test(write);
   return {
@@ -159,7 +161,7 @@ export function generateEarlyRead(index: number): EarlyRead {
     isInSameContext: random() < 0.3,
     opening: hidesSource || undoesOwnWrite ? 'nothing' : opening,
     write,
-    criteria: keyOf(CRITERIA),
+    criteria: isUnprovenCopy && strict === '0.5' ? 'id' : keyOf(CRITERIA),
     inTransaction: random() < 0.3,
   };
 }

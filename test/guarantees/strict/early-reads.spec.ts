@@ -273,6 +273,82 @@ describeOnDatabases(
       });
     });
 
+    describe.each<[StrictVersion, string, string]>([
+      ['0.5', 'written', 'mine'],
+      ['0.6', 'UNFENCED_WRITE', 'theirs'],
+      ['0.7', 'UNFENCED_WRITE', 'theirs'],
+    ])('under %s, if it is protected in part,', (strict, outcome, note) => {
+      type Shop = Awaited<ReturnType<typeof shop>>;
+      const values = { status: 'PAID', note: 'mine' };
+      const reloadStatus = ({ id, purchases }: Shop) =>
+        purchases.findOneOrFail({ where: { id }, select: { id: true, status: true } });
+
+      it.each<[string, (shop: Shop) => Promise<unknown>]>([
+        ['a compare-and-set', ({ id, purchases }) => purchases.update({ id, status: 'OPEN' }, values)],
+        [
+          'a compare-and-set in SQL text',
+          ({ id, purchases }) => {
+            const update = purchases.createQueryBuilder().update().set(values).where('id = :id', { id });
+            return update.andWhere('status = :open', { open: 'OPEN' }).execute();
+          },
+        ],
+        [
+          'a new read of one column',
+          (one) => reloadStatus(one).then(() => one.purchases.update(one.id, values)),
+        ],
+      ])(`ends as ${outcome} after %s, if it sets another column that has changed`, async (_, write) => {
+        const one = await shop({}, strict);
+        await one.load();
+        await one.other(() => one.purchases.update(one.id, { note: 'theirs' }));
+
+        expect(await outcomeOf(one.locked(() => write(one)))).toBe(outcome);
+        expect(await one.stored()).toMatchObject({ note });
+        expect(one.reports).toEqual(outcome === 'written' ? ['stale-read'] : []);
+      });
+
+      it(`ends as ${outcome} in a second locked step, after a first that has read one column again`, async () => {
+        const one = await shop({}, strict);
+        const { id, purchases, locked } = one;
+        const twoSteps = inRequest(async () => {
+          await one.load();
+          await locked(() =>
+            reloadStatus(one).then(() => purchases.update(id, { status: 'PAID', total: new Money(0) })),
+          );
+          await one.other(() => purchases.update(id, { note: 'theirs' }));
+          await locked(() => purchases.update(id, { note: 'mine' }));
+        });
+
+        expect(await outcomeOf(twoSteps)).toBe(outcome);
+        expect(await one.stored()).toMatchObject({ note });
+      });
+
+      it('is rejected if it shares a date with the early object', async () => {
+        const { id, purchases, locked, load, other } = await shop({}, strict);
+        const old = await load();
+        await other(() => purchases.update(id, { note: 'theirs' }));
+        const copy = locked(() => purchases.update({ id, status: 'OPEN' }, { ...old, status: 'PAID' }));
+
+        await expect(copy).rejects.toMatchObject(changed('note'));
+      });
+    });
+
+    it.each(['0.5', '0.7'] as const)('passes under %s if a DTO changes only related rows', async (strict) => {
+      const { id, purchases, locked, load } = await shop({}, strict);
+      await load();
+      await locked(() => purchases.save({ id, status: 'OPEN', tags: [{ name: 'gift' }] }));
+
+      expect(await purchases.countBy({ id, tags: { name: 'gift' } })).toBe(1);
+    });
+
+    it("is rejected under '0.5' if a copy with a date changes only related rows", async () => {
+      const { id, dataSource, purchases, locked, other } = await shop({}, '0.5');
+      const old = await purchases.findOneOrFail({ where: { id }, relations: { tags: true } });
+      await other(() => dataSource.createQueryBuilder().relation(Purchase, 'tags').of(id).add('gift'));
+
+      expect(await outcomeOf(locked(() => purchases.save({ ...old })))).toBe('UNFENCED_WRITE');
+      expect(await purchases.countBy({ id, tags: { name: 'gift' } })).toBe(1);
+    });
+
     it.each([
       ['In()', In(['OPEN', 'OVERDUE'])],
       ['Not()', Not('PAID')],

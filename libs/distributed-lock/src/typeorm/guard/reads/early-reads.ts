@@ -32,14 +32,19 @@ export interface RuleParameters {
    * excludes those with {@link WriteDetails.isIndirect}.
    */
   readonly anyColumn: 'none' | 'direct' | 'all';
+  /**
+   * The response to a changed column, if the criteria or a read under the lock protect only other columns of the write.
+   * A proven copy is rejected in both cases.
+   */
+  readonly partlyProtected: 'reject' | 'warn';
 }
 
 export const RULE_PARAMETERS: Readonly<Record<EarlyReadRule, RuleParameters>> = {
-  warn: { comparesFirst: false, reads: 'every', anyColumn: 'none' },
-  refuse: { comparesFirst: false, reads: 'every', anyColumn: 'none' },
-  '0.5': { comparesFirst: true, reads: 'every', anyColumn: 'direct' },
-  '0.6': { comparesFirst: true, reads: 'every', anyColumn: 'all' },
-  '0.7': { comparesFirst: true, reads: 'latest', anyColumn: 'none' },
+  warn: { comparesFirst: false, reads: 'every', anyColumn: 'none', partlyProtected: 'reject' },
+  refuse: { comparesFirst: false, reads: 'every', anyColumn: 'none', partlyProtected: 'reject' },
+  '0.5': { comparesFirst: true, reads: 'every', anyColumn: 'direct', partlyProtected: 'warn' },
+  '0.6': { comparesFirst: true, reads: 'every', anyColumn: 'all', partlyProtected: 'reject' },
+  '0.7': { comparesFirst: true, reads: 'latest', anyColumn: 'none', partlyProtected: 'reject' },
 };
 
 /** What the caller knows of a write, besides its values and criteria. */
@@ -142,7 +147,7 @@ export class EarlyReads {
     for (const check of checks) {
       const { read, exposure } = check;
       const mayReject = this.#mayReject(attempt, check);
-      if (mayReject && exposure.isUnprotected && !(call && this.#canCompare(attempt, read)))
+      if (mayReject && exposure.isUnprotected && !(call && this.#canCompare(attempt, check)))
         this.violations.readBeforeLock(write, read.reading.site);
       else if (mayReject && call && this.#needsComparison(attempt, check)) compared.push(check);
       else if (exposure.isSuspect) this.violations.reportReadBeforeLock(write, read.reading.site);
@@ -151,9 +156,22 @@ export class EarlyReads {
     if (this.#parameters.anyColumn !== 'none')
       for (const read of attempt.early)
         ownColumns.set(read, new Set([...(ownColumns.get(read) ?? []), ...written.columns]));
-    return checks.some(
-      ({ exposure }) => exposure.isSuspect || (exposure.mayUseRead && exposure.columns.length > 0),
-    );
+    return checks.some((check) => this.#mayUse(attempt, check));
+  }
+
+  /** Whether the write may use this read. If it does not, and follows a read under the lock, it supersedes the read. */
+  #mayUse({ written, rereads }: WriteAfterRead, { read, exposure }: ReadCheck): boolean {
+    if (this.#onlyWarnsOf(exposure)) return !written.isCompareAndSet && written.reverts(read, rereads);
+    return exposure.isSuspect || (exposure.mayUseRead && exposure.columns.length > 0);
+  }
+
+  #onlyWarnsOf({ isUnprotected, isCopy }: Exposure): boolean {
+    return !isUnprotected && !isCopy && this.#parameters.partlyProtected === 'warn';
+  }
+
+  #countsAnyColumn({ isIndirect }: WriteDetails): boolean {
+    const { anyColumn } = this.#parameters;
+    return anyColumn === 'all' || (anyColumn === 'direct' && !isIndirect);
   }
 
   /**
@@ -180,12 +198,13 @@ export class EarlyReads {
    * @param newer the values of the reads between `read` and the lock
    */
   #judgedColumns(
-    { leases, written, isIndirect }: WriteAfterRead,
+    attempt: WriteAfterRead,
     read: RowSnapshot,
     { columns, isCopy, mayUseRead, isUnprotected }: Exposure,
     newer: WriteAfterRead['rereads'],
   ): readonly number[] {
-    const { reads, anyColumn } = this.#parameters;
+    const { leases, written } = attempt;
+    const { reads } = this.#parameters;
     // Skip a read that the write does not seem to use. This includes a replayed result: the original call has already
     // used it, and may have changed its row.
     if (!mayUseRead && (reads === 'every' || read.isReplayed)) return [];
@@ -196,8 +215,7 @@ export class EarlyReads {
     // After a compare-and-set write, a rejection would leave the method half done. So from then on, only the columns
     // that the write would overwrite count.
     const hasBegun = leases.every((lease) => comparedUnder.get(read)?.includes(lease));
-    const countsAny = anyColumn === 'all' || (anyColumn === 'direct' && !isIndirect);
-    if (!countsAny || !isUnprotected || hasBegun) return overwritten;
+    if (!this.#countsAnyColumn(attempt) || !isUnprotected || hasBegun) return overwritten;
     const untouched = [...read.values.keys()].filter(
       (index) => !own?.has(index) && !written.columns.includes(index),
     );
@@ -215,10 +233,12 @@ export class EarlyReads {
     return isOwn && reads.ofContext.includes(read) && !read.isOfBaseClass;
   }
 
-  #canCompare({ write, values }: WriteAfterRead, read: RowSnapshot): boolean {
+  /** False if the write has related rows that may come from the read, because a comparison does not show their changes. */
+  #canCompare(attempt: WriteAfterRead, { read, exposure }: ReadCheck): boolean {
     const { comparesFirst, reads } = this.#parameters;
-    const mayBeCopied = reads === 'every' || read.hasRelatedRows === true;
-    return comparesFirst && !(mayBeCopied && writesRelatedRows(write, values));
+    const mayBeCopied =
+      reads === 'every' ? this.#countsAnyColumn(attempt) || exposure.isCopy : read.hasRelatedRows === true;
+    return comparesFirst && !(mayBeCopied && writesRelatedRows(attempt.write, attempt.values));
   }
 
   #needsComparison({ written, rereads }: WriteAfterRead, { read, exposure, columns }: ReadCheck): boolean {
@@ -241,8 +261,10 @@ export class EarlyReads {
       // For a copy of the read, the request's own later writes count as changes too, because the copy would undo them.
       const changed = changes.get(read)?.[exposure.isCopy ? 'all' : 'byOthers'] ?? [];
       const conflicts = changed.filter((index) => columns.includes(index));
-      if (conflicts.length > 0 && (await matchesRow?.(runner)) !== false)
+      if (conflicts.length === 0 || (await matchesRow?.(runner)) === false) continue;
+      if (!this.#onlyWarnsOf(exposure))
         return this.violations.readBeforeLock(write, read.reading.site, conflicts);
+      this.violations.reportReadBeforeLock(write, read.reading.site);
     }
     if (written.isCompareAndSet) for (const read of early) comparedUnder.set(read, leases);
     for (const { read, exposure } of checks)
