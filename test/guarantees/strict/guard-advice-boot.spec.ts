@@ -3,43 +3,24 @@ import {
   addLockTokenColumn,
   createLockTables,
   FencedBy,
+  fencedTransaction,
   LockTokenColumn,
 } from 'nestjs-distributed-lock/typeorm';
 import {
   Column,
-  type ColumnOptions,
   Entity,
   JoinColumn,
   ManyToOne,
   PrimaryColumn,
   type QueryRunner,
+  Tree,
+  TreeParent,
 } from 'typeorm';
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
-import { type Owners, withOwners } from '../../support/owners.js';
+import { withOwners } from '../../support/owners.js';
+import { addBill, type Bill, bill, expectFenced, firstLock, migration, sql } from './boot-programs.js';
 import { apart, outcomeOf } from './contention.js';
-
-type Bill = new () => { id: number; number: number; due: number };
-
-interface Model {
-  readonly key?: string | null;
-  readonly hasToken?: boolean;
-  /** Options of the column `number`. */
-  readonly number?: ColumnOptions;
-  readonly acceptCascades?: string;
-}
-
-function bill({ key = 'bill:<number>', hasToken = true, number, acceptCascades }: Model = {}): Bill {
-  @Entity('bill')
-  class Row {
-    @PrimaryColumn('int') id!: number;
-    @Column({ type: 'int', default: 1, ...number }) number!: number;
-    @Column('int', { default: 100 }) due!: number;
-  }
-  if (key) FencedBy(key, { acceptCascades })(Row);
-  if (hasToken) LockTokenColumn()(Row.prototype, 'lockToken');
-  return Row;
-}
 
 function withSecondToken(Row: Bill): Bill {
   Column('bigint', { name: 'lockToken', default: 0 })(Row.prototype, 'revision');
@@ -59,6 +40,41 @@ function withOrder(Row: Bill, onDelete?: 'CASCADE', key?: string) {
   return [Row, Order] as const;
 }
 
+/** Two entities on the table of bills. The keys are those of their base class, of the first and of the second. */
+function sharingTable(...keys: (string | undefined)[]): Entities {
+  abstract class Base {
+    @PrimaryColumn('int') id!: number;
+    @Column('int', { default: 1 }) number!: number;
+    @Column('int', { default: 100 }) due!: number;
+  }
+  @Entity('bill')
+  class Full extends Base {}
+  @Entity('bill', { synchronize: false })
+  class Summary extends Base {}
+  for (const [index, target] of [Base, Full, Summary].entries()) {
+    const key = keys[index];
+    if (key) FencedBy(key)(target);
+    if (key) LockTokenColumn()(target.prototype, 'lockToken');
+  }
+  return [Summary, Full];
+}
+
+function asTree(Row: Bill): Bill {
+  Tree('materialized-path')(Row);
+  TreeParent()(Row.prototype, 'parent');
+  return Row;
+}
+
+function withSecondLock(Row: Bill): Bill {
+  FencedBy('bill:<id>')(Row);
+  return Row;
+}
+
+const KEY = 'bill:<number>';
+const SHARED_TABLE = 'and the @LockTokenColumn() to a base class of both, and keep no other @FencedBy';
+const PREFIXED = { from: (stored: number) => `B-${stored}`, to: (text?: string) => text?.slice(2) };
+const AS_NUMBER = { from: Number, to: (value: unknown) => value };
+
 type Entities = readonly [Bill, ...(new () => object)[]];
 const cascading = () => withOrder(bill(), 'CASCADE');
 
@@ -69,6 +85,23 @@ const MODELS: [advice: string, wrong: () => Entities, fixed?: () => Entities][] 
   ['as <lockToken> and as <revision>. Keep the first', () => [withSecondToken(bill())]],
   ['Use a text, integer, uuid or boolean column', () => [bill({ number: { type: 'float' } })]],
   ['Remove insert: false', () => [bill({ number: { insert: false } })]],
+  [
+    'Remove insert: false and asExpression',
+    () => [bill({ number: { asExpression: 'id', generatedType: 'STORED' } })],
+  ],
+  [
+    'A transformer must keep the text of its values',
+    () => [bill({ number: { type: 'bigint', transformer: PREFIXED } })],
+    () => [bill({ number: { type: 'bigint', transformer: AS_NUMBER } })],
+  ],
+  ['one lock protects a row, so keep one of them', () => [withSecondLock(bill())]],
+  [SHARED_TABLE, () => sharingTable(undefined, KEY), () => sharingTable(KEY)],
+  [SHARED_TABLE, () => sharingTable(KEY, undefined, 'bill:<id>'), () => sharingTable(KEY)],
+  [
+    'needs a reason in acceptCascades',
+    () => withOrder(bill({ acceptCascades: ' ' }), 'CASCADE'),
+    () => withOrder(bill({ acceptCascades: 'orders stay' }), 'CASCADE'),
+  ],
   ['Remove select: false', () => [bill({ number: { select: false } })]],
   [
     "{ acceptCascades: 'why' }",
@@ -78,12 +111,6 @@ const MODELS: [advice: string, wrong: () => Entities, fixed?: () => Entities][] 
   ['remove the rule', cascading, () => withOrder(bill())],
   ['fence both by one key', cascading, () => withOrder(bill(), 'CASCADE', 'bill:<id>')],
 ];
-
-const sql =
-  (...statements: string[]) =>
-  async (runner: QueryRunner) => {
-    for (const statement of statements) await runner.query(statement);
-  };
 
 interface Schema {
   readonly advice: string;
@@ -120,26 +147,6 @@ const SCHEMAS: Schema[] = [
   },
 ];
 
-const firstLock = async (owners: Owners) => (await owners.add()).locks.withLock('bill:1', () => undefined);
-
-/** Runs `work` on a DataSource without the guard, as TypeORM's command line runs a migration. */
-async function migration(owners: Owners, work: (runner: QueryRunner) => Promise<unknown>) {
-  const runner = (await owners.add({ plain: true })).dataSource.createQueryRunner();
-  await work(runner).finally(() => runner.release());
-}
-
-async function expectFenced(owners: Owners, Row: Bill) {
-  const [paused, successor] = [await owners.add(), await owners.add()];
-  const old = await owners.hold(paused, 'bill:1');
-  const current = await owners.takeOver(old, successor);
-  await apart(() => current.run(() => successor.repository(Row).update(1, { due: 70 })));
-  const stale = apart(() => old.run(() => paused.repository(Row).update(1, { due: 105 })));
-  expect(await outcomeOf(stale)).toBe('FENCED_OUT');
-  expect(await successor.repository(Row).find()).toMatchObject([{ due: 70 }]);
-}
-
-const addBill = sql('INSERT INTO bill (id) VALUES (1)');
-
 describeOnDatabases(['sqlite'], 'the advice of the guard on entities', (start) => {
   it.each(MODELS.map(([advice, wrong, fixed = (): Entities => [bill()]]) => ({ advice, wrong, fixed })))(
     'is safe: $advice',
@@ -148,8 +155,9 @@ describeOnDatabases(['sqlite'], 'the advice of the guard on entities', (start) =
       await withOwners(
         start,
         async (owners) => {
-          await expect(owners.add({}, { entities: [...wrong()] })).rejects.toThrow(advice);
-          if (entities.length > 1) await migration(owners, sql('INSERT INTO purchase (id) VALUES (1)'));
+          await expect(async () => owners.add({}, { entities: [...wrong()] })).rejects.toThrow(advice);
+          if (entities[1]?.name === 'Order')
+            await migration(owners, sql('INSERT INTO purchase (id) VALUES (1)'));
           await migration(owners, addBill);
           await expectFenced(owners, entities[0]);
         },
@@ -157,6 +165,30 @@ describeOnDatabases(['sqlite'], 'the advice of the guard on entities', (start) =
       );
     },
   );
+
+  it('is safe for a tree', () => {
+    const [Row, Order] = withOrder(asTree(bill({ key: null, hasToken: false })), undefined, 'bill:<id>');
+    return withOwners(
+      start,
+      async (owners) => {
+        await expect(owners.add({}, { entities: [asTree(bill())] })).rejects.toThrow(
+          'Remove @FencedBy and the token column. Write it in fencedTransaction(), under the lock of a fenced entity',
+        );
+        await migration(owners, sql('INSERT INTO purchase (id) VALUES (1)'));
+        await migration(owners, addBill);
+        const [paused, successor] = [await owners.add(), await owners.add()];
+        const setDue = ({ dataSource }: typeof paused, due: number) =>
+          fencedTransaction((manager) => manager.update(Row, 1, { due }), { dataSource });
+        const old = await owners.hold(paused, 'bill:1');
+        const current = await owners.takeOver(old, successor);
+        await apart(() => current.run(() => setDue(successor, 70)));
+
+        expect(await outcomeOf(apart(() => old.run(() => setDue(paused, 105))))).toBe('FENCED_OUT');
+        expect(await successor.repository(Row).find()).toMatchObject([{ due: 70 }]);
+      },
+      [Row, Order],
+    );
+  });
 });
 
 describeOnDatabases(['postgres', 'mariadb'], 'the advice of the guard on tables', (start, dialect) => {

@@ -1,18 +1,11 @@
 // The guard's advice on transactions: their order with locks, their end, the pool, resumed locks and idempotent calls.
-import { AsyncLocalStorage } from 'node:async_hooks';
 import { setImmediate } from 'node:timers/promises';
 
-import { IdempotencyService, Locked } from 'nestjs-distributed-lock';
-import {
-  fencedTransaction,
-  managerOf,
-  typeormIdempotencyStore,
-  unfenced,
-} from 'nestjs-distributed-lock/typeorm';
+import { Locked } from 'nestjs-distributed-lock';
+import { createLockTables, fencedTransaction, unfenced } from 'nestjs-distributed-lock/typeorm';
 import type { EntityManager } from 'typeorm';
 
 import { deferred } from '../../support/deferred.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { apart } from './contention.js';
 import {
   addFee,
@@ -24,16 +17,19 @@ import {
   WITH_FEE,
   withLocks,
 } from './guard-advice.js';
-
-const TWO_FEES = { due: 80 };
-const DECLINED = new Error('declined');
-const expectDeclined = (error: unknown) => {
-  if (error !== DECLINED) throw error;
-};
-
-function throwFirstError(results: PromiseSettledResult<unknown>[]) {
-  for (const result of results) if (result.status === 'rejected') throw result.reason;
-}
+import {
+  afterFee,
+  ambient,
+  attemptsOf,
+  createAttempts,
+  DECLINED,
+  logAttempt,
+  retried,
+  threeTimes,
+  throwFirstError,
+  TWO_FEES,
+  withCurrentManager,
+} from './transaction-programs.js';
 
 const TRANSACTIONS: Case[] = [
   {
@@ -217,20 +213,6 @@ const POOLS: Case[] = [
   },
 ];
 
-const ambient = new AsyncLocalStorage<EntityManager>();
-const withCurrentManager: Case['replica'] = (owners) =>
-  owners.add({ currentManager: () => ambient.getStore() });
-
-/** Adds a fee in a transaction, which then retains the lock. `next` runs before COMMIT. */
-function afterFee(scene: Scene, next: (manager: EntityManager) => Promise<unknown>) {
-  return scene.dataSource.transaction('READ COMMITTED', (manager) =>
-    ambient.run(manager, async () => {
-      await scene.locks.withLock(`bill:${scene.id}`, { transaction: manager }, () => addFee(scene, manager));
-      await next(manager);
-    }),
-  );
-}
-
 const RESUMING: Case[] = [
   ...['withLock(key, { transaction: manager }', 'set the option currentManager'].map((advice, fix): Case => ({
     mistake: 'requests a lock that its transaction retains',
@@ -247,7 +229,7 @@ const RESUMING: Case[] = [
   })),
   {
     mistake: 'bypasses the transaction of currentManager',
-    advice: 'Use the manager of that transaction first',
+    advice: 'has resumed. Use the manager of that transaction',
     replica: withCurrentManager,
     run: (scene, isFixed) =>
       afterFee(scene, (manager) => scene.locked(() => addFee(scene, isFixed ? manager : undefined))),
@@ -308,33 +290,6 @@ const RESUMING: Case[] = [
   ),
 ];
 
-/** Runs `work` under the lock in a transactional idempotent call. The first attempt fails after it, and two retries follow. */
-async function retried(
-  { id, locks, dataSource, locked, race }: Scene,
-  work: (manager: EntityManager) => Promise<unknown>,
-) {
-  const store = typeormIdempotencyStore({ dataSource });
-  const calls = new IdempotencyService({ store, fences: locks.fences, strict: NEWEST_STRICT });
-  try {
-    for (const fails of [true, false, false]) {
-      await locked(() =>
-        calls.runOnce(`fee:${id}`, { transactional: true }, async (attempt) => {
-          await work(managerOf(attempt));
-          if (fails) throw DECLINED;
-        }),
-      ).catch(expectDeclined);
-      await race();
-    }
-  } finally {
-    await calls.close({ graceMs: 0 });
-  }
-}
-
-const createAttempts = ({ dataSource }: Scene) =>
-  dataSource.query('CREATE TABLE IF NOT EXISTS attempts (bill int)');
-const attemptsOf = ({ id, dataSource }: Scene) =>
-  dataSource.query(`SELECT * FROM attempts WHERE bill = ${id}`);
-
 const IDEMPOTENT_CALLS: Case[] = [
   {
     mistake: 'bypasses the transaction of its idempotent call',
@@ -355,8 +310,7 @@ const IDEMPOTENT_CALLS: Case[] = [
     mistake: 'logs each attempt of an idempotent call',
     advice: "If this write may happen more than once, use unfenced('why'",
     async run(scene, isFixed) {
-      const { id, dataSource } = scene;
-      const log = () => dataSource.query(`INSERT INTO attempts VALUES (${id})`);
+      const log = () => logAttempt(scene);
       await createAttempts(scene);
       await retried(scene, async (manager) => {
         await (isFixed ? unfenced('each attempt is logged', log) : log());
@@ -373,7 +327,7 @@ const IDEMPOTENT_CALLS: Case[] = [
       let late: Promise<PromiseSettledResult<unknown>[]> | undefined;
       await createAttempts(scene);
       await retried(scene, async (manager) => {
-        const log = () => manager.query(`INSERT INTO attempts VALUES (${scene.id})`);
+        const log = () => logAttempt(scene, manager);
         await addFee(scene, manager);
         if (isFixed) await log();
         else late ??= Promise.allSettled([setImmediate().then(log)]);
@@ -405,6 +359,119 @@ const IDEMPOTENT_CALLS: Case[] = [
   },
 ];
 
+/** The server makes no difference to these, so they run on one. */
+const ON_ANY_SERVER: Case[] = [
+  {
+    mistake: 'calls a locked method whose lock its transaction retains',
+    advice: 'pass its manager: as an argument of the locked method',
+    run: (scene, isFixed) =>
+      afterFee(scene, (manager) => {
+        class Fees {
+          @Locked('bill:<0>', { waitMs: 0 })
+          add(_id: number, own?: EntityManager) {
+            return addFee(scene, own);
+          }
+        }
+        return withLocks(new Fees(), scene).add(scene.id, isFixed ? manager : undefined);
+      }),
+    bill: TWO_FEES,
+  },
+  ...(
+    [
+      ['Outside a transaction, it must return undefined', () => ambient.getStore()!.queryRunner],
+      ['Return the manager itself', async () => ambient.getStore()],
+    ] as const
+  ).map(([advice, faulty]): Case => ({
+    mistake: 'has a faulty currentManager',
+    advice,
+    replica: (owners, isFixed) =>
+      isFixed ? withCurrentManager(owners, true) : owners.add({ currentManager: faulty as never }),
+    isSecondWriterAsUsual: true,
+    async run(scene) {
+      await scene.locked(() => scene.load());
+      await afterFee(scene, (manager) => scene.locked(() => addFee(scene, manager)));
+    },
+    bill: TWO_FEES,
+  })),
+  {
+    mistake: 'continues a transaction after a rejected write',
+    advice: 'Roll back',
+    run(scene, isFixed) {
+      const { id, locks, owners, second, dataSource, locked, load, race } = scene;
+      const paused = locks.withLock(`bill:${id}`, async (lease) => {
+        const { due } = await load();
+        await (await owners.takeOver(lease, second)).release();
+        await race();
+        await dataSource.transaction(async (manager) => {
+          const fee = manager.update(Bill, id, { due: due + 5 });
+          await (isFixed ? fee : fee.catch(() => undefined));
+          await manager.count(Receipt);
+        });
+      });
+      return isFixed ? paused.catch(() => locked(() => addFee(scene))) : paused;
+    },
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'bypasses the transaction of its attempt',
+    advice: 'or the argument in attempt.transaction()',
+    async run(scene, isFixed) {
+      await createLockTables(scene.dataSource, { only: 'journal' });
+      await threeTimes(scene, (calls, fails) =>
+        scene.locked(() =>
+          calls.runOnce(`fee:${scene.id}`, {}, (attempt) =>
+            attempt.transaction('fee', async (manager: EntityManager) => {
+              await addFee(scene, isFixed ? manager : undefined);
+              if (fails) throw DECLINED;
+            }),
+          ),
+        ),
+      );
+    },
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'locks inside its idempotent call',
+    advice: 'take the lock around the call, and write through the manager of the call',
+    run: (scene, isFixed) =>
+      isFixed
+        ? retried(scene, (manager) => addFee(scene, manager))
+        : retried(
+            scene,
+            () => scene.locked(() => addFee(scene)),
+            (call) => call(),
+          ),
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'logs each attempt after its idempotent call has ended',
+    advice: "write it on another connection, inside unfenced('why'",
+    async run(scene, isFixed) {
+      const late: Promise<PromiseSettledResult<unknown>[]>[] = [];
+      await createAttempts(scene);
+      await retried(scene, async (manager) => {
+        const log = () =>
+          isFixed ? unfenced('each attempt is logged', () => logAttempt(scene)) : logAttempt(scene, manager);
+        await addFee(scene, manager);
+        late.push(Promise.allSettled([setImmediate().then(log)]));
+      });
+      throwFirstError((await Promise.all(late)).flat());
+      expect(await attemptsOf(scene)).toHaveLength(2);
+    },
+    bill: WITH_FEE,
+  },
+  {
+    mistake: 'keeps its records through a DataSource without the guard',
+    advice: 'give the store that very DataSource',
+    async run(scene, isFixed) {
+      const { dataSource } = isFixed ? scene : await scene.owners.add({ plain: true });
+      await retried({ ...scene, dataSource }, (manager) => addFee(scene, manager));
+    },
+    bill: WITH_FEE,
+  },
+];
+
+describeAdvice('the advice of the guard on calls in transactions', ON_ANY_SERVER, ['postgres']);
 describeAdvice('the advice of the guard on transactions', [
   ...TRANSACTIONS,
   ...ROLLBACKS,

@@ -130,7 +130,7 @@ const MISSING_LOCKS: Case[] = [
   },
   {
     mistake: 'locks in another tenant',
-    advice: 'Take that lock in the tenant and the store of the row',
+    advice: 'Take that lock in the tenant of the row',
     async replica(owners) {
       const owner = await owners.add({ plain: true });
       const locks = new LockService({

@@ -12,7 +12,7 @@ import {
   type Repository,
 } from 'typeorm';
 
-import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
+import { type DatabaseKind, describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { type Owner, Owners } from '../../support/owners.js';
 import { apart } from './contention.js';
 
@@ -65,6 +65,8 @@ export interface Case {
   readonly advice: string;
   /** Starts the program's replica and the second writer's, if they need other options than the default. */
   replica?(owners: Owners, isFixed: boolean): Promise<Owner>;
+  /** True if `replica` starts only the program's replica. */
+  readonly isSecondWriterAsUsual?: boolean;
   /** The one dialect on which the mistake exists. */
   readonly dialect?: TestDatabase['dialect'];
   run(scene: Scene, isFixed: boolean): Promise<unknown>;
@@ -95,23 +97,36 @@ export class Queue {
     return new Promise((done) => this.#waiting.push(() => done(task())));
   }
   start() {
-    return apart(async () => this.#waiting.shift()?.());
+    return apart(async () => this.startHere());
+  }
+  /** Starts the next task in the async context of the caller. */
+  startHere() {
+    this.#waiting.shift()?.();
   }
 }
 
-export function describeAdvice(title: string, cases: readonly Case[]): void {
-  describeOnDatabases(['postgres', 'mariadb'], title, (start, dialect) => {
+export function describeAdvice(
+  title: string,
+  cases: readonly Case[],
+  databases: readonly DatabaseKind[] = ['postgres', 'mariadb'],
+): void {
+  describeOnDatabases(databases, title, (start, dialect) => {
     let owners: Owners;
+    const logged: string[] = [];
 
     beforeAll(async () => {
-      jest.spyOn(process, 'emitWarning').mockImplementation();
+      jest.spyOn(process, 'emitWarning').mockImplementation((warning) => void logged.push(String(warning)));
       owners = await Owners.on(await start(), [Bill, Receipt, Tag]);
     });
     afterAll(() => owners.stop());
 
     /** Runs the program on new rows. Returns what the guard has told it, and the rows after the second writer's payment. */
-    async function play({ run, replica = () => owners.add() }: Case, isFixed: boolean) {
-      const [owner, second] = [await replica(owners, isFixed), await replica(owners, isFixed)];
+    async function play(
+      { run, replica = () => owners.add(), isSecondWriterAsUsual }: Case,
+      isFixed: boolean,
+    ) {
+      const owner = await replica(owners, isFixed);
+      const second = await (isSecondWriterAsUsual ? owners.add() : replica(owners, isFixed));
       try {
         return await playOn(owner, second, (scene) => run(scene, isFixed));
       } finally {
@@ -143,12 +158,13 @@ export function describeAdvice(title: string, cases: readonly Case[]): void {
         locked: (work, key = id) => locks.withLock(`bill:${key}`, work),
         load: (manager = dataSource.manager) => manager.findOneByOrFail(Bill, { id }),
       };
-      events.length = 0;
+      events.length = logged.length = 0;
       const error = await apart(() => run(scene)).then(
         () => undefined,
         (thrown) => `${thrown.message} ${thrown.cause?.message}`,
       );
-      const warnings = events.flatMap((event) => (event.type === 'guard-violation' ? event.fix : []));
+      const fixes = events.flatMap((event) => (event.type === 'guard-violation' ? event.fix : []));
+      const warnings = [...fixes, ...logged].join();
       await race();
       const amountsOf = async (bill: number) => (await receipts.findBy({ bill })).map(({ amount }) => amount);
       return {
@@ -164,10 +180,11 @@ export function describeAdvice(title: string, cases: readonly Case[]): void {
       async (one) => {
         const { advice, bill, receipts = [[], []] } = one;
         const wrong = await play(one, false);
-        expect(wrong.error ?? wrong.warnings.join()).toContain(advice);
+        expect(wrong.error ?? wrong.warnings).toContain(advice);
 
         expect(await play(one, true)).toMatchObject({
           error: undefined,
+          warnings: expect.not.stringContaining(advice),
           bill: { status: 'PAID', due: 70, note: '', ...bill },
           receipts,
         });

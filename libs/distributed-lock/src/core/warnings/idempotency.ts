@@ -112,7 +112,7 @@ export const IDEMPOTENCY_WARNINGS = {
     message:
       'A statement of a transactional idempotent call may write in a transaction that began before the call. A rollback would ' +
       'undo the write and keep the record.',
-    fix: 'Put @Idempotent above @Transactional, or omit the option transactional.',
+    fix: 'Remove the outer transaction, and write through the manager of the call. Or omit the option transactional.',
     process: { type: 'BesideIdempotentCall', code: 'LOCK_INSIDE_TRANSACTION' },
   },
   WRITE_IN_OWN_TRANSACTION: {

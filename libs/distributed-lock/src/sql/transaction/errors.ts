@@ -136,7 +136,8 @@ export function unsafeWrite({ key, store }: Lease, { problem, fix }: Hazard): Lo
 }
 
 export const KEEPS_RECORD =
-  'A rollback would undo the write and keep the record. Put @Idempotent above @Transactional, or omit the option transactional.';
+  'A rollback would undo the write and keep the record. ' +
+  'Remove the outer transaction, and write through the manager of the call. Or omit the option transactional.';
 
 export function writeInOlderTransaction(key: string): LockInsideTransactionError {
   return new LockInsideTransactionError(

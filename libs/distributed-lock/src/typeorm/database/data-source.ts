@@ -59,6 +59,6 @@ export function requirePrimaryReads(dataSource: DataSource): void {
   throw new LockConfigInvalidError(
     "The DataSource reads from replicas, which may show a new owner stale rows. Write replication: { defaultMode: 'master' }, " +
       "and use replicas where it does no harm: createQueryRunner('slave'). Where all reads under a lock go to the primary " +
-      "already, or may be stale, set replicaReads: 'allow'.",
+      "already, set replicaReads: 'allow'.",
   );
 }

@@ -113,7 +113,12 @@ function fencedEntityOf(
   if (!tokenColumn) {
     reject(metadata, 'is @FencedBy and has no token column. Write @LockTokenColumn() lockToken!: number;');
   }
-  if (metadata.treeType) reject(metadata, 'is a tree, which TypeORM writes past every hook. Do not fence it');
+  if (metadata.treeType)
+    reject(
+      metadata,
+      'is a tree, which TypeORM writes past every hook. Remove @FencedBy and the token column. ' +
+        'Write it in fencedTransaction(), under the lock of a fenced entity, such as its owner',
+    );
   const { template, unfencedWrites = unfencedWritesByDefault } = fencedBy;
   const keyColumns = template.placeholders.map(({ source }) => keyColumn(metadata, template, source));
   for (const column of [tokenColumn, ...keyColumns]) requireOneProperty(metadata, column);
@@ -210,7 +215,8 @@ function requireAllOfTable(
     if (other?.template.text === entity.template.text) continue;
     throw new LockConfigInvalidError(
       `Entities ${entity.name} and ${metadata.name} share the table "${metadata.tableName}", and one lock has to protect a ` +
-        `row whichever entity writes it. Write @FencedBy('${entity.template.text}') on their common base class.`,
+        `row whichever entity writes it. Move @FencedBy('${entity.template.text}') ` +
+        'and the @LockTokenColumn() to a base class of both, and keep no other @FencedBy.',
     );
   }
 }

@@ -261,7 +261,8 @@ function transactionOpen({ key, store }: Lease, cause: unknown): LockInsideTrans
 function connectionBusy({ key, store }: Lease, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
     `The fence of "${key}" could not be raised, because an open transaction of this process is the only writer of SQLite. The work did ` +
-      `not start. If this call belongs to that transaction, ${PASS_MANAGER}. Otherwise try again.`,
+      `not start. If this call belongs to that transaction, ${PASS_MANAGER}, and wrap a queue that starts the call: keepContext(queue). ` +
+      'Otherwise try again.',
     { key, store, cause },
   );
 }
@@ -269,7 +270,7 @@ function connectionBusy({ key, store }: Lease, cause: unknown): StoreUnavailable
 function noFenceTable({ name }: FencedEntity, cause: unknown): LockConfigInvalidError {
   return new LockConfigInvalidError(
     `${name} is fenced, and its database has no table lock_fence, so stale writes could not be rejected. Create the table in a migration: ` +
-      'await createLockTables(runner). With synchronize: true it is created at boot.',
+      'await createLockTables(runner).',
     { cause },
   );
 }

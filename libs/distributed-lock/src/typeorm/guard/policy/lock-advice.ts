@@ -56,7 +56,7 @@ export function missingLockAdvice(
   const [first] = held;
   if (!first) return addLock;
   const holds = `This call holds "${first.key}"${held.length > 1 ? ` and ${held.length - 1} more` : ''}.`;
-  if (held.some(hasKey)) return `${holds} Take that lock in the tenant and the store of the row.`;
+  if (held.some(hasKey)) return `${holds} Take that lock in the tenant of the row.`;
   if (held.some(isOfEntity)) return `${holds} ${addLock}`;
   const similar = held.find((lease) => mayBeMisspelled(lease, entity.template, key));
   if (!similar) return `${holds} ${addLock}`;

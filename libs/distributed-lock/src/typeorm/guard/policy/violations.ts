@@ -132,7 +132,8 @@ export class Violations {
   readUnderAnotherHold(write: AttemptedWrite, lease: Lease, read: CallSite | undefined): void {
     const { entity, path } = write;
     const fix =
-      'Read the row again inside this lock, and repeat your checks. If a queue started this late, in the call of a newer owner, await it in its own call.';
+      'Read the row again inside this lock, and repeat your checks. ' +
+      'If a queue ran this write after its own lock had ended, wrap the queue with keepContext(queue), and await the write under that lock.';
     const problem = `wrote a row that was read under an earlier lock${placeOf(read)}`;
     this.policy.enforce({ ...write, kind: 'stale-write', problem, fix }, () => {
       this.emitStaleWrite(entity, writeTokenOf(lease));

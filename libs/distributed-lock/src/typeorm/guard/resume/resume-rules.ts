@@ -43,7 +43,7 @@ const RETAINED =
   'With nestjs-cls or typeorm-transactional, set the option currentManager of DistributedLockTypeOrmModule.';
 const OCCUPIES_POOL =
   'This call waited inside a transaction, so it occupied a connection. If such calls exhaust the pool, the holder cannot get a second ' +
-  "connection and finish. Lock before you begin the transaction, use only the transaction's manager under the lock, or increase poolSize.";
+  'connection and finish. Lock before you begin the transaction.';
 
 const connected = new ContextSlot<readonly QueryRunner[]>();
 

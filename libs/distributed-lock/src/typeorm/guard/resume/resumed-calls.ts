@@ -16,13 +16,12 @@ import type { Hazard } from '../../../sql/transaction/index.js';
 import type { ObservedStatement, ResumeGuesses } from '../../resume-guesses/index.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 import type { Transaction } from '../transactions/transactions.js';
-import { PASS_MANAGER } from './resume-rules.js';
 
 const START_APART =
   'If the call is unrelated work, such as an event listener, start it after COMMIT. If a queue started it, wrap the queue: keepContext(queue).';
 const NOT_CONFIRMED: Hazard = {
   problem: 'bypasses the transaction of currentManager, whose lock its call has resumed',
-  fix: `Use the manager of that transaction first, or ${PASS_MANAGER}. ${START_APART}`,
+  fix: `Use the manager of that transaction. ${START_APART}`,
 };
 const UNCOMMITTED: Hazard = {
   problem: 'bypasses the open transaction that retains its lock, and cannot see its uncommitted writes',

@@ -50,7 +50,7 @@ export class IdempotentWrites {
         (table) =>
           new OutsideTransactionError(
             `A write to ${table} was not sent, because the transaction of its idempotent call has ended. The next attempt would do it ` +
-              'again. Await all writes inside the call. If this one may happen more than once, write it through ' +
+              'again. Await all writes inside the call. If this one may happen more than once, write it on another connection, inside ' +
               "unfenced('why', () => …).",
             {},
           ),

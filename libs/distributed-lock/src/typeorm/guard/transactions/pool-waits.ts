@@ -108,7 +108,7 @@ export class PoolWaits {
           kind: 'transaction',
           entity: 'the database',
           problem: 'waits for a second connection while transactions occupy the whole pool',
-          fix: 'Use the manager of the transaction, or increase poolSize.',
+          fix: 'Use the manager of the transaction, or make poolSize larger than the number of calls at a time.',
         });
     };
     this.#suspicion ??= setTimeout(policy.observing ? report : reject, isKnown ? 0 : TIMEOUT_MS);
