@@ -311,7 +311,7 @@ class Replica {
   async #resolve(call: UnfinishedCall): Promise<void> {
     const { witness, story } = this.billing.around;
     const { key, reason, step, stepKey } = call;
-    if (!reason || reason === 'step-missed') return; // A recovery will come.
+    if (!reason || reason === 'step-missed' || reason === 'error-caught') return; // A recovery will come.
     witness.saw(key, reason);
     if (reason === 'max-attempts') return void (await this.#records.calls.recoverNow(call.id, call.revision));
     witness.expect(

@@ -1,9 +1,16 @@
 import { timedCall } from '../steps/timed-call.js';
 
-it('offers only what helps after a change of the code, also for a method without recover', async () => {
+it('offers only what helps for a call that 0.6 has stopped as code-changed, also for a method without recover', async () => {
   const { run, charge, service, key, provider, reasons } = timedCall({ strict: '0.6' });
   await run((attempt) => charge(attempt).then(() => Promise.reject(new Error('the ledger is closed'))));
-  await run((attempt) => charge(attempt, 'visa', 'renamed'));
+  await service.journals.send(async (journal, space) => {
+    const [entry] = (await journal.list(space, '', 1, 1_000)).entries;
+    const body = entry!.body.replace(
+      '"call":{',
+      '"call":{"waiting":{"reason":"code-changed","step":"charge"},',
+    );
+    await journal.put(space, { ...entry!, body, version: entry!.version + 1, forMs: 1_000 }, 1_000);
+  });
   const [call] = await service.inspector.find({ key });
   expect(call).toMatchObject({ unfinished: { reason: 'code-changed' }, actions: ['recover', 'resolve'] });
 

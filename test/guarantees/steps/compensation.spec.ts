@@ -154,6 +154,47 @@ describe.each(['0.5', '0.7'] as const)('under strict %s, a refund beside a slowe
   });
 });
 
+describe('a step beside a transaction that stays open', () => {
+  const WAIT_MS = 15_000;
+  const CAUSES: Record<string, (attempt: Attempt) => Promise<unknown>> = {
+    'a failed transaction': ({ transaction }) => transaction('voucher', soldOut),
+    'a refusal': ({ step }) => step('voucher', {}, soldOut, { ...WITH_KEYS, refusals: [SoldOut] }),
+  };
+
+  describe.each(Object.entries(CAUSES))('after %s', (_, redeem) => {
+    it.each([
+      [[], ['ok']],
+      [['timeout'], [UNFINISHED, 'ok']],
+    ] as const)('is sent if the transaction awaits it, with the faults %j', async (faults, outcomes) => {
+      const { run, charge, sleep, provider, ledger } = timedCall({ strict: '0.7' });
+      const pay = async (attempt: Attempt) => {
+        await redeem(attempt).catch(() => undefined);
+        const charging = sleep(100).then(() => charge(attempt));
+        await attempt.transaction('book', async () => void ledger.push((await charging).id));
+      };
+      provider.faults.push(...faults);
+      const told = [];
+      while (told.length < outcomes.length) told.push(await Promise.race([run(pay), sleep(4 * WAIT_MS)]));
+      expect([told, provider.charges.length, ledger]).toEqual([outcomes, 1, ['ch1']]);
+    });
+
+    it('keeps the error of that transaction, if it fails after the refund was sent', async () => {
+      const { run, charge, sleep, provider, ledger } = timedCall({ strict: '0.7' });
+      const hotel = jest.fn(async () => void ledger.push('hotel'));
+      hotel.mockImplementationOnce(() => sleep(2 * WAIT_MS).then(soldOut));
+      const pay = async (attempt: Attempt) => {
+        await charge(attempt);
+        await Promise.all([redeem(attempt), attempt.transaction('hotel', hotel)]).catch(async (error) => {
+          await charge(attempt, 'refund', 'refund');
+          throw new UndoneError(error);
+        });
+      };
+      provider.faults.push(undefined as never, 'timeout');
+      expect([await run(pay), await run(pay), ledger]).toEqual([UNFINISHED, 'sold out', []]);
+    });
+  });
+});
+
 describe('a refund per item', () => {
   function basket(soldOutItem: number, isParallel: boolean) {
     const { run, charge, ledger, provider } = timedCall({ strict: '0.7' });
@@ -200,7 +241,7 @@ it('under strict, an error that is thrown again after a refund blames no deploy,
   const { attempt, stage, reasons, effects } = order('0.7');
   stage.end = (error) => error;
   for (let retry = 0; retry < 3; retry += 1) expect(await attempt()).toBe(UNFINISHED);
-  expect(await reasons()).not.toContain('code-changed');
+  expect(await reasons()).toEqual(['error-caught']);
   stage.end = (error) => new UndoneError(error);
   expect([await attempt(), effects()]).toEqual(['sold out', ['visa', 'refund', 'reopen']]);
 });
@@ -259,7 +300,9 @@ describe('after a lost refund and a restart', () => {
       await refund({});
       throw new Error('sorry');
     }, new ConflictException());
-    expect(logged.find((line) => line.includes('(step-missed)'))).toContain('throw UndoneError');
+    expect(logged.filter((line) => line.startsWith('[CALL_UNFINISHED]'))).toEqual([
+      expect.stringMatching(/\(error-caught\).*throw UndoneError/),
+    ]);
   });
 
   it('a long message is the same input of the refund', async () => {

@@ -1,7 +1,7 @@
 import type { Attempt } from 'nestjs-distributed-lock';
 
 import { limiter } from './limiter.js';
-import { RULES, UNFINISHED, WAITS } from './one-call.js';
+import { RULES, UNFINISHED } from './one-call.js';
 import { failing } from './provider.js';
 import { timedCall } from './timed-call.js';
 import { collectWarnings } from './warnings.js';
@@ -81,7 +81,11 @@ it('branches send nothing new if the data has another seller in place of a paid 
   provider.faults.push('timeout');
   await attempt();
   stage.sellers = ['a', 'b', 'c', 'substitute'];
-  expect([await attempt(), await attempt(), await reasons()]).toEqual([UNFINISHED, WAITS, ['code-changed']]);
+  expect([await attempt(), await attempt(), await reasons()]).toEqual([
+    UNFINISHED,
+    UNFINISHED,
+    ['step-missed'],
+  ]);
   expect(money()).toEqual([SELLERS, []]);
 });
 

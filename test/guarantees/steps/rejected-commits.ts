@@ -24,12 +24,15 @@ interface Orm {
   execute(manager: never, sql: string): PromiseLike<unknown>;
 }
 
+const rejectWith = (clauses: string) =>
+  `CREATE OR REPLACE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE EXCEPTION ${clauses}; END'`;
+
 /** A row of `late` makes COMMIT fail with the SQLSTATE in it. */
 const SCHEMA = [
   'DROP TABLE IF EXISTS late, seat',
   'CREATE TABLE late (code text)',
   'CREATE TABLE seat (id int PRIMARY KEY)',
-  "CREATE OR REPLACE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE EXCEPTION USING ERRCODE = NEW.code; END'",
+  rejectWith('USING ERRCODE = NEW.code'),
   'CREATE CONSTRAINT TRIGGER late AFTER INSERT ON late INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION reject()',
 ];
 
@@ -58,7 +61,7 @@ export function rejectedCommitRules(open: () => Promise<Orm>): void {
   async function failingAtCommit(code: string) {
     const orm = await open();
     const book = (manager: never) => orm.execute(manager, `INSERT INTO late VALUES ('${code}')`);
-    return { book, ...(await orderWith(orm, book)) };
+    return { orm, book, ...(await orderWith(orm, book)) };
   }
 
   it.each(['23505', '23503', '40001', '40P01'])('lets the method undo its steps after %s', async (code) => {
@@ -69,6 +72,22 @@ export function rejectedCommitRules(open: () => Promise<Orm>): void {
   it.each(['P0001', '53100', '57014', '40003'])('sends no refund after %s', async (code) => {
     const { run, pay, state } = await failingAtCommit(code);
     expect([await run(pay), await state()]).toEqual([UNFINISHED, { amounts: [1], unfinished: 1 }]);
+  });
+
+  it.each([
+    ['', UNFINISHED, { amounts: [1], unfinished: 1 }],
+    ["USING ERRCODE = ''check_violation''", 'undone', { amounts: [1, -1], unfinished: 0 }],
+  ])('after a deferred trigger with RAISE EXCEPTION %s, ends as %s', async (option, outcome, expected) => {
+    const { orm, run, pay, state } = await failingAtCommit('');
+    await orm.admin.query(rejectWith(`''sold out'' ${option}`));
+    expect([await run(pay), await state()]).toEqual([outcome, expected]);
+  });
+
+  it('finishes a call that such a trigger has left unfinished, once it raises class 23', async () => {
+    const { orm, run, pay, state } = await failingAtCommit('P0001');
+    expect([await run(pay), await run(pay)]).toEqual([UNFINISHED, UNFINISHED]);
+    await orm.admin.query(rejectWith("''sold out'' USING ERRCODE = ''23P99''"));
+    expect([await run(pay), await state()]).toEqual(['undone', { amounts: [1, -1], unfinished: 0 }]);
   });
 
   it('leaves no unfinished call if it is the first transaction', async () => {

@@ -1,7 +1,7 @@
 import type { Attempt } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
-import { oneCall, RULES, UNFINISHED, WAITS } from './one-call.js';
+import { oneCall, RULES, UNFINISHED } from './one-call.js';
 import { failing, RateLimited, told } from './provider.js';
 import { timedCall } from './timed-call.js';
 import { collectWarnings } from './warnings.js';
@@ -26,14 +26,17 @@ describe('a rerun that passes over earlier work', () => {
     await call.run((attempt) => version(before)(attempt).then(failing()));
     const effects = () => [...call.ledger, ...call.provider.keys];
     const earlier = effects();
-    return { ...call, earlier, told: await call.run(version(after)), later: effects() };
+    const rerun = (names: string) => call.run(version(names));
+    return { ...call, earlier, effects, rerun, told: await rerun(after) };
   }
 
   it.each(DEPLOYS)(
-    'waits for an operator under strict, before anything runs: %s',
+    'is stopped under strict before anything runs, until the earlier code is back: %s',
     async (_, before, after) => {
-      const { told, earlier, later, reasons } = await deploy('0.6', before, after);
-      expect([told, later, await reasons()]).toEqual([WAITS, earlier, ['code-changed']]);
+      const { told, earlier, effects, rerun, reasons, service } = await deploy('0.6', before, after);
+      expect([told, await rerun(after), await reasons()]).toEqual([UNFINISHED, UNFINISHED, ['step-missed']]);
+      expect((await service.unfinished())[0]?.lastError).toContain('has passed over');
+      expect([await rerun(before), effects(), await reasons()]).toEqual(['ok', earlier, []]);
     },
   );
 
@@ -50,8 +53,12 @@ describe('a rerun that passes over earlier work', () => {
     provider.faults.push('lost');
     await run((attempt) => write(attempt, 'hold').then(() => charge(attempt, 'bad')));
     const rules = { ...RULES, isStoredRefusal: () => true };
-    expect(await run(({ step }) => step('charge', { card: 'bad' }, provider.charge, rules))).toBe(WAITS);
-    expect(await reasons()).toEqual(['code-changed']);
+    const rerun = () => run(({ step }) => step('charge', { card: 'bad' }, provider.charge, rules));
+    expect([await rerun(), await rerun(), await reasons()]).toEqual([
+      UNFINISHED,
+      UNFINISHED,
+      ['step-missed'],
+    ]);
   });
 });
 

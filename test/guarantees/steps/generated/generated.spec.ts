@@ -34,7 +34,7 @@ it(
     expect(examples).toEqual({});
     const told = ['paid', 'card_declined', 'payment required', 'sold out', 'IDEMPOTENCY_UNFINISHED'];
     const undone = ['booking failed by throwing', 'booking failed at COMMIT'];
-    const reasons = ['no-recover', 'refused', 'refusal-final', 'code-changed'];
+    const reasons = ['no-recover', 'refused', 'refusal-final', 'step-missed'];
     expect(seen).toEqual(expect.arrayContaining([...told, ...undone, ...reasons]));
   },
   TIMEOUT_MS,
@@ -45,7 +45,7 @@ it(
   async () => {
     const { examples, seen } = await explore(PayoutScenario, PROGRAMS / 2, (scenario) => scenario.run());
     expect(examples).toEqual({});
-    expect(seen).toContain('code-changed');
+    expect(seen).toEqual(expect.arrayContaining(['step-missed', 'overtaken']));
   },
   TIMEOUT_MS,
 );

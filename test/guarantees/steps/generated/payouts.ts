@@ -1,6 +1,12 @@
-// Generates payouts to several sellers in parallel branches, and compares the money of each seller with a model. The branches read
-// before their steps, and all requests take random times.
-import { type Attempt, CurrentAttempt, Idempotent, Locked } from 'nestjs-distributed-lock';
+// Generates payouts to several sellers in parallel branches, and compares the money of each seller with a model. Most branches
+// read before their steps, and all requests take random times.
+import {
+  type Attempt,
+  CurrentAttempt,
+  Idempotent,
+  Locked,
+  type UnfinishedCall,
+} from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { idempotencyOf, markerDatabasesOf } from '../../../../libs/distributed-lock/test/step-internals.js';
@@ -8,7 +14,9 @@ import { Dice } from '../../../../simulation/world/dice.js';
 import { limiter } from '../limiter.js';
 import { type Books, LEASE_MS, World } from './world.js';
 
-const ROUNDS = 8;
+const ROUNDS = 6;
+/** Longer than a rerun waits for a branch. */
+const SLOW_READ_MS = 6_000;
 
 function generateProgram(dice: Dice) {
   return {
@@ -17,6 +25,7 @@ function generateProgram(dice: Dice) {
     /** The last two let the other branches go on after an error. */
     join: dice.pick(['all', 'all', 'first error', 'own error'] as const),
     reserves: dice.chance(0.3),
+    readsFirst: dice.chance(0.7),
     readsBeforeBooking: dice.chance(0.3),
     /** What changes after the first attempt: a deploy renames a step, or the data has another seller in place of one. */
     change: dice.pick(['nothing', 'nothing', 'nothing', 'name', 'seller'] as const),
@@ -31,17 +40,15 @@ export class PayoutScenario {
   readonly seen = new Set<string>();
   readonly #dice: Dice;
   #hasChanged = false;
-  /** True if a branch has failed outside its step, while a concurrency limit could start the next one. */
-  #wasOvertaken = false;
-  /** The reads of reruns whose failure `Promise.allSettled()` has hidden. */
-  #hiddenFailures = 0;
-  #runs = 0;
-  #hasOverlapped = false;
+  #limit: number;
+  /** The sellers for which a transaction has begun. */
+  readonly #begun = new Set<string>();
 
   constructor(seed: number, changes: object = {}) {
     this.#dice = new Dice(seed);
     this.program = { ...generateProgram(this.#dice), ...changes };
     this.world = new World(this.#dice);
+    this.#limit = this.program.limit;
   }
 
   async run(): Promise<void> {
@@ -60,12 +67,23 @@ export class PayoutScenario {
     // The changed seller is the first that was paid. Only `strict` stops such a rerun.
     const isChanged = program.change !== 'nothing' && program.strict === '0.6' && world.payees.length > 0;
     this.#hasChanged = isChanged;
-    let listed = await calls.unfinished();
-    for (let round = 0; round < ROUNDS && listed.length > 0; round += 1) {
-      if (round === 2) world.faultRate = 0;
-      await world.clock.advance(2 * LEASE_MS);
-      await world.drive('recover', LockTesting.recover());
-      listed = await calls.unfinished();
+    const recover = async (rounds: number) => {
+      let listed = await calls.unfinished();
+      for (let round = 0; round < rounds && listed.length > 0; round += 1) {
+        await world.clock.advance(2 * LEASE_MS);
+        await world.drive('recover', LockTesting.recover());
+        listed = await calls.unfinished();
+      }
+      return listed;
+    };
+    await recover(this.#dice.pick([2, 4]));
+    world.faultRate = 0;
+    let listed = await recover(ROUNDS);
+    if (!isChanged && listed.some((call) => this.#fillsAllSlots(call))) {
+      this.seen.add('overtaken');
+      world.trace.push('deploy, without the limit');
+      this.#limit = Infinity;
+      listed = await recover(ROUNDS);
     }
     this.#check(listed.map(({ reason }) => String(reason)));
   }
@@ -86,61 +104,56 @@ export class PayoutScenario {
     if (reasons.length === 0) {
       expect(paid.join() === booked.join(), 'each transfer is booked');
       expect([0, program.sellers].includes(paid.length), 'a payout that has begun pays all sellers');
-    } else if (this.#looksLikeOtherPath) this.seen.add('ambiguous');
-    else expect(this.#hasChanged, `a payout that calls the same steps ends, and not as ${reasons[0]}`);
+    } else expect(this.#hasChanged, `a payout that calls the same steps ends, and not as ${reasons[0]}`);
     expect(!reasons.includes('undefined'), 'each call ends, or is listed with a reason');
   }
 
-  /** The two cases in which the same code cannot be told from other code. ADR 39 describes them. */
-  get #looksLikeOtherPath(): boolean {
-    return this.#wasOvertaken || this.#hiddenFailures > Number(this.#hasOverlapped);
+  /**
+   * The one case in which the same code cannot be told from other code: the method has gone on after a branch had failed,
+   * and now incomplete branches take all slots ahead of one that has begun. stopped-reruns.spec.ts shows why.
+   */
+  #fillsAllSlots({ steps }: UnfinishedCall): boolean {
+    const { join, sellers, limit } = this.program;
+    const names = Array.from({ length: sellers }, (_, index) => `seller ${index}`);
+    const last = names.findLastIndex((seller) => this.#begun.has(seller) || `transfer ${seller}` in steps);
+    const incomplete = names
+      .slice(0, Math.max(last, 0))
+      .filter((seller) => !this.world.books.payees.includes(seller));
+    return join !== 'all' && incomplete.length >= limit;
   }
 
   #compile() {
     const { world, program } = this;
-    const pause = () =>
-      new Promise<void>((resolve) => world.clock.schedule(this.#dice.pick([1, 10, 50, 300]), resolve));
-    const read = () =>
-      pause()
-        .then(() => world.callOutside('read'))
-        .catch((error: unknown) => {
-          if (this.#runs > 1 && program.join !== 'all') this.#hiddenFailures += 1;
-          throw error;
-        });
-    let sending = 0;
-    const countRun = () => (this.#runs += 1);
+    const sleep = (ms: number) => new Promise<void>((resolve) => world.clock.schedule(ms, resolve));
+    const pause = () => sleep(this.#dice.pick([1, 10, 50, 300]));
+    const read = async () => {
+      await (this.#dice.chance(world.faultRate) ? sleep(SLOW_READ_MS) : pause());
+      await world.callOutside('read');
+    };
     const rules = { onUnknown: 'rerun', keyTtlMs: Infinity } as const;
-    const send = async (request: { amount: number; card: string }, key: string) => {
-      this.#hasOverlapped ||= (sending += 1) > 1;
-      await pause();
-      sending -= 1;
-      return world.send(request, key, true, []);
-    };
-    const noteFailure = (error: unknown) => {
-      this.#wasOvertaken ||= program.join !== 'all' && program.limit < program.sellers;
-      throw error;
-    };
+    const send = (request: { amount: number; card: string }, key: string) =>
+      pause().then(() => world.send(request, key, true, []));
+    const newLimiter = () => limiter(this.#limit);
 
     const pay = async ({ step, transaction }: Attempt, seller: string) => {
-      await read().catch(noteFailure);
+      if (program.readsFirst) await read();
       const isChanged = this.#hasChanged && seller === world.payees[0];
       const card = isChanged && program.change === 'seller' ? 'substitute' : seller;
-      if (program.reserves) await transaction(`reserve ${seller}`, () => seller).catch(noteFailure);
+      if (program.reserves) await transaction(`reserve ${seller}`, () => void this.#begun.add(seller));
       await step(`${isChanged ? 'pay' : 'transfer'} ${card}`, { amount: 1, card }, send, rules);
-      if (program.readsBeforeBooking) await read().catch(noteFailure);
+      if (program.readsBeforeBooking) await read();
       const book = async (books: Books) => {
         await world.callOutside('insert');
         books.payees = [...books.payees, card];
       };
-      await transaction(`book ${seller}`, book).catch(noteFailure);
+      await transaction(`book ${seller}`, book);
     };
 
     class Payouts {
       @Idempotent('payout:<id>', { recover: true })
       @Locked('payout:<id>', { ttlMs: LEASE_MS })
       async run(id: string, @CurrentAttempt() attempt?: Attempt) {
-        countRun();
-        const limit = limiter(program.limit);
+        const limit = newLimiter();
         const branches = Array.from({ length: program.sellers }, (_, index) =>
           limit(() => pay(attempt!, `seller ${index}`)),
         );

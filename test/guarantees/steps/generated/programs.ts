@@ -47,6 +47,8 @@ export interface Stage {
   isSoldOut: boolean;
   /** The steps that the latest run of each key has reached. */
   readonly reached: Map<string, Set<string>>;
+  /** The steps and transactions that the latest run of each key has called, and those that any of its runs has. */
+  readonly called: Map<string, { readonly latest: Set<string>; readonly ever: Set<string> }>;
   /** True once the transaction for the seat has run after its call has sent the void. */
   hasSeatAfterVoid: boolean;
 }
@@ -73,6 +75,12 @@ export function compile(program: Program, world: World, stage: Stage) {
   async function pay(request: string, card: string, attempt: Attempt) {
     const reached = new Set<string>();
     stage.reached.set(attempt.key, reached);
+    const called = {
+      latest: new Set<string>(),
+      ever: stage.called.get(attempt.key)?.ever ?? new Set<string>(),
+    };
+    stage.called.set(attempt.key, called);
+    const call = (name: string) => (called.latest.add(name), called.ever.add(name), name);
     if (!attempt.resumed) voidedKeys.delete(attempt.key);
     const named = (name: string) => (name === stage.renamed ? `new ${name}` : name);
     const step = (name: string, input: Request, before?: () => Promise<unknown>) => {
@@ -81,9 +89,10 @@ export function compile(program: Program, world: World, stage: Stage) {
         await before?.();
         return world.send(given, key, honoursKeys);
       };
-      return attempt.step(named(name), input, send, rules);
+      return attempt.step(call(named(name)), input, send, rules);
     };
-    const write = <T>(name: string, work: (books: Books) => T) => attempt.transaction(named(name), work);
+    const write = <T>(name: string, work: (books: Books) => T) =>
+      attempt.transaction(call(named(name)), work);
     const release = async () => {
       if (program.reserves)
         await write('release', (books) =>

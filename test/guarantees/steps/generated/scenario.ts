@@ -12,6 +12,7 @@ const RETENTION_MS = 1_000 * LEASE_MS;
 /** An operator's change starts their count anew. */
 const RECOVERIES_TO_GIVE_UP = 13;
 const OPERATOR_ROUNDS = 4;
+const PATH_REASONS: readonly unknown[] = ['code-changed', 'step-missed', 'error-caught'];
 
 export class Scenario {
   readonly program: Program;
@@ -25,6 +26,7 @@ export class Scenario {
     renamed: undefined,
     isSoldOut: false,
     reached: new Map(),
+    called: new Map(),
     hasSeatAfterVoid: false,
   };
   readonly #tries: [request: string, card: string][] = [];
@@ -148,12 +150,19 @@ export class Scenario {
         'two reruns that miss their unknown step give a reason',
       );
     let listed = await this.#calls.unfinished();
+    let stopped: UnfinishedCall[] = [];
     for (let round = 0; round < OPERATOR_ROUNDS + RECOVERIES_TO_GIVE_UP && listed.length > 0; round += 1) {
       if (round < OPERATOR_ROUNDS) await this.#operate();
-      else if (listed.every(({ reason }) => reason && reason !== 'step-missed')) break;
+      else if (listed.every(({ reason }) => reason && !PATH_REASONS.includes(reason))) break;
       await this.#recover();
       listed = await this.#calls.unfinished();
+      // The reason of a stopped call is replaced when its recoveries give up.
+      const gaveUp = stopped.filter(({ id }) =>
+        listed.some((call) => call.id === id && call.reason === 'gave-up'),
+      );
+      stopped = [...gaveUp, ...listed.filter(({ reason }) => PATH_REASONS.includes(reason))];
     }
+    for (const { reason } of stopped) this.seen.add(String(reason));
     for (const { reason } of listed) this.seen.add(String(reason));
     this.world.trace.push(`listed: ${listed.map(({ key, reason }) => `${key} ${reason}`).join()}`);
     this.#checkMoney();
@@ -163,8 +172,7 @@ export class Scenario {
       'each call ends, or is listed with a reason',
     );
     this.#expect(
-      !this.#callsSameSteps() ||
-        listed.every(({ reason }) => reason !== 'code-changed' && reason !== 'step-missed'),
+      stopped.every((call) => this.#mayBranch() && this.#hasLeftOutWork(call)),
       'a program that calls the same steps is not stopped for its path',
     );
     this.#expect(listed.length > 0 || left === books.debited, 'what left equals what was debited');
@@ -189,9 +197,14 @@ export class Scenario {
   }
 
   /** Without a reservation it branches on the status, and without the class of a refusal on the copy of that. */
-  #callsSameSteps(): boolean {
+  #mayBranch(): boolean {
     const { reserves, classes } = this.program;
-    return reserves && classes !== 'nowhere' && !this.#hasUnrecognizedRefusal && !this.#wasDeployed;
+    return !reserves || classes === 'nowhere' || this.#hasUnrecognizedRefusal || this.#wasDeployed;
+  }
+
+  #hasLeftOutWork({ key }: UnfinishedCall): boolean {
+    const called = this.#stage.called.get(key);
+    return called !== undefined && called.latest.size < called.ever.size;
   }
 
   /** It reserves before any step, keeps the class of a refusal, and says so if it has undone a step. */

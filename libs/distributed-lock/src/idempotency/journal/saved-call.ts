@@ -74,6 +74,9 @@ export type Obstacle = 'unknown-step' | 'input-changed' | 'result-omitted' | 'ma
 /** Why a call waits after a refusal. A client's retry runs the method again, and no recovery does. */
 type RefusalReason = 'refused' | 'refusal-final';
 
+/** Why the reruns of a call make no progress. Neither stops the next rerun. */
+export type MissReason = 'step-missed' | 'error-caught';
+
 /** An unfinished call, apart from its steps. */
 export interface SavedCall {
   /**
@@ -125,12 +128,10 @@ export interface SavedCall {
    * True if a replica that lacks the method has twice found the call due for recovery, and no attempt has run since.
    */
   readonly isMethodMissing?: boolean | undefined;
-  /** True once two of its steps or transactions have run side by side. */
-  readonly hasBranches?: boolean | undefined;
-  /** The done step that a rerun with parallel branches has skipped. An empty string stands for a transaction. */
-  readonly passedOver?: string | undefined;
-  /** How many reruns in a row have failed before they reached the work of earlier runs. */
+  /** How many reruns in a row have not reached the work of earlier runs, or have not got past a stored error. */
   readonly misses?: number | undefined;
+  /** True if the latest of those `misses` has skipped nothing, and has only failed after a stored error. */
+  readonly isStuckAtError?: boolean | undefined;
   /**
    * The step with an unknown outcome that the failed reruns have not reached. Set once `misses` is `MISSES_TO_REPORT`.
    */
@@ -174,11 +175,18 @@ export function obstacleOf({ waiting }: SavedCall): Obstacle | undefined {
  */
 export const MISSES_TO_REPORT = 2;
 
-/**
- * True if the call is to be reported as `step-missed`. Entries of earlier versions have `missedStep` without `misses`.
- */
-export function keepsMissing({ misses = 0, missedStep }: SavedCall): boolean {
-  return misses >= MISSES_TO_REPORT || missedStep !== undefined;
+/** Undefined until the misses are to be reported. Entries of earlier versions have `missedStep` without `misses`. */
+export function reasonOfMisses({
+  misses = 0,
+  missedStep,
+  isStuckAtError,
+}: SavedCall): MissReason | undefined {
+  if (misses < MISSES_TO_REPORT && missedStep === undefined) return undefined;
+  return isStuckAtError ? 'error-caught' : 'step-missed';
+}
+
+export function isMissReason(reason: UnfinishedReason): reason is MissReason {
+  return reason === 'step-missed' || reason === 'error-caught';
 }
 
 /**
@@ -214,7 +222,8 @@ export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
 }
 
 /**
- * Why a call needs attention. Except after `step-missed`, no recovery will come. Later releases may add reasons.
+ * Why a call needs attention. No recovery will come, except after `step-missed` and `error-caught`. Later releases may add
+ * reasons.
  *
  * - `no-recover`: the method has no `recover`, or was renamed, so only a client's retry continues it.
  * - `refused`: a step was refused after another was done. Only a client's retry tries it again.
@@ -225,11 +234,12 @@ export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
  * - `input-changed`: a rerun gave a done or unknown step another input.
  * - `result-omitted`: a rerun needs the result of a done step, which could not be stored.
  * - `max-attempts`: it has crashed or lost its lock `maxAttempts` times without progress.
- * - `code-changed`: a rerun passed over a done step or a committed transaction, or the method's parameters have moved.
- * - `step-missed`: two reruns in a row failed before they reached an unknown step, or other earlier work. Or they got the
- *   stored error of a transaction, and failed without `UndoneError`. Recoveries go on.
+ * - `code-changed`: the method's parameters have moved. Version 0.6 also gave it to a rerun that passed over done work.
+ * - `step-missed`: two reruns in a row have not reached a step or a committed transaction of an earlier run.
+ * - `error-caught`: the method went on after a transaction had failed, so that does not run again. Two reruns in a row got
+ *   its stored error, and failed without `UndoneError`.
  */
-export type UnfinishedReason = 'no-recover' | 'gave-up' | 'step-missed' | RefusalReason | Obstacle;
+export type UnfinishedReason = 'no-recover' | 'gave-up' | MissReason | RefusalReason | Obstacle;
 
 /**
  * Returns why no recovery will come, or undefined if one will. Recoveries give up when their pauses add up to `retentionMs`, so
@@ -237,7 +247,7 @@ export type UnfinishedReason = 'no-recover' | 'gave-up' | 'step-missed' | Refusa
  */
 export function reasonToWait(call: SavedCall): UnfinishedReason | undefined {
   if (call.waiting) return call.waiting.reason;
-  if (call.args === undefined) return 'no-recover';
+  if (call.args === undefined) return reasonOfMisses(call) ?? 'no-recover';
   const doublings = Math.min(call.recoveries, MAX_DOUBLINGS + 1);
   const periods = 2 ** doublings - 1 + (call.recoveries - doublings) * 2 ** MAX_DOUBLINGS;
   return call.recoveries > 1 && periods * sweepPeriodMs(call.leaseMs) > call.retentionMs

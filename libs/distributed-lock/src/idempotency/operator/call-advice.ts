@@ -53,8 +53,13 @@ const REASONS: Readonly<Record<UnfinishedReason, readonly [why: string, advice: 
     'Undo that one if you must, and end the call. If it never needs undoing, let the method throw UndoneError.',
   ],
   'step-missed': [
-    'Its reruns go on, but fail before they reach the point where the call had stopped, or cannot get past the stored error of a transaction.',
-    'Fix the cause of the last error, such as a status check outside a transaction. If a step is unknown, ask the provider and settle it.',
+    'Its reruns do not reach the work of an earlier attempt, so they send nothing new. The first one that does continues the call.',
+    'Fix the cause: changed code or data, a status check outside a transaction, a failing or slow read, or a concurrency limit. ' +
+      'If a step is unknown, ask the provider and settle it.',
+  ],
+  'error-caught': [
+    'The method went on after a transaction had failed, so that does not run again. Its reruns get the stored error, and fail.',
+    'If the method undoes its steps, let it throw UndoneError. If it goes on with other items, run them in parallel without a limit.',
   ],
 };
 

@@ -17,7 +17,7 @@ import {
   type CommandFlags,
   type Timer,
 } from '../../core/index.js';
-import { REMINDER_MS, type SavedCall, type UnfinishedReason } from '../journal/saved-call.js';
+import { isMissReason, REMINDER_MS, type SavedCall, type UnfinishedReason } from '../journal/saved-call.js';
 import { isRetryableBusyLock } from '../outcomes/busy-locks.js';
 import { applicationError, errorLine } from '../outcomes/error-line.js';
 import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
@@ -111,7 +111,7 @@ export class CallLog {
     if (takenOver && attempt > 1 && isNews)
       warn('CALL_TAKEN_OVER', { label: call.label, key: readableKey(call.key) });
     if (!logged) this.#set(call, { state: 'continued' });
-    else if (isRecovery && logged.state === 'waiting' && logged.reason !== 'step-missed')
+    else if (isRecovery && logged.state === 'waiting' && !isMissReason(logged.reason))
       this.#set(call, { state: 'unfinished' });
   }
 

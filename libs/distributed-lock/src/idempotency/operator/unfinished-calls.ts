@@ -6,8 +6,8 @@ import { CallJournal } from '../journal/call-journal.js';
 import { BACKGROUND_TIMEOUT_MS, type Journals } from '../journal/journals.js';
 import {
   currentStepOf,
-  keepsMissing,
   obstacleOf,
+  reasonOfMisses,
   reasonToWait,
   type SavedCall,
   type SavedJournal,
@@ -362,8 +362,7 @@ export function reasonOf(call: SavedCall, record: StoredRecord | null): Unfinish
 
 /** Why a call needs attention although its recoveries go on. */
 function reasonBesideRecoveries(call: SavedCall): UnfinishedReason | undefined {
-  if (call.isMethodMissing) return 'no-recover';
-  return keepsMissing(call) ? 'step-missed' : undefined;
+  return call.isMethodMissing ? 'no-recover' : reasonOfMisses(call);
 }
 
 /** Whether a running call is in its first attempt, and has not run for long. */

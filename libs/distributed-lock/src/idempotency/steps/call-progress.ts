@@ -11,17 +11,15 @@ import {
   sha256,
   warningOf,
   type Lease,
-  type Warning,
-  type WarningCode,
 } from '../../core/index.js';
 import type { OwnedRecord, RunOnceCall } from '../claims/owned-record.js';
 import { matchesRequest } from '../claims/record-matching.js';
 import { CallJournal } from '../journal/call-journal.js';
 import {
   currentStepOf,
-  keepsMissing,
   obstacleOf,
   pauseMs,
+  reasonOfMisses,
   reasonToWait,
   REMINDER_MS,
   type Obstacle,
@@ -150,7 +148,6 @@ export class CallProgress {
       earlierAttempts: this.record.attempt - 1,
       misses: undefined,
       missedStep: undefined,
-      passedOver: undefined,
     });
   }
 
@@ -172,14 +169,10 @@ export class CallProgress {
       name !== '' && now[index] !== name && now.includes(name);
     const parameter = this.journal.call?.parameters?.find(hasMoved);
     const { key, label } = this.call.identity;
-    if (parameter !== undefined)
-      this.reportOtherCode(warningOf('CALL_CODE_CHANGED', { key, label, parameter }));
-  }
-
-  /** Warns that the method differs from the one that began the call. Under `strict`, it throws instead. */
-  reportOtherCode(mistake: Warning, step?: string): void {
-    if (!this.call.strict.has(mistake.code as WarningCode)) return raise(mistake);
-    throw this.waitForOperator('code-changed', step, new Error(mistake.message));
+    if (parameter === undefined) return;
+    const mistake = warningOf('CALL_CODE_CHANGED', { key, label, parameter });
+    if (!this.call.strict.has('CALL_CODE_CHANGED')) return raise(mistake);
+    throw this.waitForOperator('code-changed', undefined, new Error(mistake.message));
   }
 
   /**
@@ -232,9 +225,11 @@ export class CallProgress {
     });
     if (!saved || !journal.isOpen || !this.#mayChangeEntry) return;
     const before = this.#adopted;
-    const wasMissReported = before && keepsMissing(before) && before.missedStep === saved.missedStep;
-    const toReport = reason ?? (keepsMissing(saved) && !wasMissReported ? 'step-missed' : undefined);
-    if (toReport)
+    const miss = reasonOfMisses(saved);
+    const wasMissReported =
+      before && reasonOfMisses(before) === miss && before.missedStep === saved.missedStep;
+    const toReport = reason ?? miss;
+    if (toReport && !(toReport === miss && wasMissReported))
       call.emit({
         type: 'unfinished',
         method: saved.method,

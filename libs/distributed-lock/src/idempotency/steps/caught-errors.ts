@@ -24,10 +24,10 @@ const NESTED = ['cause', 'driverError'];
 const BUILT_IN: readonly ErrorClass[] = [Error, RangeError, TypeError];
 
 export class CaughtErrors {
-  /**
-   * True if a run got a stored error, and then skipped the earlier compensation, or failed again without `UndoneError`.
-   */
+  /** True if a run got a stored error, and then failed again without `UndoneError`. */
   isStuck = false;
+  /** True if a run tried to end the call without the compensation that an earlier run had begun. */
+  hasSkippedCompensation = false;
   /** The failures whose error is in the journal. */
   readonly #saved = new Map<Failure, Omit<CaughtError, 'caughtAt'>>();
   readonly #copies = new Set<unknown>();
@@ -47,6 +47,16 @@ export class CaughtErrors {
     const { journal } = this.progress;
     const errors = transactions.flatMap((name) => run.failures.get(name) ?? []).map((one) => this.#save(one));
     if (journal.call && errors.length > 0) journal.call = withCaughtErrors(journal.call, errors, next);
+  }
+
+  /**
+   * As {@link note}, for transactions that were still open when the step `next` was sent. One that has failed with the
+   * error of a step has only awaited that step, so it may run again.
+   */
+  noteLate(run: Run, transactions: readonly string[], next: Operation): void {
+    const hasOwnError = (name: string): boolean =>
+      ![...run.stepErrors].some((error) => isOrWraps(run.failures.get(name)?.error, error));
+    this.note(run, transactions.filter(hasOwnError), next);
   }
 
   /** Throws the stored error of a transaction, unless it has none or may run again. */
@@ -133,7 +143,7 @@ export class CaughtErrors {
   requireNothingOwed(run: Run): void {
     const owed = this.#owedBy(run);
     if (!owed) return;
-    this.isStuck = true;
+    this.hasSkippedCompensation = true;
     // Clear the step's refusal, so that the call stays unfinished instead of ending as declined.
     run.refusal = undefined;
     const why = `it has left out its ${owed[0]} "${owed[1]}", which an earlier attempt began after the same error`;

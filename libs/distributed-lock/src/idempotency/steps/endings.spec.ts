@@ -23,6 +23,7 @@ const runOf = (changes: Partial<FailedRun> = {}): FailedRun => ({
   hasCommitted: false,
   rejectedStep: undefined,
   hasFallenShort: false,
+  isStuckAtError: false,
   hasReturned: false,
   isUndone: false,
   refusal: THROWN,

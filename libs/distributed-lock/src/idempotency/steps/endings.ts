@@ -1,6 +1,12 @@
 // Decides what becomes of a call whose method has thrown. It is a pure function of the stored steps and of that run.
 
-import { hasEffect, MISSES_TO_REPORT, type SavedCall, type SavedStep } from '../journal/saved-call.js';
+import {
+  hasEffect,
+  MISSES_TO_REPORT,
+  type MissReason,
+  type SavedCall,
+  type SavedStep,
+} from '../journal/saved-call.js';
 import {
   begunAfter,
   isFollowedByDoneStep,
@@ -24,6 +30,8 @@ export interface FailedRun {
    * True if the run failed before it reached the work of earlier runs, and not because a step or a transaction failed.
    */
   readonly hasFallenShort: boolean;
+  /** True if the run has failed after the stored error of a transaction, as an earlier run has. */
+  readonly isStuckAtError: boolean;
   /** True if the method returned normally, and the library then failed the run. */
   readonly hasReturned: boolean;
   /** The method has thrown `UndoneError`. */
@@ -44,11 +52,12 @@ interface RunRefusal {
  * - `declined`, `undone`: the call is over, and the caller gets the method's error. The next call is a new one.
  * - `step-missed`: as `unfinished`, but the run has not reached an unknown step or other earlier work. That is no
  *   passing fault if the method has returned.
+ * - `error-caught`: as `unfinished`, but the run has not got past the stored error of a transaction.
  * - The others leave it unfinished, with that reason.
  */
 export type Ending =
   | { readonly kind: 'unfinished' | 'declined' | 'undone' }
-  | { readonly kind: 'step-missed'; readonly step: string | undefined; readonly isCertain: boolean }
+  | { readonly kind: MissReason; readonly step: string | undefined; readonly isCertain: boolean }
   | { readonly kind: 'unknown-step' | 'refused' | 'refusal-final'; readonly step: string };
 
 const UNFINISHED: Ending = { kind: 'unfinished' };
@@ -62,8 +71,10 @@ export function endingOf(state: CallState, run: FailedRun): Ending {
   if (unknown.some((name) => run.reachedSteps.has(name))) return UNFINISHED;
   if (unknown.length > 0) return { kind: 'step-missed', step: unknown[0], isCertain: run.hasReturned };
   if (run.isUndone) return { kind: 'undone' };
-  if (!run.refusal)
-    return run.hasFallenShort ? { kind: 'step-missed', step: undefined, isCertain: false } : UNFINISHED;
+  if (!run.refusal) {
+    if (!run.hasFallenShort && !run.isStuckAtError) return UNFINISHED;
+    return { kind: run.hasFallenShort ? 'step-missed' : 'error-caught', step: undefined, isCertain: false };
+  }
   const facts = factsOf(state, run, run.refusal);
   const kind = AFTER_REFUSAL.find(([applies]) => applies(facts))?.[1] ?? 'refused';
   return { kind, step: run.refusal.step };
@@ -92,7 +103,7 @@ interface RefusalFacts {
  */
 const AFTER_REFUSAL: readonly (readonly [
   applies: (facts: RefusalFacts) => boolean,
-  Exclude<Ending['kind'], 'step-missed'>,
+  Exclude<Ending['kind'], MissReason>,
 ])[] = [
   // A fallback may have paid. Ending the call, or sending the refused step again, could pay a second time.
   [(facts) => facts.mayHavePaidInstead && facts.isThrown, 'refusal-final'],
@@ -146,9 +157,11 @@ export function stateAfter(state: CallState, ending: Ending): CallState {
   switch (ending.kind) {
     case 'unfinished':
       return change({});
-    case 'step-missed': {
+    case 'step-missed':
+    case 'error-caught': {
       const misses = (state.call?.misses ?? 0) + (ending.isCertain ? MISSES_TO_REPORT : 1);
-      return change({ misses, missedStep: misses >= MISSES_TO_REPORT ? ending.step : undefined });
+      const missedStep = misses >= MISSES_TO_REPORT ? ending.step : undefined;
+      return change({ misses, missedStep, isStuckAtError: ending.kind === 'error-caught' || undefined });
     }
     case 'declined':
       return change({ mayHaveCommitted: false });

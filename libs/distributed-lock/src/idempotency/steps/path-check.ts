@@ -3,13 +3,15 @@
 // begins.
 //
 // A skipped step cannot be told from one in a slower parallel branch. So new work waits until the run has called all
-// earlier work. The reasons are in docs/adr/0039-a-method-names-its-steps.md.
+// earlier work. If it does not, only this attempt is stopped. The reasons are in
+// docs/adr/0039-a-method-names-its-steps.md.
 
-import { warningOf } from '../../core/index.js';
+import { raise, warningOf } from '../../core/index.js';
 import type { Operation } from '../journal/saved-call.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
 import type { AttemptTransactions } from './attempt-transactions.js';
 import type { CallProgress } from './call-progress.js';
+import { stateAfter } from './endings.js';
 import type { Names, Run } from './run.js';
 
 /** The shortest wait for a slower branch. A method's reads may take much longer than a short `leaseMs`. */
@@ -23,6 +25,8 @@ interface Gate {
 }
 
 export class PathCheck {
+  /** The error with which this attempt was stopped for passing over done work. */
+  stoppedBy: Error | undefined;
   #hasReported = false;
   readonly #gates = new Map<Run, Gate>();
   /** For each run whose wait has timed out: how many steps it had not reached then. */
@@ -75,8 +79,7 @@ export class PathCheck {
   /**
    * Warns if the run has passed over a done step or a committed transaction.
    *
-   * @throws {IdempotencyOutcomeUnknownError} under `strict`, in place of the warning
-   * @throws {IdempotencyUnfinishedError} under `strict`, if a fault may be the cause
+   * @throws {IdempotencyUnfinishedError} under `strict`, in place of the warning
    */
   check(run: Run): void {
     const passed = this.#hasReported ? undefined : this.#passedOver(run);
@@ -84,20 +87,27 @@ export class PathCheck {
     const { progress } = this;
     const { key, label } = progress.call.identity;
     const what = passed.step === undefined ? 'a committed transaction' : `its done step "${passed.step}"`;
-    if (this.stopsCalls && this.#hasFault(run))
+    const mistake = warningOf('STEP_SKIPPED', { key, label, what });
+    if (!this.stopsCalls) {
+      this.#hasReported = true;
+      return raise(mistake);
+    }
+    if (progress.blockedBy) throw progress.blockedBy;
+    if (this.#hasFault(run))
       throw unfinished(
         progress.call,
         `a step or a transaction has failed before this attempt reached ${what}`,
       );
-    const [saved, passedOver] = [progress.journal.call, passed.step ?? ''];
-    // A parallel branch may have failed at a read, hidden by `Promise.allSettled()`. So report changed code only if the
-    // next rerun skips the same work.
-    if (this.stopsCalls && (run.hasBranches || saved?.hasBranches) && saved?.passedOver !== passedOver) {
-      progress.journal.update({ passedOver });
-      throw (progress.blockedBy ??= unfinished(progress.call, `this attempt has not reached ${what}`));
-    }
-    progress.reportOtherCode(warningOf('STEP_SKIPPED', { key, label, what }), passed.step);
-    this.#hasReported = true;
+    // A branch may have been slow, or have failed at a read. So the next rerun may still reach that work.
+    progress.journal.replace(
+      stateAfter(progress.journal, { kind: 'step-missed', step: undefined, isCertain: false }),
+    );
+    this.stoppedBy = unfinished(
+      progress.call,
+      `this attempt has not reached ${what}`,
+      new Error(mistake.message),
+    );
+    throw (progress.blockedBy = this.stoppedBy);
   }
 
   hasPassedOver(run: Run): boolean {

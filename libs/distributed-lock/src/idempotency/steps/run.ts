@@ -1,6 +1,6 @@
 // What one run of the method has done so far. It is never stored. A retry decorator can cause several runs in one attempt.
 
-import type { Clock } from '../../core/index.js';
+import { nextTurn, type Clock } from '../../core/index.js';
 import type { Operation } from '../journal/saved-call.js';
 import type { FailedRun } from './endings.js';
 import type { Likeness } from './saved-refusals.js';
@@ -50,6 +50,8 @@ export class Run {
   readonly failures = new Map<string, Failure>();
   /** The transactions that have thrown a copy of their stored error. */
   readonly replayedErrors = new Set<string>();
+  /** The errors that steps have thrown. */
+  readonly stepErrors = new Set<unknown>();
   /** True once two steps or transactions have run side by side. */
   hasBranches = false;
   /** The first table that was written outside all steps and transactions. */
@@ -59,6 +61,7 @@ export class Run {
   /** Whether the method has thrown `UndoneError` or another error. Its parallel branches may still be running. */
   #thrown: 'undone' | 'error' | undefined;
   readonly #changeListeners = new Set<() => void>();
+  #turn: Promise<void> | undefined;
 
   /**
    * True once the method has thrown an error that does not end the call. A refusal or `UndoneError` may end it, so other branches
@@ -105,6 +108,7 @@ export class Run {
         end();
         this.used[kind].delete(name);
         if (kind === 'transaction') this.failures.set(name, (this.failedTransaction = { name, error }));
+        else this.stepErrors.add(error);
         if (this.refusal?.error !== error) this.refusal = undefined;
         this.#changed();
       },
@@ -115,6 +119,19 @@ export class Run {
   noteThrown(what: 'undone' | 'error'): void {
     this.#thrown = what;
     this.#changed();
+  }
+
+  /**
+   * Waits for the microtasks that an uncaught error needs to leave the method. Parallel steps share the wait, so that they
+   * also share their write of the journal.
+   */
+  letErrorsLeave(): Promise<void> {
+    return (this.#turn ??= new Promise((resolve) =>
+      nextTurn(() => {
+        this.#turn = undefined;
+        resolve();
+      }),
+    ));
   }
 
   /** Waits until a step or a transaction begins or ends, or the method throws. */
@@ -143,7 +160,10 @@ export class Run {
   }
 
   /** Describes this run after it has thrown `error`. */
-  failedWith(error: unknown, facts: Pick<FailedRun, 'hasCommitted' | 'hasFallenShort'>): FailedRun {
+  failedWith(
+    error: unknown,
+    facts: Pick<FailedRun, 'hasCommitted' | 'hasFallenShort' | 'isStuckAtError'>,
+  ): FailedRun {
     const { refusal, rejectedStep, isUndone } = this;
     const isThrown = error === refusal?.error || (error as Error | undefined)?.cause === refusal?.error;
     return {

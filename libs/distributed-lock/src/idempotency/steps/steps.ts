@@ -1,7 +1,7 @@
 // The steps and transactions of one attempt: the rules on their order, and the end of the attempt. `ClaimedWork` creates
 // it, and `Attempt.step()` and `Attempt.transaction()` call it. docs/steps.md explains the rules to users.
 
-import { contextLeases, LockConfigInvalidError, nextTurn, warn, warnOnce } from '../../core/index.js';
+import { contextLeases, LockConfigInvalidError, warn, warnOnce } from '../../core/index.js';
 import type { AttemptSteps } from '../claims/claimed-attempt.js';
 import type { OwnedRecord, RunOnceCall } from '../claims/owned-record.js';
 import type { Operation, SavedStep, StepState } from '../journal/saved-call.js';
@@ -49,6 +49,8 @@ export class Steps implements AttemptSteps {
   readonly #path: PathCheck;
   readonly #errors: CaughtErrors;
   #run: Run | undefined;
+  /** The steps that were sent while transactions in their `follows` were still open. */
+  readonly #overtaking: Invocation[] = [];
 
   constructor(
     private readonly call: RunOnceCall,
@@ -173,7 +175,8 @@ export class Steps implements AttemptSteps {
     // stays unfinished.
     const run = this.#run?.isOver && !progress.blockedBy ? this.#run : undefined;
     const ending = run && (await this.#noteEnding(run, error).catch(() => undefined));
-    await progress.leave(run && ending === 'step-missed' ? this.#errors.explain(run, error) : error);
+    const isMiss = ending === 'step-missed' || ending === 'error-caught';
+    await progress.leave(this.#path.stoppedBy ?? (run && isMiss ? this.#errors.explain(run, error) : error));
     if (!progress.isUnfinished && this.#transactions.hasCommitted)
       this.#inBackground(() => this.#transactions.expireMarkers());
     return progress.errorFor(error);
@@ -202,6 +205,8 @@ export class Steps implements AttemptSteps {
     if (isUndone || run.refusal || run.replayedErrors.size > 0) await this.#path.untilCaughtUp(run);
     if (isUndone) await this.#errors.untilNothingOwed(run);
     while (run.pending.size > 0) await Promise.allSettled(run.pending);
+    if (this.#transactions.inDoubt() === undefined)
+      for (const one of this.#overtaking) this.#errors.noteLate(one.run, one.follows, one.operation);
     if (isUndone) this.#acceptUndone(run, error);
     else this.#reviewErrors(run, error);
   }
@@ -220,7 +225,9 @@ export class Steps implements AttemptSteps {
     await this.#transactions.findCommitted();
     const failedRun = run.failedWith(error, {
       hasCommitted: this.#transactions.hasCommitted,
-      hasFallenShort: this.#errors.isStuck || (!run.hasFailedOperation && this.#path.hasPassedOver(run)),
+      hasFallenShort:
+        this.#errors.hasSkippedCompensation || (!run.hasFailedOperation && this.#path.hasPassedOver(run)),
+      isStuckAtError: this.#errors.isStuck,
     });
     const ending = endingOf(journal, failedRun);
     if (ending.kind === 'declined' || ending.kind === 'undone') this.#path.check(run);
@@ -255,7 +262,6 @@ export class Steps implements AttemptSteps {
     const { journal } = this.progress;
     const enclosing = enclosingSteps(this, run.requesting);
     run.hasBranches ||= run.pending.size > enclosing.length;
-    if (run.hasBranches && !journal.call?.hasBranches) journal.update({ hasBranches: true });
     for (const outer of enclosing)
       journal.setStep(outer, withInner(journal.steps.get(outer) as SavedStep, operation));
     const follows = run.mayBeCompensating ? [...run.failures.keys(), ...run.runningTransactions] : [];
@@ -288,33 +294,38 @@ export class Steps implements AttemptSteps {
       if (run.isFailing && enclosing.length === 0) throw this.progress.branchFailed();
     };
     requireRunning();
-    const waiting =
-      follows.length > 0 ? this.#awaitErrors(invocation) : this.#path.beforeNew(run, operation, enclosing);
+    const needsErrors = follows.length > 0 || this.#path.stopsCalls;
+    const waiting = needsErrors
+      ? this.#awaitErrors(invocation)
+      : this.#path.beforeNew(run, operation, enclosing);
     return waiting?.then(requireRunning);
   }
 
   /**
-   * Waits for the open transactions before a possible compensation begins, so that their errors are stored with it.
-   * Otherwise a rerun would commit one of them after the refund.
+   * Waits for errors that are on their way. An uncaught one must first leave the method: it must not be stored as
+   * caught, and a limiter may start the next branch sooner. A possible compensation also waits for the open transactions,
+   * so that their errors are stored with it. Otherwise a rerun would commit one of them after the refund.
    */
   async #awaitErrors({ run, operation, enclosing, follows }: Invocation): Promise<void> {
     const hasOpenTransaction = follows.some((name) => run.runningTransactions.has(name));
-    // An uncaught error needs some microtasks to leave the method. It must not be stored as caught meanwhile.
-    const letErrorsLeave = (): Promise<void> => new Promise((resolve) => nextTurn(resolve));
-    await letErrorsLeave();
+    await run.letErrorsLeave();
     await this.#path.beforeNew(run, operation, enclosing);
     if (!hasOpenTransaction) return;
-    await this.#transactions.untilIdle();
-    await letErrorsLeave();
+    // An open transaction may be awaiting this very step, so a step does not wait forever.
+    await this.#transactions.untilIdle(operation[0] === 'step' ? this.#path.patienceMs : Infinity);
+    await run.letErrorsLeave();
   }
 
-  #beforeFirstRequest({ run, operation, follows }: Invocation): void {
+  #beforeFirstRequest(invocation: Invocation): void {
+    const { run, operation, follows } = invocation;
     this.#requireKnownOutcomes(run, operation[1]);
     this.#noteCaughtRefusals(run, operation);
     if (run.plainWrite !== undefined)
       warnOnce('WRITE_BEFORE_STEP', { label: this.call.identity.label, table: run.plainWrite });
     this.progress.begin();
     this.#errors.note(run, follows, operation);
+    const open = follows.filter((name) => run.runningTransactions.has(name));
+    if (open.length > 0) this.#overtaking.push({ ...invocation, follows: open });
   }
 
   /**
