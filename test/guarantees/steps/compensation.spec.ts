@@ -154,6 +154,22 @@ describe.each(['0.5', '0.7'] as const)('under strict %s, a refund beside a slowe
   });
 });
 
+it('a refund waits for a transaction that the method has called, but that has not begun', async () => {
+  const { run, charge, provider, ledger } = timedCall({ strict: '0.7' });
+  const pay = async (attempt: Attempt) => {
+    // After a refusal, each transaction first waits for those that were called before it.
+    await charge(attempt, 'bad', 'card').catch(() => charge(attempt));
+    const hotel = () =>
+      turns(5).then(() => void ledger.push(`hotel after ${provider.charges.length} charge`));
+    const bookings = [attempt.transaction('flight', soldOut), attempt.transaction('hotel', hotel)];
+    await Promise.all(bookings).catch(async (error: unknown) => {
+      await charge(attempt, 'refund', 'refund');
+      throw new UndoneError(error);
+    });
+  };
+  expect([await run(pay), ledger]).toEqual(['sold out', ['hotel after 1 charge']]);
+});
+
 describe('a step beside a transaction that stays open', () => {
   const WAIT_MS = 15_000;
   const CAUSES: Record<string, (attempt: Attempt) => Promise<unknown>> = {

@@ -1,7 +1,7 @@
 // Runs the calls of `attempt.transaction()` in one attempt. Each transaction commits a marker row with its result. A
 // rerun that finds the marker returns that result instead of running the transaction again.
 
-import { contextLeases, newOwnerId, withinTime } from '../../core/index.js';
+import { contextLeases, newOwnerId } from '../../core/index.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
 import type { ClaimAnswer, RecordEnding } from '../store/idempotency-store.js';
 import { NO_FINGERPRINT } from '../records/record-identity.js';
@@ -54,9 +54,9 @@ export class AttemptTransactions {
     return this.#committed.size > 0;
   }
 
-  /** Resolves when the transactions that are open, or queued behind an open one, have ended, or after `timeoutMs`. */
-  async untilIdle(timeoutMs: number): Promise<void> {
-    await withinTime(this.progress.call.clock, timeoutMs, () => this.#latest).catch(() => undefined);
+  /** Resolves when the transactions that are open, or queued behind an open one, have ended. */
+  async untilIdle(): Promise<void> {
+    await this.#latest.catch(() => undefined);
   }
 
   /** The name of a transaction that has thrown without proof of its rollback, and is not one of `except`. */

@@ -307,12 +307,17 @@ export class Steps implements AttemptSteps {
    * so that their errors are stored with it. Otherwise a rerun would commit one of them after the refund.
    */
   async #awaitErrors({ run, operation, enclosing, follows }: Invocation): Promise<void> {
-    const hasOpenTransaction = follows.some((name) => run.runningTransactions.has(name));
+    const isAnyOpen = (): boolean => follows.some((name) => run.runningTransactions.has(name));
+    const hasOpenTransaction = isAnyOpen();
     await run.letErrorsLeave();
     await this.#path.beforeNew(run, operation, enclosing);
     if (!hasOpenTransaction) return;
-    // An open transaction may be awaiting this very step, so a step does not wait forever.
-    await this.#transactions.untilIdle(operation[0] === 'step' ? this.#path.patienceMs : Infinity);
+    if (operation[0] === 'transaction') await this.#transactions.untilIdle();
+    else {
+      // The queue lacks those that still wait for their turn. One may be awaiting this very step, so the wait has an end.
+      while (isAnyOpen())
+        if ((await run.nextChange(this.call.clock, this.#path.patienceMs)) === 'timeout') break;
+    }
     await run.letErrorsLeave();
   }
 
